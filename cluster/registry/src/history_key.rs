@@ -8,7 +8,7 @@ use jiff::Timestamp;
 pub(crate) const PREFIX: &str = "/trireme/history/";
 
 /// The parsed key of an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryKey<'k> {
     /// Key of the object.
     pub object: &'k str,
@@ -38,13 +38,29 @@ impl<'k> HistoryKey<'k> {
     /// Returns `None` for other keys.
     pub fn parse(key: &'k str) -> Option<Self> {
         let (object, id) = key.strip_prefix(PREFIX.trim_end_matches('/'))?.rsplit_once('/')?;
+        let (verb, rest) = id.split_once('-')?;
+        let expiry = rest.split_once('-')?.0.parse().ok()?;
+        Some(Self { verb, expiry, ..Self::for_object(object)? })
+    }
+
+    /// Returns the parts of an object's key, without a verb.
+    pub(crate) fn for_object(object: &'k str) -> Option<Self> {
         let (group, rest) = object.strip_prefix('/')?.split_once('/')?;
         let (resource, rest) = rest.split_once('/')?;
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
-        let (verb, rest) = id.split_once('-')?;
-        let expiry = rest.split_once('-')?.0.parse().ok()?;
         let group = if group == "core" { "" } else { group };
-        Some(Self { object, group, resource, namespace, name, verb, expiry })
+        Some(Self { object, group, resource, namespace, name, verb: "", expiry: 0 })
+    }
+
+    /// Returns whether the object is a namespace or a CustomResourceDefinition.
+    pub(crate) fn is_for_container(&self) -> bool {
+        self.is_for_namespace()
+            || (self.group, self.resource) == ("apiextensions.k8s.io", "customresourcedefinitions")
+    }
+
+    /// Returns whether the object is a PersistentVolume or a claim for one.
+    pub(crate) fn is_for_storage(&self) -> bool {
+        self.group.is_empty() && matches!(self.resource, "persistentvolumes" | "persistentvolumeclaims")
     }
 
     pub fn is_for_namespace(&self) -> bool {

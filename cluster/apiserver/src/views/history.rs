@@ -10,6 +10,7 @@ use api::{Status, User};
 use http::StatusCode;
 use registry::authorization::{Attributes, Target};
 use registry::history::entries::{self, Entry};
+use registry::history::{cascade, with_gaps};
 use registry::offload;
 use registry::pipeline::Writer;
 use registry::served::ServedCell;
@@ -40,12 +41,14 @@ pub(super) async fn list(views: &HistoryViews, permitted: &AuthorizedRequest) ->
     let key = object_key(&views.writer.served, &view, &permitted.request.info)?;
     let mut access = Access::new(&views.authorizers, &view, &permitted.user);
     let mut items = Vec::new();
-    for entry in entries::of_object(&view, &key) {
+    let found = offload::run(SEARCH_BYTES, || with_gaps(&view, &key));
+    let reach = views.writer.history.reach(&view, &found);
+    for (entry, contents) in found {
         if !access.is_of_earlier_namespace(&entry) || access.allows("get", &entry).await? {
-            items.push(contents(&entry));
+            items.push(access.with_origin(contents, &entry));
         }
     }
-    Ok(ok(&json!({ "items": items })))
+    Ok(ok(&json!({ "items": items, "reach": reach })))
 }
 
 /// Returns the objects that were deleted with an object, at the revision in the query. Those that the user may not read are
@@ -63,10 +66,10 @@ pub(super) async fn deletion(views: &HistoryViews, permitted: &AuthorizedRequest
     }
     let mut items = Vec::new();
     let mut withheld = BTreeMap::<String, u64>::new();
-    for entry in offload::run(SEARCH_BYTES, || entries::cascade(&view, &root)) {
+    for entry in offload::run(SEARCH_BYTES, || cascade(&view, &root)) {
         let key = entry.key();
         if access.allows("get", &entry).await? {
-            items.push(with_object(contents(&entry), &entry));
+            items.push(with_object(access.with_origin(entry.contents(), &entry), &entry));
         } else {
             *withheld.entry(qualified(key.resource, key.group)).or_default() += 1;
         }
@@ -82,13 +85,15 @@ pub(super) async fn deleted(views: &HistoryViews, permitted: &AuthorizedRequest)
     for entry in offload::run(SEARCH_BYTES, || entries::deleted(&view, &permitted.request.info.namespace)) {
         if items.len() < MAX_DELETED && access.allows("list", &entry).await? {
             let (user, time) = entry.user_and_time();
-            items.push(with_object(
-                json!({ "revision": entry.revision(), "user": user, "time": time }),
-                &entry,
-            ));
+            let mut item = json!({ "revision": entry.revision(), "user": user, "time": time });
+            if entry.successor(&view).is_some() {
+                set(&mut item, "replaced", true);
+            }
+            items.push(with_object(item, &entry));
         }
     }
-    Ok(ok(&json!({ "items": items })))
+    let reach = views.writer.history.reach(&view, &[]);
+    Ok(ok(&json!({ "items": items, "reach": reach })))
 }
 
 /// Deletes the history of an object; of a namespace, also that of its contents.
@@ -164,14 +169,6 @@ fn object_key(served: &ServedCell, view: &View, info: &RequestInfo) -> Result<St
     Ok(resource.filter(has_scope).ok_or_else(Status::no_such_path)?.key(&info.namespace, &info.name))
 }
 
-fn contents(entry: &Entry) -> Value {
-    let mut contents = entry.0.parse_value().unwrap_or_else(
-        |error| json!({ "verb": entry.key().verb, "time": "", "user": "", "unreadable": error.to_string() }),
-    );
-    set(&mut contents, "revision", entry.revision());
-    contents
-}
-
 fn with_object(mut item: Value, entry: &Entry) -> Value {
     let key = entry.key();
     for (name, value) in
@@ -213,6 +210,14 @@ impl<'a> Access<'a> {
         let namespace = if self.is_of_earlier_namespace(entry) { "" } else { key.tenant() };
         Ok(self.decide([verb, key.group, key.resource, namespace, ""]).await?
             || (verb != "list" && self.decide([verb, key.group, key.resource, namespace, key.name]).await?))
+    }
+
+    /// Marks the contents of an entry that is of an earlier namespace.
+    fn with_origin(&self, mut contents: Value, entry: &Entry) -> Value {
+        if self.is_of_earlier_namespace(entry) {
+            set(&mut contents, "earlierNamespace", true);
+        }
+        contents
     }
 
     async fn decide(&mut self, request: [&str; 5]) -> Result<bool, Status> {

@@ -6,10 +6,10 @@ use test_support::wait;
 use crate::secrets::{files_containing, secret, wait_for_reencryption};
 use crate::support::{Client, Cluster, loopback, until};
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const VIEWS: &str = "/trireme/v1/namespaces";
+pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const VIEWS: &str = "/trireme/v1/namespaces";
 
-async fn entries(client: &Client, object: &str) -> Vec<Value> {
+pub async fn entries(client: &Client, object: &str) -> Vec<Value> {
     client.get(&format!("{VIEWS}/{object}/history")).await.expect(200)["items"].as_array().unwrap().clone()
 }
 
@@ -208,5 +208,8 @@ async fn no_write_fails_because_of_its_entry() {
         admin.get("/metrics").await.text.contains("trireme_history_skipped_total{reason=\"store_full\"}")
     );
     assert!(entries(&admin, "default/configmaps/a").await.len() < 6);
+    assert!(
+        entries(&admin, "default/configmaps/a").await.first().is_none_or(|last| last["gapAfter"].is_string())
+    );
     cluster.stop().await;
 }

@@ -21,6 +21,7 @@ mod fairness;
 mod full_store;
 mod health;
 mod history;
+mod history_gaps;
 mod identity;
 mod invalid_input;
 mod monitoring;

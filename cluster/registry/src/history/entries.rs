@@ -1,18 +1,36 @@
-//! Finds entries. Only their contents are encrypted: these functions read keys and fields.
+//! Finds entries. Only their contents are encrypted, not their keys and fields.
 
 use std::collections::HashSet;
 
-use super::selection::CONTROLLERS;
-use super::trim::MAX_ENTRIES;
+use api::json::{Value, json};
+use api::value::{set, text};
+
+use super::selection::{CONTROLLERS, RESTORE_CLIENT, ROLLBACK_CLIENT};
 use crate::history_key::{HistoryKey, PREFIX, prefix_for};
 use crate::storage::{Object, Revision, View};
 
-/// Fields of the entry of a deletion.
+/// Maximum number of entries of one object, besides the deletions that others depend on.
+pub(super) const MAX_ENTRIES: usize = 50;
+
+/// Fields of the entry of a deletion. Release 0.3 writes only the first four.
 pub(super) const USER: &str = "user";
 pub(super) const TIME: &str = "time";
 pub(super) const UID: &str = "uid";
 /// UIDs of the owners, separated by spaces.
 pub(super) const OWNERS: &str = "owners";
+pub(super) const NAMESPACE_UID: &str = "namespaceUid";
+/// Revision that created the definition of a custom resource.
+pub(super) const DEFINITION: &str = "definition";
+/// UID of the claim of a volume.
+pub(super) const CLAIM: &str = "claim";
+/// Seconds from the creation to the deletion of a namespace, definition, claim or volume.
+pub(super) const LIFETIME: &str = "lifetime";
+/// Set for a claim or volume that leaves no data.
+pub(super) const NO_DATA: &str = "noData";
+/// Set if a later deletion of an object with the same name was trimmed.
+pub(super) const SUPERSEDED: &str = "superseded";
+/// Field of any entry that undo has caused: its field manager.
+pub(super) const CLIENT: &str = "client";
 
 /// A stored entry.
 #[derive(Clone)]
@@ -23,7 +41,7 @@ impl Entry {
         HistoryKey::parse(&self.0.key).expect("checked by `below`")
     }
 
-    /// Returns the revision of the recorded write. It stays when the entry is encrypted again.
+    /// Returns the revision of the recorded write. It stays when the entry is written again.
     pub fn revision(&self) -> Revision {
         let Self(object) = self;
         object.create_revision
@@ -34,22 +52,41 @@ impl Entry {
         (self.field(USER), self.field(TIME))
     }
 
-    fn field(&self, name: &str) -> &str {
-        self.0.index(name).unwrap_or_default()
+    /// Returns the contents with the revision. If they cannot be decrypted, `unreadable` has the reason.
+    pub fn contents(&self) -> Value {
+        let mut contents = self.0.parse_value().unwrap_or_else(
+            |error| json!({ "verb": self.key().verb, "time": "", "user": "", "unreadable": error.to_string() }),
+        );
+        set(&mut contents, "revision", self.revision());
+        for name in [USER, TIME, UID, NAMESPACE_UID] {
+            if let Some(value) = self.0.index(name) {
+                set(&mut contents, name, value);
+            }
+        }
+        contents
     }
 
-    fn is_cascade(&self) -> bool {
-        self.key().verb == "delete" && self.field(USER) == CONTROLLERS
+    /// Returns the object that has taken the name after this entry.
+    pub fn successor(&self, view: &View) -> Option<Object> {
+        view.get(self.key().object).filter(|object| object.create_revision > self.revision())
+    }
+
+    pub(super) fn field(&self, name: &str) -> &str {
+        self.0.index(name).unwrap_or_default()
     }
 }
 
 /// Returns the entries below a prefix that match, the oldest first.
-fn below(view: &View, prefix: &str, matches: impl Fn(&HistoryKey<'_>, Revision) -> bool) -> Vec<Entry> {
+pub(super) fn below(
+    view: &View,
+    prefix: &str,
+    matches: impl Fn(&HistoryKey<'_>, Revision) -> bool,
+) -> Vec<Entry> {
     let is_match = |object: &Object| {
         HistoryKey::parse(&object.key).is_some_and(|key| matches(&key, object.create_revision))
     };
     let mut entries: Vec<_> = view.range(prefix, None).filter(is_match).map(Entry).collect();
-    entries.sort_by_key(Entry::revision);
+    entries.sort_by_cached_key(Entry::revision);
     entries
 }
 
@@ -61,53 +98,48 @@ pub fn matching(view: &View, matches: impl Fn(&HistoryKey<'_>) -> bool) -> Vec<E
 /// Returns the history of the object at a key, the newest entry first.
 pub fn of_object(view: &View, object: &str) -> Vec<Entry> {
     let entries = below(view, &format!("{}/", prefix_for(object)), |key, _| key.object == object);
-    entries.into_iter().rev().take(MAX_ENTRIES).collect()
+    let newest_first = entries.into_iter().rev().enumerate();
+    newest_first
+        .filter(|(at, entry)| *at < MAX_ENTRIES || entry.key().verb == "delete")
+        .map(|(_, entry)| entry)
+        .collect()
 }
 
-/// Returns the last deletions of objects that do not exist, the newest first. Omits those that controllers have deleted,
-/// and those whose namespace is gone.
+/// Returns the deletion of the object with a key and a UID.
+pub(super) fn deletion_of(view: &View, object: &str, uid: &str) -> Option<Entry> {
+    of_object(view, object).into_iter().find(|entry| entry.0.index(UID) == Some(uid))
+}
+
+/// Returns the last deletion for each name, the newest first. Omits objects that are still being deleted, that controllers
+/// have deleted, that undo has restored, and those whose namespace is gone.
 pub fn deleted(view: &View, namespace: &str) -> Vec<Entry> {
     let exists = |namespace: &str| view.get(&format!("/core/namespaces/{namespace}")).is_some();
-    let mut entries = matching(view, |key| {
+    let mut entries = below(view, PREFIX, |key, revision| {
         key.verb == "delete"
             && (namespace.is_empty() || key.namespace == namespace)
-            && view.get(key.object).is_none()
+            && view.get(key.object).is_none_or(|object| object.create_revision > revision)
             && (key.namespace.is_empty() || exists(key.namespace))
     });
     entries.reverse();
     let mut seen = HashSet::new();
-    entries.retain(|entry| seen.insert(entry.key().object.to_owned()) && !entry.is_cascade());
+    entries.retain(|entry| {
+        entry.field(CLIENT) != ROLLBACK_CLIENT
+            && seen.insert(entry.key().object.to_owned())
+            && entry.field(USER) != CONTROLLERS
+            && !is_restored(view, entry)
+    });
     entries
 }
 
-/// Returns the deletions that followed from `deletion`: the contents of a namespace, the objects of a definition, and
-/// dependants at any depth. Contents whose history was purged have the entry of the purge.
-pub fn cascade(view: &View, deletion: &Entry) -> Vec<Entry> {
-    let root = deletion.key();
-    let later = of_object(view, root.object).into_iter().map(|entry| entry.revision());
-    let next = later.filter(|revision| *revision > deletion.revision()).min().unwrap_or(Revision::MAX);
-    let definition = root.name.split_once('.');
-    let definition = definition
-        .filter(|_| (root.group, root.resource) == ("apiextensions.k8s.io", "customresourcedefinitions"));
-    let is_inside = |key: &HistoryKey<'_>| {
-        (root.is_for_namespace() && key.namespace == root.name)
-            || definition == Some((key.resource, key.group))
-    };
-    let candidates = below(view, PREFIX, |key, revision| {
-        matches!(key.verb, "delete" | "purge") && revision > deletion.revision()
-    });
-    let mut uids = HashSet::from([deletion.field(UID)]);
-    let mut seen = HashSet::new();
-    let mut found = Vec::new();
-    // The deletion of an owner is recorded before those of its dependants.
-    for entry in &candidates {
-        let is_content = entry.revision() < next && is_inside(&entry.key());
-        let is_dependant =
-            entry.is_cascade() && entry.field(OWNERS).split_whitespace().any(|uid| uids.contains(uid));
-        if (is_content || is_dependant) && seen.insert(entry.key().object) {
-            uids.insert(entry.field(UID));
-            found.push(entry.clone());
-        }
-    }
-    found
+/// Returns whether the object that has the name now is a restore of the deleted one.
+fn is_restored(view: &View, deletion: &Entry) -> bool {
+    let Some(successor) = deletion.successor(view) else { return false };
+    let client = format!("{RESTORE_CLIENT}-{}", deletion.field(UID));
+    let created = successor.create_revision;
+    of_object(view, &successor.key).iter().take_while(|entry| entry.revision() >= created).any(|entry| {
+        // Release 0.3 writes no such field, and its undo names no UID.
+        entry.field(CLIENT) == client
+            || (entry.revision() == created
+                && [RESTORE_CLIENT, client.as_str()].contains(&text(&entry.contents(), "client")))
+    })
 }

@@ -2,54 +2,61 @@
 //!
 //! An entry is an object of the store, written in the transaction of the change. It is JSON with `time`, `user`, `client`
 //! and `verb`. An update adds the changed parts as `before` and `after`, a deletion the whole object as `before`; that of a
-//! namespace also counts its `contents`.
+//! namespace or definition also counts its `contents`.
 //!
 //! Invariants:
 //! - No write fails because of its entry: if the store refuses both, the write is repeated alone.
 //! - An entry is encrypted like its object.
 //! - Every entry has a TTL. So it also expires under release 0.2, which does not decrypt it in its storage migration, and
 //!   a full store removes it early.
+//! - A missing change shows as a gap. A missing part of a cascade shows in `contents`, or has an `unreadable` entry.
 //!
-//! `selection`: recorded objects and users; `difference`: changed parts; `trim`: limits; `entries`: queries
+//! `selection`: recorded objects and users; `difference`: changed parts and digests; `entries`: queries; `deletion`: the entry
+//! of a deletion; `cascade`: deletions that followed from another; `gaps`: unrecorded changes; `trim`: limits
 
+mod cascade;
+mod deletion;
 mod difference;
 pub mod entries;
+mod gaps;
 mod selection;
 mod trim;
 
 pub use crate::history_key::HistoryKey;
+pub use cascade::cascade;
+pub use gaps::with_gaps;
 pub use selection::has_history;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use api::json::{Value, json};
-use api::status::qualified;
+use api::json_value::to_vec;
 use api::value::{items, set, text};
 use api::{Status, User, meta};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use prometheus::{IntCounterVec, Opts, Registry};
+use prometheus::{IntCounterVec, IntGauge, Opts, Registry};
 use store::{Op, Put, Rejection, Txn};
 use tokio::sync::Notify;
 
 use crate::failure::write_error_status;
 use crate::history_key::{PREFIX, new_key};
-use crate::offload;
 use crate::served::ServedCell;
-use crate::storage::{STORE_BACKOFF, Store, View, WriteError};
-use crate::write::{MAX_OBJECT_BYTES, Stored, Write};
+use crate::storage::{Object, STORE_BACKOFF, Store, View, WriteError};
+use crate::write::{MAX_OBJECT_BYTES, Stored, TxnAdditions, Write};
+use deletion::Deletion;
+use difference::{changed_parts, digest};
 use entries::Entry;
-use selection::RateLimit;
+use selection::{RESTORE_CLIENT, ROLLBACK_CLIENT, RateLimit};
 
-/// Memory of an entry besides its key and value, in bytes.
-const ENTRY_OVERHEAD: usize = 300;
+/// Contents for the deletion of a dependant that cannot be recorded. The restore of its owner reports it.
+const PLACEHOLDER: &str = r#"{"verb":"delete","unreadable":"it was not recorded: the store was full, or a server had the history disabled"}"#;
 /// Space in an entry for other members than the object, in bytes.
 const HEADER_BYTES: usize = 16 << 10;
 /// A server trims the history when it has recorded this fraction of the limit, and leaves an eighth of it free.
 const TRIM_DIVISOR: u64 = 32;
-/// Maximum number of entries deleted by one transaction.
-const DELETIONS_PER_TXN: usize = 256;
 /// Time without entries after the store has refused a write for lack of space, so that deletions free space.
 const FULL_STORE_PAUSE: Duration = Duration::from_secs(60);
 
@@ -83,10 +90,11 @@ pub struct History {
     new_bytes: AtomicU64,
     trim_due: Notify,
     skipped: IntCounterVec,
+    last_loss: IntGauge,
 }
 
 impl History {
-    /// Registers the metric.
+    /// Registers the metrics.
     ///
     /// # Errors
     /// A metric of the same name is already registered.
@@ -97,6 +105,9 @@ impl History {
         for reason in ["rate", "store_full"] {
             skipped.with_label_values(&[reason]);
         }
+        let help = "Time back to which the history is complete after a lack of space, as of this server's last check; 0 if nothing was lost.";
+        let last_loss = IntGauge::new("trireme_history_trimmed_timestamp_seconds", help)?;
+        registry.register(Box::new(last_loss.clone()))?;
         let now = Instant::now();
         let rate = RateLimit::new(now);
         let paused_until = Mutex::new(now);
@@ -107,34 +118,66 @@ impl History {
             new_bytes: AtomicU64::new(0),
             trim_due: Notify::new(),
             skipped,
+            last_loss,
         })
     }
 
-    /// Returns the entry for a new object, or for one that replaces `old`.
-    pub(crate) fn changed(&self, write: &Write<'_>, old: Option<&Value>, new: &Value) -> Option<Op> {
-        let is_selected = matches!(write.subresource, None | Some("scale" | "resize"))
-            && !selection::is_component(&write.user.name)
-            && self.records(write, old.unwrap_or(new));
-        if !is_selected {
-            return None;
+    /// Returns `since`, the time from which no entry was removed, and `trimmed`, which is set if a limit other than the age
+    /// has determined it. `of_object`: the result of [`with_gaps`], if the reach is for one object.
+    pub fn reach(&self, view: &View, of_object: &[(Entry, Value)]) -> Value {
+        let by_age = Timestamp::now().checked_sub(self.limits.retention).ok();
+        let oldest = of_object.get(entries::MAX_ENTRIES - 1);
+        let by_count = oldest.and_then(|(_, contents)| meta::parse_time(text(contents, "time")));
+        let by_size = trim::last_loss(view).max(by_count);
+        let (since, is_trimmed) = (by_age.max(by_size).map(meta::time), by_size > by_age);
+        json!({ "since": since, "trimmed": is_trimmed })
+    }
+
+    /// Returns the entry for a new object, which `put` writes.
+    pub(crate) fn created(&self, write: &Write<'_>, new: &Value, put: &Put) -> Option<Op> {
+        // Undo reads these entries to tell a restored object from another one with its name.
+        let is_needed = put.key.starts_with("/core/namespaces/") || write.manager.starts_with(RESTORE_CLIENT);
+        let is_recorded = is_by_user(write)
+            && is_tracked(write, new)
+            && self.is_recording()
+            && (is_needed || self.is_within_rate(write));
+        is_recorded.then(|| self.change_entry(write, header(write.user, write.manager, "create"), put))
+    }
+
+    /// Adds the entry for an update to `new`, which `put` writes.
+    pub(crate) fn updated(
+        &self,
+        write: &Write<'_>,
+        view: &View,
+        old: &Stored,
+        new: &Value,
+        put: &Put,
+        additions: &mut TxnAdditions,
+    ) {
+        if !is_tracked(write, &old.value) {
+            return;
         }
-        if !self.rate.allows(&write.user.name, Instant::now()) {
-            self.skipped.with_label_values(&["rate"]).inc();
-            return None;
+        let is_selected = is_by_user(write)
+            && match write.subresource {
+                None | Some("scale" | "resize") => true,
+                // Some kinds accept labels and annotations with their status.
+                Some("status") => changed_parts(&old.value, new).is_some(),
+                Some(_) => false,
+            };
+        if is_selected && !(self.is_recording() && self.is_within_rate(write)) {
+            return;
         }
-        let key = write.key(meta::name(new));
-        let Some(old) = old else {
-            return Some(Op::Put(self.put(&key, header(write.user, write.manager, "create"))));
-        };
-        let mut entry = header(write.user, write.manager, "update");
-        for (name, part) in ["before", "after"].into_iter().zip(difference::changed_parts(old, new)?) {
-            let mut part = Value::Object(part);
-            for path in ["apiVersion", "kind", "metadata.name"] {
-                set(&mut part, path, text(new, path));
-            }
-            set(&mut entry, name, part);
+        match is_selected.then(|| update_contents(write, old, new)).flatten() {
+            Some(contents) => additions.ops.push(self.change_entry(write, contents, put)),
+            None => Self::pass_over(view, &old.object, put, additions),
         }
-        Some(Op::Put(self.put(&key, entry)))
+    }
+
+    /// Keeps an update that needs no entry from showing as a gap.
+    pub(crate) fn pass_over(view: &View, old: &Object, put: &Put, additions: &mut TxnAdditions) {
+        if let Err(error) = gaps::advance(view, old, put, additions) {
+            tracing::debug!(%error, "cannot read the last history entry; the update shows as a gap");
+        }
     }
 
     /// Returns the entry for the start of a deletion. Its rate is not limited: a namespace must come back whole.
@@ -145,75 +188,99 @@ impl History {
         view: &View,
         served: &ServedCell,
     ) -> Option<Op> {
-        if !self.records(write, &old.value) {
+        if write.request.is_none() || !is_tracked(write, &old.value) {
             return None;
         }
-        let mut entry = header(write.user, write.manager, "delete");
-        let owners: Vec<_> =
-            items(&old.value, "metadata.ownerReferences").iter().map(|owner| text(owner, "uid")).collect();
-        let fields = [
-            (entries::USER, write.user.name.as_str()),
-            (entries::TIME, text(&entry, "time")),
-            (entries::UID, text(&old.value, "metadata.uid")),
-            (entries::OWNERS, &owners.join(" ")),
-        ];
-        let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        set(&mut entry, "before", old.value.clone());
-        if write.storage.group.is_empty() && write.storage.plural == "namespaces" {
-            set(&mut entry, "contents", count_contents(view, served, meta::name(&old.value)));
+        let is_recording = self.is_recording();
+        if !is_recording && items(&old.value, "metadata.ownerReferences").is_empty() {
+            return None;
         }
-        Some(Op::Put(Put { fields, ..self.put(&old.object.key, entry) }))
+        let deletion = Deletion::new(write, old, view, served).filter(|deletion| !deletion.is_needless())?;
+        let (value, ttl) = match is_recording.then(|| deletion.encode()) {
+            Some(Ok(value)) => (value, self.limits.retention),
+            _ => (PLACEHOLDER.as_bytes().to_vec(), deletion.owner_entry()?.key().remaining(Timestamp::now())),
+        };
+        let mut fields = deletion.fields();
+        fields.extend(client_field(write));
+        Some(Op::Put(Put { fields, ..self.put(&old.object.key, "delete", value, ttl) }))
     }
 
-    fn records(&self, write: &Write<'_>, object: &Value) -> bool {
-        let is_selected = self.limits.is_enabled()
-            && write.request.is_some()
-            && !write.dry_run
-            && selection::has_history(&write.storage.group, &write.storage.plural, object)
-            && !meta::is_deleting(object);
-        if is_selected && Instant::now() < *self.paused_until.lock() {
+    fn is_recording(&self) -> bool {
+        let is_paused = self.limits.is_enabled() && self.is_paused();
+        if is_paused {
             self.skipped.with_label_values(&["store_full"]).inc();
-            return false;
         }
-        is_selected
+        self.limits.is_enabled() && !is_paused
     }
 
-    fn put(&self, object: &str, mut entry: Value) -> Put {
-        let mut value = api::json_value::to_vec(&entry);
-        if value.len() > MAX_OBJECT_BYTES - HEADER_BYTES {
-            api::value::remove(&mut entry, "before");
-            api::value::remove(&mut entry, "after");
-            set(&mut entry, "unreadable", format!("its {} bytes were too many to record", value.len()));
-            value = api::json_value::to_vec(&entry);
+    fn is_paused(&self) -> bool {
+        Instant::now() < *self.paused_until.lock()
+    }
+
+    fn is_within_rate(&self, write: &Write<'_>) -> bool {
+        let is_allowed = self.rate.allows(&write.user.name, Instant::now());
+        if !is_allowed {
+            self.skipped.with_label_values(&["rate"]).inc();
         }
-        let expiry = Timestamp::now().saturating_add(self.limits.retention).unwrap_or(Timestamp::MAX);
-        let key = new_key(object, text(&entry, "verb"), expiry);
-        let bytes = (key.len() + value.len() + ENTRY_OVERHEAD) as u64;
+        is_allowed
+    }
+
+    fn change_entry(&self, write: &Write<'_>, mut contents: Value, object: &Put) -> Op {
+        let stored = gaps::stored_form(object);
+        set(&mut contents, "uid", text(&stored, "metadata.uid"));
+        set(&mut contents, gaps::DIGEST_AFTER, digest(&stored));
+        let put = self.put(&object.key, text(&contents, "verb"), to_vec(&contents), self.limits.retention);
+        Op::Put(Put { fields: client_field(write).into_iter().collect(), ..put })
+    }
+
+    fn put(&self, object: &str, verb: &str, mut value: Vec<u8>, ttl: Duration) -> Put {
+        if value.len() > MAX_OBJECT_BYTES - HEADER_BYTES
+            && let Ok(mut contents) = api::json_value::parse(&value)
+        {
+            for name in ["before", "after", "managers"] {
+                api::value::remove(&mut contents, name);
+            }
+            set(&mut contents, "unreadable", format!("its {} bytes were too many to record", value.len()));
+            value = to_vec(&contents);
+        }
+        let key = new_key(object, verb, Timestamp::now().saturating_add(ttl).unwrap_or(Timestamp::MAX));
+        self.count_bytes((key.len() + value.len() + trim::ENTRY_OVERHEAD) as u64);
+        Put { key, value: value.into(), ttl: Some(ttl), ..Put::default() }
+    }
+
+    fn count_bytes(&self, bytes: u64) {
         if self.new_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limits.max_bytes / TRIM_DIVISOR {
             self.trim_due.notify_one();
         }
-        // A copy has no spare capacity.
-        let value = bytes::Bytes::copy_from_slice(&value);
-        Put { key, value, ttl: Some(self.limits.retention), ..Put::default() }
     }
 
-    /// Returns a copy of a transaction without its entry, if it has one.
-    pub(crate) fn without_entry(txn: &Txn) -> Option<Txn> {
-        let is_entry = |op: &Op| op.key().starts_with(PREFIX);
-        txn.ops.iter().any(is_entry).then(|| Txn {
-            guards: txn.guards.clone(),
-            ops: txn.ops.iter().filter(|op| !is_entry(op)).cloned().collect(),
-        })
+    /// Returns the transaction to try if the store refuses one with an entry: the entry of a dependant becomes a placeholder,
+    /// and any other is left out.
+    pub(crate) fn fallback(txn: &Txn) -> Option<Txn> {
+        let reduced = |op: &Op| match op {
+            Op::Put(put) if put.key.starts_with(PREFIX) => {
+                let is_dependant = put.fields.iter().any(|(name, _)| name == entries::OWNERS);
+                (is_dependant && put.value != PLACEHOLDER)
+                    .then(|| Op::Put(Put { value: PLACEHOLDER.into(), ..put.clone() }))
+            }
+            other => Some(other.clone()),
+        };
+        let has_entry = txn.ops.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(PREFIX)));
+        has_entry
+            .then(|| Txn { guards: txn.guards.clone(), ops: txn.ops.iter().filter_map(reduced).collect() })
     }
 
     /// Returns whether an entry may be the reason for an error. Pauses the history if space is short.
     pub(crate) fn may_have_caused(&self, error: &WriteError) -> bool {
-        let WriteError::Rejected(rejection) = error else { return false };
-        let is_full = matches!(rejection, Rejection::StorageFull { .. } | Rejection::DiskFull { .. });
-        if is_full {
-            *self.paused_until.lock() = Instant::now() + FULL_STORE_PAUSE;
+        if trim::is_full(error) {
+            let now = Instant::now();
+            if std::mem::replace(&mut *self.paused_until.lock(), now + FULL_STORE_PAUSE) <= now {
+                // The next trim records the loss.
+                self.count_bytes(self.limits.max_bytes);
+            }
+            return true;
         }
-        is_full || matches!(rejection, Rejection::TooLarge { .. })
+        matches!(error, WriteError::Rejected(Rejection::TooLarge { .. }))
     }
 
     /// Deletes entries, and records that for each of their objects. Fails with 409 if one is already gone.
@@ -221,9 +288,9 @@ impl History {
         let mut entries: Vec<_> = entries.iter().collect();
         entries.sort_by_key(|entry| &entry.0.key);
         for of_object in entries.chunk_by(|a, b| a.key().object == b.key().object) {
-            delete(store, of_object).await?;
+            trim::delete(store, of_object).await?;
             if self.limits.is_enabled() {
-                let put = self.put(of_object[0].key().object, header(user, "", "purge"));
+                let put = self.purge_entry(of_object, user);
                 let txn = Txn { guards: Vec::new(), ops: vec![Op::Put(put)] };
                 match store.propose(txn).await {
                     Err(error) if !self.may_have_caused(&error) => return Err(write_error_status(error)),
@@ -232,6 +299,15 @@ impl History {
             }
         }
         Ok(())
+    }
+
+    /// Returns the entry that replaces those of one object. It keeps their owners, whose restore reports the purge.
+    fn purge_entry(&self, purged: &[&Entry], user: &User) -> Put {
+        let owners: BTreeSet<_> =
+            purged.iter().flat_map(|entry| entry.field(entries::OWNERS).split_whitespace()).collect();
+        let fields = vec![(entries::OWNERS.to_owned(), Vec::from_iter(owners).join(" "))];
+        let value = to_vec(&header(user, "", "purge"));
+        Put { fields, ..self.put(purged[0].key().object, "purge", value, self.limits.retention) }
     }
 
     /// Trims the history at the start, and whenever this server has added enough to it.
@@ -251,42 +327,50 @@ impl History {
     }
 
     async fn trim(&self, store: &Store) -> Result<(), Status> {
-        let view = store.fresh_view().await?;
-        let max_bytes = self.limits.max_bytes / 8 * 7;
-        let excess = offload::run(view.count(PREFIX) * ENTRY_OVERHEAD, || {
-            let all = entries::matching(&view, |_| true);
-            let size = |entry: &Entry| (entry.0.key.len() + entry.0.size() + ENTRY_OVERHEAD) as u64;
-            let sized: Vec<_> = all.iter().map(|entry| (entry.key(), size(entry))).collect();
-            trim::excess(&sized, max_bytes).into_iter().map(|at| all[at].clone()).collect::<Vec<_>>()
-        });
-        drop(view);
-        delete(store, &excess.iter().collect::<Vec<_>>()).await
+        trim::trim(store, self.limits.max_bytes).await?;
+        if self.limits.is_enabled() && self.is_paused() {
+            trim::record_loss(store, Timestamp::now(), self.limits.retention).await?;
+        }
+        let view = store.local_view().await?;
+        self.last_loss.set(trim::last_loss(&view).map_or(0, Timestamp::as_second));
+        Ok(())
     }
 }
 
-/// Returns the number of objects in a namespace by resource, with which a restore finds gaps in the history.
-fn count_contents(view: &View, served: &ServedCell, namespace: &str) -> Value {
-    let served = served.get();
-    let resources = served.registry.iter().filter(|resource| {
-        resource.namespaced && selection::all_have_history(&resource.storage.group, &resource.storage.plural)
-    });
-    let mut counts = api::json::Map::new();
-    for resource in resources {
-        if let count @ 1.. = view.count(&resource.key(namespace, "")) {
-            counts.insert(qualified(&resource.storage.plural, &resource.storage.group), json!(count));
+/// Returns whether the history follows the object of a write.
+pub(crate) fn is_tracked(write: &Write<'_>, object: &Value) -> bool {
+    !write.dry_run
+        && has_history(&write.storage.group, &write.storage.plural, object)
+        && !meta::is_deleting(object)
+}
+
+fn is_by_user(write: &Write<'_>) -> bool {
+    write.request.is_some() && !selection::is_component(&write.user.name)
+}
+
+fn client_field(write: &Write<'_>) -> Option<(String, String)> {
+    let is_undo = write.manager.starts_with(RESTORE_CLIENT) || write.manager == ROLLBACK_CLIENT;
+    is_undo.then(|| (entries::CLIENT.to_owned(), write.manager.to_owned()))
+}
+
+/// Returns `None` if only the status and the server's metadata change.
+fn update_contents(write: &Write<'_>, old: &Stored, new: &Value) -> Option<Value> {
+    let mut contents = header(write.user, write.manager, "update");
+    for (name, part) in ["before", "after"].into_iter().zip(changed_parts(&old.value, new)?) {
+        let mut part = Value::Object(part);
+        for path in ["apiVersion", "kind", "metadata.name"] {
+            set(&mut part, path, text(new, path));
         }
+        set(&mut contents, name, part);
     }
-    Value::Object(counts)
+    if let Some(managers) = difference::replaced_managers(&old.value, new) {
+        set(&mut contents, "managers", managers);
+    }
+    // `old.value` may be converted to another version. An unreadable object matches no digest.
+    set(&mut contents, gaps::DIGEST_BEFORE, digest(&old.object.parse_value().unwrap_or_default()));
+    Some(contents)
 }
 
 fn header(user: &User, client: &str, verb: &str) -> Value {
     json!({ "time": meta::time(Timestamp::now()), "user": user.name, "client": client, "verb": verb })
-}
-
-async fn delete(store: &Store, entries: &[&Entry]) -> Result<(), Status> {
-    for batch in entries.chunks(DELETIONS_PER_TXN) {
-        let ops = batch.iter().map(|entry| Op::Delete { key: entry.0.key.to_string() }).collect();
-        store.propose(Txn { guards: Vec::new(), ops }).await.map_err(write_error_status)?;
-    }
-    Ok(())
 }

@@ -4,11 +4,16 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use api::json::Value;
-use api::value::{flag, items};
+use api::meta;
+use api::value::{flag, items, members, text};
 use parking_lot::Mutex;
 
 /// User of the built-in controllers.
 pub(super) const CONTROLLERS: &str = "system:kube-controller-manager";
+/// Field manager with which undo creates objects, followed by `-` and the old UID since release 0.4.
+pub(super) const RESTORE_CLIENT: &str = "trireme-restore";
+/// Field manager with which undo deletes the objects of a failed restore.
+pub(super) const ROLLBACK_CLIENT: &str = "trireme-rollback";
 
 /// Resources that report state, and that their writers create again: (group, plural).
 const REPORTS: [(&str, &str); 10] = [
@@ -29,9 +34,42 @@ pub fn has_history(group: &str, resource: &str, object: &Value) -> bool {
     replaceable_test(group, resource).map_or(!REPORTS.contains(&(group, resource)), |test| !test(object))
 }
 
-/// Returns whether all objects of a resource have a history.
-pub(super) fn all_have_history(group: &str, resource: &str) -> bool {
-    replaceable_test(group, resource).is_none() && !REPORTS.contains(&(group, resource))
+/// Returns whether the cluster creates the object again by itself, so that its deletion needs no entry.
+pub(super) fn is_derived(group: &str, resource: &str, object: &Value) -> bool {
+    derived_test(group, resource, meta::name(object)).is_some_and(|test| test(object))
+}
+
+/// Returns whether [`has_history`] or [`is_derived`] read more of an object than its name.
+pub(super) fn depends_on_contents(group: &str, resource: &str, name: &str) -> bool {
+    replaceable_test(group, resource).or(derived_test(group, resource, name)).is_some()
+}
+
+fn derived_test(group: &str, resource: &str, name: &str) -> Option<fn(&Value) -> bool> {
+    match (group, resource, name) {
+        ("", "configmaps", "kube-root-ca.crt") | ("", "serviceaccounts", "default") => Some(is_untouched),
+        ("", "persistentvolumeclaims", _) => Some(is_ephemeral_claim),
+        _ => None,
+    }
+}
+
+fn is_untouched(object: &Value) -> bool {
+    let is_automatic = |key: &String| matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "data");
+    object.as_object().is_some_and(|object| object.keys().all(is_automatic))
+        && members(object, "data").all(|(key, _)| key == "ca.crt")
+        && members(object, "metadata.annotations").all(|(key, _)| key == "kubernetes.io/description")
+        && members(object, "metadata.labels").next().is_none()
+}
+
+/// The claim of a generic ephemeral volume is named `POD-VOLUME`. That of a StatefulSet, which its pod can also own, is named
+/// `TEMPLATE-POD`.
+fn is_ephemeral_claim(claim: &Value) -> bool {
+    items(claim, "metadata.ownerReferences").iter().any(|owner| {
+        let (name, pod) = (meta::name(claim), text(owner, "name"));
+        flag(owner, "controller")
+            && text(owner, "kind") == "Pod"
+            && name.starts_with(&format!("{pod}-"))
+            && !name.ends_with(&format!("-{pod}"))
+    })
 }
 
 /// Returns the test for objects that a controller replaces, if the resource has such objects.
@@ -55,6 +93,19 @@ fn replaceable_test(group: &str, resource: &str) -> Option<fn(&Value) -> bool> {
 pub(super) fn is_component(user: &str) -> bool {
     matches!(user, CONTROLLERS | "system:kube-scheduler" | "system:apiserver")
         || user.starts_with("system:node:")
+}
+
+/// Returns whether a field manager may be a part of the cluster. Most built-in controllers send no name.
+pub(super) fn is_component_manager(manager: &str) -> bool {
+    matches!(
+        manager,
+        "kube-controller-manager"
+            | "kube-scheduler"
+            | "kubelet"
+            | "trireme"
+            | "roll-on-change-controller"
+            | "unknown"
+    )
 }
 
 /// Time after which a user may have one more change recorded.
@@ -107,6 +158,23 @@ mod tests {
             ("discovery.k8s.io", "endpointslices", slice("staff"), true),
         ] {
             assert_eq!(has_history(group, resource, &object), expected, "{resource} {object}");
+        }
+    }
+
+    #[test]
+    fn only_objects_without_a_part_of_the_user_are_derived() {
+        let owner = json!({"kind": "Pod", "name": "db-0", "controller": true});
+        let claim = |name: &str| json!({"metadata": {"name": name, "ownerReferences": [owner]}});
+        for (resource, object, expected) in [
+            ("persistentvolumeclaims", claim("db-0-scratch"), true),
+            ("persistentvolumeclaims", claim("data-db-0"), false),
+            ("serviceaccounts", json!({"metadata": {"name": "default"}}), true),
+            ("serviceaccounts", json!({"metadata": {"name": "default"}, "imagePullSecrets": [1]}), false),
+            ("serviceaccounts", json!({"metadata": {"name": "default", "annotations": {"a": "b"}}}), false),
+            ("configmaps", json!({"metadata": {"name": "kube-root-ca.crt"}, "data": {"ca.crt": ""}}), true),
+            ("configmaps", json!({"metadata": {"name": "default"}}), false),
+        ] {
+            assert_eq!(is_derived("", resource, &object), expected, "{object}");
         }
     }
 

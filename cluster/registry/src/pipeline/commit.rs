@@ -14,7 +14,7 @@ use super::{Valid, Writer};
 use crate::alloc;
 use crate::convert;
 use crate::failure::{Failure, write_error_status};
-use crate::history::History;
+use crate::history::{self, History};
 use crate::storage::{Applied, Consistency, Object, Revision, View, WriteError, read_error_status};
 use crate::write::{Stored, TxnAdditions, Write, encoded};
 
@@ -65,7 +65,7 @@ impl Valid {
         if write.dry_run {
             return Ok(Committed::now(put.value, true, self.warnings));
         }
-        self.additions.ops.extend(writer.history.changed(write, None, &self.object));
+        self.additions.ops.extend(writer.history.created(write, &self.object, &put));
         drop(self.object);
         let guard = Guard::Absent { key };
         let op = Op::Put(put);
@@ -103,7 +103,7 @@ impl Valid {
             alloc::release(write.storage, view, &old.value, &mut additions);
             Op::Delete { key }
         } else {
-            additions.ops.extend(writer.history.changed(write, Some(&old.value), &self.object));
+            writer.history.updated(write, view, &old, &self.object, &put, &mut additions);
             Op::Put(put)
         };
         let guard = old.guard();
@@ -153,11 +153,14 @@ impl Writer {
         write: &Write<'_>,
         old: &Object,
         next: Value,
-        additions: TxnAdditions,
+        mut additions: TxnAdditions,
     ) -> Result<Bytes, Failure> {
         let put = converted_put(self, write, old.key.to_string(), &next).await?;
         if write.dry_run {
             return Ok(with_version(&put, old.revision));
+        }
+        if history::is_tracked(write, &next) {
+            History::pass_over(&self.store.local_view().await?, old, &put, &mut additions);
         }
         let priority = priority_of_update(write, &next);
         drop(next);
@@ -201,14 +204,16 @@ async fn propose(
     guards.extend(write.fence.cloned());
     let mut ops = vec![op];
     ops.extend(additions.ops);
-    let txn = Txn { guards, ops };
-    let without_entry = History::without_entry(&txn);
-    let mut outcome = writer.propose(txn, priority).await;
-    if outcome.as_ref().is_err_and(|error| writer.history.may_have_caused(error))
-        && let Some(txn) = without_entry
-    {
-        outcome = Box::pin(writer.propose(txn, priority)).await;
-    }
+    let mut txn = Txn { guards, ops };
+    let outcome = loop {
+        let fallback = History::fallback(&txn);
+        let outcome = writer.propose(txn, priority).await;
+        let may_help = outcome.as_ref().is_err_and(|error| writer.history.may_have_caused(error));
+        match fallback {
+            Some(smaller) if may_help => txn = smaller,
+            _ => break outcome,
+        }
+    };
     outcome.map_err(|error| match error {
         WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
         WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),

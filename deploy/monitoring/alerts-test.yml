@@ -116,3 +116,14 @@ tests:
       - expr: ALERTS
         eval_time: 2h
         exp_samples: [{labels: 'ALERTS{alertname="TriremeFencingWithdrawn",alertstate="firing",instance="bad",severity="warning"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'trireme_history_trimmed_timestamp_seconds{instance="bad"}', values: 0x70 3600x49}
+      - {series: 'trireme_history_trimmed_timestamp_seconds{instance="good"}', values: 0x120}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 1h
+        exp_samples: []
+      - expr: ALERTS
+        eval_time: 2h
+        exp_samples: [{labels: 'ALERTS{alertname="TriremeHistoryTooShort",alertstate="firing",severity="warning"}', value: 1}]

@@ -79,3 +79,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} has not archived its logs for 10 minutes. The agent's log has the reason."
+      - alert: TriremeHistoryTooShort
+        expr: time() - max(trireme_history_trimmed_timestamp_seconds > 0) < 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The history is complete for less than a day, so `trireme undo` may lack a change. Raise --history-max-bytes, or free space in the store."

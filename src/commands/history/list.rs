@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use api::json::Value;
-use api::value::{items, text};
+use api::value::{flag, items, text};
 use undo::{Cluster, ObjectName, comparable};
 
 use super::diff::{printable, unified};
@@ -45,7 +45,8 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options) -> Result<()> {
-    let entries = undo::history(cluster, object).await.map_err(error)?;
+    let list = cluster.send("GET", &object.view_path("history"), None).await.map_err(error)?;
+    let entries = items(&list, "items");
     if options.output.is_structured() {
         return options.output.print(&entries);
     }
@@ -54,7 +55,10 @@ async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options
         let place = place.map(|name| format!(" in the namespace {name}")).unwrap_or_default();
         println!("No changes of {object}{place} are recorded.");
     }
-    for entry in &entries {
+    for entry in entries {
+        if let Some(reason) = entry["gapAfter"].as_str() {
+            println!("Gap after revision {}: {}.\n", entry["revision"], printable(reason));
+        }
         let client = Some(text(entry, "client")).filter(|client| !matches!(*client, "" | "unknown"));
         let client = client.map(|client| format!(" ({client})")).unwrap_or_default();
         let [time, verb, user] = ["time", "verb", "user"].map(|name| text(entry, name));
@@ -68,6 +72,7 @@ async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options
         let [before, after] = ["before", "after"].map(|side| comparable(entry[side].clone()));
         println!("{}", unified(&before, &after, options.selection.show_secrets)?);
     }
+    print_reach(&list);
     Ok(())
 }
 
@@ -86,16 +91,32 @@ async fn print_deleted(cluster: &Cluster, options: &Options) -> Result<()> {
     }
     if deleted.is_empty() {
         println!("No deleted objects are recorded.");
+        print_reach(&list);
         return Ok(());
     }
-    let mut rows = table(&["NAMESPACE", "OBJECT", "DELETED", "BY"]);
+    let mut rows = table(&["NAMESPACE", "OBJECT", "DELETED", "BY", "REVISION"]);
     for item in deleted {
         let object: ObjectName = api::json::from_value(Value::clone(item))?;
-        let cells = [object.namespace.as_str(), &object.to_string(), text(item, "time"), text(item, "user")];
+        let name = format!("{object}{}", if flag(item, "replaced") { " (replaced)" } else { "" });
+        let revision = item["revision"].to_string();
+        let cells = [object.namespace.as_str(), &name, text(item, "time"), text(item, "user"), &revision];
         rows.add_row(cells.map(printable));
     }
     println!("{rows}");
+    print_reach(&list);
     Ok(())
+}
+
+/// Prints nothing for a server of release 0.3, which reports no reach.
+fn print_reach(list: &Value) {
+    if let Some(since) = list["reach"]["since"].as_str() {
+        let reason = if flag(list, "reach.trimmed") {
+            " Some earlier entries were trimmed to save space."
+        } else {
+            ""
+        };
+        println!("The history reaches back to {}.{reason}", printable(since));
+    }
 }
 
 async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {

@@ -23,6 +23,9 @@ pub struct Args {
     /// Number of paired measurements.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u8).range(1..))]
     pairs: u8,
+    /// Measures only this kind of write.
+    #[arg(long, value_parser = ["update", "delete", "create"])]
+    only: Option<String>,
 }
 
 /// Prints the ratios of the servers with a history to those without.
@@ -37,6 +40,9 @@ pub async fn run(args: Args) -> Result<()> {
         loops::prepare(&side.target, Work::Update).await?;
     }
     for (name, work) in [("update", Work::Update), ("delete", Work::Delete), ("create", Work::Create)] {
+        if args.only.as_deref().is_some_and(|only| only != name) {
+            continue;
+        }
         let mut pairs = Vec::new();
         for pair in 0..usize::from(args.pairs) {
             // Each side goes first in half of the pairs.

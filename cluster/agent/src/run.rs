@@ -34,7 +34,7 @@ use crate::pod_cleanup::PodCleanup;
 use crate::pod_worker::{
     ContainerManager, ContainerStopper, EffectExecutor, Prober, ProxyWaiter, SandboxManager, WorkerStarter,
 };
-use crate::pressure::{EvictionManager, Pressures};
+use crate::pressure::{EvictionManager, Pressures, disk_reserve};
 use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageHistory};
 use crate::sources::Sources;
 use crate::stall::{StallMonitor, StallState};
@@ -127,7 +127,8 @@ impl Agent {
         let workers = PodWorkers::default();
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
-            kept_volumes: KeptVolumes::new(&layout, cfg.volume_retention, &cfg.registry)?,
+            kept_volumes: KeptVolumes::new(&layout, cfg.volume_retention, &cfg.registry)?
+                .with_reserve(&cfg.data_dir, disk_reserve(&cfg.eviction, &cfg.images.gc)),
             sources: Sources::new(client.clone(), cfg.servers.clone(), layout.object_copies()),
             services: follow_services(&client, &cfg.data_dir),
             disk_usage: Arc::new(DiskUsageProvider::new(
@@ -215,7 +216,7 @@ impl Agent {
             () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
             () = self.eviction_manager().run() => ended(shutdown, "pressure"),
             () = images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes) => ended(shutdown, "image GC"),
-            () = self.kept_volumes.run(Some(&cfg.data_dir)) => ended(shutdown, "kept volumes"),
+            () = self.kept_volumes.run() => ended(shutdown, "kept volumes"),
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
             () = manager.run() => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),

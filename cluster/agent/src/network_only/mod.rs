@@ -77,7 +77,7 @@ impl NetworkOnly {
             let serving = server.start(self.listen, self.tls.clone(), shutdown.clone()).await?;
             tokio::select! {
                 () = serving => Ok(()),
-                () = kept.run(None) => Err(AgentError::PartEnded("kept volumes")),
+                () = kept.run() => Err(AgentError::PartEnded("kept volumes")),
                 () = plugin.serve(listener) => Err(AgentError::PartEnded("CNI plugin")),
                 () = self.publish_port() => Err(AgentError::PartEnded("node annotation")),
                 error = self.keep_files(socket) => Err(error),

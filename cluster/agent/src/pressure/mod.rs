@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use crate::disk_usage::DiskUsageProvider;
 use crate::events::EventRecorder;
-use crate::images::ImageManager;
+use crate::images::{ImageManager, gc};
 use crate::logs::LogHistory;
 use crate::metrics::Metrics;
 use crate::pod::input::Input;
@@ -31,7 +31,7 @@ use crate::pod::spec::Role;
 use crate::pod::state::{FailureCause, PodFailure};
 use crate::pod::workers::{PodView, PodWorkers, WorkerHandle};
 use crate::pod::{qos, spec, total};
-use crate::volumes::KeptVolumes;
+use crate::volumes::{DiskReserve, KeptVolumes};
 use observe::MemoryStalls;
 use plan::{History, Observations, Relief};
 use rank::{Amounts, ContainerUsage, Usage};
@@ -66,6 +66,24 @@ impl Pressures {
         let all = [("MemoryPressure", self.memory), ("DiskPressure", self.disk), ("PIDPressure", self.pid)];
         all.into_iter().filter(|(_, is)| *is).map(|(name, _)| name).collect()
     }
+}
+
+/// Returns the free space below which the eviction manager or the image garbage collection removes kept data. Assumes that
+/// images and volumes share a disk.
+pub fn disk_reserve(settings: &Eviction, images: &gc::Policy) -> DiskReserve {
+    let thresholds = settings.thresholds.clone();
+    // On a shared disk, the percentage does not refer to the capacity. Otherwise the usage is rounded up.
+    let percent = if images.shared_disk { 0 } else { 101u64.saturating_sub(images.high_percent.into()) };
+    Arc::new(move |bytes: u64, inodes: u64| {
+        let highest = |signals: [Signal; 2], capacity: u64| {
+            let relevant = thresholds.iter().filter(|threshold| signals.contains(&threshold.signal));
+            relevant.map(|threshold| threshold.minimum.of(capacity)).max().unwrap_or(0)
+        };
+        (
+            highest([Signal::NodeFsAvailable, Signal::ImageFsAvailable], bytes).max(bytes / 100 * percent),
+            highest([Signal::NodeFsInodesFree, Signal::ImageFsInodesFree], inodes),
+        )
+    })
 }
 
 /// Evicts pods when the node runs out of resources.

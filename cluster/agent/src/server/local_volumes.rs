@@ -1,27 +1,33 @@
 //! Directories of local volumes, for the cluster's provisioner.
 //!
 //! - `PUT /localVolumes/NAME` creates one, and returns its `path`.
-//! - `DELETE /localVolumes/NAME` removes it; with `keep=true`, its data is kept for a time.
+//! - `DELETE /localVolumes/NAME` removes it; with `keep=true`, its data is kept for a time. With `withdraw=true`, it only
+//!   takes back an unfinished restore or copy.
 //! - `PUT /localVolumes/NAME/restore` moves kept data back, or returns the reason in `missing`. It has a path of its own, because
 //!   release 0.2 would ignore a parameter and create an empty directory.
+//! - `PUT /localVolumes/NAME/copy?of=SOURCE` creates it as a copy. It returns `pending` until it answers like a restore.
+//! - `GET /localVolumes/NAME/kept` returns the state of its data; with `copy=true`, also a `copyProblem`.
+//! - `DELETE /localVolumes/NAME/kept` erases its kept data.
 
 use std::io;
 
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::put;
+use axum::routing::{get, put};
 use http::{StatusCode, Uri};
 use serde_json::{Value, json};
 
 use super::response::{self, Query, text};
-use crate::volumes::KeptVolumes;
+use crate::volumes::{CopyProgress, KeptVolumes};
 
 /// Returns the routes below `/localVolumes`.
 pub fn router<S>(volumes: KeptVolumes) -> Router<S> {
     Router::new()
         .route("/{name}", put(create).delete(delete))
         .route("/{name}/restore", put(restore))
+        .route("/{name}/copy", put(copy))
+        .route("/{name}/kept", get(report).delete(purge))
         .with_state(volumes)
 }
 
@@ -30,12 +36,41 @@ async fn create(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
 }
 
 async fn delete(volumes: State<KeptVolumes>, name: Path<String>, uri: Uri) -> Response {
-    let keeps_data = Query::of(&uri).flag(&["keep"]);
+    let query = Query::of(&uri);
+    if query.flag(&["withdraw"]) {
+        return respond(volumes.withdraw(&name).await.map(|()| json!({})));
+    }
+    let keeps_data = query.flag(&["keep"]);
     respond(volumes.delete(&name, keeps_data).await.map(|()| json!({})))
 }
 
 async fn restore(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
     respond(volumes.restore(&name).await.map(|outcome| json!({ "missing": outcome.err() })))
+}
+
+async fn copy(volumes: State<KeptVolumes>, name: Path<String>, uri: Uri) -> Response {
+    let query = Query::of(&uri);
+    respond(volumes.copy(&name, query.get("of").unwrap_or_default()).await.map(|progress| match progress {
+        CopyProgress::Pending => json!({ "pending": true }),
+        CopyProgress::Done => json!({}),
+        CopyProgress::Failed(reason) => json!({ "missing": reason }),
+    }))
+}
+
+async fn report(volumes: State<KeptVolumes>, name: Path<String>, uri: Uri) -> Response {
+    let mut outcome = volumes.report(&name).await.map(|found| json!(found));
+    if Query::of(&uri).flag(&["copy"])
+        && let Ok(body) = &mut outcome
+        && body["state"] != "missing"
+        && let Some(problem) = volumes.copy_problem(&name).await
+    {
+        body["copyProblem"] = problem.to_string().into();
+    }
+    respond(outcome)
+}
+
+async fn purge(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
+    respond(volumes.purge(&name).await.map(|purged| json!(purged)))
 }
 
 fn respond(result: io::Result<Value>) -> Response {

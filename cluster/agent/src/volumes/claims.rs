@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
+use api::annotations::{COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
@@ -214,7 +214,7 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
 fn check_restored(volume: &PersistentVolume, name: String) -> Result<(), ClaimError> {
     match volume.metadata.annotations.as_ref().and_then(|all| all.get(RESTORE_DATA)).map(String::as_str) {
         None | Some(DATA_RESTORED) => Ok(()),
-        Some(DATA_REQUESTED) => Err(ClaimError::Restoring(name)),
+        Some(DATA_REQUESTED | COPY_REQUESTED) => Err(ClaimError::Restoring(name)),
         Some(reason) => Err(ClaimError::NotRestored { volume: name, reason: reason.to_owned() }),
     }
 }

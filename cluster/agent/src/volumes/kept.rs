@@ -3,6 +3,7 @@
 //! The data is in `local-volumes/.kept`, on the disk of the volumes. Only root can enter that directory, and no volume can
 //! have its name, also in release 0.2. Each change of state is one synced rename, and there is no other state.
 
+use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -12,9 +13,10 @@ use std::time::Duration;
 
 use prometheus::{IntGauge, Registry};
 use runtime::remove_tree;
+use serde::Serialize;
 use tokio::sync::{Mutex, Notify};
 
-use super::kept_entry::{self, Entry, State};
+use super::kept_entry::{self, Directory, Entry, Location, State};
 use super::layout::Layout;
 use super::local;
 use crate::blocking;
@@ -26,15 +28,45 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Free share of a disk to which the agent's eviction thresholds do not apply. A kubelet starts to free space at 15 %.
 const FREE_PERCENT: u64 = 20;
 
+/// Maps the bytes and inodes of a disk to the free bytes and inodes below which kept data is evicted.
+pub type DiskReserve = Arc<dyn Fn(u64, u64) -> (u64, u64) + Send + Sync>;
+
+/// State of a volume's data, as a restore would find it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DataReport {
+    state: &'static str,
+    reason: Option<&'static str>,
+    expires: Option<String>,
+    path: PathBuf,
+    /// The node keeps the data of deleted volumes at all.
+    keeps_data: bool,
+}
+
+/// Outcome of a purge.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Purged {
+    pub(super) erased: bool,
+    /// The volume has a directory, which was left alone.
+    in_place: bool,
+}
+
 /// Creates and deletes the node's local volumes, and keeps the data of deleted ones.
 #[derive(Clone)]
 pub struct KeptVolumes {
-    layout: Layout,
+    pub(super) layout: Layout,
     retention: Duration,
     /// Held while data is removed, so that no more is removed for space that is about to be free.
     removal: Arc<Mutex<()>>,
     changed: Arc<Notify>,
     count: IntGauge,
+    /// A path on the disk that the eviction manager monitors, and the reserve of that disk.
+    monitored: Option<(PathBuf, DiskReserve)>,
+    /// Held while a copy runs.
+    pub(super) copy_turn: Arc<Mutex<()>>,
+    /// Reasons of failed copies that have not been reported yet, by volume.
+    pub(super) copy_failures: Arc<parking_lot::Mutex<HashMap<String, String>>>,
 }
 
 impl KeptVolumes {
@@ -48,7 +80,15 @@ impl KeptVolumes {
             removal: Arc::default(),
             changed: Arc::default(),
             count,
+            monitored: None,
+            copy_turn: Arc::default(),
+            copy_failures: Arc::default(),
         })
+    }
+
+    /// Declares that the eviction manager keeps `reserve` free on the disk of `path`.
+    pub fn with_reserve(self, path: &Path, reserve: DiskReserve) -> Self {
+        Self { monitored: Some((path.to_owned(), reserve)), ..self }
     }
 
     /// Creates a volume's directory and returns its path. On a full disk, kept data makes room for it.
@@ -82,6 +122,51 @@ impl KeptVolumes {
         self.on_volume(volume, Self::move_back).await
     }
 
+    /// Takes back an unfinished restore or copy. Data that is already in place is kept again, and nothing is erased.
+    pub async fn withdraw(&self, volume: &str) -> io::Result<()> {
+        self.on_volume(volume, |kept, volume| {
+            let dir = local::volume_dir(&kept.layout, volume)?;
+            local::interrupt_copy(&mut kept.layout.local.lock(), &dir);
+            if kept.locate(volume)? == Location::InPlace { kept.keep(volume) } else { Ok(()) }
+        })
+        .await
+    }
+
+    /// Returns the state of a volume's data.
+    pub async fn report(&self, volume: &str) -> io::Result<DataReport> {
+        self.on_volume(volume, |kept, volume| {
+            let _guard = kept.layout.local.lock();
+            let (state, reason, expires) = match kept.locate(volume)? {
+                Location::Kept(entry) => ("kept", None, Some(api::meta::time(entry.expiry(kept.retention)))),
+                Location::InPlace => ("inPlace", None, None),
+                Location::Missing(reason) => ("missing", Some(reason), None),
+            };
+            let path = local::volume_dir(&kept.layout, volume)?;
+            Ok(DataReport { state, reason, expires, path, keeps_data: !kept.retention.is_zero() })
+        })
+        .await
+    }
+
+    /// Erases the kept data of a volume and unfinished copies of it, but not its directory. Returns when the files are gone.
+    pub async fn purge(&self, volume: &str) -> io::Result<Purged> {
+        let removal = self.removal.clone().lock_owned().await;
+        self.on_volume(volume, move |kept, volume| {
+            let _removal = removal;
+            let dir = local::volume_dir(&kept.layout, volume)?;
+            let mut erased = false;
+            remove_tree(&local::removed_dir(&kept.layout, volume))?;
+            while let Some(entry) = kept.entries()?.into_iter().find(|entry| entry.has_files_of(volume)) {
+                let Some(marked) = kept.give_up(&entry, State::Expired)? else { continue };
+                remove_tree(&kept.path(&marked))?;
+                kept.sync()?;
+                tracing::info!(volume, "data of a deleted volume purged");
+                erased = true;
+            }
+            Ok(Purged { erased, in_place: dir.try_exists()? })
+        })
+        .await
+    }
+
     /// Removes the oldest kept data, if that frees space on the disk of `path`. If a removal is in progress, only waits for
     /// it. Returns whether the caller has to measure the disk again.
     pub async fn evict_oldest(&self, path: &Path) -> bool {
@@ -99,16 +184,14 @@ impl KeptVolumes {
         evicted.inspect_err(|error| tracing::warn!(%error, "data of deleted volumes not removed")) == Ok(true)
     }
 
-    /// Removes expired data, and keeps room on the disk. `monitored`: a path on the disk for which the eviction manager does
-    /// the latter. Never returns.
-    pub async fn run(&self, monitored: Option<&Path>) {
+    /// Removes expired data, and keeps room on the disk unless the eviction manager does. Never returns.
+    pub async fn run(&self) {
         loop {
             let kept = self.clone();
             let removal = self.removal.clone().lock_owned().await;
-            let monitored = monitored.map(Path::to_owned);
             let clean = move || {
                 let _removal = removal;
-                kept.clean(monitored.as_deref())
+                kept.clean()
             };
             let pause = blocking::run(clean).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "data of deleted volumes not removed");
@@ -122,10 +205,10 @@ impl KeptVolumes {
     }
 
     /// Runs blocking work on one volume, and then wakes [`Self::run`].
-    async fn on_volume<T: Send + 'static>(
+    pub(super) async fn on_volume<T: Send + 'static>(
         &self,
         volume: &str,
-        work: fn(&Self, &str) -> io::Result<T>,
+        work: impl FnOnce(&Self, &str) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let kept = self.clone();
         let volume = volume.to_owned();
@@ -137,7 +220,11 @@ impl KeptVolumes {
         self.layout.local_volumes().join(".kept")
     }
 
-    fn path(&self, entry: &Entry) -> PathBuf {
+    pub(super) fn create_dir(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(self.dir())
+    }
+
+    pub(super) fn path(&self, entry: &Entry) -> PathBuf {
         self.dir().join(entry.file_name())
     }
 
@@ -156,6 +243,14 @@ impl KeptVolumes {
         Ok(entries)
     }
 
+    pub(super) fn locate(&self, volume: &str) -> io::Result<Location> {
+        let directory = match fs::read_dir(local::volume_dir(&self.layout, volume)?) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Directory::Absent,
+            listed => listed?.next().map_or(Directory::Empty, |_| Directory::Filled),
+        };
+        Ok(kept_entry::locate(&self.entries()?, volume, directory))
+    }
+
     fn sync(&self) -> io::Result<()> {
         [self.dir(), self.layout.local_volumes()].iter().try_for_each(|dir| File::open(dir)?.sync_all())
     }
@@ -165,7 +260,7 @@ impl KeptVolumes {
     }
 
     fn keep(&self, volume: &str) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
+        self.create_dir()?;
         // The order of a volume's deletions must not depend on the clock.
         let earlier = self.entries()?.into_iter().rfind(|entry| entry.volume == volume);
         let deleted_ms = now_ms().max(earlier.map_or(0, |entry| entry.deleted_ms + 1));
@@ -174,7 +269,7 @@ impl KeptVolumes {
         self.sync()?;
         tracing::info!(volume, retention = ?self.retention, "volume deleted, data kept");
         // An interrupted erasure may have left files.
-        local::remove(&self.layout, volume)
+        remove_tree(&local::removed_dir(&self.layout, volume))
     }
 
     fn erase(&self, volume: &str) -> io::Result<()> {
@@ -188,25 +283,21 @@ impl KeptVolumes {
     fn move_back(&self, volume: &str) -> io::Result<Result<(), &'static str>> {
         let dir = local::volume_dir(&self.layout, volume)?;
         {
-            let _guard = self.layout.local.lock();
-            let entries = self.entries()?;
-            let entry = match kept_entry::find(&entries, volume) {
-                Ok(entry) => entry,
-                Err(reason) => return Ok(if dir.try_exists()? { Ok(()) } else { Err(reason) }),
+            let mut copy = self.layout.local.lock();
+            let entry = match self.locate(volume)? {
+                Location::Kept(entry) => entry,
+                Location::InPlace => return Ok(Ok(())),
+                Location::Missing(reason) => return Ok(Err(reason)),
             };
             local::check_unused(&self.layout, volume)?;
-            // The data replaces an empty directory. Files in the directory are newer than the kept ones.
-            match fs::rename(self.path(entry), &dir) {
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists
-                    ) =>
-                {
-                    return Ok(Ok(()));
-                }
-                other => other?,
+            // A repeated request must not take an earlier deletion for the last one.
+            for earlier in self.entries()?.iter().filter(|other| other.volume == volume && **other != entry) {
+                local::interrupt_copy(&mut copy, &self.path(earlier));
+                fs::rename(self.path(earlier), self.path(&Entry::leftover(volume, earlier.deleted_ms)))?;
             }
+            local::interrupt_copy(&mut copy, &self.path(&entry));
+            // The data replaces an empty directory.
+            fs::rename(self.path(&entry), &dir)?;
         }
         tracing::info!(volume, "data of a deleted volume restored");
         self.sync().map(Ok)
@@ -216,7 +307,8 @@ impl KeptVolumes {
     fn give_up(&self, entry: &Entry, state: State) -> io::Result<Option<Entry>> {
         let marked = Entry { state, ..entry.clone() };
         let renamed = {
-            let _guard = self.layout.local.lock();
+            let mut copy = self.layout.local.lock();
+            local::interrupt_copy(&mut copy, &self.path(entry));
             fs::rename(self.path(entry), self.path(&marked))
         };
         match renamed {
@@ -249,23 +341,38 @@ impl KeptVolumes {
         Ok(true)
     }
 
-    fn is_short_of_space(&self) -> io::Result<bool> {
+    /// Returns the reserve of the eviction manager, if it monitors the disk of the volumes.
+    fn monitored_reserve(&self) -> io::Result<Option<&DiskReserve>> {
+        let Some((path, reserve)) = &self.monitored else { return Ok(None) };
+        Ok(self.is_on_disk_of(path)?.then_some(reserve))
+    }
+
+    /// Returns whether the disk can take this much more before kept data is evicted.
+    pub(super) fn has_room(&self, bytes: u64, inodes: u64) -> io::Result<bool> {
         let disk = rustix::fs::statvfs(self.layout.local_volumes())?;
-        Ok(disk.f_bavail < disk.f_blocks / 100 * FREE_PERCENT
-            || disk.f_favail < disk.f_files / 100 * FREE_PERCENT)
+        let capacity = disk.f_blocks * disk.f_frsize;
+        let (free_bytes, free_inodes) = match self.monitored_reserve()? {
+            Some(reserve) => reserve(capacity, disk.f_files),
+            None => (capacity / 100 * FREE_PERCENT, disk.f_files / 100 * FREE_PERCENT),
+        };
+        // File systems without a limit for inodes report none.
+        Ok(disk.f_bavail * disk.f_frsize >= free_bytes.saturating_add(bytes)
+            && (disk.f_files == 0 || disk.f_favail >= free_inodes.saturating_add(inodes)))
     }
 
     /// Removes data that is due, also after an interrupted removal. Returns the time until the next check; `None` without data.
-    fn clean(&self, monitored: Option<&Path>) -> io::Result<Option<Duration>> {
+    fn clean(&self) -> io::Result<Option<Duration>> {
         let time_left = |entry: &Entry| entry.time_left(self.retention, now_ms());
         for entry in self.entries()?.iter().filter(|entry| entry.is_kept() && time_left(entry).is_zero()) {
             self.give_up(entry, State::Expired)?;
         }
         let entries = self.entries()?;
-        entries.iter().filter(|entry| !entry.is_kept() && entry.has_data).for_each(|e| self.remove_data(e));
+        let copy = self.layout.local.lock().clone();
+        let is_due = |entry: &&Entry| !entry.is_kept() && entry.has_data && !copy.contains(&self.path(entry));
+        entries.iter().filter(is_due).for_each(|entry| self.remove_data(entry));
         kept_entry::surplus_records(&entries).try_for_each(|entry| fs::remove_file(self.path(entry)))?;
-        if !monitored.map_or(Ok(false), |path| self.is_on_disk_of(path))? {
-            while self.is_short_of_space()? && self.evict_one()? {}
+        if self.monitored_reserve()?.is_none() {
+            while !self.has_room(0, 0)? && self.evict_one()? {}
         }
         let entries = self.entries()?;
         self.count.set(entries.iter().filter(|entry| entry.is_kept()).count() as i64);
@@ -274,7 +381,7 @@ impl KeptVolumes {
     }
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
 }
 
@@ -286,7 +393,9 @@ mod tests {
     fn open(dir: &Path, retention: Duration) -> KeptVolumes {
         let layout = Layout::new(dir);
         layout.prepare_local_volumes().unwrap();
-        KeptVolumes::new(&layout, retention, &Registry::new()).unwrap()
+        KeptVolumes::new(&layout, retention, &Registry::new())
+            .unwrap()
+            .with_reserve(dir, Arc::new(|_, _| (0, 0)))
     }
 
     /// Creates a volume with one file, and deletes it. Returns the path of the file.
@@ -306,20 +415,53 @@ mod tests {
         let file = fill_and_delete(&open(root.path(), VOLUME_RETENTION), "a", true).await;
         let kept = open(root.path(), VOLUME_RETENTION);
         assert_eq!(fs::metadata(kept.dir()).unwrap().mode() & 0o777, 0o700);
-        assert_eq!((kept.clean(Some(root.path())).unwrap(), kept.count.get()), (Some(CHECK_INTERVAL), 1));
+        assert_eq!((kept.clean().unwrap(), kept.count.get()), (Some(CHECK_INTERVAL), 1));
         kept.create("a").await.unwrap();
         for _ in 0..2 {
             assert_eq!(kept.restore("a").await.unwrap(), Ok(()));
             assert_eq!(fs::read_to_string(&file).unwrap(), "a");
         }
-        assert_eq!((kept.clean(Some(root.path())).unwrap(), kept.count.get()), (None, 0));
+        assert_eq!((kept.clean().unwrap(), kept.count.get()), (None, 0));
         kept.delete("a", true).await.unwrap();
         fs::write(kept.create("a").await.unwrap().join("rows"), "newer").unwrap();
-        assert_eq!(kept.restore("a").await.unwrap(), Ok(()));
-        assert_eq!(fs::read_to_string(&file).unwrap(), "newer");
+        assert!(kept.restore("a").await.unwrap().unwrap_err().contains("other files"));
+        assert_eq!(kept.report("a").await.unwrap().state, "missing");
+        kept.withdraw("a").await.unwrap();
+        assert_eq!(kept.entries().unwrap().len(), 1, "the other files do not hide the kept ones");
+        kept.delete("a", true).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(kept.restore("a").await.unwrap(), Ok(()));
+            assert_eq!(fs::read_to_string(&file).unwrap(), "newer");
+        }
         for bad in ["", "..", "a/b", ".kept"] {
             assert!(kept.restore(bad).await.is_err() && kept.delete(bad, true).await.is_err(), "{bad}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_purge_erases_kept_data_and_leaves_restored_data() {
+        let root = tempfile::tempdir().unwrap();
+        let kept = open(root.path(), VOLUME_RETENTION);
+        let file = fill_and_delete(&kept, "a", true).await;
+        kept.restore("a").await.unwrap().unwrap();
+        assert!(kept.purge("a").await.unwrap().in_place && file.exists());
+        kept.withdraw("a").await.unwrap();
+        assert!(kept.report("a").await.unwrap().expires.is_some());
+        for expected in [true, false] {
+            assert_eq!(kept.purge("a").await.unwrap().erased, expected);
+            assert_eq!(fs::read_dir(kept.dir()).unwrap().count(), 0);
+        }
+    }
+
+    #[test]
+    fn only_the_running_copy_keeps_its_scratch_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let kept = open(root.path(), VOLUME_RETENTION);
+        let dirs = [1, 2].map(|ms| kept.path(&Entry::leftover("a", ms)));
+        dirs.iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
+        kept.layout.local.lock().push(dirs[1].clone());
+        kept.clean().unwrap();
+        assert_eq!(dirs.map(|dir| dir.is_dir()), [false, true]);
     }
 
     #[tokio::test]
@@ -331,7 +473,7 @@ mod tests {
         }
         assert!(!kept.evict_oldest(Path::new("/proc")).await, "another disk gains nothing");
         assert!(kept.evict_oldest(root.path()).await);
-        kept.clean(Some(root.path())).unwrap();
+        kept.clean().unwrap();
         let with_data = |kept: &KeptVolumes| {
             let entries = kept.entries().unwrap().into_iter().filter(|entry| entry.has_data);
             entries.map(|entry| entry.volume).collect::<String>()
@@ -339,7 +481,7 @@ mod tests {
         assert_eq!(with_data(&kept), "b");
         let kept = open(root.path(), Duration::ZERO);
         fill_and_delete(&kept, "e", true).await;
-        assert_eq!((kept.clean(Some(root.path())).unwrap(), with_data(&kept)), (None, String::new()));
+        assert_eq!((kept.clean().unwrap(), with_data(&kept)), (None, String::new()));
         for (volume, reason) in [("a", "space"), ("b", "expired"), ("c", "not kept"), ("e", "not kept")] {
             assert!(kept.restore(volume).await.unwrap().unwrap_err().contains(reason), "{volume}");
             assert!(

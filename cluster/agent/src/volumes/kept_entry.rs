@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 /// Number of removed volumes for which the reason of the removal is remembered.
 const MAX_RECORDS: usize = 1000;
 
@@ -40,6 +42,17 @@ impl Entry {
         let volume = parts.next()?;
         let (state, _) = STATES.into_iter().find(|(_, text)| *text == state)?;
         Some(Entry { deleted_ms, volume: volume.to_owned(), state, has_data })
+            .filter(|entry| entry.file_name() == name)
+    }
+
+    /// Returns an entry for files of a volume that are never restored. No volume has its name, which starts with a dot.
+    pub fn leftover(volume: &str, deleted_ms: u64) -> Entry {
+        Entry { deleted_ms, volume: format!(".{volume}"), state: State::Expired, has_data: true }
+    }
+
+    /// Returns whether the entry has files of a volume, also as a leftover.
+    pub fn has_files_of(&self, volume: &str) -> bool {
+        self.has_data && self.volume.trim_start_matches('.') == volume
     }
 
     pub fn file_name(&self) -> String {
@@ -48,6 +61,12 @@ impl Entry {
 
     pub fn is_kept(&self) -> bool {
         self.state == State::Kept
+    }
+
+    /// Returns the time at which the data expires.
+    pub fn expiry(&self, retention: Duration) -> Timestamp {
+        let since_epoch = Duration::from_millis(self.deleted_ms).saturating_add(retention);
+        Timestamp::UNIX_EPOCH.saturating_add(since_epoch).unwrap_or(Timestamp::MAX)
     }
 
     /// Returns the time until the data expires.
@@ -61,16 +80,39 @@ pub(super) fn surplus_records(entries: &[Entry]) -> impl Iterator<Item = &Entry>
     entries.iter().rev().filter(|entry| !entry.has_data).skip(MAX_RECORDS)
 }
 
-/// Returns the newest kept data of a volume, or the reason why there is none. `entries` are sorted.
-pub(super) fn find<'e>(entries: &'e [Entry], volume: &str) -> Result<&'e Entry, &'static str> {
+/// State of the directory with a volume's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Directory {
+    Absent,
+    Empty,
+    Filled,
+}
+
+/// Location of a volume's data.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Location {
+    Kept(Entry),
+    InPlace,
+    /// The data cannot be restored, for this reason.
+    Missing(&'static str),
+}
+
+/// Returns the location of a volume's data. `entries` are sorted.
+///
+/// A restore leaves no entry of its volume. So a directory beside an entry was created after the deletion, and lacks the data.
+pub(super) fn locate(entries: &[Entry], volume: &str, directory: Directory) -> Location {
     // Only the last deletion counts: data of an earlier one would be outdated.
     match entries.iter().rfind(|entry| entry.volume == volume) {
-        Some(entry) if entry.is_kept() => Ok(entry),
-        Some(Entry { state: State::Evicted, .. }) => {
-            Err("the data was removed because the disk needed the space")
+        Some(entry) if entry.is_kept() && directory == Directory::Filled => {
+            Location::Missing("the directory of the volume has other files than the kept ones")
         }
-        Some(_) => Err("the data has expired"),
-        None => Err("the node has not kept the data"),
+        Some(entry) if entry.is_kept() => Location::Kept(entry.clone()),
+        Some(Entry { state: State::Evicted, .. }) => {
+            Location::Missing("the data was removed because the disk needed the space")
+        }
+        Some(_) => Location::Missing("the data has expired"),
+        None if directory == Directory::Absent => Location::Missing("the node has not kept the data"),
+        None => Location::InPlace,
     }
 }
 
@@ -94,14 +136,22 @@ mod tests {
 
     #[test]
     fn the_last_deletion_of_a_volume_decides() {
-        for (names, expected) in [
-            (&["kept-1-a", "kept-2-a", "kept-3-a-b"][..], "kept-2-a"),
-            (&["expired-1-a", "kept-2-a"], "kept-2-a"),
-            (&["kept-1-a", "expired-2-a"], "the data has expired"),
-            (&["evicted-1-a"], "the data was removed because the disk needed the space"),
-            (&["kept-1-b"], "the node has not kept the data"),
+        use Directory::{Absent, Empty, Filled};
+        for (names, directory, expected) in [
+            (&["kept-1-a", "kept-2-a", "kept-3-a-b"][..], Absent, "kept-2-a"),
+            (&["expired-1-a", "kept-2-a", "expired-3-.a"], Empty, "kept-2-a"),
+            (&["kept-1-a"], Filled, "the directory of the volume has other files than the kept ones"),
+            (&["kept-1-a", "expired-2-a"], Absent, "the data has expired"),
+            (&["evicted-1-a"], Empty, "the data was removed because the disk needed the space"),
+            (&["kept-1-b"], Absent, "the node has not kept the data"),
+            (&["kept-1-b"], Empty, "in place"),
         ] {
-            assert_eq!(find(&entries(names), "a").map_or_else(str::to_owned, Entry::file_name), expected);
+            let found = match locate(&entries(names), "a", directory) {
+                Location::Kept(entry) => entry.file_name(),
+                Location::InPlace => "in place".to_owned(),
+                Location::Missing(reason) => reason.to_owned(),
+            };
+            assert_eq!(found, expected);
         }
     }
 

@@ -21,8 +21,9 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Clone, Debug)]
 pub struct Layout {
     data_dir: PathBuf,
-    /// Held while pods start to use local volumes, and while one is removed.
-    pub local: Arc<Mutex<()>>,
+    /// Held while pods start to use local volumes, and while one is removed. Contains the directories of the running
+    /// copy, until it is interrupted.
+    pub local: Arc<Mutex<Vec<PathBuf>>>,
 }
 
 impl Layout {

@@ -37,13 +37,23 @@ pub fn create(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
 /// its data is lost, and an empty one must not replace it. Blocking.
 pub fn link(layout: &Layout, uid: &str, name: &str, path: &Path) -> io::Result<()> {
     // Only these can be removed. The storage of others may hang.
-    let _guard = path.starts_with(layout.local_volumes()).then(|| layout.local.lock());
+    let mut guard = path.starts_with(layout.local_volumes()).then(|| layout.local.lock());
     fs::metadata(path)?;
+    if let Some(copy) = &mut guard {
+        interrupt_copy(copy, path);
+    }
     let links = layout.local_links(uid);
     fs::create_dir_all(&links)?;
     match std::os::unix::fs::symlink(path, links.join(name)) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(e),
         _ => Ok(()),
+    }
+}
+
+/// Makes the running copy fail if it reads or writes `path`, which is about to change. `copy`: the content of [`Layout::local`].
+pub fn interrupt_copy(copy: &mut Vec<PathBuf>, path: &Path) {
+    if copy.iter().any(|dir| path.starts_with(dir)) {
+        copy.clear();
     }
 }
 
@@ -67,9 +77,11 @@ pub fn check_unused(layout: &Layout, volume: &str) -> io::Result<()> {
 
 /// Renames a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
 pub fn move_away(layout: &Layout, volume: &str, to: &Path) -> io::Result<()> {
-    let _guard = layout.local.lock();
+    let dir = volume_dir(layout, volume)?;
+    let mut copy = layout.local.lock();
     check_unused(layout, volume)?;
-    match fs::rename(volume_dir(layout, volume)?, to) {
+    interrupt_copy(&mut copy, &dir);
+    match fs::rename(dir, to) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
     }
@@ -77,9 +89,14 @@ pub fn move_away(layout: &Layout, volume: &str, to: &Path) -> io::Result<()> {
 
 /// Removes a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
 pub fn remove(layout: &Layout, volume: &str) -> io::Result<()> {
-    let removed = layout.local_volumes().join(format!("{REMOVED}{volume}"));
+    let removed = removed_dir(layout, volume);
     move_away(layout, volume, &removed)?;
     remove_tree(&removed)
+}
+
+/// Returns the path that a volume's directory has during its removal.
+pub fn removed_dir(layout: &Layout, volume: &str) -> PathBuf {
+    layout.local_volumes().join(format!("{REMOVED}{volume}"))
 }
 
 #[cfg(test)]

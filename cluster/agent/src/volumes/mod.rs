@@ -10,7 +10,8 @@
 //!   volumes in use, as reported to the cluster
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
-//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure)
+//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_copy`: copies of it; `copy_tree`:
+//!   copies files
 //! - `by_claim`: persistent volumes under their own names, for backup programs
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
@@ -23,6 +24,7 @@ mod by_claim;
 mod certificates;
 mod claims;
 pub mod content;
+mod copy_tree;
 pub mod csi;
 mod empty_dir;
 mod expand;
@@ -32,6 +34,7 @@ mod host_path;
 mod in_use;
 pub mod iscsi;
 mod kept;
+mod kept_copy;
 mod kept_entry;
 mod large;
 pub mod layout;
@@ -77,7 +80,8 @@ use external::{ExternalSource, ResolvedVolume};
 use host_path::HostPathError;
 pub use in_use::VolumesInUse;
 use iscsi::{Iscsi, IscsiError, IscsiVolume};
-pub use kept::{KeptVolumes, VOLUME_RETENTION};
+pub use kept::{DiskReserve, KeptVolumes, VOLUME_RETENTION};
+pub use kept_copy::CopyProgress;
 use large::LargeVolumes;
 pub use layout::Layout;
 use local_volume::LocalVolumeError;

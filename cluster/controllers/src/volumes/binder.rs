@@ -120,6 +120,12 @@ impl PersistentVolumeController {
             ClaimStep::Wait => self.update_claim_phase(claim, "Pending", None).await,
             ClaimStep::MarkLost => self.update_claim_phase(claim, "Lost", None).await,
             ClaimStep::Bind(volume) => self.bind(claim, &volume).await,
+            ClaimStep::Reserve(volume) => {
+                if let Some(reserved) = bind_volume(&volume, claim) {
+                    self.update_volume(reserved).await?;
+                }
+                self.update_claim_phase(claim, "Pending", None).await
+            }
             ClaimStep::SetClass(class) => {
                 let mut changed = claim.clone();
                 changed.spec.get_or_insert_default().storage_class_name = Some(class);

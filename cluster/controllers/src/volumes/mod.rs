@@ -2,6 +2,7 @@
 //!
 //! - `binder`: binds claims to volumes, and reclaims volumes whose claim was deleted; `plan` has the decisions
 //! - `local`: the built-in provisioner, whose volumes are directories on the node of a claim's first pod
+//! - `keep_data`: the annotation that has the data of a deleted local volume erased
 //! - `ephemeral`: claims of generic ephemeral volumes
 //! - `attach`: attaches CSI volumes to nodes
 //! - `protection`: keeps claims and volumes while they are in use; `class_protection` keeps VolumeAttributesClasses
@@ -10,6 +11,7 @@ pub(crate) mod attach;
 pub(crate) mod binder;
 pub(crate) mod class_protection;
 pub(crate) mod ephemeral;
+mod keep_data;
 pub(crate) mod local;
 mod plan;
 pub(crate) mod protection;

@@ -1,11 +1,12 @@
 //! Protection of storage in use: finalizers keep claims while a pod uses them, and volumes while they are bound.
-//! This controller adds and removes them.
+//! This controller adds and removes them. Before it releases a claim, it passes `trireme.io/keep-data` on to the volume.
 
+use super::keep_data;
 use crate::{
     api_errors::ignore_not_found,
     caches::{BY_CLAIM, claim_key},
     context::ControllerContext,
-    controller::{Controller, changed_keys, pod_keys, run_controller},
+    controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace},
     pods::node_name,
     selection::Selection,
@@ -16,7 +17,7 @@ use kube::{
     Api,
     api::{ListParams, ObjectMeta, PostParams},
 };
-use rules::volumes::{claim_of, claims_of, is_made_for};
+use rules::volumes::{claim_of, claims_of, class_of_claim, is_made_for};
 use std::time::Duration;
 
 const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
@@ -37,6 +38,12 @@ pub(crate) async fn run(context: ControllerContext, selection: Selection) {
     sources.extend(
         selection.has("persistentvolumeclaim-protection").then(|| changed_keys(&context.caches.claims)),
     );
+    let claims = context.caches.claims.clone();
+    let classes = mapped_keys(&context.caches.classes, move |change| {
+        let of_class = claims.list().into_iter().filter(|claim| class_of_claim(claim) == &*change.key.name);
+        of_class.map(|claim| ObjectKey::from_object(&*claim)).collect::<Vec<_>>()
+    });
+    sources.extend(selection.has("persistentvolumeclaim-protection").then_some(classes));
     sources
         .extend(selection.has("persistentvolume-protection").then(|| changed_keys(&context.caches.volumes)));
     run_controller(context.clone(), VolumeProtectionController { context }, sources).await;
@@ -90,6 +97,8 @@ impl Controller for VolumeProtectionController {
             return Ok(None);
         }
         let Some(claim) = caches.claims.get(&key.namespace, &key.name) else { return Ok(None) };
+        // The update below fails if the claim has changed since, so the volume gets its last annotation.
+        keep_data::pass_on(&self.context, &claim).await?;
         let is_deleting = claim.metadata.deletion_timestamp.is_some();
         let in_use = is_deleting && self.has_cached_user(&claim);
         if is_deleting && !in_use && self.has_user(&claim).await? {

@@ -11,23 +11,26 @@
 
 mod plan;
 
-use super::LOCAL_PROVISIONER;
+use super::{LOCAL_PROVISIONER, keep_data};
 use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
-    objects::{api_in, name, namespace, uid_precondition},
+    objects::{api_in, name, namespace, version_precondition},
 };
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, PostParams};
 use plan::{ClaimStep, VolumeStep};
-use rules::volumes::{
-    PROVISIONING_FAILURE, SELECTED_NODE, annotate, class_of_claim, class_of_volume, volume_name,
-};
+use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
 use serde::Deserialize;
 use std::time::Duration;
+
+/// Interval at which a node is asked about a running copy.
+const COPY_POLL: Duration = Duration::from_secs(1);
+/// Delay before the next check of a released volume that has a claim again.
+const RELEASE_RECHECK: Duration = Duration::from_secs(5);
 
 /// Keys with a namespace are claims, those without are volumes.
 pub(crate) async fn run(context: ControllerContext) {
@@ -56,6 +59,9 @@ struct Directory {
 struct Restoration {
     /// Reason why there is no data.
     missing: Option<String>,
+    /// The copy has not ended yet.
+    #[serde(default)]
+    pending: bool,
 }
 
 struct LocalVolumeProvisioner {
@@ -74,13 +80,10 @@ impl Controller for LocalVolumeProvisioner {
             let Some(volume) = caches.volumes.get("", &key.name) else { return Ok(None) };
             match plan::plan_volume(&volume) {
                 VolumeStep::None => {}
-                VolumeStep::Delete => {
-                    let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
-                    ignore_not_found(api.delete(&key.name, &uid_precondition(&volume.metadata)).await)?;
-                }
+                VolumeStep::Delete => return self.delete_released(&volume).await,
                 VolumeStep::Finish { remove } => self.finish(&volume, remove).await?,
                 VolumeStep::Adopt => self.update_volume(&plan::with_finalizer(&volume)).await?,
-                VolumeStep::Restore => self.restore(&volume).await?,
+                VolumeStep::Restore => return self.restore(&volume).await,
                 VolumeStep::Answer(answer) => self.answer(&volume, answer).await?,
             }
             return Ok(None);
@@ -161,6 +164,24 @@ impl LocalVolumeProvisioner {
         Ok(())
     }
 
+    /// Deletes a released volume, unless it was given to another claim and the binder has not updated its phase yet.
+    async fn delete_released(&self, volume: &PersistentVolume) -> Result<Option<Duration>, kube::Error> {
+        let Some(reference) = claim_ref(volume).filter(|reference| reference.uid.is_some()) else {
+            return Ok(None);
+        };
+        if let (Some(namespace), Some(claim)) = (&reference.namespace, &reference.name) {
+            let claims: Api<PersistentVolumeClaim> = api_in(&self.context.client, namespace);
+            let claim = claims.get_opt(claim).await?.filter(|claim| claim.metadata.uid == reference.uid);
+            if claim.is_some_and(|claim| ["", name(&volume.metadata)].contains(&volume_name(&claim))) {
+                return Ok(Some(RELEASE_RECHECK));
+            }
+        }
+        let params = version_precondition(&volume.metadata);
+        let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
+        ignore_not_found(api.delete(name(&volume.metadata), &params).await)?;
+        Ok(None)
+    }
+
     async fn finish(&self, volume: &PersistentVolume, remove: bool) -> Result<(), kube::Error> {
         let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
         // Query the API before data is deleted: the volume may have been changed.
@@ -182,8 +203,8 @@ impl LocalVolumeProvisioner {
                 );
                 return Ok(());
             };
-            let class = self.context.caches.classes.get("", class_of_volume(&now));
-            let path = format!("{directory}?keep={}", plan::keeps_data(&now, class.as_deref()));
+            let class = keep_data::read_class(&self.context, &now).await?;
+            let path = format!("{directory}?{}", plan::deletion_query(&now, class.as_ref()));
             if let Err(error) =
                 self.send_to_agent::<serde_json::Value>(node, &path, http::Method::DELETE).await
             {
@@ -197,26 +218,29 @@ impl LocalVolumeProvisioner {
         Ok(())
     }
 
-    /// Asks the node for the data of a volume that was created again, and records the answer.
-    async fn restore(&self, volume: &PersistentVolume) -> Result<(), kube::Error> {
+    /// Asks the node for the data of a volume that was created again, and records the answer. Returns a delay while a copy runs.
+    async fn restore(&self, volume: &PersistentVolume) -> Result<Option<Duration>, kube::Error> {
         let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
         // The volume may have been deleted again: nothing would remove its directory.
         let now = api.get_opt(name(&volume.metadata)).await?;
         let Some(now) = now.filter(|now| plan::plan_volume(now) == VolumeStep::Restore) else {
-            return Ok(());
+            return Ok(None);
         };
         let nodes = self.context.caches.nodes.list();
         let node = nodes.iter().find(|node| plan::is_on_node(&now, node));
         let (Some(node), Some(directory)) = (node, plan::directory_name(&now)) else {
-            return self.answer(&now, "the node of the volume is not in the cluster").await;
+            return self.answer(&now, "the node of the volume is not in the cluster").await.map(|()| None);
         };
-        let path = format!("{directory}/restore");
-        match self.send_to_agent::<Restoration>(node, &path, http::Method::PUT).await {
-            Ok(outcome) => self.answer(&now, outcome.missing.as_deref().unwrap_or(DATA_RESTORED)).await,
-            // Release 0.2 refuses the path.
+        let (path, unsupported) = match plan::copy_source(&now) {
+            Some(source) => (format!("{directory}/copy?of={source}"), "copy volumes"),
+            None => (format!("{directory}/restore"), "keep the data of deleted volumes"),
+        };
+        let answer = match self.send_to_agent::<Restoration>(node, &path, http::Method::PUT).await {
+            Ok(outcome) if outcome.pending => return Ok(Some(COPY_POLL)),
+            Ok(outcome) => outcome.missing.unwrap_or_else(|| DATA_RESTORED.to_owned()),
+            // Earlier releases refuse the path.
             Err(error) if has_status_code(&error, 400) || has_status_code(&error, 404) => {
-                self.answer(&now, "the node runs a release that does not keep the data of deleted volumes")
-                    .await
+                format!("the node runs a release that does not {unsupported}")
             }
             Err(error) => {
                 self.recorder.event_for(
@@ -225,9 +249,10 @@ impl LocalVolumeProvisioner {
                     "VolumeFailedRestore",
                     error_message(&error),
                 );
-                Err(error)
+                return Err(error);
             }
-        }
+        };
+        self.answer(&now, &answer).await.map(|()| None)
     }
 
     async fn answer(&self, volume: &PersistentVolume, answer: &str) -> Result<(), kube::Error> {

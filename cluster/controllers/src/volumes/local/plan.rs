@@ -2,9 +2,14 @@
 
 use crate::{
     objects::{annotation, controller_of, labels, name, uid},
-    volumes::LOCAL_PROVISIONER,
+    volumes::{
+        LOCAL_PROVISIONER,
+        keep_data::{inherit, keeps_data},
+    },
 };
-use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
+use api::annotations::{
+    COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, KEEP_DATA, RESTORE_DATA, VOLUME_NODE,
+};
 use k8s_openapi::api::{
     core::v1::{
         LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
@@ -20,11 +25,6 @@ use rules::volumes::{
 
 /// Finalizer that keeps a volume's object until its directory is removed.
 const FINALIZER: &str = "trireme.io/local-path";
-/// Annotation of a volume: the node with its directory.
-const NODE_ANNOTATION: &str = "trireme.io/node";
-/// Annotation of a volume, or of its claim or class: with another value than `true`, the node erases the data of the deleted
-/// volume at once.
-const KEEP_DATA: &str = "trireme.io/keep-data";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ONE_NODE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -96,31 +96,54 @@ pub(super) enum VolumeStep {
     },
     /// The volume was created again: give it the finalizer, before its directory is back.
     Adopt,
-    /// Ask the node for the data of the deleted volume.
+    /// Ask the node for the data of the deleted volume, or for a copy.
     Restore,
-    /// Answer a request for the data of a volume that is not ours.
+    /// Answer a request for data without asking a node.
     Answer(&'static str),
 }
 
 /// Returns the next step for a volume.
 pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
-    if annotation(&volume.metadata, RESTORE_DATA) == Some(DATA_REQUESTED)
-        && volume.metadata.deletion_timestamp.is_none()
-    {
-        return plan_restore(volume);
-    }
-    if annotation(&volume.metadata, PROVISIONED_BY) != Some(LOCAL_PROVISIONER) {
-        return VolumeStep::None;
-    }
+    let is_ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
     let phase = volume.status.as_ref().and_then(|s| s.phase.as_deref());
-    let remove = reclaim_policy(volume) == "Delete";
+    let is_reclaimed = reclaim_policy(volume) == "Delete";
     if volume.metadata.deletion_timestamp.is_none() {
-        return if phase == Some("Released") && remove { VolumeStep::Delete } else { VolumeStep::None };
+        if is_ours && phase == Some("Released") && is_reclaimed {
+            return VolumeStep::Delete;
+        }
+        return if awaits_data(volume) { plan_restore(volume, is_ours) } else { VolumeStep::None };
     }
-    if is_held(volume) && phase != Some("Bound") { VolumeStep::Finish { remove } } else { VolumeStep::None }
+    let remove = match annotation(&volume.metadata, RESTORE_DATA) {
+        None | Some(DATA_RESTORED | DATA_REQUESTED) => is_reclaimed,
+        // An unfinished copy is stopped under any policy.
+        Some(COPY_REQUESTED) => true,
+        // The restore has failed, so no data on the node belongs to this object.
+        Some(_) => false,
+    };
+    if is_ours && is_held(volume) && phase != Some("Bound") {
+        VolumeStep::Finish { remove }
+    } else {
+        VolumeStep::None
+    }
 }
 
-fn plan_restore(volume: &PersistentVolume) -> VolumeStep {
+/// Returns whether the volume's request for data has no answer yet.
+fn awaits_data(volume: &PersistentVolume) -> bool {
+    matches!(annotation(&volume.metadata, RESTORE_DATA), Some(DATA_REQUESTED | COPY_REQUESTED))
+}
+
+/// Returns the source, if the volume asks for a copy.
+pub(super) fn copy_source(volume: &PersistentVolume) -> Option<&str> {
+    let is_copy = annotation(&volume.metadata, RESTORE_DATA) == Some(COPY_REQUESTED);
+    is_copy.then(|| annotation(&volume.metadata, COPY_OF).unwrap_or_default())
+}
+
+fn plan_restore(volume: &PersistentVolume, is_ours: bool) -> VolumeStep {
+    if copy_source(volume).is_some_and(|source| !is_ours || !api::names::subdomain(source).is_empty()) {
+        return VolumeStep::Answer(
+            "a copy must be a local volume, and name another one in trireme.io/copy-of",
+        );
+    }
     match annotation(&volume.metadata, PROVISIONED_BY) {
         Some(LOCAL_PROVISIONER) if is_held(volume) => VolumeStep::Restore,
         Some(LOCAL_PROVISIONER) => VolumeStep::Adopt,
@@ -136,10 +159,13 @@ fn is_held(volume: &PersistentVolume) -> bool {
     volume.metadata.finalizers.iter().flatten().any(|f| f == FINALIZER)
 }
 
-/// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.
-pub(super) fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
-    let of_class = || annotation(&class?.metadata, KEEP_DATA);
-    annotation(&volume.metadata, KEEP_DATA).or_else(of_class).is_none_or(|value| value == "true")
+/// Returns the query with which the node deletes the volume's directory. Release 0.3 ignores `withdraw`.
+pub(super) fn deletion_query(volume: &PersistentVolume, class: Option<&StorageClass>) -> &'static str {
+    match (awaits_data(volume), keeps_data(volume, class)) {
+        (true, _) => "keep=true&withdraw=true",
+        (false, true) => "keep=true",
+        (false, false) => "keep=false",
+    }
 }
 
 /// Returns the name of the volume for a claim.
@@ -155,7 +181,7 @@ pub(super) fn directory_name(volume: &PersistentVolume) -> Option<&str> {
 
 /// Returns whether the node has the volume's directory.
 pub(super) fn is_on_node(volume: &PersistentVolume, node: &Node) -> bool {
-    match annotation(&volume.metadata, NODE_ANNOTATION) {
+    match annotation(&volume.metadata, VOLUME_NODE) {
         Some(known) => known == name(&node.metadata),
         None => fits_node(volume, node),
     }
@@ -182,13 +208,12 @@ pub(super) fn new_volume(
         ..ObjectMeta::default()
     };
     annotate(&mut metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
-    annotate(&mut metadata, NODE_ANNOTATION, name(&node.metadata));
-    // The claim and the class may be deleted before the volume. Ephemeral volumes cannot be restored without their pod.
-    let erases = |meta| annotation(meta, KEEP_DATA).is_some_and(|value| value != "true");
-    let is_ephemeral = controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod");
-    if is_ephemeral || erases(&claim.metadata) || erases(&class.metadata) {
+    annotate(&mut metadata, VOLUME_NODE, name(&node.metadata));
+    // Ephemeral volumes cannot be restored without their pod.
+    if controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
         annotate(&mut metadata, KEEP_DATA, "false");
     }
+    inherit(&mut metadata, claim, Some(class));
     PersistentVolume {
         metadata,
         spec: Some(PersistentVolumeSpec {
@@ -352,6 +377,25 @@ mod tests {
                 expected,
                 "row {row}"
             );
+        }
+    }
+
+    #[test]
+    fn a_volume_without_its_data_erases_nothing() {
+        let claim = a_claim(json!({ KEEP_DATA: "false" }), json!({}));
+        for (answer, expected) in [
+            (DATA_RESTORED, Some("keep=false")),
+            (DATA_REQUESTED, Some("keep=true&withdraw=true")),
+            (COPY_REQUESTED, Some("keep=true&withdraw=true")),
+            ("the node of the volume is not in the cluster", None),
+        ] {
+            let mut volume = new_volume(&claim, &class("WaitForFirstConsumer"), &node(), "/d".into());
+            annotate(&mut volume.metadata, RESTORE_DATA, answer);
+            volume.status = Some(object(json!({ "phase": "Released" })));
+            assert_eq!(plan_volume(&volume), VolumeStep::Delete, "{answer}");
+            volume.metadata.deletion_timestamp = Some(object(json!(START)));
+            assert_eq!(plan_volume(&volume), VolumeStep::Finish { remove: expected.is_some() }, "{answer}");
+            assert!(expected.is_none_or(|query| query == deletion_query(&volume, None)), "{answer}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::{EventDetails, LOCAL_PROVISIONER, phase};
 use crate::objects::{annotation, creation_time, name};
+use api::annotations::{COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
@@ -38,6 +39,8 @@ pub(super) enum ClaimStep {
     Wait,
     /// Bind claim and volume to each other, as far as they are not yet.
     Bind(Arc<PersistentVolume>),
+    /// Bind only the volume to the claim, which stays unbound until the data of the volume is restored.
+    Reserve(Arc<PersistentVolume>),
     /// The volume no longer exists: phase `Lost`.
     MarkLost,
     /// Set the class that has become the default.
@@ -58,6 +61,29 @@ pub(super) fn plan_claim(
         unbound_claim(claim, snapshot)
     } else {
         prebound_claim(claim, snapshot)
+    }
+}
+
+fn bind_if_restored(volume: &Arc<PersistentVolume>) -> (ClaimStep, Option<EventDetails>) {
+    match missing_data(volume) {
+        None => (ClaimStep::Bind(volume.clone()), None),
+        event => (ClaimStep::Reserve(volume.clone()), event),
+    }
+}
+
+/// Returns an event if the volume has asked for data that it does not have.
+fn missing_data(volume: &PersistentVolume) -> Option<EventDetails> {
+    let name = name(&volume.metadata);
+    match annotation(&volume.metadata, RESTORE_DATA)? {
+        DATA_RESTORED => None,
+        DATA_REQUESTED | COPY_REQUESTED => {
+            let message = format!("persistentvolume \"{name}\" waits for its data to be restored");
+            Some(EventDetails::normal("WaitForRestore", message))
+        }
+        reason => {
+            let message = format!("the data of persistentvolume \"{name}\" was not restored: {reason}");
+            Some(EventDetails::warning("VolumeFailedRestore", message))
+        }
     }
 }
 
@@ -99,7 +125,7 @@ fn prebound_claim(
 ) -> (ClaimStep, Option<EventDetails>) {
     let Some(volume) = &snapshot.named else { return (ClaimStep::Wait, None) };
     if is_reserved_for(volume, claim) {
-        return (ClaimStep::Bind(volume.clone()), None);
+        return bind_if_restored(volume);
     }
     let volume_name = name(&volume.metadata);
     if claim_ref(volume).is_some() {
@@ -107,7 +133,7 @@ fn prebound_claim(
         return (ClaimStep::Wait, Some(EventDetails::warning("FailedBinding", message)));
     }
     match mismatch(volume, claim) {
-        None => (ClaimStep::Bind(volume.clone()), None),
+        None => bind_if_restored(volume),
         Some(why) => {
             let message = format!("Cannot bind to requested volume \"{volume_name}\": {why}");
             (ClaimStep::Wait, Some(EventDetails::warning("VolumeMismatch", message)))
@@ -124,7 +150,7 @@ fn unbound_claim(
     let class = snapshot.classes.iter().find(|class| name(&class.metadata) == class_name);
     let waits = class.is_some_and(|class| waits_for_consumer(class));
     if let Some(volume) = best_match(claim, snapshot.volumes.iter(), None, waits) {
-        return (ClaimStep::Bind(volume.clone()), None);
+        return bind_if_restored(volume);
     }
     let has_class = claim.spec.as_ref().is_some_and(|s| s.storage_class_name.is_some());
     if class_name.is_empty() {
@@ -227,7 +253,13 @@ pub(super) fn plan_volume(volume: &PersistentVolume, claim: Option<&PersistentVo
     };
     match volume_name(claim) {
         "" => VolumeStep::Wait,
-        bound if bound == name(&volume.metadata) => VolumeStep::Phase("Bound"),
+        bound if bound == name(&volume.metadata) => {
+            if is_bound(claim) || missing_data(volume).is_none() {
+                VolumeStep::Phase("Bound")
+            } else {
+                VolumeStep::Phase("Pending")
+            }
+        }
         _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" => {
             VolumeStep::Release(reclaim_failure(volume))
         }

@@ -44,6 +44,7 @@ fn next_step(claim: &PersistentVolumeClaim, snapshot: &ClaimSnapshot) -> String 
     let step = match step {
         ClaimStep::Wait => "wait".to_owned(),
         ClaimStep::Bind(volume) => format!("bind {}", name(&volume.metadata)),
+        ClaimStep::Reserve(_) => "reserve".to_owned(),
         ClaimStep::MarkLost => "lost".to_owned(),
         ClaimStep::SetClass(class) => format!("class {class}"),
         ClaimStep::Provision(by) => format!("provision {by}"),
@@ -125,6 +126,23 @@ fn claims_with_a_volume_name() {
             expected,
             "{volume:?}"
         );
+    }
+}
+
+#[test]
+fn a_claim_is_bound_only_after_its_data_is_restored() {
+    for (answer, expected) in [
+        (DATA_REQUESTED, "reserve WaitForRestore"),
+        (COPY_REQUESTED, "reserve WaitForRestore"),
+        ("the data has expired", "reserve VolumeFailedRestore"),
+        (DATA_RESTORED, "bind v"),
+    ] {
+        let volume = a_volume(json!({ RESTORE_DATA: answer }), claim_ref_to("a", "a-uid"));
+        let snapshot =
+            ClaimSnapshot { named: Some(volume.clone()), volumes: vec![volume], ..ClaimSnapshot::default() };
+        for spec in [json!({}), json!({ "volumeName": "v" })] {
+            assert_eq!(next_step(&a_claim(json!({}), spec), &snapshot), expected);
+        }
     }
 }
 

@@ -1,0 +1,124 @@
+//! Decides whether a node keeps the data of a deleted local volume.
+//!
+//! A volume outlives its claim and perhaps its class, so it inherits their [`KEEP_DATA`]. Inherited values name their origin and
+//! follow it while the claim exists. Any other value on a volume is an administrator's, and stays.
+
+use super::LOCAL_PROVISIONER;
+use crate::{context::ControllerContext, objects::annotation};
+use api::annotations::KEEP_DATA;
+use k8s_openapi::api::{
+    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    storage::v1::StorageClass,
+};
+use kube::api::{Api, ObjectMeta, PostParams};
+use rules::volumes::{PROVISIONED_BY, annotate, class_of_volume, is_bound, is_reserved_for, volume_name};
+
+/// Inherited values. The API server's view of a volume's data reads them, too.
+const BY_CLAIM: &str = "false-by-claim";
+const BY_CLASS: &str = "false-by-class";
+
+/// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.
+pub(super) fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
+    let of_class = || annotation(&class?.metadata, KEEP_DATA);
+    annotation(&volume.metadata, KEEP_DATA).or_else(of_class).is_none_or(|value| value == "true")
+}
+
+/// Updates the inherited annotation in the metadata of a volume.
+pub(super) fn inherit(volume: &mut ObjectMeta, claim: &PersistentVolumeClaim, class: Option<&StorageClass>) {
+    let own = annotation(volume, KEEP_DATA);
+    if !matches!(own, None | Some(BY_CLAIM | BY_CLASS)) {
+        return;
+    }
+    let erases = |meta: &ObjectMeta| annotation(meta, KEEP_DATA).is_some_and(|value| value != "true");
+    if class.map_or(own == Some(BY_CLASS), |class| erases(&class.metadata)) {
+        annotate(volume, KEEP_DATA, BY_CLASS);
+    } else if erases(&claim.metadata) {
+        annotate(volume, KEEP_DATA, BY_CLAIM);
+    } else if let Some(annotations) = &mut volume.annotations {
+        annotations.remove(KEEP_DATA);
+    }
+}
+
+/// Writes the inherited annotation to the volume of a bound claim. For a claim that is being deleted, the caches are not trusted.
+pub(super) async fn pass_on(
+    context: &ControllerContext,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), kube::Error> {
+    // A tenant can write any text into the name, which becomes part of a path.
+    if !is_bound(claim) || !api::names::subdomain(volume_name(claim)).is_empty() {
+        return Ok(());
+    }
+    let is_local =
+        |volume: &PersistentVolume| annotation(&volume.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
+    let is_current = |volume: &PersistentVolume| {
+        let mut metadata = volume.metadata.clone();
+        inherit(&mut metadata, claim, context.caches.classes.get("", class_of_volume(volume)).as_deref());
+        metadata == volume.metadata
+    };
+    let cached = context.caches.volumes.get("", volume_name(claim));
+    if claim.metadata.deletion_timestamp.is_none()
+        && cached.is_none_or(|volume| !is_local(&volume) || is_current(&volume))
+    {
+        return Ok(());
+    }
+    let api: Api<PersistentVolume> = Api::all(context.client.clone());
+    let volume = api.get_opt(volume_name(claim)).await?;
+    let Some(volume) = volume.filter(|volume| is_local(volume) && is_reserved_for(volume, claim)) else {
+        return Ok(());
+    };
+    let class = read_class(context, &volume).await?;
+    let mut changed = volume.clone();
+    inherit(&mut changed.metadata, claim, class.as_ref());
+    if changed != volume {
+        let written = api.replace(volume_name(claim), &PostParams::default(), &changed).await?;
+        context.caches.volumes.record_write(written);
+    }
+    Ok(())
+}
+
+/// Reads the class of a volume from the API.
+pub(super) async fn read_class(
+    context: &ControllerContext,
+    volume: &PersistentVolume,
+) -> Result<Option<StorageClass>, kube::Error> {
+    let api: Api<StorageClass> = Api::all(context.client.clone());
+    match class_of_volume(volume) {
+        "" => Ok(None),
+        class => api.get_opt(class).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_follow_claims_and_classes_unless_they_have_a_value_of_their_own() {
+        let meta = |value: &str| {
+            let mut meta = ObjectMeta::default();
+            if !value.is_empty() {
+                annotate(&mut meta, KEEP_DATA, value);
+            }
+            meta
+        };
+        for (own, of_claim, of_class, expected) in [
+            ("", "false", Some("true"), BY_CLAIM),
+            (BY_CLAIM, "", Some(""), ""),
+            (BY_CLAIM, "true", Some("false"), BY_CLASS),
+            (BY_CLASS, "true", None, BY_CLASS),
+            (BY_CLASS, "", Some(""), ""),
+            ("false", "true", Some("true"), "false"),
+            ("true", "false", Some("false"), "true"),
+        ] {
+            let mut volume = meta(own);
+            let claim = PersistentVolumeClaim { metadata: meta(of_claim), ..Default::default() };
+            let class = of_class.map(|value| StorageClass { metadata: meta(value), ..Default::default() });
+            inherit(&mut volume, &claim, class.as_ref());
+            assert_eq!(
+                annotation(&volume, KEEP_DATA).unwrap_or(""),
+                expected,
+                "{own} {of_claim} {of_class:?}"
+            );
+        }
+    }
+}

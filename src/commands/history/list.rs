@@ -15,7 +15,7 @@ pub struct Options {
     /// Object, such as deploy/web. Without it, the deleted objects are listed.
     #[arg(value_name = "KIND/NAME", num_args = 0..=2)]
     object: Vec<String>,
-    /// Delete the history of the object; of a namespace, also that of its contents.
+    /// Delete the history of the object; of a namespace, also that of its contents. Erase the kept data of its deleted volumes.
     #[arg(long, requires = "object")]
     purge: bool,
     /// Output format. JSON and YAML contain the values of Secrets.
@@ -122,8 +122,27 @@ fn print_reach(list: &Value) {
 async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
     let counts = cluster.send("DELETE", &object.view_path("history"), None).await.map_err(error)?;
     println!("Purged {} entries from the history of {object}.", counts["purged"]);
+    for volume in api::value::texts(&counts, "erased") {
+        println!("Erased the data of persistentvolumes/{}.", printable(volume));
+    }
+    for (list, outcome) in [("left", "Left"), ("outOfReach", "Could not erase")] {
+        for (volume, reason) in api::value::members(&counts, list) {
+            let reason = reason.as_str().unwrap_or_default();
+            println!(
+                "{}",
+                printable(&format!("{outcome} the data of persistentvolumes/{volume}: {reason}."))
+            );
+        }
+    }
     match counts["withheld"].as_u64() {
         Some(left @ 1..) => bail!("{left} entries remain: you may not delete their objects"),
+        _ if api::value::members(&counts, "outOfReach").next().is_some() => {
+            bail!("data may remain on machines that have left the cluster: run `trireme reset` on them")
+        }
+        _ if counts["erased"].is_null() => {
+            eprintln!("Warning: the server runs a release that does not erase the kept data of volumes.");
+            Ok(())
+        }
         _ => Ok(()),
     }
 }

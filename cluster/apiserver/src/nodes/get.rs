@@ -1,9 +1,12 @@
-//! GET requests of the server itself to agents.
+//! Requests of the server itself to agents.
 
 use std::time::Duration;
 
+use api::Status;
+use api::json::Value;
 use bytes::Bytes;
 use http::header::HOST;
+use http::{Method, Response};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -11,13 +14,19 @@ use hyper_util::rt::TokioIo;
 use super::dial::Agents;
 use super::endpoint::Endpoint;
 
+/// Maximum size of a response to [`Agents::request_json`].
+const MAX_JSON_BYTES: usize = 64 << 10;
+
+fn failure(agent: &Endpoint, reason: impl std::fmt::Display) -> Status {
+    Status::service_unavailable(format!("{}: {reason}", agent.what))
+}
+
 impl Agents {
-    /// Returns the body of a successful response, or the reason why there is none.
-    pub(crate) async fn get(&self, agent: &Endpoint, path: &str) -> Result<Incoming, String> {
-        let stream = self.connect_agent(agent).await.map_err(|status| status.message)?;
+    async fn send(&self, method: Method, agent: &Endpoint, path: &str) -> Result<Response<Incoming>, Status> {
+        let stream = self.connect_agent(agent).await?;
         let host = https::authority(&agent.host, agent.port);
-        let request = http::Request::get(path).header(HOST, host).body(Empty::<Bytes>::new());
-        let request = request.map_err(|error| error.to_string())?;
+        let request = http::Request::builder().method(method).uri(path).header(HOST, host);
+        let request = request.body(Empty::<Bytes>::new()).map_err(|error| failure(agent, error))?;
         let response = async {
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -25,7 +34,34 @@ impl Agents {
             tokio::spawn(connection);
             sender.send_request(request).await
         };
-        let response = response.await.map_err(|error| error.to_string())?;
+        response.await.map_err(|error| failure(agent, error))
+    }
+
+    /// Returns the JSON object in a successful response; `None` if the agent's release does not have the path.
+    pub(crate) async fn request_json(
+        &self,
+        method: Method,
+        agent: &Endpoint,
+        path: &str,
+        limit: Duration,
+    ) -> Result<Option<Value>, Status> {
+        let exchange = async {
+            let (head, body) = self.send(method, agent, path).await?.into_parts();
+            let body = Limited::new(body, MAX_JSON_BYTES).collect().await;
+            let body = body.map_err(|error| failure(agent, error))?.to_bytes();
+            match (head.status.as_u16(), serde_json::from_slice::<Value>(&body)) {
+                (200, Ok(object)) if object.is_object() => Ok(Some(object)),
+                (400 | 404 | 405, _) => Ok(None),
+                _ => Err(failure(agent, format!("{}: {}", head.status, String::from_utf8_lossy(&body)))),
+            }
+        };
+        let outcome = tokio::time::timeout(limit, exchange).await;
+        outcome.unwrap_or_else(|_| Err(failure(agent, format!("no response within {} s", limit.as_secs()))))
+    }
+
+    /// Returns the body of a successful response, or the reason why there is none.
+    pub(crate) async fn get(&self, agent: &Endpoint, path: &str) -> Result<Incoming, String> {
+        let response = self.send(Method::GET, agent, path).await.map_err(|status| status.message)?;
         match response.status() {
             status if status.is_success() => Ok(response.into_body()),
             status => Err(format!("{} returned {status}", agent.what)),

@@ -14,5 +14,6 @@ mod target;
 pub(crate) use dial::Agents;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use target::{
-    ProxyName, agent_of_node, agent_of_pod, node_target, pod_target, reachable_agent, service_target,
+    ProxyName, agent_of_node, agent_of_pod, node_target, own_agent_of_node, pod_target, reachable_agent,
+    service_target,
 };

@@ -27,6 +27,10 @@ pub(crate) fn agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status>
     agent_endpoint(name, &read_node(view, name)?)
 }
 
+pub(crate) fn own_agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status> {
+    own_agent(name, &read_node(view, name)?)
+}
+
 fn read_node(view: &View, name: &str) -> Result<Value, Status> {
     Ok(view
         .get(&format!("/core/nodes/{name}"))
@@ -92,7 +96,7 @@ pub(crate) fn own_agent(name: &str, node: &Value) -> Result<Endpoint, Status> {
 /// Returns the agent of a node, or another port of the node if one is given. `path`: that of the request.
 pub(crate) async fn node_target(view: &View, name: &ProxyName<'_>, path: &str) -> Result<Endpoint, Status> {
     if name.port.is_empty() && path.starts_with("/localVolumes/") {
-        return own_agent(name.name, &read_node(view, name.name)?);
+        return own_agent_of_node(view, name.name);
     }
     let agent = agent_of_node(view, name.name)?;
     if name.port.is_empty() || name.port == agent.port.to_string() {

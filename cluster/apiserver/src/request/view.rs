@@ -14,6 +14,8 @@ pub(crate) enum View {
     Undo,
     /// The list of deleted objects.
     Deleted,
+    /// The state of a local volume's data on its node.
+    Data,
 }
 
 impl View {
@@ -81,6 +83,7 @@ fn parse_others<'p>(segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)>
             false,
             &[resource @ ("deployments" | "replicasets" | "statefulsets" | "daemonsets"), name, "why"],
         ) => (View::Why, ["apps", resource, name, ""]),
+        (true, &[resource @ "persistentvolumes", name, "data"]) => (View::Data, ["", resource, name, ""]),
         (false, &[resource @ "jobs", name, "why"]) => (View::Why, ["batch", resource, name, ""]),
         _ => return None,
     };
@@ -101,6 +104,7 @@ mod tests {
             ("namespaces/a/why", Some((View::Why, "a", ["", "namespaces", "a", ""]))),
             // A role in one namespace must not open a node.
             ("namespaces/a/nodes/n/usage", None),
+            ("namespaces/a/persistentvolumes/v/data", None),
             ("pods/p/why", None),
             ("members", None),
             ("namespaces/a/jobs.batch/j/history", Some((View::History, "a", ["batch", "jobs", "j", ""]))),

@@ -246,8 +246,8 @@ async fn run_stages(
         None => boxed(|| routes::dispatch(&stages.routes, permitted)).await?,
         Some(view) => {
             let api = service_for(stages, User::clone(&permitted.user));
-            // The requests of `api` need seats of their own.
-            let _seat = seat.filter(|_| !matches!(view, View::Why | View::Undo));
+            // The requests of `api` need seats of their own. A purge waits for nodes, and has another limit.
+            let _seat = seat.filter(|_| !matches!(view, View::Why | View::Undo | View::Purge));
             return Box::pin(views::serve(&stages.views, &stages.open_requests, view, permitted, api)).await;
         }
     };

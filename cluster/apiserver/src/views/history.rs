@@ -25,7 +25,7 @@ use crate::request::{Limit, Negotiated, RequestInfo};
 /// Maximum length of the list of deleted objects.
 const MAX_DELETED: usize = 500;
 /// Size that a search in all entries is assumed to read, in bytes.
-const SEARCH_BYTES: usize = 8 << 20;
+pub(super) const SEARCH_BYTES: usize = 8 << 20;
 
 /// The history, and the authorizers that restrict it for each user.
 pub(crate) struct HistoryViews {
@@ -96,30 +96,6 @@ pub(super) async fn deleted(views: &HistoryViews, permitted: &AuthorizedRequest)
     Ok(ok(&json!({ "items": items, "reach": reach })))
 }
 
-/// Deletes the history of an object; of a namespace, also that of its contents.
-pub(super) async fn purge(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let view = views.writer.store.fresh_view().await?;
-    let info = &permitted.request.info;
-    if permitted.request.query.dry_run()? {
-        return Err(Status::bad_request("a purge has no dry run"));
-    }
-    let key = object_key(&views.writer.served, &view, info)?;
-    let found = offload::run(SEARCH_BYTES, || {
-        entries::matching(&view, |entry| {
-            entry.object == key || (is_for_namespace(info) && entry.namespace == info.name)
-        })
-    });
-    let mut access = Access::new(&views.authorizers, &view, &permitted.user);
-    let mut purged = Vec::new();
-    for entry in &found {
-        if access.allows("delete", entry).await? {
-            purged.push(entry.clone());
-        }
-    }
-    views.writer.history.purge(&views.writer.store, &purged, &permitted.user).await?;
-    Ok(ok(&json!({ "purged": purged.len(), "withheld": found.len() - purged.len() })))
-}
-
 /// Runs `trireme undo` for the console. `api` has the permissions of the user.
 pub(super) async fn undo(
     views: &HistoryViews,
@@ -151,12 +127,12 @@ async fn enabled_view(views: &HistoryViews) -> Result<View, Status> {
     views.writer.store.fresh_view().await
 }
 
-fn is_for_namespace(info: &RequestInfo) -> bool {
+pub(super) fn is_for_namespace(info: &RequestInfo) -> bool {
     info.group.is_empty() && info.resource == "namespaces"
 }
 
 /// Returns the key of the object in the path. Refuses a path with another scope: it was authorized for another object.
-fn object_key(served: &ServedCell, view: &View, info: &RequestInfo) -> Result<String, Status> {
+pub(super) fn object_key(served: &ServedCell, view: &View, info: &RequestInfo) -> Result<String, Status> {
     let find = || served.get().registry.preferred(&info.group, &info.resource).cloned();
     let resource = find().or_else(|| {
         served.refresh(view);
@@ -179,12 +155,12 @@ fn with_object(mut item: Value, entry: &Entry) -> Value {
     item
 }
 
-fn ok(body: &Value) -> Reply {
+pub(super) fn ok(body: &Value) -> Reply {
     reply::value(StatusCode::OK, Negotiated::JSON, body, false)
 }
 
 /// Authorizes a user for entries.
-struct Access<'a> {
+pub(super) struct Access<'a> {
     authorizers: &'a Authorizers,
     view: &'a View,
     user: &'a User,
@@ -193,7 +169,7 @@ struct Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    fn new(authorizers: &'a Authorizers, view: &'a View, user: &'a User) -> Self {
+    pub(super) fn new(authorizers: &'a Authorizers, view: &'a View, user: &'a User) -> Self {
         Self { authorizers, view, user, decisions: HashMap::new() }
     }
 
@@ -205,7 +181,7 @@ impl<'a> Access<'a> {
     }
 
     /// Returns whether the user may use a verb on the entry's object. For an earlier namespace, in all namespaces.
-    async fn allows(&mut self, verb: &str, entry: &Entry) -> Result<bool, Status> {
+    pub(super) async fn allows(&mut self, verb: &str, entry: &Entry) -> Result<bool, Status> {
         let key = entry.key();
         let namespace = if self.is_of_earlier_namespace(entry) { "" } else { key.tenant() };
         Ok(self.decide([verb, key.group, key.resource, namespace, ""]).await?
@@ -220,7 +196,7 @@ impl<'a> Access<'a> {
         contents
     }
 
-    async fn decide(&mut self, request: [&str; 5]) -> Result<bool, Status> {
+    pub(super) async fn decide(&mut self, request: [&str; 5]) -> Result<bool, Status> {
         let owned = request.map(str::to_owned);
         if let Some(known) = self.decisions.get(&owned) {
             return Ok(*known);

@@ -2,9 +2,13 @@
 //!
 //! - `logs`: search in the logs of all nodes; `usage`: usage of the last day; `why`: what holds an object up
 //! - `history`: earlier versions, deleted objects, and undo
+//! - `data`: the data of a local volume; `purge`: erases history and kept data; `purge_volumes`: selects its volumes
 
+mod data;
 mod history;
 mod logs;
+mod purge;
+mod purge_volumes;
 mod usage;
 mod why;
 
@@ -43,7 +47,7 @@ pub(crate) async fn serve(
     permitted: AuthorizedRequest,
     api: ApiService,
 ) -> Result<Reply, Status> {
-    let has_other_objects = !matches!(view, View::Logs | View::Usage | View::History);
+    let has_other_objects = !matches!(view, View::Logs | View::Usage | View::History | View::Data);
     // The requests for other objects would have all permissions of the impersonated user.
     if has_other_objects && permitted.request.stage_results.impersonation_constraint.get().is_some() {
         let message = "this path is not available with constrained impersonation";
@@ -51,7 +55,8 @@ pub(crate) async fn serve(
     }
     match view {
         View::History => history::list(&views.history, &permitted).await,
-        View::Purge => history::purge(&views.history, &permitted).await,
+        View::Purge => purge::purge(&views.history, &views.agents, &limits.examinations, &permitted).await,
+        View::Data => data::state(&views.store, &views.agents, &permitted.request).await,
         View::Deletion => history::deletion(&views.history, &permitted).await,
         View::Deleted => history::deleted(&views.history, &permitted).await,
         View::Undo => history::undo(&views.history, &limits.examinations, &permitted, api).await,

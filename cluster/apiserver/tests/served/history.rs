@@ -18,7 +18,7 @@ fn verbs(entries: &[Value]) -> Vec<&str> {
 }
 
 /// Creates a namespace in which `jane` may do all with these resources.
-async fn create_namespace_for_jane(admin: &Client, namespace: &str, resources: &[&str]) {
+pub async fn create_namespace_for_jane(admin: &Client, namespace: &str, resources: &[&str]) {
     admin.post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).await.expect(201);
     let rbac = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}");
     let rule = json!({"apiGroups": [""], "resources": resources, "verbs": ["*"]});

@@ -87,6 +87,7 @@ impl Deleted {
 
     /// Reads the deletion with this entry from the history.
     pub(crate) async fn read(cluster: &Cluster, root: &ObjectName, entry: &Value) -> Result<Self, Status> {
+        let owned_claims = owned_claims(cluster, root.tenant()).await?;
         let path = format!("{}?revision={}", root.view_path("deletion"), revision(entry));
         let cascade = cluster.send("GET", &path, None).await?;
         let mut deleted = Self::new(root, entry["before"].clone(), entry);
@@ -115,21 +116,39 @@ impl Deleted {
                 true,
             ));
         }
-        for (resource, count) in unrecorded(entry, &cascade) {
+        let scopes = items(&cascade, "items").iter().chain([entry]);
+        for (resource, count) in scopes.flat_map(|scope| unrecorded(scope, &cascade)) {
             let reason =
                 "their deletion was not recorded, or was trimmed from the history. Try --from-backup";
             deleted.missing.push(counted(resource, count, reason, false));
         }
-        Ok(deleted)
+        let is_deleted = |owner: &Value| deleted.objects.iter().any(|one| uid(&one.old) == text(owner, "uid"));
+        match owned_claims.iter().find(|claim| items(claim, "metadata.ownerReferences").iter().all(is_deleted)) {
+            Some(claim) => Err(Status::bad_request(format!(
+                "cannot restore {root}: its claim {} is still being deleted. Try again when it is gone", api::meta::name(claim)))),
+            None => Ok(deleted),
+        }
     }
 }
 
-/// Returns by resource the number of objects that a namespace had at its deletion, and that its cascade lacks.
+/// Returns the claims with owners. One that the garbage collector has not reached yet would lose its data after the restore.
+async fn owned_claims(cluster: &Cluster, namespace: &str) -> Result<Vec<Value>, Status> {
+    let path = ObjectName::core("persistentvolumeclaims", namespace, "").collection_path("v1");
+    let list = match cluster.send("GET", &path, None).await {
+        // Such a user cannot restore claims either.
+        Err(status) if status.code == 403 => return Ok(Vec::new()),
+        list => list?,
+    };
+    Ok(items(&list, "items").iter().filter(|claim| !items(claim, "metadata.ownerReferences").is_empty()).cloned().collect())
+}
+
+/// Returns by resource the number of objects that a namespace or definition had at its deletion, and that its cascade lacks.
 fn unrecorded<'e>(entry: &'e Value, cascade: &Value) -> Vec<(&'e str, u64)> {
     let missing = members(entry, "contents").map(|(resource, count)| {
         let is_of_resource =
             |item: &&Value| qualified(text(item, "resource"), text(item, "group")) == *resource;
-        let recorded = items(cascade, "items").iter().filter(is_of_resource).count() as u64;
+        let is_inside = |item: &&Value| text(entry, "before.kind") != "Namespace" || item["namespace"] == entry["before"]["metadata"]["name"];
+        let recorded = items(cascade, "items").iter().filter(is_of_resource).filter(is_inside).count() as u64;
         let withheld = cascade["withheld"][resource.as_str()].as_u64().unwrap_or(0);
         (resource.as_str(), count.as_u64().unwrap_or(0).saturating_sub(recorded + withheld))
     });

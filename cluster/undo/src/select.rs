@@ -38,9 +38,7 @@ pub(crate) fn select(
     let wants_deletion = current.is_none_or(api::meta::is_deleting)
         || request.into_new_namespace
         || request.swap_volumes
-        || request.existing.is_some()
-        || request.partial
-        || (holds_data && request.new_name.is_some());
+        || if request.new_name.is_some() { holds_data } else { request.existing.is_some() || request.partial };
     let found = entries.iter().position(|entry| match request.revision {
         Some(wanted) => revision(entry) == wanted,
         None => {
@@ -65,6 +63,9 @@ pub(crate) fn select(
         return Err(refusal(skipped.unwrap_or_else(|| absent + &limit_of(history))));
     };
     let problem = skipped.or_else(|| match verb(&entries[at]) {
+        "delete" if request.revision.is_none() && entries[at]["gapAfter"].is_string() => Some(format!(
+            "its last deletion was not recorded, or was trimmed. --revision {} restores the one by {} at {}",
+            revision(&entries[at]), text(&entries[at], "user"), text(&entries[at], "time"))),
         "delete" => unreadable(&entries[at]),
         "update" if holds_data && request.new_name.is_some() => {
             Some("only its deletion can be undone under another name".to_owned())
@@ -93,10 +94,8 @@ fn problem_of_changes(changes: &[Value], current: Option<&Value>) -> Option<Stri
 fn gap(entries: &[Value]) -> Option<String> {
     let entry = entries.iter().find(|entry| entry["gapAfter"].is_string())?;
     Some(format!(
-        "a change after revision {} ({}) was not recorded: {}. Read the earlier changes with trireme history, and edit the object",
-        revision(entry),
-        text(entry, "time"),
-        text(entry, "gapAfter")
+        "a change after revision {} ({}) was not recorded. Read the earlier changes with trireme history, and edit the object",
+revision(entry), text(entry, "time")
     ))
 }
 
@@ -196,6 +195,8 @@ mod tests {
             ("update:a update:a:gap", Some(1), true, "was not recorded"),
             ("update:b", None, true, "it was deleted"),
             ("create delete", None, false, "was not recorded"),
+            ("delete:b:gap", None, false, "--revision 0"),
+            ("delete:b:gap", Some(0), false, "entry 0"),
             ("create delete", Some(1), false, "entry 1"),
             ("delete:b:trireme-rollback create:b delete:c", None, false, "entry 2"),
             ("update:a:trireme-restore create:a delete:c", None, true, "entry 2"),

@@ -4,7 +4,7 @@
 //!
 //! Map
 //! - `placement.rs` node selectors, node affinity, taints and tolerations
-//! - `volumes.rs` binding of claims to persistent volumes
+//! - `volumes.rs` binding of claims to persistent volumes; `keep_data.rs` the data of deleted local volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `eviction/` disruption budgets, and replacement before eviction
 //! - `rolls.rs` annotations of rolls for changes of configuration
@@ -15,6 +15,7 @@
 pub mod eviction;
 pub mod fencing;
 pub mod fencing_conditions;
+pub mod keep_data;
 pub mod nodes;
 pub mod placement;
 pub mod resource_claims;

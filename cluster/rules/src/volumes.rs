@@ -27,6 +27,8 @@ pub const PROVISIONING_FAILURE: &str = "volume.trireme.io/refused";
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Provisioner of storage classes without dynamic provisioning.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+/// The built-in provisioner of local volumes.
+pub const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {

@@ -122,10 +122,16 @@ impl Deleted {
                 "their deletion was not recorded, or was trimmed from the history. Try --from-backup";
             deleted.missing.push(counted(resource, count, reason, false));
         }
-        let is_deleted = |owner: &Value| deleted.objects.iter().any(|one| uid(&one.old) == text(owner, "uid"));
-        match owned_claims.iter().find(|claim| items(claim, "metadata.ownerReferences").iter().all(is_deleted)) {
+        let is_deleted =
+            |owner: &Value| deleted.objects.iter().any(|one| uid(&one.old) == text(owner, "uid"));
+        match owned_claims
+            .iter()
+            .find(|claim| items(claim, "metadata.ownerReferences").iter().all(is_deleted))
+        {
             Some(claim) => Err(Status::bad_request(format!(
-                "cannot restore {root}: its claim {} is still being deleted. Try again when it is gone", api::meta::name(claim)))),
+                "cannot restore {root}: its claim {} is still being deleted. Try again when it is gone",
+                api::meta::name(claim)
+            ))),
             None => Ok(deleted),
         }
     }
@@ -139,7 +145,11 @@ async fn owned_claims(cluster: &Cluster, namespace: &str) -> Result<Vec<Value>, 
         Err(status) if status.code == 403 => return Ok(Vec::new()),
         list => list?,
     };
-    Ok(items(&list, "items").iter().filter(|claim| !items(claim, "metadata.ownerReferences").is_empty()).cloned().collect())
+    Ok(items(&list, "items")
+        .iter()
+        .filter(|claim| !items(claim, "metadata.ownerReferences").is_empty())
+        .cloned()
+        .collect())
 }
 
 /// Returns by resource the number of objects that a namespace or definition had at its deletion, and that its cascade lacks.
@@ -147,7 +157,10 @@ fn unrecorded<'e>(entry: &'e Value, cascade: &Value) -> Vec<(&'e str, u64)> {
     let missing = members(entry, "contents").map(|(resource, count)| {
         let is_of_resource =
             |item: &&Value| qualified(text(item, "resource"), text(item, "group")) == *resource;
-        let is_inside = |item: &&Value| text(entry, "before.kind") != "Namespace" || item["namespace"] == entry["before"]["metadata"]["name"];
+        let is_inside = |item: &&Value| {
+            text(entry, "before.kind") != "Namespace"
+                || item["namespace"] == entry["before"]["metadata"]["name"]
+        };
         let recorded = items(cascade, "items").iter().filter(is_of_resource).filter(is_inside).count() as u64;
         let withheld = cascade["withheld"][resource.as_str()].as_u64().unwrap_or(0);
         (resource.as_str(), count.as_u64().unwrap_or(0).saturating_sub(recorded + withheld))

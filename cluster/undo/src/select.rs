@@ -38,7 +38,11 @@ pub(crate) fn select(
     let wants_deletion = current.is_none_or(api::meta::is_deleting)
         || request.into_new_namespace
         || request.swap_volumes
-        || if request.new_name.is_some() { holds_data } else { request.existing.is_some() || request.partial };
+        || if request.new_name.is_some() {
+            holds_data
+        } else {
+            request.existing.is_some() || request.partial
+        };
     let found = entries.iter().position(|entry| match request.revision {
         Some(wanted) => revision(entry) == wanted,
         None => {
@@ -65,7 +69,10 @@ pub(crate) fn select(
     let problem = skipped.or_else(|| match verb(&entries[at]) {
         "delete" if request.revision.is_none() && entries[at]["gapAfter"].is_string() => Some(format!(
             "its last deletion was not recorded, or was trimmed. --revision {} restores the one by {} at {}",
-            revision(&entries[at]), text(&entries[at], "user"), text(&entries[at], "time"))),
+            revision(&entries[at]),
+            text(&entries[at], "user"),
+            text(&entries[at], "time")
+        )),
         "delete" => unreadable(&entries[at]),
         "update" if holds_data && request.new_name.is_some() => {
             Some("only its deletion can be undone under another name".to_owned())
@@ -95,7 +102,8 @@ fn gap(entries: &[Value]) -> Option<String> {
     let entry = entries.iter().find(|entry| entry["gapAfter"].is_string())?;
     Some(format!(
         "a change after revision {} ({}) was not recorded. Read the earlier changes with trireme history, and edit the object",
-revision(entry), text(entry, "time")
+        revision(entry),
+        text(entry, "time")
     ))
 }
 

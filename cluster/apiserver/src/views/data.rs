@@ -8,6 +8,8 @@ use api::json::{Value, json};
 use api::value::{remove, set, text};
 use http::{Method, StatusCode};
 use registry::storage::{Store, View};
+use rules::keep_data;
+use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
 
 use crate::nodes::{Agents, own_agent_of_node};
 use crate::reply::{self, Reply};
@@ -15,7 +17,6 @@ use crate::request::{Negotiated, Request};
 
 pub(super) const VOLUMES: &str = "/core/persistentvolumes/";
 pub(super) const CLAIMS: &str = "/core/persistentvolumeclaims/";
-pub(super) const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn state(store: &Store, agents: &Agents, request: &Request) -> Result<Reply, Status> {
@@ -52,18 +53,16 @@ pub(super) async fn state(store: &Store, agents: &Agents, request: &Request) -> 
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &report, false))
 }
 
-/// Predicts the decision of the controllers (`volumes/keep_data.rs`), which may not have seen the last annotations yet.
+/// Predicts the decision of the controllers, which may not have seen the last annotations yet.
 fn keeps_data(view: &View, volume: &Value) -> Result<bool, Status> {
     let class =
         read(view, &format!("/storage.k8s.io/storageclasses/{}", text(volume, "spec.storageClassName")))?;
     let claim = claim_of(view, volume)?;
-    let allows = |object: &Value| annotation(object, KEEP_DATA).is_none_or(|value| value == "true");
-    Ok(match annotation(volume, KEEP_DATA) {
-        Some(own) if claim.is_null() => own == "true",
-        Some("false-by-class") if class.is_null() => false,
-        None | Some("false-by-claim" | "false-by-class") => allows(&claim) && allows(&class),
-        Some(own) => own == "true",
-    })
+    let [mut own, of_claim, of_class] = [volume, &claim, &class].map(|object| annotation(object, KEEP_DATA));
+    if !claim.is_null() {
+        own = keep_data::inherited(own, of_claim, class.is_object().then_some(of_class));
+    }
+    Ok(keep_data::is_kept(own, of_class))
 }
 
 /// Returns the object at a key, or null.
@@ -88,7 +87,7 @@ pub(super) fn annotation<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
 }
 
 pub(super) fn is_local(volume: &Value) -> bool {
-    annotation(volume, "pv.kubernetes.io/provisioned-by") == Some(LOCAL_PROVISIONER)
+    annotation(volume, PROVISIONED_BY) == Some(LOCAL_PROVISIONER)
 }
 
 pub(super) fn is_retained(volume: &Value) -> bool {

@@ -11,10 +11,9 @@ use api::value::text;
 use api::{Status, meta};
 use registry::history::entries::{self, Entry};
 use registry::storage::View;
+use rules::volumes::LOCAL_PROVISIONER;
 
-use super::data::{
-    LOCAL_PROVISIONER, VOLUMES, annotation, claim_of, claim_ref, directory, is_local, is_retained,
-};
+use super::data::{VOLUMES, annotation, claim_of, claim_ref, directory, is_local, is_retained};
 
 /// The claims and volumes that a user has asked, and is allowed, to purge.
 #[derive(Default)]

@@ -1,7 +1,4 @@
-//! Decides whether a node keeps the data of a deleted local volume.
-//!
-//! A volume outlives its claim and perhaps its class, so it inherits their [`KEEP_DATA`]. Inherited values name their origin and
-//! follow it while the claim exists. Any other value on a volume is an administrator's, and stays.
+//! Passes [`KEEP_DATA`] from claims and classes to their volumes, by the rule of [`rules::keep_data`].
 
 use super::LOCAL_PROVISIONER;
 use crate::{context::ControllerContext, objects::annotation};
@@ -13,27 +10,22 @@ use k8s_openapi::api::{
 use kube::api::{Api, ObjectMeta, PostParams};
 use rules::volumes::{PROVISIONED_BY, annotate, class_of_volume, is_bound, is_reserved_for, volume_name};
 
-/// Inherited values. The API server's view of a volume's data reads them, too.
-const BY_CLAIM: &str = "false-by-claim";
-const BY_CLASS: &str = "false-by-class";
-
 /// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.
 pub(super) fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
-    let of_class = || annotation(&class?.metadata, KEEP_DATA);
-    annotation(&volume.metadata, KEEP_DATA).or_else(of_class).is_none_or(|value| value == "true")
+    let of_class = class.and_then(|class| annotation(&class.metadata, KEEP_DATA));
+    rules::keep_data::is_kept(annotation(&volume.metadata, KEEP_DATA), of_class)
 }
 
 /// Updates the inherited annotation in the metadata of a volume.
 pub(super) fn inherit(volume: &mut ObjectMeta, claim: &PersistentVolumeClaim, class: Option<&StorageClass>) {
-    let own = annotation(volume, KEEP_DATA);
-    if !matches!(own, None | Some(BY_CLAIM | BY_CLASS)) {
-        return;
-    }
-    let erases = |meta: &ObjectMeta| annotation(meta, KEEP_DATA).is_some_and(|value| value != "true");
-    if class.map_or(own == Some(BY_CLASS), |class| erases(&class.metadata)) {
-        annotate(volume, KEEP_DATA, BY_CLASS);
-    } else if erases(&claim.metadata) {
-        annotate(volume, KEEP_DATA, BY_CLAIM);
+    let of_class = class.map(|class| annotation(&class.metadata, KEEP_DATA));
+    let value = rules::keep_data::inherited(
+        annotation(volume, KEEP_DATA),
+        annotation(&claim.metadata, KEEP_DATA),
+        of_class,
+    );
+    if let Some(value) = value.map(str::to_owned) {
+        annotate(volume, KEEP_DATA, &value);
     } else if let Some(annotations) = &mut volume.annotations {
         annotations.remove(KEEP_DATA);
     }
@@ -91,6 +83,7 @@ pub(super) async fn read_class(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rules::keep_data::{BY_CLAIM, BY_CLASS};
 
     #[test]
     fn volumes_follow_claims_and_classes_unless_they_have_a_value_of_their_own() {

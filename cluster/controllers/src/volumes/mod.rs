@@ -18,9 +18,7 @@ pub(crate) mod protection;
 
 use client::EventType;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-
-/// Provisioner name of the built-in provisioner, for StorageClasses.
-const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
+use rules::volumes::LOCAL_PROVISIONER;
 
 /// Event about an object.
 #[derive(Clone, Debug, PartialEq, Eq)]

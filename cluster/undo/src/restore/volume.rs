@@ -4,14 +4,13 @@ use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, VO
 use api::json::Value;
 use api::meta;
 use api::value::{flag, set, text};
-use rules::volumes::PROVISIONED_BY;
+use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
 
 use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
 use super::step::VolumeStep;
 use crate::object::{ObjectName, annotate, annotation, uid};
 
-const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
 pub(super) const RECLAIM_POLICY: &str = "spec.persistentVolumeReclaimPolicy";
 /// On a volume: the UIDs of a claim and of its restored successors, separated by spaces.
 pub(super) const RESTORED_CLAIMS: &str = "trireme.io/restored-claims";

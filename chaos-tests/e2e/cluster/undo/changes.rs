@@ -45,26 +45,27 @@ pub fn stale_plan(lab: &Lab) {
     let path = "/api/v1/namespaces/stale/configmaps/settings";
     let set = |value: &str| drop(lab.admin.patch(path, &settings(value)));
     let undo = "/trireme/v1/namespaces/stale/configmaps/settings/undo";
-    let plan =
-        || lab.admin.send("POST", undo, &json!({"existing": "replace", "dryRun": true}), &[])["plan"].take();
-    let execute = |plan: Value| {
-        let request = json!({"existing": "replace", "plan": plan});
+    let plan = |existing: Option<&str>| {
+        lab.admin.send("POST", undo, &json!({"existing": existing, "dryRun": true}), &[])["plan"].take()
+    };
+    let execute = |existing: Option<&str>, plan: Value| {
+        let request = json!({"existing": existing, "plan": plan});
         lab.cluster.try_k_with_input(&format!("create --raw {undo} -f -"), &request.to_string())
     };
-    let check = |meanwhile: &dyn Fn()| {
-        let stale = plan();
+    let check = |existing: Option<&str>, meanwhile: &dyn Fn()| {
+        let stale = plan(existing);
         meanwhile();
         let before = lab.state("stale");
-        assert_contains(&text(&execute(stale)), &["(Conflict)"]);
+        assert_contains(&text(&execute(existing, stale)), &["(Conflict)"]);
         assert_same(&before, &lab.state("stale"));
-        succeeded(&execute(plan()));
+        succeeded(&execute(existing, plan(existing)));
         assert_eq!(lab.admin.get(path)["data"]["value"], "second");
     };
     lab.deploy("stale", "ann", &[settings("first")]);
     set("second");
-    check(&|| set("third"));
+    check(None, &|| set("third"));
     lab.admin.delete(path);
-    check(&|| lab.deploy("stale", "ann", &[settings("fourth")]));
+    check(Some("replace"), &|| lab.deploy("stale", "ann", &[settings("fourth")]));
 }
 
 pub fn gap(lab: &Lab) {

@@ -19,9 +19,10 @@ const CONCURRENCY: usize = 8;
 pub(super) const DRY_RUN: &str = "&dryRun=All";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// Returns whether the server has answered a request, and has not applied it. A webhook that cannot be called gives code 500.
+/// Returns whether the server has answered a request, and has not applied it. A webhook can cause code 500.
 pub(super) fn is_rejection(status: &Status) -> bool {
-    (status.code < 500 && status.code != 429) || status.message.contains("failed calling webhook")
+    (status.code < 500 && status.code != 429)
+        || ["failed calling webhook", "denied the request"].iter().any(|part| status.message.contains(part))
 }
 
 /// Runs some of the futures at a time, and returns their results in order.
@@ -147,10 +148,14 @@ impl Cluster {
         }
     }
 
+    /// Lists a resource of the core group.
+    pub(super) async fn list(&self, resource: &str, namespace: &str) -> Result<Vec<Value>, Status> {
+        let path = ObjectName::core(resource, namespace, "").collection_path("v1");
+        Ok(items(&self.send("GET", &path, None).await?, "items").to_vec())
+    }
+
     pub(super) async fn pods(&self, namespace: &str) -> Result<Vec<Value>, Status> {
-        let list =
-            self.send("GET", &ObjectName::core("pods", namespace, "").collection_path("v1"), None).await?;
-        let mut pods = items(&list, "items").to_vec();
+        let mut pods = self.list("pods", namespace).await?;
         for pod in &mut pods {
             (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
         }

@@ -1,13 +1,18 @@
 //! A deleted object with all that went with it.
 
+use std::time::Duration;
+
 use api::Status;
 use api::json::Value;
 use api::status::qualified;
 use api::value::{flag, items, members, text};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Polling};
 use crate::object::{ObjectName, uid};
 use crate::select::revision;
+
+/// Maximum time to wait until the garbage collector has reached all dependants.
+const COLLECTOR_WAIT: Duration = Duration::from_secs(30);
 
 /// Deleted objects.
 pub struct Deleted {
@@ -87,9 +92,19 @@ impl Deleted {
 
     /// Reads the deletion with this entry from the history.
     pub(crate) async fn read(cluster: &Cluster, root: &ObjectName, entry: &Value) -> Result<Self, Status> {
-        let owned_claims = owned_claims(cluster, root.tenant()).await?;
         let path = format!("{}?revision={}", root.view_path("deletion"), revision(entry));
-        let cascade = cluster.send("GET", &path, None).await?;
+        let polling = Polling::new(COLLECTOR_WAIT);
+        let cascade = loop {
+            let cascade = cluster.send("GET", &path, None).await?;
+            let Some(pending @ 1..) = cascade["pending"].as_u64() else { break cascade };
+            polling
+                .pause_or(|| {
+                    format!(
+                        "{pending} dependants of {root} are still being deleted: try again when they are gone"
+                    )
+                })
+                .await?;
+        };
         let mut deleted = Self::new(root, entry["before"].clone(), entry);
         for item in items(&cascade, "items") {
             let name = ObjectName {
@@ -122,34 +137,8 @@ impl Deleted {
                 "their deletion was not recorded, or was trimmed from the history. Try --from-backup";
             deleted.missing.push(counted(resource, count, reason, false));
         }
-        let is_deleted =
-            |owner: &Value| deleted.objects.iter().any(|one| uid(&one.old) == text(owner, "uid"));
-        match owned_claims
-            .iter()
-            .find(|claim| items(claim, "metadata.ownerReferences").iter().all(is_deleted))
-        {
-            Some(claim) => Err(Status::bad_request(format!(
-                "cannot restore {root}: its claim {} is still being deleted. Try again when it is gone",
-                api::meta::name(claim)
-            ))),
-            None => Ok(deleted),
-        }
+        Ok(deleted)
     }
-}
-
-/// Returns the claims with owners. One that the garbage collector has not reached yet would lose its data after the restore.
-async fn owned_claims(cluster: &Cluster, namespace: &str) -> Result<Vec<Value>, Status> {
-    let path = ObjectName::core("persistentvolumeclaims", namespace, "").collection_path("v1");
-    let list = match cluster.send("GET", &path, None).await {
-        // Such a user cannot restore claims either.
-        Err(status) if status.code == 403 => return Ok(Vec::new()),
-        list => list?,
-    };
-    Ok(items(&list, "items")
-        .iter()
-        .filter(|claim| !items(claim, "metadata.ownerReferences").is_empty())
-        .cloned()
-        .collect())
 }
 
 /// Returns by resource the number of objects that a namespace or definition had at its deletion, and that its cascade lacks.

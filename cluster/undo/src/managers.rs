@@ -5,11 +5,11 @@
 use api::json::{Value, json};
 use api::value::{ensure, items, text};
 
-/// Changes existing objects.
+/// Changes existing objects, and deletes the pods of a swap.
 pub(crate) const UNDO: &str = "trireme-undo";
 /// Creates objects, with the old UID as a suffix. An object that still has this manager is unfinished.
 pub(crate) const RESTORE: &str = "trireme-restore";
-/// Deletes claims and pods for a swap of volumes.
+/// Deletes claims for a swap of volumes.
 pub(crate) const SWAP: &str = "trireme-swap";
 /// Deletes the objects of a failed restore.
 pub(crate) const ROLLBACK: &str = "trireme-rollback";
@@ -21,6 +21,13 @@ pub(crate) fn restoring(uid: &str) -> String {
 
 pub(crate) fn has_manager(object: &Value, name: &str) -> bool {
     items(object, "metadata.managedFields").iter().any(|entry| text(entry, "manager") == name)
+}
+
+/// Returns whether a restore has created the object, and has not ended.
+pub(crate) fn is_being_restored(object: &Value) -> bool {
+    items(object, "metadata.managedFields")
+        .iter()
+        .any(|entry| text(entry, "manager").starts_with(&restoring("")))
 }
 
 /// Returns the managers of a deleted object, so that its next server-side apply has no conflicts.

@@ -4,7 +4,7 @@ use api::Status;
 use api::json::Value;
 use api::value::{flag, items, text};
 
-use crate::managers::{RESTORE, ROLLBACK, SWAP};
+use crate::managers::{RESTORE, ROLLBACK, SWAP, is_being_restored};
 use crate::object::{ObjectName, uid};
 use crate::request::Request;
 
@@ -35,7 +35,8 @@ pub(crate) fn select(
 ) -> Result<usize, Status> {
     let entries = items(history, "items");
     let holds_data = object.is_namespace() || object.is_claim();
-    let wants_deletion = current.is_none_or(api::meta::is_deleting)
+    let wants_deletion = current
+        .is_none_or(|current| api::meta::is_deleting(current) || is_being_restored(current))
         || request.into_new_namespace
         || request.swap_volumes
         || if request.new_name.is_some() {

@@ -18,7 +18,7 @@ const WAIT_LIMIT: Duration = Duration::from_secs(90);
 /// Maximum time to wait for a copy. The node continues after it.
 const COPY_WAIT: Duration = Duration::from_secs(30 * 60);
 
-fn is_copy(step: &Step) -> bool {
+pub(super) fn is_copy(step: &Step) -> bool {
     matches!(&step.volume, Some(VolumeStep::Create(volume)) if !annotation(volume, COPY_OF).is_empty())
 }
 

@@ -33,7 +33,10 @@ pub(super) async fn check(
         let is_restart = step.action == Action::Restart;
         match result {
             _ if is_restart && !steps.iter().any(is_stopped) => {}
-            Ok(step) => {
+            Ok((step, refusal)) => {
+                if let Some(status) = refusal {
+                    outcome.block(step.data_label(), status.message, Need::Partial);
+                }
                 steps.push(step);
                 continue;
             }
@@ -64,7 +67,12 @@ pub(super) async fn check(
     Ok(steps)
 }
 
-async fn check_step(cluster: &Cluster, mut step: Step, plan: &[Step]) -> Result<Step, Status> {
+/// Returns the step as the server accepts it, and the reason if that is without its volume.
+async fn check_step(
+    cluster: &Cluster,
+    mut step: Step,
+    plan: &[Step],
+) -> Result<(Step, Option<Status>), Status> {
     match &step.action {
         Action::Replace { uid, content } => {
             drop(write::replace(cluster, &step, uid, content, DRY_RUN).await?)
@@ -79,8 +87,13 @@ async fn check_step(cluster: &Cluster, mut step: Step, plan: &[Step]) -> Result<
         }
     }
     swap::check(cluster, &step).await?;
-    bind::check(cluster, &step).await?;
-    Ok(step)
+    match bind::check(cluster, &step).await {
+        Err(status) if step.action == Action::Create && is_rejection(&status) && !bind::is_copy(&step) => {
+            step.wait_for_volume();
+            Ok((step, Some(status)))
+        }
+        checked => checked.map(|()| (step, None)),
+    }
 }
 
 /// Also gives up the addresses of a Service that are no longer free.
@@ -98,6 +111,9 @@ async fn check_creation(cluster: &Cluster, step: &mut Step, plan: &[Step]) -> Re
     }
     loop {
         let Err(status) = write::post(cluster, step, &options).await else { return Ok(()) };
+        if write::exceeds_quota(&status) && !swap::fits_quotas(cluster, step).await? {
+            return Err(status);
+        }
         if is_resolved_by_plan(&status, step, plan) {
             return Ok(());
         }
@@ -122,9 +138,10 @@ fn is_resolved_by_plan(status: &Status, step: &Step, plan: &[Step]) -> bool {
     let lacks = |name: &str| status.message.contains(&format!("\"{name}\" not found"));
     let is_default_account = step.name.is_core("serviceaccounts") && step.name.name == "default";
     let has_predecessor = step.action != Action::Create || is_default_account;
-    (has_predecessor && (status.reason == "AlreadyExists" || status.message.contains("exceeded quota")))
+    (has_predecessor && (status.reason == "AlreadyExists" || write::exceeds_quota(status)))
         || earlier.any(|other| match other.name.is_namespace() {
-            true => status.message.contains("no params found"),
+            // A webhook may look up the namespace itself.
+            true => lacks(&other.name.name) || status.message.contains("no params found"),
             false => {
                 lacks(&other.name.name) || (write::is_unknown_kind(status) && other.name.name == definition)
             }

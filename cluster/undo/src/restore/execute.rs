@@ -15,7 +15,7 @@ use super::step::{Action, Importance, Step};
 use super::swap::{self, Reservation};
 use super::{bind, write};
 use crate::cluster::{Cluster, Polling, concurrently, is_rejection};
-use crate::managers::{ROLLBACK, has_manager, restoring};
+use crate::managers::{ROLLBACK, UNDO, has_manager, restoring};
 use crate::object::uid;
 use crate::outcome::Outcome;
 use crate::request::Request;
@@ -46,10 +46,14 @@ pub(crate) async fn execute(
         }
     }
     if !is_stopped {
-        run.finish(steps).await;
+        run.finish(steps, |step| step.importance != Importance::Root).await;
+        // While the root is unfinished, its deletion stays the default of the next undo.
+        if run.failures.iter().all(|(_, status)| is_rejection(status)) {
+            run.finish(steps, |step| step.importance == Importance::Root).await;
+        }
         let swapped = run.written.iter().map(|(step, _)| *step).collect();
         outcome.warnings.extend(swap::await_pods(cluster, swapped).await);
-    } else if is_reversible && run.failures.iter().all(|(_, status)| is_rejection(status)) {
+    } else if is_reversible && run.was_only_rejected() {
         let (step, status) = &run.failures[0];
         match run.roll_back().await {
             Ok(()) => {
@@ -158,17 +162,18 @@ impl<'a> Execution<'a> {
     }
 
     /// Sets owners and field managers, now that all objects exist.
-    async fn finish(&mut self, steps: &[Step]) {
+    async fn finish(&mut self, steps: &[Step], is_selected: fn(&Step) -> bool) {
         let mut uids: HashMap<_, _> = steps.iter().map(|step| (step.old_uid.as_str(), None)).collect();
         uids.extend(self.written.iter().map(|(step, object)| (step.old_uid.as_str(), Some(uid(object)))));
+        let selected: Vec<_> = self.written.iter().filter(|(step, _)| is_selected(step)).collect();
         let writes = concurrently(
-            self.written
+            selected
                 .iter()
                 .map(|(step, object)| write::finish(self.cluster, step, uid(object), &uids))
                 .collect(),
         );
         let results = writes.await;
-        for ((step, _), result) in self.written.iter().zip(results) {
+        for ((step, _), result) in selected.into_iter().zip(results) {
             if let Err(status) = result {
                 let message = format!("it was written, but its owners and field managers were not: {status}");
                 self.failures.push((step, Status { message, ..status }));
@@ -176,14 +181,24 @@ impl<'a> Execution<'a> {
         }
     }
 
+    /// Returns whether every write has a known result, and none has met an object of another client.
+    fn was_only_rejected(&self) -> bool {
+        let is_ours = |(step, object): &(&Step, Value)| {
+            // An object without fields has no manager.
+            has_manager(object, &restoring(&step.old_uid))
+                || items(object, "metadata.managedFields").is_empty()
+                || (has_manager(object, UNDO) && self.written_namespace(step).is_some())
+        };
+        let is_alone = |status: &Status| status.code != 409 || self.written.is_empty();
+        self.written.iter().all(is_ours)
+            && self.failures.iter().all(|(_, status)| is_rejection(status) && is_alone(status))
+    }
+
     /// Deletes the objects that this restore has created. A namespace takes its contents with it.
     async fn roll_back(&self) -> Result<(), Status> {
         let polling = Polling::new(ROLLBACK_WAIT);
         for (step, object) in self.written.iter().rev() {
-            // Another client may have created the same object first. One without fields has no manager.
-            let is_ours = has_manager(object, &restoring(&step.old_uid))
-                || items(object, "metadata.managedFields").is_empty();
-            if !is_ours || self.written_namespace(step).is_some() {
+            if self.written_namespace(step).is_some() {
                 continue;
             }
             self.cluster.delete(&step.path(), Some(uid(object)), ROLLBACK, "").await?;

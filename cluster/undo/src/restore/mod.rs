@@ -1,7 +1,7 @@
 //! Restores deleted objects: observe, plan, check, execute.
 //!
 //! - `observe.rs` reads the `snapshot.rs` of the cluster
-//! - `plan.rs` decides without I/O, and returns a list of `step.rs`. It uses `prepare.rs` for the contents of objects,
+//! - `plan/` decides without I/O, and returns a list of `step.rs`. It uses `prepare.rs` for the contents of objects,
 //!   `beside.rs` for other names, `compare.rs` for existing objects, `volume.rs` for data, and `order.rs`
 //! - `check.rs` makes the dry runs
 //! - `execute.rs` runs the stages. It uses `write.rs` for objects, `bind.rs` for data, and `swap.rs` for claims in the way

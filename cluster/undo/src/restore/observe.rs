@@ -10,7 +10,7 @@ use api::{Status, meta};
 
 use super::beside::Destination;
 use super::snapshot::{Namespace, Snapshot, Volume};
-use super::volume::{is_about_to_go, is_local, name_for};
+use super::volume::{is_about_to_go, is_local, name_for, reuses_storage};
 use crate::cluster::{Cluster, Polling, concurrently};
 use crate::deleted::Deleted;
 use crate::object::{ObjectName, annotation, encoded, uid};
@@ -48,10 +48,9 @@ pub(super) async fn observe(
     let mut with_swaps = BTreeSet::new();
     for (name, one) in &named {
         volumes.extend(name_for(&one.name, &one.old));
-        if let (true, Some(Ok(claim))) = (name.is_claim() && request.swap_volumes, snapshot.objects.get(name))
-        {
+        if let (true, Some(Ok(claim))) = (name.is_claim(), snapshot.objects.get(name)) {
             volumes.extend(Some(text(claim, "spec.volumeName")).filter(|volume| !volume.is_empty()));
-            with_swaps.insert(&name.namespace);
+            with_swaps.extend(request.swap_volumes.then_some(&name.namespace));
         }
     }
     let polling = &Polling::new(DELETION_WAIT);
@@ -106,7 +105,7 @@ async fn read_volume(
         let claim = ObjectName::core("persistentvolumeclaims", namespace, claim);
         let has_claim = !claim_uid.is_empty()
             && cluster.find(&claim).await?.is_some_and(|claim| uid(&claim) == claim_uid);
-        volume = Volume { object, exists: true, has_claim, data: Value::Null };
+        volume = Volume { object, exists: true, has_claim, ..Volume::default() };
         if !is_about_to_go(&volume) || !polling.pause().await {
             break;
         }
@@ -119,6 +118,11 @@ async fn read_volume(
         let last =
             deleted.into_iter().chain([&volume.object]).chain(saved).find(|old| meta::name(old) == name);
         volume.object = last.cloned().unwrap_or_default();
+    }
+    if !volume.exists && !volume.object.is_null() && !is_local(&volume.object) {
+        let all = cluster.list("persistentvolumes", "").await?;
+        let later = all.iter().find(|other| reuses_storage(other, &volume.object));
+        volume.reused_by = later.map(|other| meta::name(other).to_owned());
     }
     if is_local(&volume.object) {
         let node = encoded(annotation(&volume.object, VOLUME_NODE));

@@ -53,6 +53,14 @@ pub(super) fn reason_to_skip(name: &ObjectName, old: &Value) -> Option<&'static 
     }
 }
 
+/// Returns the reason why an object that is created again would not have its old data.
+pub(super) fn reason_for_loss(name: &ObjectName, old: &Value) -> Option<String> {
+    let is_snapshot =
+        (name.group.as_str(), name.resource.as_str()) == ("snapshot.storage.k8s.io", "volumesnapshots");
+    let content = text(old, "status.boundVolumeSnapshotContentName");
+    (is_snapshot && !content.is_empty()).then(|| format!("it would be a new snapshot. If the VolumeSnapshotContent {content} was retained, bind a snapshot to it by hand"))
+}
+
 /// Returns the object to create, with a note if it differs in a way that matters.
 pub(super) fn creatable(name: &ObjectName, old: &Value) -> (Value, Option<&'static str>) {
     let mut object = old.clone();

@@ -39,6 +39,8 @@ pub(super) struct Volume {
     pub exists: bool,
     /// The claim in its `claimRef` exists.
     pub has_claim: bool,
+    /// For a deleted volume, the name of a later one with the same storage.
+    pub reused_by: Option<String>,
     /// For a local volume, the answer of its node.
     pub data: Value,
 }

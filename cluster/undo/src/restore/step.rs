@@ -78,6 +78,16 @@ impl Step {
         Restored { object: self.label.clone(), notes: self.notes.clone() }
     }
 
+    pub(super) fn data_label(&self) -> String {
+        format!("the data of {}", self.label)
+    }
+
+    /// Lets a claim wait for a later restore of its volume. Without the claim, a StatefulSet would start with an empty one.
+    pub(super) fn wait_for_volume(&mut self) {
+        self.volume = None;
+        self.notes = vec!["it waits for its volume until the undo is repeated".to_owned()];
+    }
+
     /// Returns the pods that the step deletes.
     pub(super) fn stopped_pods(&self) -> &[String] {
         match &self.action {

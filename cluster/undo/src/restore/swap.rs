@@ -8,8 +8,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use api::annotations::{RESERVED_CLAIMS, SWAP_LEASE};
-use api::json::json;
-use api::value::{int, text};
+use api::json::{Value, json};
+use api::quantity::Quantity;
+use api::value::{get, int, members, text};
 use api::{Status, meta};
 
 use super::snapshot::uses_claim;
@@ -91,9 +92,39 @@ pub(super) async fn check(cluster: &Cluster, step: &Step) -> Result<(), Status> 
         Reservation::new(std::slice::from_ref(step)).write(cluster, DRY_RUN).await?;
     }
     for pod in step.stopped_pods() {
-        cluster.delete(&pod_path(step, pod), None, SWAP, DRY_RUN).await?;
+        cluster.delete(&pod_path(step, pod), None, UNDO, DRY_RUN).await?;
     }
     delete_claim(cluster, step, DRY_RUN).await
+}
+
+/// Returns whether the quotas have room for the claim of a swap once the present claim is gone. A dry run counts both.
+pub(super) async fn fits_quotas(cluster: &Cluster, step: &Step) -> Result<bool, Status> {
+    if !matches!(step.action, Action::Swap { .. }) {
+        return Ok(true);
+    }
+    let present = cluster.send("GET", &step.path(), None).await?;
+    let quotas = cluster.list("resourcequotas", &step.name.namespace).await?;
+    Ok(quotas.iter().all(|quota| has_room(quota, &present, &step.object)))
+}
+
+fn has_room(quota: &Value, removed: &Value, added: &Value) -> bool {
+    let amount =
+        |value: &Value| i128::from(Quantity::from_json(value).map_or(0, |quantity| quantity.value()));
+    let usage = |claim: &Value, resource: &str| {
+        let of_class = format!("{}.storageclass.storage.k8s.io/", text(claim, "spec.storageClassName"));
+        match resource.strip_prefix(&of_class).unwrap_or(resource) {
+            "requests.storage" => amount(get(claim, "spec.resources.requests.storage")),
+            "persistentvolumeclaims" | "count/persistentvolumeclaims" => 1,
+            _ => 0,
+        }
+    };
+    members(quota, "status.hard").filter(|(resource, _)| usage(added, resource) > 0).all(
+        |(resource, limit)| {
+            amount(&quota["status"]["used"][resource.as_str()]) - usage(removed, resource)
+                + usage(added, resource)
+                <= amount(limit)
+        },
+    )
 }
 
 /// Starts the deletion of the present claim. From then on, no new pod starts with it.
@@ -118,7 +149,7 @@ pub(super) async fn stop_pods(cluster: &Cluster, step: &Step) -> Result<(), Stat
     let polling = Polling::new(POD_WAIT.saturating_add(Duration::from_secs(grace.unsigned_abs())));
     loop {
         for pod in &pods {
-            cluster.delete(&pod_path(step, meta::name(pod)), Some(uid(pod)), SWAP, "").await?;
+            cluster.delete(&pod_path(step, meta::name(pod)), Some(uid(pod)), UNDO, "").await?;
         }
         polling
             .pause_or(|| "its pods have not stopped, or it has a finalizer: see trireme why".to_owned())
@@ -156,4 +187,23 @@ async fn await_pod(cluster: &Cluster, step: &Step, polling: &Polling) -> Result<
         polling.pause_or(|| "no pod has started with it yet: see trireme why".to_owned()).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_present_claim_makes_room_in_a_quota() {
+        let claim = |size: &str| json!({ "spec": { "storageClassName": "a", "resources": { "requests": { "storage": size } } } });
+        for (resource, size, expected) in [
+            ("requests.storage", "10Gi", true),
+            ("requests.storage", "11Gi", false),
+            ("a.storageclass.storage.k8s.io/requests.storage", "11Gi", false),
+            ("b.storageclass.storage.k8s.io/requests.storage", "11Gi", true),
+        ] {
+            let quota = json!({ "status": { "hard": { resource: "20Gi" }, "used": { resource: "20Gi" } } });
+            assert_eq!(has_room(&quota, &claim("10Gi"), &claim(size)), expected, "{resource} {size}");
+        }
+    }
 }

@@ -174,6 +174,22 @@ fn data_goes_only_to_the_successor_of_its_claim() {
 }
 
 #[test]
+fn static_storage_that_others_may_have_used_is_not_bound() {
+    let share = |created: &str, path: &str| json!({ "metadata": { "creationTimestamp": created }, "spec": { "nfs": { "path": path }, "persistentVolumeReclaimPolicy": "Retain" } });
+    let reuses = [("3", "/a"), ("3", "/b"), ("1", "/a")]
+        .map(|(created, path)| volume::reuses_storage(&share(created, path), &share("2", "/a")));
+    assert_eq!(reuses, [true, false, false]);
+    for (exists, reused_by, reason) in
+        [(true, None, "made available"), (false, Some("next".to_owned()), "later volume next")]
+    {
+        let found = Volume { object: share("2", "/a"), exists, reused_by, ..Volume::default() };
+        let snapshot = Snapshot { volumes: [("share".to_owned(), Ok(found))].into(), ..Snapshot::default() };
+        let (steps, outcome) = plan(&shop([claim("old", "share")]), &snapshot, &Request::default());
+        assert!(steps[1].volume.is_none() && outcome.blocked[0].reason.contains(reason), "{outcome:?}");
+    }
+}
+
+#[test]
 fn a_copy_of_a_namespace_does_not_refer_to_the_original() {
     let subjects = json!([{ "namespace": "shop" }, { "name": "system:serviceaccounts:shop" }, { "name": "system:serviceaccount:shop:a" }]);
     let label = "kubernetes.io/metadata.name";

@@ -3,17 +3,26 @@
 use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, VOLUME_NODE};
 use api::json::Value;
 use api::meta;
-use api::value::{flag, set, text};
+use api::value::{flag, get, has, set, text};
 use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
 
 use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
 use super::step::VolumeStep;
+use crate::managers::is_being_restored;
 use crate::object::{ObjectName, annotate, annotation, uid};
 
 pub(super) const RECLAIM_POLICY: &str = "spec.persistentVolumeReclaimPolicy";
 /// On a volume: the UIDs of a claim and of its restored successors, separated by spaces.
 pub(super) const RESTORED_CLAIMS: &str = "trireme.io/restored-claims";
+/// For each type of volume, the fields of its spec that identify its storage.
+const STORAGE_ADDRESSES: [&[&str]; 5] = [
+    &["csi.volumeHandle", "csi.driver"],
+    &["hostPath.path", "nodeAffinity"],
+    &["iscsi.iqn", "iscsi.lun"],
+    &["local.path", "nodeAffinity"],
+    &["nfs.path", "nfs.server"],
+];
 
 /// The reason why data does not come back.
 #[derive(Debug, PartialEq)]
@@ -28,7 +37,8 @@ pub(super) fn name_for<'o>(name: &ObjectName, old: &'o Value) -> Option<&'o str>
     if name.is_volume() {
         return Some(meta::name(old));
     }
-    (name.is_claim() && text(old, "status.phase") == "Bound").then(|| text(old, "spec.volumeName"))
+    let had_data = matches!(text(old, "status.phase"), "Bound" | "Lost") || is_being_restored(old);
+    Some(text(old, "spec.volumeName")).filter(|volume| name.is_claim() && had_data && !volume.is_empty())
 }
 
 /// Returns the beginning of the names of the volumes with copies of a claim's data.
@@ -60,6 +70,23 @@ pub(super) fn survives_claim(volume: &Volume) -> bool {
     !volume.exists || is_retained(&volume.object) || flag(&volume.data, "keptAfterDeletion")
 }
 
+/// Returns whether the last claim of a volume is `claim`, or was restored from it.
+pub(super) fn is_of_successor(volume: &Value, claim: &Value) -> bool {
+    let is_listed =
+        |uid: &str| annotation(volume, RESTORED_CLAIMS).split_whitespace().any(|listed| listed == uid);
+    claim_uid(volume) == uid(claim) || (is_listed(claim_uid(volume)) && is_listed(uid(claim)))
+}
+
+/// Returns whether `other` was created after `old`, for the same disk or directory.
+pub(super) fn reuses_storage(other: &Value, old: &Value) -> bool {
+    let is_same = |paths: &&[&str]| {
+        has(&old["spec"], paths[0])
+            && paths.iter().all(|path| get(&old["spec"], path) == get(&other["spec"], path))
+    };
+    text(other, "metadata.creationTimestamp") > text(old, "metadata.creationTimestamp")
+        && STORAGE_ADDRESSES.iter().any(is_same)
+}
+
 /// Returns the step for the data of `claim`, and a description of that data. `current_uid`: a claim that waits for the volume.
 pub(super) fn plan(
     claim: &Value,
@@ -75,15 +102,17 @@ pub(super) fn plan(
     if volume.has_claim && !is_awaited {
         return Err(Problem::Blocked(format!("{name} is in use by the claim {user}")));
     }
-    let is_listed = |uid: &str| annotation(object, RESTORED_CLAIMS).split(' ').any(|listed| listed == uid);
-    let is_free =
-        ["/".to_owned(), format!("{}/{}", meta::namespace(claim), meta::name(claim))].contains(&user);
     match claim_uid(object) {
         last if last == uid(claim) || is_awaited => {}
-        "" if is_free => description.push_str(", which was released since"),
-        last if is_listed(last) && is_listed(uid(claim)) => {
-            description.push_str(", as an earlier restore has left it")
+        // Release 0.3 reserved a restored volume by name.
+        "" if is_local(object) && user == format!("{}/{}", meta::namespace(claim), meta::name(claim)) => {}
+        "" => {
+            return Err(Problem::Blocked(format!(
+                "{name} was made available since, and may have been wiped or used. If it has the old data, give it the policy Retain and a claimRef with the UID {}",
+                uid(claim)
+            )));
         }
+        _ if is_of_successor(object, claim) => description.push_str(", as an earlier restore has left it"),
         _ => return Err(Problem::Lost(format!("{name} was used by another claim since: {user}"))),
     }
     if is_beside && is_local(object) {
@@ -109,6 +138,11 @@ pub(super) fn describe(name: &ObjectName, volume: &Volume) -> Result<String, Pro
     }
     if !is_local(object) && !volume.exists && !is_retained(object) {
         return Err(Problem::Lost(format!("{name} was deleted with its storage")));
+    }
+    if let Some(other) = &volume.reused_by {
+        return Err(Problem::Blocked(format!(
+            "the later volume {other} has the storage of {name}. If both share it on purpose, create {name} by hand"
+        )));
     }
     let node = annotation(object, VOLUME_NODE);
     match text(data, "state") {

@@ -9,7 +9,7 @@ use api::value::{copy, members, set, text};
 
 use super::compare::{content, difference};
 use super::prepare::is_automatic;
-use super::step::Step;
+use super::step::{Action, Step};
 use crate::cluster::{Cluster, Polling};
 use crate::managers::{RESTORE, UNDO, has_manager, restoring};
 use crate::object::uid;
@@ -32,13 +32,20 @@ pub(super) fn is_unknown_kind(status: &Status) -> bool {
     status.code == 404 && status.details.as_ref().is_none_or(|details| details.name.is_empty())
 }
 
+pub(super) fn exceeds_quota(status: &Status) -> bool {
+    status.code == 403 && status.message.contains("exceeded quota")
+}
+
 /// Creates the object, and returns it.
 pub(super) async fn create(cluster: &Cluster, step: &Step) -> Result<Value, Status> {
     let polling = Polling::new(SETTLE_WAIT);
+    // A quota counts a swapped-out object until its controller has seen the deletion.
+    let is_early =
+        |status: &Status| is_unknown_kind(status) || (step.action != Action::Create && exceeds_quota(status));
     let status = loop {
         match post(cluster, step, "").await {
             Ok(created) => return Ok(created),
-            Err(status) if is_unknown_kind(&status) && polling.pause().await => {}
+            Err(status) if is_early(&status) && polling.pause().await => {}
             Err(status) => break status,
         }
     };

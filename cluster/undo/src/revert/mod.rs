@@ -1,8 +1,9 @@
 //! Takes back changes of an existing object, with one conditional write.
 //!
-//! `fields`: the values that go back
+//! `fields`: the values that go back; `scaling`: the claims of a StatefulSet
 
 mod fields;
+mod scaling;
 
 use api::Status;
 use api::json::{Value, json};
@@ -68,6 +69,7 @@ impl Revert {
         let options = format!("fieldManager={UNDO}&dryRun=All");
         let (before, after) =
             cluster.update(&self.path, &options, |object| Ok(self.applied_to(object))).await?;
+        outcome.warnings.extend(scaling::check(cluster, &before, &after).await?);
         outcome.warnings.extend(reverting_tool(&before));
         (outcome.before, outcome.after) = (comparable(before), comparable(after));
         Ok(())

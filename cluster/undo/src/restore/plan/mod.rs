@@ -1,22 +1,23 @@
 //! Decides for each deleted object whether and how it comes back. Pure.
 
+mod storage;
+
 use std::collections::{HashMap, HashSet};
 
-use api::annotations::{DATA_REQUESTED, RESTORE_DATA};
 use api::json::Value;
-use api::value::{items, remove, set, text};
+use api::value::{items, set, text};
 use api::{Status, meta};
 
 use super::beside::Destination;
 use super::compare::{content, difference};
 use super::order::{Stage, is_guard, stages};
-use super::prepare::{controller, creatable, drop_addresses, is_automatic, reason_to_skip};
-use super::snapshot::{Snapshot, Volume, uses_claim};
+use super::prepare::{controller, creatable, drop_addresses, is_automatic, reason_for_loss, reason_to_skip};
+use super::snapshot::Snapshot;
 use super::step::{Action, Importance, Step};
-use super::volume::{self, Problem, RECLAIM_POLICY};
+use super::volume::{self, Problem};
 use crate::deleted::{Deleted, DeletedObject};
 use crate::managers::{self, RESTORE, has_manager, restoring};
-use crate::object::{ObjectName, annotation, uid};
+use crate::object::{ObjectName, uid};
 use crate::outcome::{Outcome, comparable};
 use crate::request::{Existing, Need, Request};
 
@@ -149,6 +150,9 @@ impl<'a> Planner<'a> {
         if let Some(reason) = reason_to_skip(&one.name, &one.old) {
             return Err(skipped(reason));
         }
+        if let Some(reason) = reason_for_loss(&one.name, &one.old) {
+            return Err(Omission::Lost(reason));
+        }
         let name = self.destination.name_of(&one.name).ok_or_else(|| skipped("it gets no other name"))?;
         let mut step = self.creation(name, &one.old, stage);
         step.notes.extend(
@@ -203,8 +207,9 @@ impl<'a> Planner<'a> {
             let time = text(&namespace.object, "metadata.creationTimestamp");
             let fact = format!("namespace {name} is not the deleted one: {creator} created it at {time}");
             let reason = format!("the {fact}, and it may belong to another tenant");
+            let warning = format!("The {fact}.");
             match (step.importance, self.request.into_new_namespace) {
-                (Importance::Root, true) => self.outcome.warnings.push(format!("The {fact}.")),
+                (_, true) if !self.outcome.warnings.contains(&warning) => self.outcome.warnings.push(warning),
                 // The plan goes on, so that one refusal names all options that are needed.
                 (Importance::Root, false) => self.outcome.block(&step.label, reason, Need::IntoNewNamespace),
                 (_, false) if !is_in_root => {
@@ -254,94 +259,6 @@ impl<'a> Planner<'a> {
             }
         }
         Ok(())
-    }
-
-    fn volume(&self, name: &str) -> Result<&'a Volume, Omission> {
-        let found = self.snapshot.volumes.get(name).expect("the snapshot has the volumes of all claims");
-        found.as_ref().map_err(|status| obstacle(format!("its volume cannot be read: {status}")))
-    }
-
-    /// Plans a claim that was bound to the volume `name`.
-    fn plan_claim(
-        &mut self,
-        step: &mut Step,
-        old: &Value,
-        name: &str,
-        current: Option<&Value>,
-    ) -> Result<(), Omission> {
-        let copies = volume::copy_prefix(uid(old));
-        let is_beside = self.destination.is_beside();
-        let successor = current.filter(|claim| {
-            let named = text(claim, "spec.volumeName");
-            named == name || (is_beside && named.starts_with(&copies))
-        });
-        if let Some(claim) =
-            successor.filter(|claim| text(claim, "status.phase") == "Bound" || meta::is_deleting(claim))
-        {
-            return self.plan_existing(step, claim);
-        }
-        let (volume, data) = match volume::plan(old, successor.map(uid), self.volume(name)?, is_beside) {
-            Err(Problem::Lost(reason)) if current.is_none() => {
-                self.outcome.fail(format!("the data of {}", step.label), reason);
-                remove(&mut step.object, "spec.volumeName");
-                step.notes.push("with an empty volume".to_owned());
-                return Ok(());
-            }
-            planned => planned?,
-        };
-        step.volume = Some(volume);
-        step.notes.push(format!("with {data}"));
-        match current {
-            None => {}
-            Some(claim) if successor.is_some() => step.action = Action::Finish { uid: uid(claim).to_owned() },
-            Some(claim) if self.request.swap_volumes => self.plan_swap(step, claim)?,
-            Some(_) => {
-                return Err(Omission::Blocked(format!("it exists, but lacks {data}"), Need::SwapVolumes));
-            }
-        }
-        Ok(())
-    }
-
-    fn plan_swap(&self, step: &mut Step, claim: &Value) -> Result<(), Omission> {
-        let present = text(claim, "spec.volumeName");
-        let mut retained = None;
-        if !present.is_empty() {
-            let volume = self.volume(present)?;
-            let is_at_risk =
-                volume::claim_uid(&volume.object) == uid(claim) && !volume::survives_claim(volume);
-            retained = is_at_risk.then(|| present.to_owned());
-            let fate = match is_at_risk || text(&volume.object, RECLAIM_POLICY) == "Retain" {
-                true => "stays, with the policy Retain",
-                false => "is kept as a deleted volume",
-            };
-            step.notes.push(format!("its present volume {present} {fate}"));
-        }
-        let pods = self.snapshot.pods.iter().filter(|pod| uses_claim(pod, &step.name));
-        let pods: Vec<_> = pods.map(|pod| meta::name(pod).to_owned()).collect();
-        step.notes.extend((!pods.is_empty()).then(|| format!("restarts {}", pods.join(", "))));
-        step.action = Action::Swap { uid: uid(claim).to_owned(), pods, retained };
-        Ok(())
-    }
-
-    /// Plans a volume without its claim.
-    fn plan_volume(&mut self, step: &mut Step, old: &Value, current: Option<&Value>) -> Result<(), Omission> {
-        let found = self.volume(&step.name.name)?;
-        let data = volume::describe(&step.name, found)?;
-        step.object = volume::recreated(&step.name, old, &found.data);
-        step.notes.push(format!("with {data}"));
-        if !volume::claim_uid(old).is_empty() {
-            set(&mut step.object, RECLAIM_POLICY, "Retain");
-            step.notes.push("with the policy Retain, and only for its old claim".to_owned());
-        }
-        match current.filter(|_| found.exists) {
-            None => Ok(()),
-            Some(current) if annotation(current, RESTORE_DATA) == DATA_REQUESTED => {
-                step.action = Action::Finish { uid: uid(current).to_owned() };
-                Ok(())
-            }
-            Some(current) if volume::is_local(current) => Err(Omission::InPlace),
-            Some(current) => self.plan_existing(step, current),
-        }
     }
 
     /// Keeps the references to owners that exist or come back. Another object with the name of an owner does not count.

@@ -13,6 +13,8 @@ use crate::history::entries::MAX_ENTRIES;
 const LONG_LIFETIME: u64 = 3600;
 /// Lifetime beyond which all namespaces have the same rank, in seconds.
 const MAX_LIFETIME: u64 = 7 * 86_400;
+/// Number of ranks by which the latest deletion may be below a long-lived namespace that it displaces.
+const SIMILAR_RANKS: u32 = 3;
 
 /// The cost and the value of an entry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -161,23 +163,36 @@ fn allot(units: &mut [Unit<'_>], newest_first: &[usize], max_bytes: u64) {
     let seniors = select(&by_seniority, |unit| unit.is_container);
     let long_lived = select(&seniors, |unit| unit.lifetime >= LONG_LIFETIME);
     let latest = newest_first.iter().copied().find(|at| units[*at].is_container);
+    let similar = latest.map_or(0, |at| units[at].rank() + SIMILAR_RANKS);
+    let much_older = long_lived.partition_point(|at| units[*at].rank() > similar);
+    let of_each_rank = round_robin(units, &seniors);
     let fair = fair_order(units, newest_first);
     let others = select(&fair, |unit| !unit.is_container);
-    // The last steps leave more space free, so that trims are rare.
+    // Only single large units take the history beyond the target, so that trims are rare.
     let (all, target) = (threshold(max_bytes), max_bytes / 4 * 3);
     let mut space = Space { units, used: 0, limit: all };
     space.keep(Part::Core, &by_seniority, all / 4);
     space.keep(Part::Whole, seniors.first().copied().as_slice(), all);
     space.keep(Part::Whole, &fair, all / 16);
     space.keep(Part::Whole, newest_first, all / 16);
-    space.keep(Part::Whole, &long_lived, all);
-    space.keep(Part::Whole, &seniors, all / 8);
-    space.keep(Part::Core, &by_rank, all);
+    space.keep_until(&long_lived[..much_older], target.saturating_sub(all / 8));
+    space.keep(Part::Whole, &of_each_rank, all / 8);
+    space.keep(Part::Core, &by_rank, target.saturating_sub(space.used));
     space.keep(Part::Whole, latest.as_slice(), all);
+    space.keep_until(&long_lived, target.saturating_sub(all / 8));
     space.limit = target;
+    space.keep(Part::Whole, &long_lived, all);
     space.keep(Part::Whole, &others, all / 8);
     space.keep(Part::Whole, &by_rank, all);
     space.keep(Part::Whole, &others, all);
+}
+
+/// Returns the first unit of each rank, then the second, and so on, so that churn of one lifetime leaves space for the others.
+fn round_robin(units: &[Unit<'_>], by_rank: &[usize]) -> Vec<usize> {
+    let ranks = by_rank.chunk_by(|a, b| units[*a].rank() == units[*b].rank());
+    let mut order: Vec<_> = ranks.flat_map(|rank| rank.iter().enumerate()).collect();
+    order.sort_by_key(|(turn, _)| *turn);
+    order.into_iter().map(|(_, at)| *at).collect()
 }
 
 /// Orders units so that every namespace gets the same space for its newest ones. A deleted namespace counts on its own.
@@ -208,6 +223,15 @@ struct Space<'s, 'e> {
 }
 
 impl Space<'_, '_> {
+    /// Keeps whole units until `goal` bytes are used. The last one may exceed the goal.
+    fn keep_until(&mut self, order: &[usize], goal: u64) {
+        for &at in order {
+            if self.used < goal {
+                self.keep(Part::Whole, &[at], self.limit);
+            }
+        }
+    }
+
     /// Keeps the units that fit into `share` more bytes. An ordinary unit does not overtake a newer one of its namespace.
     fn keep(&mut self, part: Part, order: &[usize], share: u64) {
         let limit = self.limit.min(self.used.saturating_add(share));

@@ -122,6 +122,39 @@ fn churn_displaces_neither_an_older_namespace_nor_kept_volumes() {
 }
 
 #[test]
+fn long_lived_previews_leave_space_for_a_younger_namespace_and_for_new_entries() {
+    for (lifetime, bytes, later) in
+        [(1800, 5 * MB, 60), (5, 5 * MB, 60), (3700, 5 * MB, 60), (1800, 33 * MB, 0)]
+    {
+        let mut model = Model::default();
+        let add_previews = |model: &mut Model, count: usize| {
+            for _ in 0..count {
+                model.delete_namespace("preview", 7200, MB, 2000);
+                let is_trimmed = model.trim(LIMIT).newest_lost.is_some();
+                let size: u64 = model.entries.iter().map(|entry| entry.weight.bytes).sum();
+                assert!(!is_trimmed || size <= LIMIT / 4 * 3, "{size}");
+            }
+        };
+        add_previews(&mut model, 66);
+        let prod = model.delete_namespace("prod", lifetime, bytes, 2000);
+        model.trim(LIMIT);
+        add_previews(&mut model, later);
+        assert_eq!(model.count(&prod), prod.len(), "{lifetime} s, {bytes} bytes");
+    }
+}
+
+#[test]
+fn large_churn_displaces_none_of_several_old_namespaces() {
+    let mut model = Model::default();
+    let old = [10 * MB, MB, 33 * MB].map(|bytes| model.delete_namespace("old", 1_000_000, bytes, 0));
+    for bytes in [MB, 30 * MB].repeat(20) {
+        model.delete_namespace("ci", 60, bytes, 0);
+        model.trim(LIMIT);
+    }
+    assert_eq!(old.map(|uids| model.count(&uids)), [3, 3, 3]);
+}
+
+#[test]
 fn of_equally_young_namespaces_the_first_and_the_last_stay() {
     let mut model = Model::default();
     let all: Vec<_> = (0..60).map(|_| model.delete_namespace("ci", 0, 13 * MB / 10, 0)).collect();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use test_support::wait;
 
 use crate::history::{MAPS, VIEWS, entries};
-use crate::support::{Client, Cluster, loopback, ready};
+use crate::support::{Client, Cluster, loopback, ready, until};
 
 /// Starts a second server, which records nothing.
 async fn start_without_history(cluster: &Cluster) -> (apiserver::Apiserver, Client) {
@@ -19,6 +19,21 @@ async fn start_without_history(cluster: &Cluster) -> (apiserver::Apiserver, Clie
 
 fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
+}
+
+fn claim(name: &str, volume: &str, owners: &[&Value]) -> Value {
+    let mut claim = owned(name, owners);
+    claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "volumeName": volume, "resources": {"requests": {"storage": "1Gi"}}});
+    claim
+}
+
+fn owned(name: &str, owners: &[&Value]) -> Value {
+    let references = owners.iter().map(|owner| {
+        let meta = &owner["metadata"];
+        json!({"apiVersion": "v1", "kind": owner["kind"], "name": meta["name"], "uid": meta["uid"]})
+    });
+    let references: Vec<_> = references.collect();
+    json!({"metadata": {"name": name, "ownerReferences": references}})
 }
 
 /// Returns the last entry of an object, which is a deletion, and its cascade.
@@ -133,5 +148,28 @@ async fn churn_leaves_an_earlier_namespace_whole_and_shows_in_the_reach() {
         assert_eq!((&root["contents"], items.len()), (&json!({"configmaps": 1}), 1), "{name}");
         assert!(items[0]["namespaceUid"] == root["uid"] && items[0]["earlierNamespace"] == true);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trims_during_a_cascade_keep_the_namespace_for_its_claims() {
+    let cluster = Cluster::start_with(|config| config.history.max_bytes = 200_000).await;
+    let admin = cluster.admin();
+    let prod = "/api/v1/namespaces/prod";
+    admin.post("/api/v1/namespaces", &named("prod")).await.expect(201);
+    for name in ["a", "b"] {
+        let map = json!({"metadata": {"name": name}, "data": {"k": "x".repeat(300_000)}});
+        admin.post(&format!("{prod}/configmaps"), &map).await.expect(201);
+        admin.post(&format!("{prod}/persistentvolumeclaims"), &claim(name, name, &[])).await.expect(201);
+    }
+    admin.delete(prod).await.expect(200);
+    for name in ["a", "b"] {
+        admin.delete(&format!("{prod}/configmaps/{name}")).await.expect(200);
+        let history = format!("{VIEWS}/prod/configmaps/{name}/history");
+        until(|| admin.get(&history), |list| list.body["items"][0]["verb"] != "delete").await;
+        admin.delete(&format!("{prod}/persistentvolumeclaims/{name}")).await.expect(200);
+    }
+    let (_, items) = last_deletion(&admin, "prod").await;
+    assert_eq!(items.iter().map(|item| &item["resource"]).collect::<Vec<_>>(), ["persistentvolumeclaims"; 2]);
     cluster.stop().await;
 }

@@ -71,6 +71,11 @@ impl Entry {
         view.get(self.key().object).filter(|object| object.create_revision > self.revision())
     }
 
+    /// Returns whether the object of a deletion still exists.
+    pub(super) fn is_terminating(&self, view: &View) -> bool {
+        view.get(self.key().object).is_some_and(|object| object.create_revision <= self.revision())
+    }
+
     pub(super) fn field(&self, name: &str) -> &str {
         self.0.index(name).unwrap_or_default()
     }

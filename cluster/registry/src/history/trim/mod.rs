@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use api::value::text;
+use api::value::{has, text};
 use api::{Status, meta};
 use jiff::Timestamp;
 use store::{Guard, Op, Priority, Put, Rejection, Txn};
@@ -35,7 +35,8 @@ pub(super) async fn trim(store: &Store, max_bytes: u64) -> Result<(), Status> {
     let (all, plan) = offload::run(view.count(PREFIX) * ENTRY_OVERHEAD, || {
         let all = if is_due(&view, max_bytes) { entries::matching(&view, |_| true) } else { Vec::new() };
         let relations: Vec<_> = all.iter().map(Relations::from_entry).collect();
-        let weights: Vec<_> = all.iter().zip(&relations).map(|(entry, of)| weight(entry, &of.key)).collect();
+        let weights: Vec<_> =
+            all.iter().zip(&relations).map(|(entry, of)| weight(&view, entry, &of.key)).collect();
         let plan = plan::plan(&relations, &weights, max_bytes);
         (all, plan)
     });
@@ -76,13 +77,17 @@ fn size(entry: &Object) -> u64 {
     (entry.key.len() + entry.size() + ENTRY_OVERHEAD) as u64
 }
 
-fn weight(entry: &Entry, key: &HistoryKey<'_>) -> Weight {
+fn weight(view: &View, entry: &Entry, key: &HistoryKey<'_>) -> Weight {
     let mut weight = Weight { bytes: size(&entry.0), ..Weight::default() };
     if key.verb == "delete" && (key.is_for_container() || key.is_for_storage()) {
         let recorded = entry.field(entries::LIFETIME).parse::<u64>();
         weight.lifetime =
             recorded.unwrap_or_else(|_| lifetime(&entry.contents()["before"], entry.field(entries::TIME)));
         weight.has_data = key.is_for_storage() && entry.0.index(entries::NO_DATA).is_none();
+        // The entries of its claims may be yet to come.
+        weight.has_data |= key.is_for_namespace()
+            && entry.is_terminating(view)
+            && has(&entry.contents(), "contents.persistentvolumeclaims");
     }
     weight
 }

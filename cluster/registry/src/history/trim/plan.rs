@@ -22,7 +22,7 @@ pub(super) struct Weight {
     pub bytes: u64,
     /// Seconds for which a deleted namespace, definition, claim or volume has existed.
     pub lifetime: u64,
-    /// Set for the deletion of a claim or volume whose data may still exist.
+    /// Set for the deletion of a claim or volume whose data may still exist, and of a namespace that is still deleting claims.
     pub has_data: bool,
 }
 

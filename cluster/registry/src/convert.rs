@@ -35,7 +35,7 @@ pub async fn for_write(webhooks: &Webhooks, stored: Stored, write: &Write<'_>) -
                 return Ok(stored);
             }
             let value = served(webhooks, write.resource, stored.value).await?;
-            Ok(Stored { object: stored.object, value, stale })
+            Ok(Stored { object: stored.object, value, stale, is_converted: true })
         }
     }
 }

@@ -102,6 +102,8 @@ pub struct Stored {
     pub value: Value,
     /// Its stored version is no longer the storage version.
     pub stale: bool,
+    /// Set if conversion, defaulting or pruning may change the stored form even when `value` is written unchanged.
+    pub is_converted: bool,
 }
 
 impl Stored {
@@ -112,7 +114,7 @@ impl Stored {
 
     pub fn parse(object: Object) -> Result<Stored, Status> {
         let value = offload::run(object.size(), || object.parse_value())?;
-        Ok(Stored { object, value, stale: false })
+        Ok(Stored { object, value, stale: false, is_converted: false })
     }
 
     /// Returns the guard that the object has not changed.

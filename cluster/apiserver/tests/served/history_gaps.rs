@@ -173,3 +173,32 @@ async fn trims_during_a_cascade_keep_the_namespace_for_its_claims() {
     assert_eq!(items.iter().map(|item| &item["resource"]).collect::<Vec<_>>(), ["persistentvolumeclaims"; 2]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_write_is_no_gap_even_if_it_stores_a_new_default() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let definition = |colour: Value| {
+        let status = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let schema = json!({"type": "object", "properties": {"colour": colour, "status": status}});
+        let version = json!({"name": "v1", "served": true, "storage": true,
+            "subresources": {"status": {}}, "schema": {"openAPIV3Schema": schema}});
+        json!({"metadata": {"name": "cats.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
+            "names": {"plural": "cats", "kind": "Cat"}, "versions": [version]}})
+    };
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let cats = "/apis/example.com/v1/namespaces/default/cats";
+    admin.post(definitions, &definition(json!({"type": "string"}))).await.expect(201);
+    admin.until_code(cats, 200).await;
+    let cat = json!({"apiVersion": "example.com/v1", "kind": "Cat", "metadata": {"name": "a"}});
+    admin.post(cats, &cat).await.expect(201);
+    let before = entries(&admin, "default/cats.example.com/a").await;
+    admin.merge(&format!("{cats}/a/status"), &json!({"status": {"age": 1}})).await.expect(200);
+    let with_default = definition(json!({"type": "string", "default": "black"}));
+    admin.merge(&format!("{definitions}/cats.example.com"), &with_default).await.expect(200);
+    until(|| admin.get(cats), |list| list.text.contains("black")).await;
+    admin.merge(&format!("{cats}/a/status"), &json!({"status": {"age": 2}})).await.expect(200);
+    assert_eq!(entries(&admin, "default/cats.example.com/a").await, before);
+    cluster.stop().await;
+}

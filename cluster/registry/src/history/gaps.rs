@@ -13,6 +13,7 @@ use super::difference::{changed_parts, digest};
 use super::entries::{self, Entry};
 use super::selection::is_component_manager;
 use crate::encryption::DecryptError;
+use crate::history_key::prefix_for;
 use crate::storage::{Object, View};
 use crate::write::TxnAdditions;
 
@@ -92,14 +93,15 @@ pub(super) fn advance(
     new: &Put,
     additions: &mut TxnAdditions,
 ) -> Result<(), DecryptError> {
-    let last = entries::of_object(view, &old.key).into_iter().next();
+    let key = &old.key;
+    if view.range(&format!("{}/", prefix_for(key)), None).next().is_none() {
+        return Ok(());
+    }
+    let (old, new) = (old.parse_value()?, stored_form(new));
+    let last = changed_parts(&old, &new).and_then(|_| entries::of_object(view, key).into_iter().next());
     let Some(Entry(last)) = last.filter(|entry| matches!(entry.key().verb, "create" | "update")) else {
         return Ok(());
     };
-    let (old, new) = (old.parse_value()?, stored_form(new));
-    if changed_parts(&old, &new).is_none() {
-        return Ok(());
-    }
     let mut contents = last.parse_value()?;
     if text(&contents, DIGEST_AFTER) == digest(&old) {
         set(&mut contents, DIGEST_AFTER, digest(&new));

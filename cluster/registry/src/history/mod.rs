@@ -31,7 +31,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use api::json::{Value, json};
+use api::json::{Map, Value, json};
 use api::json_value::to_vec;
 use api::value::{items, set, text};
 use api::{Status, User, meta};
@@ -157,19 +157,17 @@ impl History {
         if !is_tracked(write, &old.value) {
             return;
         }
-        let is_selected = is_by_user(write)
-            && match write.subresource {
-                None | Some("scale" | "resize") => true,
-                // Some kinds accept labels and annotations with their status.
-                Some("status") => changed_parts(&old.value, new).is_some(),
-                Some(_) => false,
-            };
-        if is_selected && !(self.is_recording() && self.is_within_rate(write)) {
-            return;
-        }
-        match is_selected.then(|| update_contents(write, old, new)).flatten() {
-            Some(contents) => additions.ops.push(self.change_entry(write, contents, put)),
-            None => Self::pass_over(view, &old.object, put, additions),
+        // Some kinds accept labels and annotations with their status.
+        let is_selected =
+            is_by_user(write) && matches!(write.subresource, None | Some("scale" | "resize" | "status"));
+        match changed_parts(&old.value, new) {
+            Some(parts) if is_selected => {
+                let is_recorded = self.is_recording() && self.is_within_rate(write);
+                let entry = || self.change_entry(write, update_contents(write, old, new, parts), put);
+                additions.ops.extend(is_recorded.then(entry));
+            }
+            None if !old.is_converted => {}
+            _ => Self::pass_over(view, &old.object, put, additions),
         }
     }
 
@@ -353,10 +351,9 @@ fn client_field(write: &Write<'_>) -> Option<(String, String)> {
     is_undo.then(|| (entries::CLIENT.to_owned(), write.manager.to_owned()))
 }
 
-/// Returns `None` if only the status and the server's metadata change.
-fn update_contents(write: &Write<'_>, old: &Stored, new: &Value) -> Option<Value> {
+fn update_contents(write: &Write<'_>, old: &Stored, new: &Value, parts: [Map; 2]) -> Value {
     let mut contents = header(write.user, write.manager, "update");
-    for (name, part) in ["before", "after"].into_iter().zip(changed_parts(&old.value, new)?) {
+    for (name, part) in ["before", "after"].into_iter().zip(parts) {
         let mut part = Value::Object(part);
         for path in ["apiVersion", "kind", "metadata.name"] {
             set(&mut part, path, text(new, path));
@@ -368,7 +365,7 @@ fn update_contents(write: &Write<'_>, old: &Stored, new: &Value) -> Option<Value
     }
     // `old.value` may be converted to another version. An unreadable object matches no digest.
     set(&mut contents, gaps::DIGEST_BEFORE, digest(&old.object.parse_value().unwrap_or_default()));
-    Some(contents)
+    contents
 }
 
 fn header(user: &User, client: &str, verb: &str) -> Value {

@@ -10,7 +10,7 @@ use api::{Status, User};
 use http::StatusCode;
 use registry::authorization::{Attributes, Target};
 use registry::history::entries::{self, Entry};
-use registry::history::{cascade, with_gaps};
+use registry::history::{self, cascade, with_gaps};
 use registry::offload;
 use registry::pipeline::Writer;
 use registry::served::ServedCell;
@@ -82,7 +82,7 @@ pub(super) async fn deleted(views: &HistoryViews, permitted: &AuthorizedRequest)
     let view = enabled_view(views).await?;
     let mut access = Access::new(&views.authorizers, &view, &permitted.user);
     let mut items = Vec::new();
-    for entry in offload::run(SEARCH_BYTES, || entries::deleted(&view, &permitted.request.info.namespace)) {
+    for entry in offload::run(SEARCH_BYTES, || history::deleted(&view, &permitted.request.info.namespace)) {
         if items.len() < MAX_DELETED && access.allows("list", &entry).await? {
             let (user, time) = entry.user_and_time();
             let mut item = json!({ "revision": entry.revision(), "user": user, "time": time });

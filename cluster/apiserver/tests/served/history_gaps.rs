@@ -202,3 +202,26 @@ async fn a_status_write_is_no_gap_even_if_it_stores_a_new_default() {
     assert_eq!(entries(&admin, "default/cats.example.com/a").await, before);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn claims_with_data_that_controllers_deleted_are_listed_unless_their_root_is() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let controller = cluster.user("system:kube-controller-manager", &["system:masters"]);
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let root = admin.post(MAPS, &named("root")).await.expect(201);
+    let child = admin.post(MAPS, &owned("child", &[&root])).await.expect(201);
+    admin.delete(&format!("{MAPS}/root")).await.expect(200);
+    controller.delete(&format!("{MAPS}/child")).await.expect(200);
+    let pod = json!({"kind": "Pod", "metadata": {"name": "db-1", "uid": "gone"}});
+    for (name, volume, owner) in [("data-db-1", "a", &pod), ("unbound", "", &pod), ("owned", "b", &child)] {
+        let path = format!("{claims}/{name}");
+        admin.post(claims, &claim(name, volume, &[owner])).await.expect(201);
+        controller.merge(&path, &json!({"metadata": {"finalizers": null}})).await.expect(200);
+        controller.delete(&path).await.expect(200);
+    }
+    let list = admin.get(&format!("{VIEWS}/default/deleted")).await.expect(200);
+    let names: Vec<_> = list["items"].as_array().unwrap().iter().map(|item| &item["name"]).collect();
+    assert_eq!(names, ["data-db-1", "root"]);
+    cluster.stop().await;
+}

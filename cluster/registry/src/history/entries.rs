@@ -1,11 +1,8 @@
 //! Finds entries. Only their contents are encrypted, not their keys and fields.
 
-use std::collections::HashSet;
-
 use api::json::{Value, json};
-use api::value::{set, text};
+use api::value::set;
 
-use super::selection::{CONTROLLERS, RESTORE_CLIENT, ROLLBACK_CLIENT};
 use crate::history_key::{HistoryKey, PREFIX, prefix_for};
 use crate::storage::{Object, Revision, View};
 
@@ -113,38 +110,4 @@ pub fn of_object(view: &View, object: &str) -> Vec<Entry> {
 /// Returns the deletion of the object with a key and a UID.
 pub(super) fn deletion_of(view: &View, object: &str, uid: &str) -> Option<Entry> {
     of_object(view, object).into_iter().find(|entry| entry.0.index(UID) == Some(uid))
-}
-
-/// Returns the last deletion for each name, the newest first. Omits objects that are still being deleted, that controllers
-/// have deleted, that undo has restored, and those whose namespace is gone.
-pub fn deleted(view: &View, namespace: &str) -> Vec<Entry> {
-    let exists = |namespace: &str| view.get(&format!("/core/namespaces/{namespace}")).is_some();
-    let mut entries = below(view, PREFIX, |key, revision| {
-        key.verb == "delete"
-            && (namespace.is_empty() || key.namespace == namespace)
-            && view.get(key.object).is_none_or(|object| object.create_revision > revision)
-            && (key.namespace.is_empty() || exists(key.namespace))
-    });
-    entries.reverse();
-    let mut seen = HashSet::new();
-    entries.retain(|entry| {
-        entry.field(CLIENT) != ROLLBACK_CLIENT
-            && seen.insert(entry.key().object.to_owned())
-            && entry.field(USER) != CONTROLLERS
-            && !is_restored(view, entry)
-    });
-    entries
-}
-
-/// Returns whether the object that has the name now is a restore of the deleted one.
-fn is_restored(view: &View, deletion: &Entry) -> bool {
-    let Some(successor) = deletion.successor(view) else { return false };
-    let client = format!("{RESTORE_CLIENT}-{}", deletion.field(UID));
-    let created = successor.create_revision;
-    of_object(view, &successor.key).iter().take_while(|entry| entry.revision() >= created).any(|entry| {
-        // Release 0.3 writes no such field, and its undo names no UID.
-        entry.field(CLIENT) == client
-            || (entry.revision() == created
-                && [RESTORE_CLIENT, client.as_str()].contains(&text(&entry.contents(), "client")))
-    })
 }

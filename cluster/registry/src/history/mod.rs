@@ -12,19 +12,22 @@
 //! - A missing change shows as a gap. A missing part of a cascade shows in `contents`, or has an `unreadable` entry.
 //!
 //! `selection`: recorded objects and users; `difference`: changed parts and digests; `entries`: queries; `deletion`: the entry
-//! of a deletion; `cascade`: deletions that followed from another; `gaps`: unrecorded changes; `trim`: limits
+//! of a deletion; `cascade`: deletions that followed from another; `gaps`: unrecorded changes; `trim`: limits;
+//! `listing`: the list of deleted objects
 
 mod cascade;
 mod deletion;
 mod difference;
 pub mod entries;
 mod gaps;
+mod listing;
 mod selection;
 mod trim;
 
 pub use crate::history_key::HistoryKey;
 pub use cascade::cascade;
 pub use gaps::with_gaps;
+pub use listing::deleted;
 pub use selection::has_history;
 
 use std::collections::BTreeSet;

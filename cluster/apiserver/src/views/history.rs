@@ -52,7 +52,7 @@ pub(super) async fn list(views: &HistoryViews, permitted: &AuthorizedRequest) ->
 }
 
 /// Returns the objects that were deleted with an object, at the revision in the query. Those that the user may not read are
-/// only counted.
+/// only counted, as are those that the garbage collector has yet to delete.
 pub(super) async fn deletion(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     let view = enabled_view(views).await?;
     let key = object_key(&views.writer.served, &view, &permitted.request.info)?;
@@ -66,7 +66,11 @@ pub(super) async fn deletion(views: &HistoryViews, permitted: &AuthorizedRequest
     }
     let mut items = Vec::new();
     let mut withheld = BTreeMap::<String, u64>::new();
-    for entry in offload::run(SEARCH_BYTES, || cascade(&view, &root)) {
+    let (pending, found) = offload::run(SEARCH_BYTES, || {
+        let (found, served) = (cascade(&view, &root), views.writer.served.get());
+        (history::pending(&view, &served.registry, &views.writer.admission, &root, &found), found)
+    });
+    for entry in found {
         let key = entry.key();
         if access.allows("get", &entry).await? {
             items.push(with_object(access.with_origin(entry.contents(), &entry), &entry));
@@ -74,7 +78,7 @@ pub(super) async fn deletion(views: &HistoryViews, permitted: &AuthorizedRequest
             *withheld.entry(qualified(key.resource, key.group)).or_default() += 1;
         }
     }
-    Ok(ok(&json!({ "items": items, "withheld": withheld })))
+    Ok(ok(&json!({ "items": items, "withheld": withheld, "pending": pending })))
 }
 
 /// Returns the deleted objects that the user may list.

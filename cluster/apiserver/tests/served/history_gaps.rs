@@ -225,3 +225,41 @@ async fn claims_with_data_that_controllers_deleted_are_listed_unless_their_root_
     assert_eq!(names, ["data-db-1", "root"]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_counts_the_dependants_that_the_collector_has_yet_to_delete() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let create = async |map: Value| admin.post(MAPS, &map).await.expect(201);
+    let (root, alive) = (create(named("root")).await, create(named("alive")).await);
+    let unknown = json!({"kind": "Unknown", "metadata": {"name": "a", "uid": "a"}});
+    let child = create(owned("child", &[&root])).await;
+    let holder = create(owned("holder", &[&root])).await;
+    for map in [
+        owned("a", &[&child]),
+        owned("b", &[&child]),
+        owned("c", &[&root, &alive]),
+        owned("d", &[&root, &unknown]),
+    ] {
+        create(map).await;
+    }
+    admin.delete(&format!("{MAPS}/root")).await.expect(200);
+    for mut map in [owned("protected", &[&root]), owned("held", &[&holder])] {
+        map["metadata"]["annotations"][api::annotations::DELETE_PROTECTION] = "true".into();
+        create(map).await;
+    }
+    let (entry, _) = last_deletion(&admin, "default/configmaps/root").await;
+    let path = format!("{VIEWS}/default/configmaps/root/deletion?revision={}", entry["revision"]);
+    admin
+        .merge(&format!("{MAPS}/a"), &json!({"metadata": {"finalizers": ["example.com/a"]}}))
+        .await
+        .expect(200);
+    for (pending, next) in [(1, "child"), (2, "a")] {
+        assert_eq!(admin.get(&path).await.expect(200)["pending"], pending);
+        admin.delete(&format!("{MAPS}/{next}")).await.expect(200);
+    }
+    let _controllers = cluster.start_controllers();
+    let complete = until(|| admin.get(&path), |deletion| deletion.body["pending"] == 0).await;
+    assert_eq!(complete.body["items"].as_array().unwrap().len(), 3);
+    cluster.stop().await;
+}

@@ -212,6 +212,11 @@ impl Admission {
         protection::check_collection(&self.handles, write, view, objects, options).await
     }
 
+    /// Returns the number of objects at these keys that delete protection would let `user` delete.
+    pub(crate) fn count_unprotected(&self, view: &View, user: &api::User, keys: &[String]) -> usize {
+        protection::count_unprotected(&self.handles, view, user, keys)
+    }
+
     /// Runs all stages for an object that is not stored: a binding, eviction, token request or review, or the options
     /// of a connect request. They may change it.
     pub async fn admit_unstored(

@@ -3,9 +3,9 @@
 use api::annotations::KEEP_DATA;
 use api::json::{Map, Value, json};
 use api::json_value::{self, write_string};
-use api::meta;
 use api::status::qualified;
 use api::value::{flag, has, items, text};
+use api::{Registry, meta};
 use jiff::Timestamp;
 
 use super::entries::{self, Entry};
@@ -85,11 +85,7 @@ impl<'d> Deletion<'d> {
     }
 
     fn owner_key(&self, reference: &Value) -> Option<String> {
-        let group = text(reference, "apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
-        let served = self.served.get();
-        let resource =
-            served.registry.iter().find(|r| r.group == group && r.kind == text(reference, "kind"))?;
-        Some(resource.key(self.key.namespace, text(reference, "name")))
+        owner_key(&self.served.get().registry, self.key.namespace, reference)
     }
 
     /// Returns the JSON of the entry, which contains the stored bytes of the object.
@@ -162,6 +158,13 @@ impl<'d> Deletion<'d> {
         counts.retain(|_, count| count.as_u64() != Some(0));
         Value::Object(counts)
     }
+}
+
+/// Returns the key of an owner of an object in `namespace`; `None` if its kind is unknown or cannot own that object.
+pub(super) fn owner_key(registry: &Registry, namespace: &str, reference: &Value) -> Option<String> {
+    let group = text(reference, "apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
+    let resource = registry.iter().find(|r| r.group == group && r.kind == text(reference, "kind"))?;
+    (!resource.namespaced || !namespace.is_empty()).then(|| resource.key(namespace, text(reference, "name")))
 }
 
 /// Returns whether an object is expected among the deletions that follow that of its namespace.

@@ -13,7 +13,7 @@
 //!
 //! `selection`: recorded objects and users; `difference`: changed parts and digests; `entries`: queries; `deletion`: the entry
 //! of a deletion; `cascade`: deletions that followed from another; `gaps`: unrecorded changes; `trim`: limits;
-//! `listing`: the list of deleted objects
+//! `listing`: the list of deleted objects; `pending`: dependants that are yet to be deleted
 
 mod cascade;
 mod deletion;
@@ -21,6 +21,7 @@ mod difference;
 pub mod entries;
 mod gaps;
 mod listing;
+mod pending;
 mod selection;
 mod trim;
 
@@ -28,6 +29,7 @@ pub use crate::history_key::HistoryKey;
 pub use cascade::cascade;
 pub use gaps::with_gaps;
 pub use listing::deleted;
+pub use pending::pending;
 pub use selection::has_history;
 
 use std::collections::BTreeSet;

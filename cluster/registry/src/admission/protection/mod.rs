@@ -15,13 +15,13 @@ mod rules;
 
 use std::collections::BTreeSet;
 
-use api::Status;
 use api::annotations::DELETE_PROTECTION;
 use api::delete::{DeleteOptions, Deletion, before_delete};
 use api::json::Value;
 use api::meta::{self, ORPHAN};
 use api::status::Cause;
 use api::value::texts;
+use api::{Registry, Status, User};
 
 use super::attributes::Attributes;
 use super::enabled::Plugin;
@@ -38,6 +38,8 @@ use rules::KeyParts;
 
 /// Maximum number of protected objects that a message names.
 const MAX_NAMED: usize = 5;
+/// Maximum number of searches for protected dependants in one request.
+const MAX_SEARCHES: usize = 256;
 /// Assumed size of an object, to estimate the work of a search.
 const OBJECT_BYTES: usize = 4096;
 
@@ -115,6 +117,53 @@ pub(super) async fn check_eviction(attributes: &Attributes<'_>, eviction: &Value
         return Ok(());
     }
     request.check_objects(&handles.store.fresh_view().await?, &BTreeSet::from([key.as_str()])).await
+}
+
+/// Returns the number of objects that `user` could delete one by one. Dependants are searched for the first [`MAX_SEARCHES`].
+pub(super) fn count_unprotected(handles: &Handles, view: &View, user: &User, keys: &[String]) -> usize {
+    if !handles.enabled.has(Plugin::DeleteProtection) {
+        return keys.len();
+    }
+    let served = handles.served.get();
+    let orphans = |object: &Value| texts(object, "metadata.finalizers").any(|name| name == ORPHAN);
+    let takes_protected = |key: &str| {
+        let targets = BTreeSet::from([key]);
+        let candidates = Marker::candidates(view, KeyParts::parse(key).namespace);
+        protected_claims(view, &targets).is_ok_and(|claims| !claims.is_empty())
+            || !protected_among(&candidates, &served.registry, view, user, &targets, &orphans).is_empty()
+    };
+    let is_refused = |at: usize, key: &str| {
+        let object = read(view, key).unwrap_or_default();
+        !rules::is_routine(user, key, &object)
+            && (rules::is_protected(key, &object) || (at < MAX_SEARCHES && takes_protected(key)))
+    };
+    keys.iter().enumerate().filter(|(at, key)| !is_refused(*at, key.as_str())).count()
+}
+
+/// Returns the keys of the first protected candidates that a deletion would take. See [`Cascade`] for the arguments.
+fn protected_among(
+    candidates: &[Marker],
+    registry: &Registry,
+    view: &View,
+    user: &User,
+    targets: &BTreeSet<&str>,
+    orphans: &dyn Fn(&Value) -> bool,
+) -> Vec<String> {
+    let mut cascade =
+        Cascade { registry, read: &|key| read(view, key), targets, orphans, known: Known::default() };
+    let taken = candidates.iter().filter(|marker| match marker.is_linked() {
+        true => cascade.takes(marker.object_key()),
+        false => cascade.takes_container(marker.object_key(), 0),
+    });
+    // If the object cannot be decrypted, its marker decides.
+    let is_protected = |key: &&str| {
+        let found = view.get(key).map(|object| object.parse_value());
+        found.is_some_and(|parsed| {
+            parsed.ok().is_none_or(|o| rules::is_protected(key, &o) && !rules::is_routine(user, key, &o))
+        })
+    };
+    let others = taken.map(Marker::object_key).filter(|key| !targets.contains(key));
+    others.filter(is_protected).take(MAX_NAMED + 1).map(str::to_owned).collect()
 }
 
 fn read(view: &View, key: &str) -> Option<Value> {
@@ -213,26 +262,7 @@ impl DeleteRequest<'_> {
                 Ok(Deletion::Pending) => texts(object, "metadata.finalizers").any(|name| name == ORPHAN),
                 Ok(Deletion::Remove) | Err(_) => false,
             };
-        let mut cascade = Cascade {
-            registry: &served.registry,
-            read: &|key| read(view, key),
-            targets,
-            orphans: &orphans,
-            known: Known::default(),
-        };
-        let taken = candidates.iter().filter(|marker| match marker.is_linked() {
-            true => cascade.takes(marker.object_key()),
-            false => cascade.takes_container(marker.object_key(), 0),
-        });
-        // If the object cannot be decrypted, its marker decides.
-        let is_protected = |key: &&str| {
-            let found = view.get(key).map(|object| object.parse_value());
-            found.is_some_and(|parsed| {
-                parsed.ok().is_none_or(|o| rules::is_protected(key, &o) && !rules::is_routine(user, key, &o))
-            })
-        };
-        let others = taken.map(Marker::object_key).filter(|key| !targets.contains(key));
-        others.filter(is_protected).take(MAX_NAMED + 1).map(str::to_owned).collect()
+        protected_among(candidates, &served.registry, view, user, targets, &orphans)
     }
 
     /// Returns the protected objects and the remedy, for a refusal. It names only objects that the user may read.

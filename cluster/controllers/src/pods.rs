@@ -100,6 +100,14 @@ pub(crate) fn fenced_by(pod: &Pod) -> Option<&str> {
     condition(pod, FENCED).filter(|fenced| fenced.status == "True").and(node_name(pod))
 }
 
+/// Returns whether a container is in a crash loop, or lacks a part of its configuration.
+pub(crate) fn cannot_start(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let mut reasons = containers.filter_map(|one| one.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    reasons.any(|reason| matches!(reason, "CrashLoopBackOff" | "CreateContainerConfigError"))
+}
+
 /// Returns the highest restart count of the pod's containers.
 pub(crate) fn restart_count(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|s| s.container_statuses.as_ref());

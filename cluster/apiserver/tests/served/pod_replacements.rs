@@ -182,7 +182,8 @@ async fn a_correction_repairs_the_stuck_roll_of_an_ordered_stateful_set() {
     let admin = cluster.admin();
     let _controllers = cluster.start_controllers();
     let broken = start_roll(&admin, "StatefulSet").await;
-    let container = json!({"name": "c", "image": "v1", "imageID": "", "ready": false, "restartCount": 1});
+    let container = json!({"name": "c", "image": "v1", "imageID": "", "ready": false, "restartCount": 1,
+        "state": {"waiting": {"reason": "CrashLoopBackOff"}}});
     let status = json!({"status": {"containerStatuses": [container]}});
     admin.merge(&format!("{CORE}/pods/{broken}/status"), &status).await.expect(200);
     pod_of_roll(&admin, &change_secret(&admin, "2").await).await;

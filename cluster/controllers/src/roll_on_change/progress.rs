@@ -1,6 +1,6 @@
 //! Decides from the pods of a workload whether its last roll has finished, is in progress, or is stuck.
 
-use crate::pods::{is_active, is_available, is_deleting, is_ready, is_terminal, restart_count};
+use crate::pods::{cannot_start, is_active, is_available, is_deleting, is_ready, is_terminal, restart_count};
 use ::rules::rolls::stamp;
 use api::duration::seconds;
 use jiff::Timestamp;
@@ -123,11 +123,7 @@ pub(super) fn observe(
 
 /// Returns whether the pod is not ready, and a container has restarted or lacks a part of its configuration.
 fn is_failing(pod: &Pod) -> bool {
-    let Some(status) = pod.status.as_ref().filter(|_| !is_ready(pod)) else { return false };
-    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    let mut reasons = containers.filter_map(|one| one.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
-    restart_count(pod) > 0
-        || reasons.any(|reason| matches!(reason, "CrashLoopBackOff" | "CreateContainerConfigError"))
+    !is_ready(pod) && (restart_count(pod) > 0 || cannot_start(pod))
 }
 
 /// Returns the time that the probes allow a pod for its start.

@@ -214,8 +214,9 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Returns whether the pod is an unready one of an unfinished roll for a change of configuration, which another roll has
+    /// Returns whether the pod is a failing one of an unfinished roll for a change of configuration, which another roll has
     /// replaced. Ordered pod management would wait for it forever, although the configuration has been corrected.
+    /// A pod that is only unready stays: it may be a database in recovery.
     fn blocks_next_roll(&self, number: i32, pod: &Pod) -> bool {
         let wanted = self.snapshot.set.spec.as_ref().and_then(|spec| stamp(spec.template.metadata.as_ref()?));
         let finished = self.snapshot.revisions.current_template.metadata.as_ref().and_then(stamp);
@@ -227,6 +228,7 @@ impl<'a> Step<'a> {
             && !self.is_on_delete
             && number >= self.partition
             && !is_ready(pod)
+            && pods::cannot_start(pod)
     }
 
     /// Deletes pods with surplus ordinals, the last first. With ordered pod management, one at a time; an
@@ -502,6 +504,30 @@ mod tests {
             "",
             "required by the conformance tests of Kubernetes"
         );
+    }
+
+    #[test]
+    fn the_next_roll_replaces_a_failing_pod_and_waits_for_a_slow_one() {
+        let stamped = |stamp: &str| json!({ api::annotations::ROLLED_FOR: stamp });
+        let set = set(1, json!({ "template": { "metadata": { "annotations": stamped("2") } } }));
+        for (state, deleted) in [
+            (json!({ "running": {} }), 0),
+            (json!({ "waiting": { "reason": "ContainerCreating" } }), 0),
+            (json!({ "waiting": { "reason": "CrashLoopBackOff" } }), 1),
+            (json!({ "waiting": { "reason": "CreateContainerConfigError" } }), 1),
+        ] {
+            let mut pod = serde_json::to_value(&*member("0:stuck!")).unwrap();
+            pod["metadata"]["annotations"] = stamped("1");
+            pod["status"]["containerStatuses"] = json!([{ "name": "c", "restartCount": 1, "state": state }]);
+            let revisions = Revisions {
+                current: "old".into(),
+                current_template: PodTemplateSpec::default(),
+                update: "new".into(),
+            };
+            let snapshot =
+                Snapshot { set: &set, pods: &[Arc::new(object(pod))], claims: &|_| None, revisions };
+            assert_eq!(plan(&snapshot, at(100)).unwrap().delete.len(), deleted, "{state}");
+        }
     }
 
     #[test]

@@ -8,7 +8,8 @@ use crate::{
     },
 };
 use api::annotations::{
-    COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, KEEP_DATA, RESTORE_DATA, VOLUME_NODE,
+    COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, DELETE_PROTECTION, KEEP_DATA, RESTORE_DATA,
+    VOLUME_NODE,
 };
 use k8s_openapi::api::{
     core::v1::{
@@ -209,8 +210,9 @@ pub(super) fn new_volume(
     };
     annotate(&mut metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
     annotate(&mut metadata, VOLUME_NODE, name(&node.metadata));
-    // Ephemeral volumes cannot be restored without their pod.
-    if controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
+    // Ephemeral volumes cannot be restored without their pod, but a protected claim outlives its pod.
+    let is_protected = annotation(&claim.metadata, DELETE_PROTECTION).is_some_and(|value| value != "false");
+    if !is_protected && controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
         annotate(&mut metadata, KEEP_DATA, "false");
     }
     inherit(&mut metadata, claim, Some(class));
@@ -359,6 +361,8 @@ mod tests {
         ephemeral.metadata.owner_references = Some(object(
             json!([{ "apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true }]),
         ));
+        let mut protected = ephemeral.clone();
+        annotate(&mut protected.metadata, DELETE_PROTECTION, "true");
         // The class at the creation of the volume, and at its deletion.
         for (row, (claim, first, last, expected)) in [
             (&plain, &keeping, Some(&keeping), true),
@@ -367,6 +371,7 @@ mod tests {
             (&plain, &erasing, None, false),
             (&with("true"), &erasing, None, false),
             (&with("no"), &keeping, Some(&keeping), false),
+            (&protected, &keeping, Some(&keeping), true),
             (&ephemeral, &keeping, Some(&keeping), false),
         ]
         .into_iter()

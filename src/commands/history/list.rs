@@ -134,15 +134,48 @@ async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
             );
         }
     }
+    for (volume, reason) in api::value::members(&counts, "remaining") {
+        let reason = reason.as_str().unwrap_or_default();
+        println!("{}", printable(&format!("Left the data of persistentvolumes/{volume}: {reason}.")));
+        println!("  To erase it, run: trireme history pv/{} --purge", printable(volume));
+    }
+    purge_result(&counts)
+}
+
+/// Fails if entries or data may remain.
+fn purge_result(counts: &Value) -> Result<()> {
+    let has_any = |list: &str| api::value::members(counts, list).next().is_some();
+    let incomplete = text(counts, "incomplete");
     match counts["withheld"].as_u64() {
         Some(left @ 1..) => bail!("{left} entries remain: you may not delete their objects"),
-        _ if api::value::members(&counts, "outOfReach").next().is_some() => {
+        _ if !incomplete.is_empty() => bail!(
+            "nodes may still keep data of its volumes: {}. To erase a volume, run: trireme history pv/NAME --purge",
+            printable(incomplete)
+        ),
+        _ if has_any("outOfReach") => {
             bail!("data may remain on machines that have left the cluster: run `trireme reset` on them")
         }
+        _ if has_any("remaining") => bail!("the data of some volumes remains"),
         _ if counts["erased"].is_null() => {
             eprintln!("Warning: the server runs a release that does not erase the kept data of volumes.");
             Ok(())
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::json::json;
+
+    #[test]
+    fn a_purge_fails_if_data_may_remain() {
+        for (counts, is_ok) in [
+            (json!({"erased": [], "left": {"v": "it exists"}, "remaining": {}}), true),
+            (json!({"erased": [], "remaining": {"v": "it is a copy"}}), false),
+            (json!({"erased": [], "incomplete": "the history is disabled"}), false),
+        ] {
+            assert_eq!(super::purge_result(&counts).is_ok(), is_ok, "{counts}");
+        }
     }
 }

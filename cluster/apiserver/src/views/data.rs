@@ -17,6 +17,7 @@ use crate::request::{Negotiated, Request};
 
 pub(super) const VOLUMES: &str = "/core/persistentvolumes/";
 pub(super) const CLAIMS: &str = "/core/persistentvolumeclaims/";
+pub(super) const NODES: &str = "/core/nodes/";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn state(store: &Store, agents: &Agents, request: &Request) -> Result<Reply, Status> {
@@ -32,6 +33,7 @@ pub(super) async fn state(store: &Store, agents: &Agents, request: &Request) -> 
         node => node,
     };
     let agent = own_agent_of_node(&view, node);
+    let is_gone = has_left(&view, node);
     let asks_to_keep = is_local(&volume) && keeps_data(&view, &volume)?;
     drop(view);
     let is_for_copy = request.query.flag("copy");
@@ -43,18 +45,21 @@ pub(super) async fn state(store: &Store, agents: &Agents, request: &Request) -> 
     let mut report = match answer {
         Ok(Some(report)) => report,
         Ok(None) => json!({ "state": "unknown", "reason": format!("node {node} runs an earlier release") }),
+        Err(_) if is_gone => {
+            json!({ "state": "missing", "reason": format!("its node {node} is not in the cluster") })
+        }
         Err(status) => json!({ "state": "unreachable", "reason": status.message }),
     };
     if is_for_copy && text(&report, "state") == "unknown" {
         set(&mut report, "copyProblem", format!("node {node} runs a release that does not copy volumes"));
     }
-    let node_keeps = remove(&mut report, "keepsData").and_then(|keeps| keeps.as_bool()) != Some(false);
+    let node_keeps = remove(&mut report, "keepsData").and_then(|keeps| keeps.as_bool()) == Some(true);
     set(&mut report, "keptAfterDeletion", is_retained(&volume) || (asks_to_keep && node_keeps));
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &report, false))
 }
 
 /// Predicts the decision of the controllers, which may not have seen the last annotations yet.
-fn keeps_data(view: &View, volume: &Value) -> Result<bool, Status> {
+pub(super) fn keeps_data(view: &View, volume: &Value) -> Result<bool, Status> {
     let class =
         read(view, &format!("/storage.k8s.io/storageclasses/{}", text(volume, "spec.storageClassName")))?;
     let claim = claim_of(view, volume)?;
@@ -65,8 +70,13 @@ fn keeps_data(view: &View, volume: &Value) -> Result<bool, Status> {
     Ok(keep_data::is_kept(own, of_class))
 }
 
+/// Returns whether a node is not in the cluster. The empty name is that of an unknown node.
+pub(super) fn has_left(view: &View, node: &str) -> bool {
+    !node.is_empty() && view.get(&format!("{NODES}{node}")).is_none()
+}
+
 /// Returns the object at a key, or null.
-fn read(view: &View, key: &str) -> Result<Value, Status> {
+pub(super) fn read(view: &View, key: &str) -> Result<Value, Status> {
     Ok(view.get(key).map(|object| object.parse_value()).transpose()?.unwrap_or_default())
 }
 

@@ -2,12 +2,15 @@
 //!
 //! - `logs`: search in the logs of all nodes; `usage`: usage of the last day; `why`: what holds an object up
 //! - `history`: earlier versions, deleted objects, and undo
-//! - `data`: the data of a local volume; `purge`: erases history and kept data; `purge_volumes`: selects its volumes
+//! - `data`: the data of a local volume; `purge`: erases history and kept data
+//! - `purge_scope`: the namespace of a purge; `purge_volumes`: selects its volumes; `purge_nodes`: erases them
 
 mod data;
 mod history;
 mod logs;
 mod purge;
+mod purge_nodes;
+mod purge_scope;
 mod purge_volumes;
 mod usage;
 mod why;

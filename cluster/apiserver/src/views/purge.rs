@@ -1,6 +1,6 @@
 //! `DELETE OBJECT/history`: erases the history of an object, and the kept data of the volumes that were deleted with it.
 //!
-//! The entries lead to the data. So they are deleted last, and a purge that fails can be repeated.
+//! Some entries lead to the data. So they are deleted last, and a purge that fails can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,28 +9,23 @@ use api::annotations::DELETE_PROTECTION;
 use api::json::{Value, json};
 use api::value::{flag, items, text};
 use api::{Status, meta};
-use futures::future::try_join_all;
-use http::Method;
 use registry::history::entries::{self, Entry};
 use registry::offload;
 use registry::storage::{Store, View};
 
-use super::data::{CLAIMS, VOLUMES, annotation, kept_path};
+use super::data::{CLAIMS, VOLUMES, annotation};
 use super::history::{Access, HistoryViews, SEARCH_BYTES, is_for_namespace, object_key, ok};
-use super::purge_volumes::{VolumeAction, VolumePlan, VolumeSelector, deleted_object};
+use super::purge_nodes::{Erasure, erase, not_erased};
+use super::purge_scope::NewestNamespace;
+use super::purge_volumes::{VolumePlan, VolumeSelector, deleted_object};
 use crate::authz::AuthorizedRequest;
-use crate::nodes::{Agents, Endpoint, own_agent_of_node};
+use crate::nodes::Agents;
 use crate::reply::Reply;
 use crate::request::{Limit, RequestInfo};
 
 /// Time for which a purge waits for volumes that are being deleted.
 const WAIT_LIMIT: Duration = Duration::from_secs(18);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Time for a node to erase one volume. The node continues after it.
-const ERASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Number of nodes that are asked at a time.
-const PARALLEL_NODES: usize = 64;
-const NODES: &str = "/core/nodes/";
 
 /// The part of a purge that the user is allowed.
 struct PurgePlan {
@@ -38,17 +33,6 @@ struct PurgePlan {
     /// Number of entries that the user may not purge.
     withheld: usize,
     volumes: VolumePlan,
-}
-
-/// Outcome for the volumes. The maps have a reason for each name.
-#[derive(Default)]
-struct Erasure {
-    erased: Vec<String>,
-    left: BTreeMap<String, String>,
-    /// Volumes on nodes that have left the cluster.
-    out_of_reach: BTreeMap<String, String>,
-    /// Keys of the volumes that have no data any more.
-    gone: BTreeSet<String>,
 }
 
 /// Purges an object; for a namespace, also its contents.
@@ -66,17 +50,30 @@ pub(super) async fn purge(
     let deadline = Instant::now() + WAIT_LIMIT;
     // A volume may leave no entry, so the actions of earlier rounds stay.
     let mut actions = BTreeMap::new();
-    let (view, mut purged, withheld) = loop {
+    let (view, mut purged, withheld, leaving) = loop {
         let view = store.fresh_view().await?;
         let PurgePlan { entries, withheld, volumes } = plan(views, &view, permitted).await?;
         actions.extend(volumes.actions);
-        if volumes.leaving.is_empty() {
-            break (view, entries, withheld);
+        if volumes.leaving.is_empty() || Instant::now() >= deadline {
+            break (view, entries, withheld, volumes.leaving);
         }
         drop(view);
         await_deletions(store, &volumes.leaving, deadline).await?;
     };
-    let erasure = erase(agents, &view, actions).await?;
+    let info = &permitted.request.info;
+    let incomplete = missing_records(views, &view, info, purged.is_empty());
+    let outcome = match leaving.first() {
+        Some(key) => Err(not_erased(
+            key.trim_start_matches(VOLUMES),
+            "it is still being deleted: a pod may use it, or its node does not answer",
+        )),
+        None => erase(agents, &view, actions).await,
+    };
+    if outcome.is_err() {
+        purged.retain(|entry| !leads_to_volumes(info, entry));
+        views.writer.history.purge(store, &purged, &permitted.user).await?;
+    }
+    let erasure = outcome?;
     let of_volumes =
         offload::run(SEARCH_BYTES, || entries::matching(&view, |key| erasure.gone.contains(key.object)));
     drop(view);
@@ -85,10 +82,38 @@ pub(super) async fn purge(
         views.writer.history.purge(store, batch, &permitted.user).await?;
     }
     let count = of_volumes.len() + purged.len();
-    let Erasure { erased, left, out_of_reach, .. } = erasure;
+    let Erasure { erased, left, out_of_reach, remaining, .. } = erasure;
     Ok(ok(&json!({
         "purged": count, "withheld": withheld, "erased": erased, "left": left, "outOfReach": out_of_reach,
+        "remaining": remaining, "incomplete": incomplete,
     })))
+}
+
+/// Returns the reason why the history may not lead to all volumes of the object.
+fn missing_records(
+    views: &HistoryViews,
+    view: &View,
+    info: &RequestInfo,
+    found_nothing: bool,
+) -> Option<&'static str> {
+    let has_volumes = match (info.group.as_str(), info.resource.as_str()) {
+        // The nodes find a volume by its name.
+        ("", "persistentvolumes") => return None,
+        ("", "namespaces" | "persistentvolumeclaims") | ("apps", "statefulsets") => true,
+        _ => false,
+    };
+    if !views.is_enabled {
+        return (found_nothing || has_volumes).then_some("the history is disabled");
+    }
+    (found_nothing && flag(&views.writer.history.reach(view, &[]), "trimmed"))
+        .then_some("the history was trimmed, and has no entry of the object")
+}
+
+/// Returns whether a repeated purge needs the entry to find its volumes.
+fn leads_to_volumes(info: &RequestInfo, entry: &Entry) -> bool {
+    let key = entry.key();
+    key.is_for_namespace()
+        || (key.verb == "delete" && (key.object.starts_with(CLAIMS) || !is_for_namespace(info)))
 }
 
 async fn plan(views: &HistoryViews, view: &View, permitted: &AuthorizedRequest) -> Result<PurgePlan, Status> {
@@ -109,14 +134,25 @@ async fn plan(views: &HistoryViews, view: &View, permitted: &AuthorizedRequest) 
     let mut withheld = found.len() - allowed.len();
     let deletions = offload::run(SEARCH_BYTES, || with_dependants(view, info, &allowed));
     let mut selector = VolumeSelector { volume_name: key.strip_prefix(VOLUMES), ..Default::default() };
+    let newest = offload::run(SEARCH_BYTES, || NewestNamespace::find(view, &info.namespace))?;
     for entry in &deletions {
         let Some(uid) = entry.0.index("uid").filter(|_| entry.key().object.starts_with(CLAIMS)) else {
             continue;
         };
         if access.allows("delete", entry).await? {
             selector.claims.insert(uid.to_owned(), deleted_object(entry));
+            if !info.namespace.is_empty() && !newest.contains(entry) {
+                selector.spared.insert(uid.to_owned(), "it belonged to an earlier namespace of this name");
+            }
         } else {
             withheld += 1;
+        }
+    }
+    for entry in offload::run(SEARCH_BYTES, || claims_by_owner_name(views, view, info)) {
+        let uid = entry.0.index("uid").unwrap_or_default();
+        if !selector.claims.contains_key(uid) && access.allows("delete", &entry).await? {
+            selector.claims.insert(uid.to_owned(), deleted_object(&entry));
+            selector.spared.insert(uid.to_owned(), "no recorded deletion of the object includes its claim");
         }
     }
     for claim in offload::run(SEARCH_BYTES, || claims_to_be_deleted(view, info, &deletions))? {
@@ -142,6 +178,24 @@ fn with_dependants(view: &View, info: &RequestInfo, purged: &[Entry]) -> Vec<Ent
     // The contents of a namespace are among the purged entries already.
     let owners = deletions.clone().filter(|_| !is_for_namespace(info));
     deletions.cloned().chain(owners.flat_map(|owner| registry::history::cascade(view, owner))).collect()
+}
+
+/// Returns the deletions of claims whose owner had the kind and name of the object, or was a pod of that StatefulSet.
+fn claims_by_owner_name(views: &HistoryViews, view: &View, info: &RequestInfo) -> Vec<Entry> {
+    let resource = views.writer.served.get().registry.preferred(&info.group, &info.resource).cloned();
+    let is_object = |owner: &Value| match text(owner, "kind") {
+        "Pod" if info.resource == "statefulsets" => text(owner, "name")
+            .rsplit_once('-')
+            .is_some_and(|(set, ordinal)| set == info.name && ordinal.parse::<u32>().is_ok()),
+        kind => text(owner, "name") == info.name && resource.as_ref().is_some_and(|own| own.kind == kind),
+    };
+    let mut claims = entries::matching(view, |key| {
+        key.verb == "delete"
+            && key.object.starts_with(CLAIMS)
+            && (info.namespace.is_empty() || key.namespace == info.namespace)
+    });
+    claims.retain(|claim| items(&deleted_object(claim), "metadata.ownerReferences").iter().any(is_object));
+    claims
 }
 
 /// Returns the existing claims that the controllers will delete because of `deletions`, or with the purged namespace.
@@ -175,84 +229,9 @@ fn claims_to_be_deleted(view: &View, info: &RequestInfo, deletions: &[Entry]) ->
 
 async fn await_deletions(store: &Store, keys: &[String], deadline: Instant) -> Result<(), Status> {
     for key in keys {
-        while store.local_view().await?.get(key).is_some() {
-            if Instant::now() >= deadline {
-                let reason = "it is still being deleted: a pod may use it, or its node does not answer";
-                return Err(not_erased(key.trim_start_matches(VOLUMES), reason));
-            }
+        while Instant::now() < deadline && store.local_view().await?.get(key).is_some() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
-}
-
-async fn erase(
-    agents: &Agents,
-    view: &View,
-    actions: BTreeMap<String, VolumeAction>,
-) -> Result<Erasure, Status> {
-    let mut erasure = Erasure::default();
-    for (name, action) in actions {
-        match action {
-            VolumeAction::Forget => {}
-            VolumeAction::Leave(reason) => {
-                erasure.left.insert(name, reason.to_owned());
-                continue;
-            }
-            VolumeAction::Erase { node: Some(node), .. } if view.get(&format!("{NODES}{node}")).is_none() => {
-                erasure.out_of_reach.insert(name.clone(), format!("its node {node} is not in the cluster"));
-            }
-            VolumeAction::Erase { node, directory } => {
-                let outcome = erase_on_nodes(agents, view, node.as_deref(), &directory).await;
-                let answers = outcome.map_err(|status| not_erased(&name, &status.message))?;
-                if answers.iter().any(|answer| flag(answer, "erased")) {
-                    erasure.erased.push(name.clone());
-                }
-                if answers.iter().any(|answer| flag(answer, "inPlace")) {
-                    erasure.left.insert(name, "its directory is retained on its node".to_owned());
-                    continue;
-                }
-            }
-        }
-        erasure.gone.insert(format!("{VOLUMES}{name}"));
-    }
-    Ok(erasure)
-}
-
-/// Erases the kept data of a directory on one node or on all, and returns their answers.
-async fn erase_on_nodes(
-    agents: &Agents,
-    view: &View,
-    node: Option<&str>,
-    directory: &str,
-) -> Result<Vec<Value>, Status> {
-    let endpoints = match node {
-        Some(node) => vec![own_agent_of_node(view, node)?],
-        None => all_agents(view),
-    };
-    let path = kept_path(directory);
-    let mut answers = Vec::new();
-    for batch in endpoints.chunks(PARALLEL_NODES) {
-        let requests: Vec<_> = batch.iter().map(|agent| erase_on(agents, agent, &path)).collect();
-        answers.extend(try_join_all(requests).await?);
-    }
-    Ok(answers)
-}
-
-async fn erase_on(agents: &Agents, agent: &Endpoint, path: &str) -> Result<Value, Status> {
-    let answer = agents.request_json(Method::DELETE, agent, path, ERASE_TIMEOUT).await?;
-    answer.ok_or_else(|| Status::service_unavailable(format!("{} must be upgraded first", agent.what)))
-}
-
-/// Returns the agents of all nodes. A node without one has no local volumes.
-fn all_agents(view: &View) -> Vec<Endpoint> {
-    view.range(NODES, None)
-        .filter_map(|node| own_agent_of_node(view, node.key.strip_prefix(NODES)?).ok())
-        .collect()
-}
-
-fn not_erased(volume: &str, reason: &str) -> Status {
-    Status::service_unavailable(format!(
-        "cannot erase the data of persistentvolumes/{volume}: {reason}. The history is unchanged: repeat the purge"
-    ))
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use api::annotations::VOLUME_NODE;
+use api::annotations::{COPY_OF, VOLUME_NODE};
 use api::json::Value;
 use api::value::text;
 use api::{Status, meta};
@@ -13,14 +13,18 @@ use registry::history::entries::{self, Entry};
 use registry::storage::View;
 use rules::volumes::LOCAL_PROVISIONER;
 
-use super::data::{VOLUMES, annotation, claim_of, claim_ref, directory, is_local, is_retained};
+use super::data::{
+    VOLUMES, annotation, claim_of, claim_ref, directory, has_left, is_local, is_retained, keeps_data,
+};
 
 /// The claims and volumes that a user has asked, and is allowed, to purge.
 #[derive(Default)]
 pub(super) struct VolumeSelector<'r> {
     /// Claims that are deleted or about to be, by UID. The value is null if the entry is unreadable.
     pub claims: BTreeMap<String, Value>,
-    /// Selects claims with any UID: a namespace, and a name or `None` for all. Only for users who may delete every claim.
+    /// Those of `claims` whose volumes are only reported, each with the reason.
+    pub spared: BTreeMap<String, &'static str>,
+    /// Reports claims with any UID: a namespace, and a name or `None` for all. Only for users who may delete every claim.
     pub claim_name: Option<(&'r str, Option<&'r str>)>,
     pub volume_name: Option<&'r str>,
 }
@@ -33,6 +37,20 @@ pub(super) enum VolumeAction {
     Forget,
     /// Leave the volume, for this reason.
     Leave(&'static str),
+    /// Report that the volume needs a purge of its own, for this reason.
+    Report(&'static str),
+    /// The same, unless its node has no kept data.
+    ReportIfKept { node: Option<String>, directory: String, reason: &'static str },
+}
+
+impl VolumeAction {
+    /// Returns the action for a volume that the purge must not change.
+    fn spare(self, reason: &'static str) -> Self {
+        match self {
+            Self::Erase { node, directory } => Self::ReportIfKept { node, directory, reason },
+            other => other,
+        }
+    }
 }
 
 /// The volumes of a purge.
@@ -58,6 +76,11 @@ impl VolumeSelector<'_> {
             let name = meta::name(&volume).to_owned();
             if self.selects(&volume) {
                 plan.actions.insert(name, action_after_deletion(&volume));
+            } else if let Some(reason) = self.reason_to_report(&volume) {
+                match action_after_deletion(&volume) {
+                    VolumeAction::Forget => plan.actions.remove(&name),
+                    action => plan.actions.insert(name, action.spare(reason)),
+                };
             } else if let Some(action) = plan.actions.get_mut(&name) {
                 *action = VolumeAction::Leave("another claim has used it since");
             }
@@ -65,10 +88,22 @@ impl VolumeSelector<'_> {
         for object in view.range(VOLUMES, None) {
             let volume = object.parse_value()?;
             let name = meta::name(&volume).to_owned();
+            let reported = self.reason_to_report(&volume);
             if self.selects(&volume) && self.is_leaving(view, &volume)? {
-                plan.leaving.push(object.key.to_string());
+                // Without its node, the deletion does not end.
+                if !has_left(view, annotation(&volume, VOLUME_NODE).unwrap_or_default()) {
+                    plan.leaving.push(object.key.to_string());
+                }
                 plan.actions.insert(name, action_after_deletion(&volume));
-            } else if self.selects(&volume) || plan.actions.contains_key(&name) {
+            } else if let Some(reason) = reported
+                && self.is_leaving(view, &volume)?
+                && keeps_data(view, &volume)?
+            {
+                plan.actions.insert(name, VolumeAction::Report(reason));
+            } else if self.is_copy(&volume) {
+                plan.actions
+                    .insert(name, VolumeAction::Report("it is a copy, whose claim must be deleted first"));
+            } else if self.selects(&volume) || reported.is_some() || plan.actions.contains_key(&name) {
                 let reason = if is_retained(&volume) { "its reclaim policy is Retain" } else { "it exists" };
                 plan.actions.insert(name, VolumeAction::Leave(reason));
             }
@@ -90,24 +125,40 @@ impl VolumeSelector<'_> {
                     (
                         name.to_owned(),
                         annotation(claim, "volume.kubernetes.io/selected-node").map(str::to_owned),
+                        self.spared.get(uid).copied(),
                     )
                 },
             )
         });
         of_claims
-            .chain(self.volume_name.map(|name| (name.to_owned(), None)))
-            .filter(|(name, _)| api::names::subdomain(name).is_empty())
-            .map(|(name, node)| (name.clone(), VolumeAction::Erase { node, directory: name }))
+            .chain(self.volume_name.map(|name| (name.to_owned(), None, None)))
+            .filter(|(name, ..)| api::names::subdomain(name).is_empty())
+            .map(|(name, node, spared)| match spared {
+                Some(reason) => (name.clone(), VolumeAction::ReportIfKept { node, directory: name, reason }),
+                None => (name.clone(), VolumeAction::Erase { node, directory: name }),
+            })
             .collect()
     }
 
     fn selects(&self, volume: &Value) -> bool {
-        let [namespace, name, uid] = claim_ref(volume);
-        self.claims.contains_key(uid)
+        let [_, _, uid] = claim_ref(volume);
+        (self.claims.contains_key(uid) && !self.spared.contains_key(uid))
             || self.volume_name == Some(meta::name(volume))
-            || self
-                .claim_name
-                .is_some_and(|wanted| wanted == (namespace, None) || wanted == (namespace, Some(name)))
+    }
+
+    /// Returns the reason to report a volume that is not selected.
+    fn reason_to_report(&self, volume: &Value) -> Option<&'static str> {
+        let [namespace, name, uid] = claim_ref(volume);
+        let has_name = [Some((namespace, None)), Some((namespace, Some(name)))].contains(&self.claim_name);
+        let by_name = has_name.then_some("it may have belonged to an earlier namespace of this name");
+        self.spared.get(uid).copied().or(self.is_copy(volume).then_some("it is a copy")).or(by_name)
+    }
+
+    /// Returns whether `undo --as` has copied the volume from one of the claims, or from the named volume.
+    fn is_copy(&self, volume: &Value) -> bool {
+        let parts = meta::name(volume).strip_prefix("copy-").and_then(|rest| rest.rsplit_once('-'));
+        parts.is_some_and(|(uid, _)| self.claims.contains_key(uid))
+            || annotation(volume, COPY_OF).is_some_and(|source| self.volume_name == Some(source))
     }
 
     /// Returns whether the provisioner is about to delete an existing volume.

@@ -153,6 +153,8 @@ async fn the_history_stays_within_its_size_and_age() {
     };
     wait::until_async("the history is trimmed", size).await;
     assert!(entries(&admin, "default/configmaps/m0").await.is_empty());
+    let trimmed = format!("{VIEWS}/default/configmaps/m0/history");
+    until(|| admin.delete(&trimmed), |purge| purge.body["incomplete"].is_string()).await;
     assert_eq!(verbs(&entries(&admin, "default/configmaps/m59").await), ["delete", "create"]);
     cluster.stop().await;
 

@@ -97,6 +97,8 @@ async fn a_cascade_names_its_unrecorded_and_purged_dependants() {
     admin.delete(&format!("{VIEWS}/default/configmaps/b/history")).await.expect(200);
     let (_, items) = last_deletion(&admin, "default/configmaps/owner").await;
     assert!(items[0]["unreadable"].is_string() && items[1]["verb"] == "purge", "{items:?}");
+    let purge = unrecorded.delete(&format!("{VIEWS}/default/persistentvolumeclaims/db/history")).await;
+    assert_eq!(purge.expect(200)["incomplete"], "the history is disabled");
     second.shutdown().await;
     cluster.stop().await;
 }

@@ -44,7 +44,8 @@ impl Disk {
         self.states.insert(name.to_owned(), new);
         (
             200,
-            json!({"state": new, "erased": new != old, "inPlace": new == "inPlace", "pending": new == "copying"}),
+            json!({"state": new, "erased": new != old, "inPlace": new == "inPlace", "pending": new == "copying",
+                "keepsData": true}),
         )
     }
 }
@@ -137,7 +138,7 @@ async fn the_last_annotation_counts_even_if_no_controller_saw_it_before_the_dele
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purge_erases_only_the_volumes_of_its_own_claims_and_can_be_repeated() {
+async fn a_purge_erases_only_the_volumes_of_its_own_claims_in_the_newest_namespace() {
     let (cluster, disk) = start().await;
     let _controllers = cluster.start_controllers();
     let admin = cluster.admin();
@@ -164,16 +165,12 @@ async fn a_purge_erases_only_the_volumes_of_its_own_claims_and_can_be_repeated()
         );
     }
 
-    let history = format!("{SHOP}/history");
-    for (code, state) in [(500, "unreachable"), (404, "unknown")] {
-        disk.lock().failure = Some(code);
-        assert_eq!(data(&admin, "db").await["state"], state);
-        assert!(admin.delete(&history).await.expect(503)["message"].as_str().unwrap().contains("node n1"));
+    for object in ["/persistentvolumeclaims/db", "", ""] {
+        let outcome = admin.delete(&format!("{SHOP}{object}/history")).await.expect(200);
+        assert!(outcome["erased"] == json!([]) && outcome["remaining"]["db"].is_string(), "{outcome}");
+        assert_eq!(outcome["left"]["archive"] == "its reclaim policy is Retain", object.is_empty());
     }
-    disk.lock().failure = None;
-    let outcome = admin.delete(&history).await.expect(200);
-    assert_eq!(outcome["erased"], json!(["db"]));
-    assert_eq!(outcome["left"], json!({"archive": "its reclaim policy is Retain"}));
+    assert_eq!(admin.delete(&format!("{VIEWS}/db/history")).await.expect(200)["erased"], json!(["db"]));
     let entries = admin.get(&format!("{VIEWS}/db/history")).await.expect(200);
     assert!(entries["items"].as_array().unwrap().iter().all(|entry| entry["verb"] == "purge"), "{entries}");
 
@@ -209,5 +206,95 @@ async fn a_copy_is_bound_when_it_is_done_and_a_released_volume_can_get_a_new_cla
     admin.merge(&volume, &patch).await.expect(200);
     await_phase(&admin, &claim, "Bound").await;
     assert!(admin.get(&volume).await.expect(200)["metadata"]["deletionTimestamp"].is_null());
+    cluster.stop().await;
+}
+
+/// Gives `shop` a volume, deletes the namespace, and returns its UID.
+async fn delete_shop_with(admin: &Client, volume: &str) -> String {
+    let shop = "/api/v1/namespaces/shop";
+    create_volume(admin, create_claim(admin, volume, json!({})).await, "Delete", json!({})).await;
+    let namespace = admin.get(shop).await.expect(200);
+    admin.delete(shop).await.expect(200);
+    admin.until_code(shop, 404).await;
+    admin.until_code(&format!("{VOLUMES}/{volume}"), 404).await;
+    namespace["metadata"]["uid"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_purge_removes_secrets_and_its_repetition_follows_restores() {
+    let (cluster, disk) = start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let shop = json!({"metadata": {"name": "shop"}});
+    delete_shop_with(&admin, "foreign").await;
+    admin.post("/api/v1/namespaces", &shop).await.expect(201);
+    let uid = delete_shop_with(&admin, "first").await;
+    admin.post(&format!("/api/v1/namespaces?fieldManager=trireme-restore-{uid}"), &shop).await.expect(201);
+    admin.post("/api/v1/namespaces/shop/secrets", &json!({"metadata": {"name": "leak"}})).await.expect(201);
+    delete_shop_with(&admin, "second").await;
+
+    let history = format!("{SHOP}/history");
+    for (code, state) in [(500, "unreachable"), (404, "unknown")] {
+        disk.lock().failure = Some(code);
+        assert_eq!(data(&admin, "first").await["state"], state);
+        assert!(admin.delete(&history).await.expect(503)["message"].as_str().unwrap().contains("node n1"));
+        let secret = admin.get(&format!("{SHOP}/secrets/leak/history")).await.expect(200);
+        assert!(secret["items"][0]["verb"] == "purge" && secret["items"][1].is_null(), "{secret}");
+    }
+    disk.lock().failure = None;
+    for erased in [json!(["first", "second"]), json!([])] {
+        let outcome = admin.delete(&history).await.expect(200);
+        assert!(outcome["erased"] == erased && outcome["remaining"]["foreign"].is_string(), "{outcome}");
+    }
+    disk.lock().states.insert("foreign".to_owned(), "missing");
+    assert_eq!(admin.delete(&history).await.expect(200)["remaining"], json!({}));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_names_copies_and_the_volumes_of_claims_that_were_deleted_separately() {
+    let (cluster, _disk) = start().await;
+    let admin = cluster.admin();
+    let rows = [
+        ("scaled", "v1", "Pod", "db-1"),
+        ("trimmed", "apps/v1", "StatefulSet", "db"),
+        ("other", "v1", "Pod", "db-2-0"),
+    ];
+    let mut copies = Vec::new();
+    for (name, version, kind, owner) in rows {
+        let claim = create_claim(&admin, name, json!({})).await;
+        let copy = format!("copy-{}-x", claim["uid"].as_str().unwrap());
+        create_volume(&admin, create_claim(&admin, &copy, json!({})).await, "Delete", json!({})).await;
+        copies.push(copy);
+        create_volume(&admin, claim, "Delete", json!({})).await;
+        let owners = json!([{"apiVersion": version, "kind": kind, "name": owner, "uid": name}]);
+        let path = format!("{CLAIMS}/{name}");
+        admin.merge(&path, &json!({"metadata": {"ownerReferences": owners}})).await.expect(200);
+        admin.delete(&path).await.expect(200);
+    }
+    let _controllers = cluster.start_controllers();
+    for (name, ..) in rows {
+        admin.until_code(&format!("{VOLUMES}/{name}"), 404).await;
+    }
+    let outcome = admin.delete(&format!("{SHOP}/statefulsets.apps/db/history")).await.expect(200);
+    assert_eq!(rows.map(|(name, ..)| outcome["remaining"][name].is_string()), [true, true, false]);
+    let outcome = admin.delete(&format!("{SHOP}/persistentvolumeclaims/scaled/history")).await.expect(200);
+    assert_eq!(outcome["erased"], json!(["scaled"]));
+    assert_eq!(Vec::from_iter(outcome["remaining"].as_object().unwrap().keys()), [&copies[0]]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_node_promises_nothing_and_a_deleted_one_does_not_block_a_purge() {
+    let (cluster, disk) = start().await;
+    let admin = cluster.admin();
+    create_volume(&admin, create_claim(&admin, "db", json!({})).await, "Delete", json!({})).await;
+    disk.lock().failure = Some(500);
+    assert_eq!(data(&admin, "db").await["keptAfterDeletion"], false);
+    admin.delete("/api/v1/nodes/n1").await.expect(200);
+    assert_eq!(data(&admin, "db").await["state"], "missing");
+    admin.delete(&format!("{CLAIMS}/db")).await.expect(200);
+    let outcome = admin.delete(&format!("{SHOP}/history")).await.expect(200);
+    assert_eq!(outcome["outOfReach"], json!({"db": "its node n1 is not in the cluster"}));
     cluster.stop().await;
 }

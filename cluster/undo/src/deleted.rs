@@ -1,12 +1,14 @@
 //! A deleted object with all that went with it.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use api::Status;
 use api::json::Value;
 use api::status::qualified;
-use api::value::{flag, items, members, text};
+use api::value::{flag, has, items, members, text};
 
+use crate::claims;
 use crate::cluster::{Cluster, Polling};
 use crate::object::{ObjectName, uid};
 use crate::select::revision;
@@ -39,8 +41,8 @@ pub(crate) struct Missing {
     pub resource: String,
     pub label: String,
     pub reason: String,
-    /// Another user could read them.
-    pub is_withheld: bool,
+    /// Another user, or another undo, can restore them.
+    pub is_recoverable: bool,
 }
 
 impl Deleted {
@@ -76,7 +78,7 @@ impl Deleted {
             resource,
             label: name.to_string(),
             reason: reason.to_owned(),
-            is_withheld: false,
+            is_recoverable: false,
         });
     }
 
@@ -117,11 +119,11 @@ impl Deleted {
                 (_, reason) => deleted.add_unreadable(&name, reason),
             }
         }
-        let counted = |resource: &str, count: u64, reason: &str, is_withheld| Missing {
+        let counted = |resource: &str, count: u64, reason: &str, is_recoverable| Missing {
             resource: resource.to_owned(),
             label: format!("{count} of the {resource}"),
             reason: reason.to_owned(),
-            is_withheld,
+            is_recoverable,
         };
         for (resource, count) in members(&cascade, "withheld") {
             deleted.missing.push(counted(
@@ -137,7 +139,39 @@ impl Deleted {
                 "their deletion was not recorded, or was trimmed from the history. Try --from-backup";
             deleted.missing.push(counted(resource, count, reason, false));
         }
+        deleted.add_separate_claims(cluster, text(entry, "time")).await?;
         Ok(deleted)
+    }
+
+    /// Records the claims that the deleted workloads lack, as after `kubectl delete -f` or `helm uninstall`.
+    async fn add_separate_claims(&mut self, cluster: &Cluster, since: &str) -> Result<(), Status> {
+        let mut seen: HashSet<_> = self.objects.iter().map(|one| one.name.clone()).collect();
+        let runs = |one: &&DeletedObject| {
+            one.old["spec"]["replicas"].as_i64() != Some(0) && !has(&one.old, "status.completionTime")
+        };
+        let workloads: Vec<_> = self.objects.iter().filter(runs).collect();
+        for workload in workloads {
+            for claim in claims::used_by(&workload.old) {
+                if seen.insert(claim.clone())
+                    && let Some(command) = claims::missing_data(cluster, &claim, &workload.old, since).await?
+                {
+                    let advice = match self.root().name.is_namespace() {
+                        true => "Restore the namespace with --partial, then run",
+                        false => "First run",
+                    };
+                    self.missing.push(Missing {
+                        label: format!("the data of {claim}"),
+                        resource: claim.resource,
+                        reason: format!(
+                            "{} uses it, and it was deleted separately. {advice}: {command}",
+                            workload.name
+                        ),
+                        is_recoverable: true,
+                    });
+                }
+            }
+        }
+        Ok(())
     }
 }
 

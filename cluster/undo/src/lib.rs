@@ -10,9 +10,10 @@
 //! Map
 //! - `request.rs` the options; `outcome.rs` the plan and the result as the user sees them
 //! - `cluster.rs` requests to the API; `object.rs` names of objects; `managers.rs` field managers
-//! - `select.rs` chooses the entry of the history; `deleted.rs` reads a deletion
+//! - `select.rs` chooses the entry of the history; `deleted.rs` reads a deletion; `claims.rs` finds claims that were deleted apart
 //! - `revert/` takes back changes; `restore/` restores deleted objects
 
+mod claims;
 mod cluster;
 mod deleted;
 mod managers;

@@ -32,6 +32,10 @@ impl ObjectName {
         Self::core("persistentvolumes", "", name)
     }
 
+    pub(super) fn claim(namespace: &str, name: &str) -> Self {
+        Self::core("persistentvolumeclaims", namespace, name)
+    }
+
     pub fn is_namespace(&self) -> bool {
         self.is_core("namespaces")
     }

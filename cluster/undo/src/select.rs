@@ -22,7 +22,7 @@ fn is_of_restore(entry: &Value) -> bool {
     client.starts_with(RESTORE) || [SWAP, ROLLBACK].contains(&client)
 }
 
-fn is_users_deletion(entry: &Value) -> bool {
+pub(crate) fn is_users_deletion(entry: &Value) -> bool {
     verb(entry) == "delete" && !is_of_restore(entry)
 }
 
@@ -154,8 +154,11 @@ fn limit_of(history: &Value) -> String {
 
 /// Returns a warning if other objects of this name were deleted, too.
 pub(crate) fn other_deletions(entries: &[Value], at: usize) -> Option<String> {
-    let others =
-        entries.iter().filter(|entry| is_users_deletion(entry) && revision(entry) != revision(&entries[at]));
+    let others = entries.iter().filter(|entry| {
+        verb(entry) == "delete"
+            && text(entry, "client") != ROLLBACK
+            && revision(entry) != revision(&entries[at])
+    });
     let others: Vec<_> = others
         .take(3)
         .map(|entry| {

@@ -37,7 +37,7 @@ impl Selection {
     pub(super) fn object(&self, cluster: &Cluster, words: &[String]) -> Result<ObjectName> {
         let joined = words.join("/");
         let parts = joined.split_once('/').filter(|(_, name)| !name.is_empty() && !name.contains('/'));
-        let Some((kind, name)) = parts else { bail!("name the object as KIND/NAME, such as deploy/web") };
+        let Some((kind, name)) = parts else { bail!("name one object as KIND/NAME, such as deploy/web") };
         let namespace = self.target.namespace(self.namespace.as_deref())?;
         let object = cluster.resolve(kind, namespace, name);
         object.with_context(|| format!("unknown kind {kind:?}: kubectl api-resources lists the kinds"))

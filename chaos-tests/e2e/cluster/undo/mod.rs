@@ -28,6 +28,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("a_copy_leaves_the_next_tenant_alone", reused_names::copy),
         group.step("kept_volumes_are_swapped_in_and_out", reused_names::swap),
         group.step("a_replaced_object_needs_a_choice", reused_names::replaced_object),
+        group.step("a_workload_waits_for_its_deleted_claims", reused_names::separate_claims),
         group.step("guards_come_before_workloads", restores::guards),
         group.step("pods_get_new_ephemeral_volumes", restores::ephemeral_volumes),
         group.step("erased_data_stays_erased", restores::erased_data),

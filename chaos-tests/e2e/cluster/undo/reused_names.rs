@@ -109,3 +109,20 @@ pub fn replaced_object(lab: &Lab) {
     lab.admin.succeeds("undo cm/settings -n replaced --existing replace --yes");
     assert_same(&before, &lab.contents("replaced"));
 }
+
+pub fn separate_claims(lab: &Lab) {
+    let mut set = database(1);
+    set["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete"});
+    lab.deploy("apart", "ann", &[set]);
+    lab.write_rows("apart", "db-0", "orders");
+    let claim = "undo -n apart pvc/data-db-0";
+    for mistake in ["delete statefulset/db pvc/data-db-0", "scale statefulset/db --replicas 0"] {
+        let volume = lab.cluster.field("-n apart pvc/data-db-0", ".spec.volumeName");
+        lab.cluster.k(&format!("-n apart {mistake}"));
+        lab.cluster.k_until("get pv -o name", |left| !left.contains(&volume));
+        lab.refuses("apart", "undo sts/db -n apart --yes", &[claim]);
+        lab.admin.succeeds(&format!("{claim} --yes"));
+        lab.admin.succeeds("undo sts/db -n apart --yes");
+        assert_eq!(lab.rows("apart", "db-0"), "orders");
+    }
+}

@@ -50,6 +50,15 @@ pub(super) async fn check(
             Err(status) if step.importance == Importance::Optional => {
                 outcome.skip(&step.label, status.message)
             }
+            Err(status) if write::is_unknown_kind(&status) => {
+                let definition = api::status::qualified(&step.name.resource, &step.name.group);
+                let version = text(&step.object, "apiVersion");
+                outcome.block(
+                    &step.label,
+                    format!("its kind is not served in {version}: first run trireme undo crd/{definition}"),
+                    Need::Partial,
+                );
+            }
             Err(status) => outcome.block(&step.label, status.message, Need::Partial),
         }
         rejected.push(step.old_uid.as_str());
@@ -57,6 +66,10 @@ pub(super) async fn check(
     steps.retain_mut(|step| {
         let owners = step.owners.len();
         step.owners.retain(|owner| !rejected.contains(&text(owner, "uid")));
+        step.notes.extend(
+            (step.owners.len() < owners)
+                .then(|| "without its blocked owner, also after a later undo".to_owned()),
+        );
         // The ReplicaSet of a rejected Deployment would run its pods.
         let is_orphan = step.owners.len() < owners && step.importance == Importance::Optional;
         if is_orphan {

@@ -212,6 +212,7 @@ impl<'a> Execution<'a> {
     fn report(&self, steps: &[Step], outcome: &mut Outcome) {
         let mut results: HashMap<_, _> = self.written.iter().map(|(step, _)| (&step.name, None)).collect();
         results.extend(self.failures.iter().map(|(step, status)| (&step.name, Some(status))));
+        let has_failed_swap = self.failures.iter().any(|(step, _)| step.stage >= Stage::Claims);
         outcome.restored.clear();
         outcome.failed.append(&mut outcome.blocked);
         for step in steps {
@@ -221,6 +222,9 @@ impl<'a> Execution<'a> {
                     outcome.skip(&step.label, &status.message);
                 }
                 Some(Some(status)) => outcome.fail(&step.label, &status.message),
+                None if has_failed_swap && matches!(step.action, Action::Swap { .. } | Action::Restart) => {
+                    outcome.fail(&step.label, "the swap may have deleted it, so its application is down. Repeat the undo to continue");
+                }
                 None => outcome.fail(&step.label, "not tried after the failure. Repeat the undo to continue"),
             }
         }

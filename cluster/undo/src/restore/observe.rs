@@ -102,7 +102,7 @@ async fn read_volume(
     while let Some(object) = cluster.find(&address).await? {
         let [namespace, claim, claim_uid] =
             ["namespace", "name", "uid"].map(|field| text(&object["spec"]["claimRef"], field));
-        let claim = ObjectName::core("persistentvolumeclaims", namespace, claim);
+        let claim = ObjectName::claim(namespace, claim);
         let has_claim = !claim_uid.is_empty()
             && cluster.find(&claim).await?.is_some_and(|claim| uid(&claim) == claim_uid);
         volume = Volume { object, exists: true, has_claim, ..Volume::default() };

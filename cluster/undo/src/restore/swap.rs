@@ -152,7 +152,9 @@ pub(super) async fn stop_pods(cluster: &Cluster, step: &Step) -> Result<(), Stat
             cluster.delete(&pod_path(step, meta::name(pod)), Some(uid(pod)), UNDO, "").await?;
         }
         polling
-            .pause_or(|| "its pods have not stopped, or it has a finalizer: see trireme why".to_owned())
+            .pause_or(|| {
+                "its deletion has not ended: the node of a pod may be down, or it has a finalizer".to_owned()
+            })
             .await?;
         pods = cluster.pods(&step.name.namespace).await?;
         if cluster.find(&step.name).await?.is_none_or(|claim| uid(&claim) != claim_uid) {

@@ -133,6 +133,28 @@ fn a_namespace_from_git_needs_an_option_for_each_difference() {
 }
 
 #[test]
+fn the_records_of_two_installations_of_a_chart_are_not_mixed() {
+    let record = |name: &str, data: &str| {
+        object(
+            &format!("secrets/{name}"),
+            json!({ "type": "helm.sh/release.v1", "data": { "release": data } }),
+        )
+    };
+    let deleted = shop([record("v1", "old"), record("v2", "old")]);
+    for (present, existing, expected) in [
+        ("new", Existing::Keep, "shop"),
+        ("new", Existing::Replace, "shop v1 v2"),
+        ("old", Existing::Keep, "shop v2"),
+    ] {
+        let (name, now) = record("v1", present);
+        let snapshot = Snapshot { objects: [(name, Ok(now))].into(), ..Snapshot::default() };
+        let (steps, _) =
+            plan(&deleted, &snapshot, &Request { existing: Some(existing), ..Request::default() });
+        assert_eq!(names(&steps), expected);
+    }
+}
+
+#[test]
 fn only_the_users_own_restores_make_a_namespace_the_same_one() {
     let created = |uid: &str, from: &str, user: &str| json!({ "verb": "create", "uid": uid, "client": format!("trireme-restore-{from}"), "user": user });
     let entries = [

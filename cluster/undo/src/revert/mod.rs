@@ -69,7 +69,7 @@ impl Revert {
         let options = format!("fieldManager={UNDO}&dryRun=All");
         let (before, after) =
             cluster.update(&self.path, &options, |object| Ok(self.applied_to(object))).await?;
-        outcome.warnings.extend(scaling::check(cluster, &before, &after).await?);
+        outcome.warnings.extend(scaling::check(cluster, &before, &after, &self.changes).await?);
         outcome.warnings.extend(reverting_tool(&before));
         (outcome.before, outcome.after) = (comparable(before), comparable(after));
         Ok(())

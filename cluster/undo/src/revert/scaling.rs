@@ -1,32 +1,36 @@
 //! Checks the undo of a change of replicas, if a StatefulSet deletes its claims when it is scaled down.
 
-use std::ops::Range;
-
 use api::json::Value;
-use api::value::{int, items, text};
+use api::value::{has, items, text};
 use api::{Status, meta};
 
+use crate::claims::{self, of_replicas, ordinals};
 use crate::cluster::Cluster;
 use crate::object::ObjectName;
-
-/// Number of replicas whose claims are looked at.
-const MAX_REPLICAS: usize = 500;
 
 /// Fails if pods would return without their data. Returns a warning if claims are going to be deleted.
 pub(super) async fn check(
     cluster: &Cluster,
     before: &Value,
     after: &Value,
+    changes: &[Value],
 ) -> Result<Option<String>, Status> {
     let mut commands = Vec::new();
     for name in deleted_claims(after, before) {
-        let claim = ObjectName::core("persistentvolumeclaims", meta::namespace(before), &name);
+        let claim = ObjectName::claim(meta::namespace(before), &name);
         let is_doomed = |claim: Value| {
             meta::is_deleting(&claim)
                 || items(&claim, "metadata.ownerReferences").iter().any(|owner| text(owner, "kind") == "Pod")
         };
         if cluster.find(&claim).await?.is_none_or(is_doomed) {
-            commands.push(format!("trireme undo -n {} pvc/{name}", claim.namespace));
+            commands.push(claims::command(&claim));
+        }
+    }
+    // A later change may have scaled it up again, with empty volumes.
+    let first_scaling = changes.iter().rfind(|change| has(change, "after.spec.replicas"));
+    if let Some(change) = first_scaling.filter(|_| commands.is_empty() && deletes_claims(after)) {
+        for claim in claims::used_by(after) {
+            commands.extend(claims::missing_data(cluster, &claim, after, text(change, "time")).await?);
         }
     }
     if !commands.is_empty() {
@@ -42,23 +46,16 @@ pub(super) async fn check(
 
 /// Returns the names of the claims that are deleted when the object changes.
 fn deleted_claims(from: &Value, to: &Value) -> Vec<String> {
-    if text(to, "spec.persistentVolumeClaimRetentionPolicy.whenScaled") != "Delete" {
+    if !deletes_claims(to) {
         return Vec::new();
     }
     let (old, new) = (ordinals(from), ordinals(to));
     let removed = (old.start..old.end.min(new.start)).chain(old.start.max(new.end)..old.end);
-    let templates = items(from, "spec.volumeClaimTemplates");
-    let claims = |ordinal| {
-        templates
-            .iter()
-            .map(move |template| format!("{}-{}-{ordinal}", meta::name(template), meta::name(from)))
-    };
-    removed.take(MAX_REPLICAS).flat_map(claims).collect()
+    of_replicas(from, removed)
 }
 
-fn ordinals(set: &Value) -> Range<i64> {
-    let start = int(set, "spec.ordinals.start").unwrap_or(0);
-    start..start.saturating_add(int(set, "spec.replicas").unwrap_or(1))
+fn deletes_claims(set: &Value) -> bool {
+    text(set, "spec.persistentVolumeClaimRetentionPolicy.whenScaled") == "Delete"
 }
 
 #[cfg(test)]

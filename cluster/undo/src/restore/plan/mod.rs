@@ -60,7 +60,8 @@ pub(super) fn plan(
     let root = deleted.root();
     outcome.before = successor(root).cloned().map(comparable).unwrap_or_default();
     outcome.after = outcome.before.clone();
-    let mut planner = Planner { root, destination, snapshot, request, successors, outcome };
+    let mut planner =
+        Planner { root, objects: &deleted.objects, destination, snapshot, request, successors, outcome };
     let mut steps = Vec::new();
     for (one, stage) in deleted.objects.iter().zip(stages(&deleted.objects)) {
         let label = planner.label(&destination.name_of(&one.name).unwrap_or_else(|| one.name.clone()));
@@ -81,7 +82,7 @@ pub(super) fn plan(
     planner.resolve_owners(&mut steps);
     planner.add_restarts(&mut steps);
     for missing in &deleted.missing {
-        match missing.is_withheld || is_guard(&missing.resource) {
+        match missing.is_recoverable || is_guard(&missing.resource) {
             true if is_rollout_record(&missing.resource) => outcome.skip(&missing.label, &missing.reason),
             true => outcome.block(&missing.label, &missing.reason, Need::Partial),
             false => outcome.fail(&missing.label, &missing.reason),
@@ -102,6 +103,7 @@ fn is_unfinished(current: &Value, step: &Step) -> bool {
 
 struct Planner<'a> {
     root: &'a DeletedObject,
+    objects: &'a [DeletedObject],
     destination: &'a Destination<'a>,
     snapshot: &'a Snapshot,
     request: &'a Request,
@@ -176,12 +178,30 @@ impl<'a> Planner<'a> {
             (None, None) if step.importance == Importance::Optional && has_controller => {
                 return Err(skipped("its controller exists, and has its own revisions"));
             }
+            (None, None) if self.has_other_release(&one.old) => {
+                return Err(skipped("Helm has installed this release again"));
+            }
             (None, None) => {}
         }
         if is_root && current.is_none() {
             self.outcome.after = step.object.clone();
         }
         Ok(step)
+    }
+
+    /// Returns whether the object is a record of Helm, and its release has a later installation that stays.
+    fn has_other_release(&self, old: &Value) -> bool {
+        let is_record = |secret: &Value| text(secret, "type") == "helm.sh/release.v1";
+        let is_other = |one: &DeletedObject| {
+            let differs =
+                self.successors.get(uid(&one.old)).is_some_and(|now| now["data"] != one.old["data"]);
+            is_record(&one.old)
+                && text(&one.old, "metadata.labels.name") == text(old, "metadata.labels.name")
+                && differs
+        };
+        is_record(old)
+            && self.request.existing != Some(Existing::Replace)
+            && self.objects.iter().any(is_other)
     }
 
     /// Checks that the namespace is the one from which the object was deleted, and returns its UID.
@@ -255,6 +275,9 @@ impl<'a> Planner<'a> {
                     drop_addresses(&mut step.object);
                 }
                 step.notes.push(format!("it exists, and gets its old {fields}"));
+                if step.name.is_core("secrets") || step.name.is_core("configmaps") {
+                    step.notes.push("restart the pods that have read it".to_owned());
+                }
                 step.action = Action::Replace { uid: uid(current).to_owned(), content: existing };
             }
         }

@@ -16,7 +16,9 @@ use crate::restore::volume::{self, Problem, RECLAIM_POLICY};
 impl<'a> Planner<'a> {
     fn volume(&self, name: &str) -> Result<&'a Volume, Problem> {
         let found = self.snapshot.volumes.get(name).expect("the snapshot has the volumes of all claims");
-        found.as_ref().map_err(|status| Problem::Blocked(format!("its volume cannot be read: {status}")))
+        found.as_ref().map_err(|status| {
+            Problem::Blocked(format!("its volume cannot be read, so ask an administrator: {status}"))
+        })
     }
 
     /// Plans a claim that was bound to the volume `name`.
@@ -76,8 +78,12 @@ impl<'a> Planner<'a> {
     fn has_old_data(&self, claim: &Value, old: &Value) -> Result<bool, Omission> {
         let name = text(claim, "spec.volumeName");
         if meta::is_deleting(claim) {
+            let precaution = match self.volume(name).is_ok_and(volume::survives_claim) {
+                true => "Delete".to_owned(),
+                false => format!("Give its volume {name} the policy Retain. Then delete"),
+            };
             return Err(obstacle(format!(
-                "it {TERMINATING}. It goes when its pods have stopped. Unless its volume {name} is a local one, first give that the policy Retain"
+                "it is being deleted, and waits for its pods. {precaution} its pods, and repeat the undo with --swap-volumes"
             )));
         }
         let is_bound = text(claim, "status.phase") == "Bound";

@@ -263,6 +263,15 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>)
     safe_hash(&bytes)
 }
 
+/// Maximum length of an object's name.
+pub(crate) const MAX_NAME_LEN: usize = 253;
+
+/// Returns `OWNER-HASH`, with the owner's name shortened if necessary.
+pub(crate) fn hashed_name(owner: &ObjectMeta, hash: &str) -> String {
+    let prefix: String = name(owner).chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
+    format!("{}-{hash}", prefix.trim_end_matches('.'))
+}
+
 /// Returns the FNV-1a hash of `bytes` in an alphabet without vowels.
 pub(crate) fn safe_hash(bytes: &[u8]) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";

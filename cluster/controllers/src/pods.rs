@@ -1,6 +1,6 @@
 //! Interpretation of a pod's state by controllers that count pods.
 
-use crate::objects::{controller_of, creation_time, labels, remaining};
+use crate::objects::{MAX_NAME_LEN, controller_of, creation_time, labels, remaining};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -128,7 +128,11 @@ pub(crate) fn from_template(
     }
     Pod {
         metadata: ObjectMeta {
-            generate_name: Some(format!("{prefix}-")),
+            generate_name: Some(if prefix.len() < MAX_NAME_LEN {
+                format!("{prefix}-")
+            } else {
+                prefix.to_owned()
+            }),
             namespace: Some(namespace.to_owned()),
             labels: meta.labels,
             annotations: meta.annotations,

@@ -6,7 +6,7 @@ mod rollout;
 mod status;
 
 use crate::{
-    api_errors::{error_message, has_status_code, ignore_not_found},
+    api_errors::{error_message, has_status_code, ignore_not_found, is_namespace_terminating},
     caches::BY_CONTROLLER,
     context::ControllerContext,
     controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
@@ -143,6 +143,7 @@ impl DeploymentController {
                 self.context.caches.replica_sets.record_write(created);
                 return Ok(());
             }
+            Err(error) if is_namespace_terminating(&error) => return Err(error),
             Err(error) => error,
         };
         if has_status_code(&error, 409) {
@@ -151,6 +152,9 @@ impl DeploymentController {
         let message =
             format!("Failed to create new replica set {:?}: {}", name(&set.metadata), error_message(&error));
         self.recorder.event_for(deployment, EventType::Warning, "ReplicaSetCreateError", message.clone());
+        if status::deadline(deployment).is_none() {
+            return Err(error);
+        }
         let mut failed = deployment.clone();
         let status = failed.status.get_or_insert_default();
         status::set(status, "Progressing", "False", "ReplicaSetCreateError", &message, Timestamp::now());

@@ -1,7 +1,9 @@
 //! Mapping of ReplicaSets to revisions of a Deployment, and the annotations for it.
 
 use crate::{
-    objects::{Labels, annotation, creation_time, labels, name, owner_reference, template_hash, uid},
+    objects::{
+        Labels, annotation, creation_time, hashed_name, labels, name, owner_reference, template_hash, uid,
+    },
     templates,
 };
 use k8s_openapi::api::{
@@ -13,10 +15,12 @@ use rules::rolls::stamp;
 use std::sync::Arc;
 
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
-const HISTORY: &str = "deployment.kubernetes.io/revision-history";
+pub(crate) const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(crate) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(crate) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
+/// Maximum length of the annotation [`HISTORY`].
+const MAX_HISTORY_LEN: usize = 2000;
 
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
 const EXCLUDED_ANNOTATIONS: [&str; 7] = [
@@ -112,13 +116,25 @@ pub(crate) fn annotate(set: &mut ReplicaSet, deployment: &Deployment, revision: 
     if old < revision {
         theirs.insert(REVISION.into(), revision.to_string());
         if old > 0 {
-            let history = theirs.get(HISTORY).map(|h| format!("{h},{old}"));
-            theirs.insert(HISTORY.into(), history.unwrap_or_else(|| old.to_string()));
+            let history = extended_history(theirs.get(HISTORY).map_or("", String::as_str), old);
+            theirs.insert(HISTORY.into(), history);
         }
     }
     let changed = theirs != ours;
     set.metadata.annotations = (!theirs.is_empty()).then_some(theirs);
     changed
+}
+
+/// Appends a revision to a list, and drops the oldest ones that do not fit.
+fn extended_history(history: &str, revision: i64) -> String {
+    let all = format!("{history},{revision}");
+    let mut kept = all.trim_start_matches(',');
+    while kept.len() > MAX_HISTORY_LEN
+        && let Some((_, rest)) = kept.split_once(',')
+    {
+        kept = rest;
+    }
+    kept.to_owned()
 }
 
 /// Stores on a ReplicaSet the size of the Deployment for which it was scaled; returns whether that changed.
@@ -158,7 +174,7 @@ pub(crate) fn new_replica_set(deployment: &Deployment, revision: i64) -> Replica
     selector.match_labels = Some(with_hash(&selector.match_labels.unwrap_or_default()));
     let mut set = ReplicaSet {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{hash}", name(&deployment.metadata))),
+            name: Some(hashed_name(&deployment.metadata, &hash)),
             namespace: deployment.metadata.namespace.clone(),
             labels: template_labels,
             owner_references: Some(vec![owner_reference(deployment)]),

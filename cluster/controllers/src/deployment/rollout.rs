@@ -39,12 +39,9 @@ pub(crate) fn resolve_fenceposts(deployment: &Deployment) -> (i32, i32) {
     }
 }
 
-/// Returns the maximum number of pods.
+/// Returns the replicas plus `maxSurge`.
 pub(crate) fn max_replicas(deployment: &Deployment) -> i32 {
-    match desired(deployment) {
-        0 => 0,
-        replicas => replicas + resolve_fenceposts(deployment).0,
-    }
+    desired(deployment).saturating_add(resolve_fenceposts(deployment).0)
 }
 
 pub(crate) fn size(set: &ReplicaSet) -> i32 {
@@ -74,7 +71,7 @@ pub(crate) fn scale_up_new(deployment: &Deployment, all: &[Arc<ReplicaSet>], now
     if is_recreate(deployment) || now > replicas {
         return replicas;
     }
-    let room = replicas + resolve_fenceposts(deployment).0 - total(all, size);
+    let room = max_replicas(deployment) - total(all, size);
     if room <= 0 { now } else { now + room.min(replicas - now) }
 }
 
@@ -134,6 +131,10 @@ pub(crate) fn scale_proportionally(
         _ => None,
     };
     if let Some(set) = only {
+        // An outdated annotation is corrected even without a new size, because it would halt rollouts.
+        if size(set) == replicas && !is_scaling_event(deployment, std::slice::from_ref(set)) {
+            return Sizes::new();
+        }
         return Sizes::from([(name(&set.metadata).to_owned(), replicas)]);
     }
     let saturated = |set: &&Arc<ReplicaSet>| {
@@ -156,7 +157,8 @@ pub(crate) fn scale_proportionally(
 
 /// Distributes the difference between the current and the permitted number of pods over `sets`.
 fn distribute(deployment: &Deployment, mut sets: Vec<&Arc<ReplicaSet>>) -> Sizes {
-    let add = max_replicas(deployment) - sets.iter().map(|set| size(set)).sum::<i32>();
+    let permitted = if desired(deployment) == 0 { 0 } else { max_replicas(deployment) };
+    let add = permitted - sets.iter().map(|set| size(set)).sum::<i32>();
     // Largest first; of equal ones the newest when scaling up, the oldest when scaling down.
     sets.sort_by_key(|set| crate::objects::creation_time(&set.metadata));
     if add > 0 {
@@ -166,7 +168,7 @@ fn distribute(deployment: &Deployment, mut sets: Vec<&Arc<ReplicaSet>>) -> Sizes
     let mut sizes = Sizes::new();
     let mut added = 0;
     for set in &sets {
-        let proportion = if add == 0 { 0 } else { proportion(deployment, set, add, added) };
+        let proportion = if add == added { 0 } else { proportion(deployment, set, add, added) };
         added += proportion;
         sizes.insert(name(&set.metadata).to_owned(), size(set) + proportion);
     }
@@ -182,8 +184,10 @@ fn proportion(deployment: &Deployment, set: &ReplicaSet, add: i32, added: i32) -
         -size(set)
     } else {
         let before = annotated_size(set, MAX_REPLICAS).filter(|n| *n > 0);
-        let before = before.or_else(|| deployment.status.as_ref()?.replicas).filter(|n| *n > 0).unwrap_or(1);
-        let after = desired(deployment) + resolve_fenceposts(deployment).0;
+        let Some(before) = before.or_else(|| deployment.status.as_ref()?.replicas).filter(|n| *n > 0) else {
+            return 0;
+        };
+        let after = max_replicas(deployment);
         let scaled = f64::from(size(set)) * f64::from(after) / f64::from(before);
         scaled.round() as i32 - size(set)
     };

@@ -1,7 +1,10 @@
 //! Status of a Deployment, and detection of stuck rollouts.
 
-use super::rollout::{available, desired, resolve_fenceposts, size};
-use crate::objects::{name, remaining, time};
+use super::{
+    revision::HISTORY,
+    rollout::{available, desired, resolve_fenceposts, size},
+};
+use crate::objects::{annotation, name, remaining, time};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 use std::{sync::Arc, time::Duration};
@@ -24,7 +27,7 @@ pub(crate) fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<
 }
 
 /// Returns whether the condition Progressing is missing, or reports the completion of another ReplicaSet's rollout: the status
-/// may not have been written after the creation of `set`.
+/// may not have been written after the creation of `set`. A rollback creates no ReplicaSet, and keeps the condition.
 pub(crate) fn lacks_progress_of(status: &DeploymentStatus, set: &ReplicaSet) -> bool {
     condition(status, "Progressing").is_none_or(|progress| {
         let named = progress
@@ -32,6 +35,7 @@ pub(crate) fn lacks_progress_of(status: &DeploymentStatus, set: &ReplicaSet) -> 
             .as_deref()
             .and_then(|text| text.strip_prefix("ReplicaSet \"")?.split('"').next());
         progress.reason.as_deref() == Some(COMPLETE)
+            && annotation(&set.metadata, HISTORY).is_none()
             && named.is_some_and(|named| named != name(&set.metadata))
     })
 }
@@ -73,7 +77,7 @@ fn sum(sets: &[Arc<ReplicaSet>], of: impl Fn(&ReplicaSet) -> i32) -> i32 {
     sets.iter().map(|set| of(set)).sum()
 }
 
-fn actual(set: &ReplicaSet) -> i32 {
+pub(crate) fn actual(set: &ReplicaSet) -> i32 {
     set.status.as_ref().map_or(0, |status| status.replicas)
 }
 

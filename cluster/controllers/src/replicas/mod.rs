@@ -8,7 +8,7 @@ use plan::{Owner, Plan, Status, plan};
 pub(crate) use rank::rank;
 
 use crate::{
-    api_errors::{error_message, has_status_code, ignore_not_found},
+    api_errors::{error_message, has_status_code, ignore_not_found, is_namespace_terminating},
     batch::{slow_start_batch, wait_for_all},
     caches::BY_CONTROLLER,
     context::ControllerContext,
@@ -48,7 +48,13 @@ pub(crate) async fn run_replica_sets(context: ControllerContext) {
             .collect()
     };
     let sources = vec![changed_keys(&sets), from_pods(&context, "ReplicaSet", adopters)];
-    let controller = ReplicaController::new(&context, "replicaset", sets, Owner::from_replica_set);
+    let controller = ReplicaController::new(
+        &context,
+        "replicaset",
+        "replicaset-controller",
+        sets,
+        Owner::from_replica_set,
+    );
     run_controller(context, controller, sources).await;
 }
 
@@ -66,8 +72,13 @@ pub(crate) async fn run_replication_controllers(context: ControllerContext) {
             .collect()
     };
     let sources = vec![changed_keys(&all), from_pods(&context, "ReplicationController", adopters)];
-    let controller =
-        ReplicaController::new(&context, "replicationmanager", all, Owner::from_replication_controller);
+    let controller = ReplicaController::new(
+        &context,
+        "replicationmanager",
+        "replication-controller",
+        all,
+        Owner::from_replication_controller,
+    );
     run_controller(context, controller, sources).await;
 }
 
@@ -127,8 +138,11 @@ impl<K: ReplicaOwner> Controller for ReplicaController<K> {
         let candidates = claimable(&self.context.caches.pods, &owner.meta, Some(&owner.selector));
         let related = self.related(&owner);
         let plan = plan(&owner, &candidates, &related, Timestamp::now());
+        let pods: Api<Pod> = api_in(&self.context.client, &key.namespace);
+        adopt_and_release(&pods, &self.context.caches.pods, &owner.reference, &plan.claimed).await?;
         let failure = self.act(&object, &owner, &plan).await;
-        if let Some(status) = plan.status(&owner, failure.as_ref().err(), Timestamp::now()) {
+        let reported = failure.as_ref().err().filter(|error| !is_namespace_terminating(error));
+        if let Some(status) = plan.status(&owner, reported, Timestamp::now()) {
             let api: Api<K> = api_in(&self.context.client, &key.namespace);
             update_status(&api, &self.owners, &object.with_status(status)).await?;
         }
@@ -142,28 +156,27 @@ impl<K: ReplicaOwner> ReplicaController<K> {
     fn new(
         context: &ControllerContext,
         name: &'static str,
+        component: &str,
         owners: Cache<K>,
         to_owner: fn(&K) -> Option<Owner>,
     ) -> Self {
-        let recorder = context.recorder(&format!("{name}-controller"));
+        let recorder = context.recorder(component);
         Self { name, context: context.clone(), owners, to_owner, recorder }
     }
 
-    /// Returns the pods of all ReplicaSets of the same Deployment: on nodes with many of them, pods are deleted
-    /// first.
+    /// Returns the own pods and those of the ReplicaSets with the same controller: on nodes with many of them, pods are
+    /// deleted first. Without a controller, nodes do not count.
     fn related(&self, owner: &Owner) -> Vec<Arc<Pod>> {
         let caches = &self.context.caches;
-        let Some(manager) = controller_of(&owner.meta) else {
-            return caches.pods.by_index(BY_CONTROLLER, uid(&owner.meta));
-        };
+        let Some(manager) = controller_of(&owner.meta) else { return Vec::new() };
         let siblings = caches.replica_sets.by_index(BY_CONTROLLER, &manager.uid);
-        siblings.iter().flat_map(|set| caches.pods.by_index(BY_CONTROLLER, uid(&set.metadata))).collect()
+        let own = uid(&owner.meta);
+        let others = siblings.iter().map(|set| uid(&set.metadata)).filter(|other| *other != own);
+        others.chain([own]).flat_map(|set| caches.pods.by_index(BY_CONTROLLER, set)).collect()
     }
 
     async fn act(&self, object: &K, owner: &Owner, plan: &Plan) -> Result<(), kube::Error> {
-        let pods = &self.context.caches.pods;
         let api: Api<Pod> = api_in(&self.context.client, namespace(&owner.meta));
-        adopt_and_release(&api, pods, &owner.reference, &plan.claimed).await?;
         let reference = reference_to(object);
         let pod = pods::from_template(
             &owner.template,
@@ -233,6 +246,7 @@ impl<K: ReplicaOwner> ReplicaController<K> {
                 }
                 Ok(())
             }
+            Err(error) if is_namespace_terminating(&error) => Err(error),
             Err(error) => {
                 self.recorder.event(
                     reference,
@@ -252,8 +266,9 @@ impl<K: ReplicaOwner> ReplicaController<K> {
         pod: &Pod,
     ) -> Result<(), kube::Error> {
         match ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await) {
-            Ok(answer) => {
-                if let Some(deleted) = answer.and_then(|answer| answer.left()).filter(pods::is_deleting) {
+            Ok(None) => Ok(()),
+            Ok(Some(answer)) => {
+                if let Some(deleted) = answer.left().filter(pods::is_deleting) {
                     self.context.caches.pods.record_write(deleted);
                 }
                 let message = format!("Deleted pod: {}", name(&pod.metadata));

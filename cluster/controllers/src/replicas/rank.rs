@@ -28,11 +28,24 @@ pub(crate) fn rank(pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> V
         (
             (node_name(pod).is_some(), phase_rank(pod), is_ready(pod), cost),
             Reverse(neighbours),
-            (ready_since(pod).map(|since| age_class(since, now)), Reverse(restart_count(pod))),
+            (
+                ready_since(pod).map(|since| age_class(since, now)),
+                Reverse((restart_count(pod), sidecar_restart_count(pod))),
+            ),
             (age_class(creation_time(&pod.metadata), now), uid(&pod.metadata).to_owned()),
         )
     });
     ranked
+}
+
+/// Returns the highest restart count of the pod's sidecars.
+fn sidecar_restart_count(pod: &Pod) -> i32 {
+    let is_sidecar = |name: &str| {
+        let mut containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+        containers.any(|one| one.name == name && one.restart_policy.as_deref() == Some("Always"))
+    };
+    let statuses = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
+    statuses.filter(|one| is_sidecar(&one.name)).map(|one| one.restart_count).max().unwrap_or(0)
 }
 
 fn phase_rank(pod: &Pod) -> u8 {

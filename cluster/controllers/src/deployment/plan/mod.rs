@@ -79,7 +79,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     if step.is_rollout {
         status::update_progress(deployment, step.new.as_ref(), &step.all(), &mut status, now);
     }
-    let again_after = status::time_until_deadline(deployment, &status, now);
+    let again_after = status::time_until_deadline(deployment, &status, now).filter(|_| step.is_rollout);
     Some(Plan {
         claimed,
         create: step.create,
@@ -160,14 +160,15 @@ impl Step<'_> {
             return revision;
         }
         let running = |set: &Arc<ReplicaSet>| {
-            (self.snapshot.owned_pods)(uid(&set.metadata)).iter().any(|pod| !is_terminal(pod))
+            status::actual(set) > 0
+                || (self.snapshot.owned_pods)(uid(&set.metadata)).iter().any(|pod| !is_terminal(pod))
         };
         if self.old.iter().any(running) {
             return revision;
         }
         let revision = revision.or_else(|| self.create_new_replica_set());
         if let Some(new) = self.new.clone()
-            && self.create.is_none()
+            && size(&new) != desired(self.snapshot.deployment)
         {
             self.scale(&Sizes::from([(name(&new.metadata).to_owned(), desired(self.snapshot.deployment))]));
         }

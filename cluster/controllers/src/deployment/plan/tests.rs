@@ -232,3 +232,45 @@ fn stuck_rolls_keep_to_the_history_limit_and_spare_other_templates() {
     let deleted = decide(&rolled("a:2", 5), &sets).delete;
     assert_eq!(deleted.iter().map(|set| revision_of(&set.metadata)).collect::<Vec<_>>(), [3]);
 }
+
+#[test]
+fn a_long_name_is_shortened() {
+    let set = new_replica_set(&deployment(1, "a:1", json!({ "metadata": { "name": "w".repeat(250) } })), 1);
+    assert_eq!(name(&set.metadata).len(), 253);
+    let owner = crate::objects::owner_reference(&set);
+    let pod = crate::pods::from_template(&object(json!({})), name(&set.metadata), "ns", owner);
+    assert_eq!(pod.metadata.generate_name, set.metadata.name);
+}
+
+#[test]
+fn the_revision_history_keeps_its_newest_entries() {
+    let d = deployment(1, "a:1", json!({}));
+    let mut set = new_replica_set(&d, 1000);
+    for revision in 1001..=1500 {
+        annotate(&mut set, &d, revision);
+    }
+    let history = &set.metadata.annotations.as_ref().unwrap()["deployment.kubernetes.io/revision-history"];
+    assert!(history.starts_with("1100,") && history.ends_with(",1499"), "{history}");
+}
+
+#[test]
+fn max_replicas_changes_only_with_the_size() {
+    let sets = [set(&deployment(2, "a:1", json!({})), 1, 2, 2)];
+    let surge = json!({ "spec": { "paused": true, "strategy": { "rollingUpdate": { "maxSurge": 5 } } } });
+    for extra in [surge.clone(), json!({ "spec": { "strategy": { "type": "Recreate" } } })] {
+        assert!(decide(&deployment(2, "a:1", extra), &sets).update.is_empty());
+    }
+    let plan = decide(&deployment(0, "a:1", surge), &sets);
+    let annotations = plan.update[0].set.metadata.annotations.as_ref().unwrap();
+    assert_eq!(annotations["deployment.kubernetes.io/max-replicas"], "5");
+    assert_eq!(plan.again_after, None, "a paused Deployment has no deadline");
+}
+
+#[test]
+fn a_rollback_keeps_the_condition_until_it_progresses() {
+    let mut first = deployment(0, "a:1", json!({}));
+    let second = deployment(0, "a:2", json!({}));
+    let sets = [set(&first, 1, 0, 0), set(&second, 2, 0, 0)];
+    first.status = decide(&second, &sets).status;
+    assert_eq!(decide(&first, &sets).status, None);
+}

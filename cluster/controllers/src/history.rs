@@ -5,8 +5,8 @@ use crate::{
     caches::{BY_CONTROLLER, ORPHANS},
     context::ControllerContext,
     objects::{
-        Labels, adopt_and_release, api_in, claim_objects, controller_of, labels, name, namespace,
-        owner_reference, selector, template_hash, uid, uid_precondition,
+        Labels, adopt_and_release, api_in, claim_objects, controller_of, hashed_name, labels, name,
+        namespace, owner_reference, selector, template_hash, uid, uid_precondition,
     },
     templates::same_template,
 };
@@ -21,8 +21,12 @@ use kube::{
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Label of revisions and of their pods.
+/// Label of pods with their revision, and of the revisions of a DaemonSet.
 pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
+/// Label of the revisions of a StatefulSet. Its pods refer to them by name.
+const STATEFUL_HASH_LABEL: &str = "controller.kubernetes.io/hash";
+/// Default of `revisionHistoryLimit`.
+const DEFAULT_LIMIT: i32 = 10;
 
 /// Revisions of one owner.
 #[derive(Debug)]
@@ -56,7 +60,7 @@ pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSp
     serde_json::from_str(&template.to_string()).ok()
 }
 
-/// Returns the hash of a revision, which is also a label of its pods.
+/// Returns the hash of a DaemonSet's revision, which is also a label of its pods.
 pub(crate) fn hash_of(revision: &ControllerRevision) -> &str {
     labels(&revision.metadata).get(HASH_LABEL).map_or("", String::as_str)
 }
@@ -101,10 +105,11 @@ pub(crate) fn construct_history<K: Resource<DynamicType = ()>>(
     }
     let hash = template_hash(template, collisions);
     let mut labels: Labels = template.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
-    labels.insert(HASH_LABEL.into(), hash.clone());
+    let label = if K::kind(&()) == "StatefulSet" { STATEFUL_HASH_LABEL } else { HASH_LABEL };
+    labels.insert(label.into(), hash.clone());
     let current = ControllerRevision {
         metadata: ObjectMeta {
-            name: Some(format!("{}-{hash}", name(owner.meta()))),
+            name: Some(hashed_name(owner.meta(), &hash)),
             namespace: owner.meta().namespace.clone(),
             labels: Some(labels),
             // `kubectl rollout history` reads the change cause from them.
@@ -119,6 +124,12 @@ pub(crate) fn construct_history<K: Resource<DynamicType = ()>>(
 }
 
 impl History {
+    /// Returns the part of a DaemonSet's `limit` that is left for unused revisions: old ones in use count, too.
+    pub fn limit_of_unused(&self, limit: Option<i32>, hashes_in_use: &BTreeSet<String>) -> i32 {
+        let used = self.others.iter().filter(|revision| hashes_in_use.contains(hash_of(revision))).count();
+        (limit.unwrap_or(DEFAULT_LIMIT) - used as i32).max(0)
+    }
+
     /// Returns the oldest unused revisions beyond `limit`.
     pub fn beyond_limit(
         &self,
@@ -126,7 +137,7 @@ impl History {
         in_use: &BTreeSet<String>,
     ) -> Vec<Arc<ControllerRevision>> {
         // A negative limit keeps all.
-        let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
+        let limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
         let unused = self
             .others
             .iter()
@@ -201,7 +212,7 @@ pub(crate) async fn delete_revisions(
 mod tests {
     use super::*;
     use crate::testing::object;
-    use k8s_openapi::api::apps::v1::DaemonSet;
+    use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 
     #[test]
     fn a_template_has_one_revision() {
@@ -222,6 +233,7 @@ mod tests {
         let back = construct_history(&owner, &template("a"), None, both);
         assert!(matches!(back.write, Some(Write::Renumber)));
         assert_eq!(back.current.revision, 3);
+        assert_eq!(back.limit_of_unused(Some(2), &BTreeSet::from([hash_of(&back.others[0]).to_owned()])), 1);
         assert_eq!(back.beyond_limit(Some(0), &BTreeSet::new()).len(), 1);
         assert_eq!(back.beyond_limit(Some(-1), &BTreeSet::new()).len(), 0);
         assert_eq!(
@@ -264,5 +276,18 @@ mod tests {
         ] {
             assert_eq!(is_same(&found, &ours), expected, "{:?}", found.metadata);
         }
+    }
+
+    #[test]
+    fn each_kind_has_its_hash_label() {
+        let template = PodTemplateSpec::default();
+        let daemon = construct_history(&DaemonSet::default(), &template, None, Vec::new()).current;
+        let stateful = |known| construct_history(&StatefulSet::default(), &template, None, known);
+        let expected = Labels::from([(STATEFUL_HASH_LABEL.to_owned(), hash_of(&daemon).to_owned())]);
+        assert_eq!(stateful(Vec::new()).current.metadata.labels, Some(expected));
+        assert!(
+            stateful(vec![Arc::new(daemon)]).write.is_none(),
+            "a revision with the other label stays in use"
+        );
     }
 }

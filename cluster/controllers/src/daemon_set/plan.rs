@@ -1,5 +1,6 @@
 //! Nodes where pods are missing or superfluous, and the next pods to replace in a rolling update.
 
+use super::memory::Memory;
 use crate::{
     history::HASH_LABEL,
     objects::{
@@ -7,8 +8,7 @@ use crate::{
         selector,
     },
     pods::{
-        self, is_active, is_available, is_deleting, is_ready, is_terminal, next_available, node_name,
-        replacement_backoff,
+        self, is_active, is_available, is_deleting, is_ready, is_terminal, next_available, node_name, phase,
     },
 };
 use jiff::Timestamp;
@@ -48,6 +48,7 @@ pub(crate) struct Snapshot<'a> {
     pub pods: &'a [Arc<Pod>],
     /// Hash of the current revision.
     pub hash: &'a str,
+    pub memory: &'a Memory,
 }
 
 #[derive(Debug)]
@@ -55,6 +56,8 @@ pub(crate) struct Plan {
     pub claimed: ClaimedObjects<Pod>,
     pub create: Vec<Pod>,
     pub delete: Vec<Arc<Pod>>,
+    /// Pods of `delete` that have ended on a node where they may run, with that node.
+    pub ended: Vec<(Arc<Pod>, String)>,
     pub status: Option<DaemonSetStatus>,
     pub hashes_in_use: BTreeSet<String>,
     pub again_after: Option<Duration>,
@@ -66,7 +69,7 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let spec = set.spec.as_ref()?;
     let selector = selector(&spec.selector).filter(|s| !s.is_empty())?;
     let claimed = claim_objects(&set.metadata, &selector, snapshot.pods);
-    let rollout = Rollout::new(set, snapshot.hash, now);
+    let rollout = Rollout::new(snapshot, now);
     let pod_spec = daemon_pod_spec(set);
     let mut by_node = pods_by_node(&claimed.owned);
     let mut node_plans: Vec<NodePlan> = Vec::with_capacity(snapshot.nodes.len());
@@ -75,35 +78,30 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
         node_plans.push(rollout.plan_node(node, pods, &pod_spec));
     }
     let status = rollout.status(&node_plans);
-    rollout.replace_old_pods(&mut node_plans);
+    rollout.replace_old_pods(&mut node_plans, by_node.len());
+    let ended = node_plans.iter().flat_map(NodePlan::ended).collect();
     let unused = node_plans.iter_mut().flat_map(|node_plan| std::mem::take(&mut node_plan.delete));
     // Pods that are pending for a node that no longer exists.
     let lost = by_node.into_values().flatten().filter(|pod| node_name(pod).is_none() && !is_deleting(pod));
-    let mut delete: Vec<Arc<Pod>> = unused.chain(lost).collect();
+    let delete: Vec<Arc<Pod>> = unused.chain(lost).collect();
     let missing = node_plans.iter().filter(|node_plan| node_plan.create);
     // Creating these triggers the next reconciliation.
     let burst = if missing.clone().nth(1).is_some() { pods::burst_size(&spec.template) } else { 1 };
     let missing = missing.take(burst);
-    let mut create: Vec<Pod> =
-        missing.map(|node_plan| new_pod(set, &node_plan.node, snapshot.hash)).collect();
-    if set.metadata.deletion_timestamp.is_some() {
-        create.clear();
-        delete.clear();
-    }
-    let waiting =
-        node_plans.iter().flat_map(NodePlan::kept).map(|pod| &**pod).filter(|pod| !rollout.is_available(pod));
+    let create: Vec<Pod> = missing.map(|node_plan| new_pod(set, &node_plan.node, snapshot.hash)).collect();
+    let waiting = claimed.owned.iter().map(|pod| &**pod).filter(|pod| !rollout.is_available(pod));
     let retry_after = node_plans.iter().filter_map(|node_plan| node_plan.retry_after);
     let again_after = next_available(waiting, rollout.min_ready, now).into_iter().chain(retry_after).min();
     let hashes_in_use =
         claimed.owned.iter().filter_map(|pod| labels(&pod.metadata).get(HASH_LABEL).cloned()).collect();
     let status = (set.status.as_ref() != Some(&status)).then_some(status);
-    Some(Plan { claimed, create, delete, status, hashes_in_use, again_after })
+    Some(Plan { claimed, create, delete, ended, status, hashes_in_use, again_after })
 }
 
-/// Groups the pods by the nodes that they are for.
+/// Groups the pods by the nodes that they are for. Ended pods that only wait for a finalizer are left out.
 fn pods_by_node(pods: &[Arc<Pod>]) -> BTreeMap<&str, Vec<Arc<Pod>>> {
     let mut by_node: BTreeMap<&str, Vec<Arc<Pod>>> = BTreeMap::new();
-    for pod in pods {
+    for pod in pods.iter().filter(|pod| !(is_terminal(pod) && is_deleting(pod))) {
         if let Some(node) = target_node(pod) {
             by_node.entry(node).or_default().push(pod.clone());
         }
@@ -116,19 +114,25 @@ struct NodePlan {
     node: String,
     /// Desired state: the node should have a pod.
     should_run: bool,
-    /// Its Ready condition is False or Unknown: its pods cannot become available.
-    node_failed: bool,
-    has_pods: bool,
+    /// An existing pod may stay, as despite a `NoSchedule` taint.
+    may_run: bool,
+    /// Pod that the status counts, even while it terminates.
+    oldest: Option<Arc<Pod>>,
     /// Pod of the current revision that stays, and pod of an earlier one. Both exist only during a surge.
     new: Option<Arc<Pod>>,
     old: Option<Arc<Pod>>,
     create: bool,
     delete: Vec<Arc<Pod>>,
-    /// Time until a replacement may be created, because the node rejected the last pod.
+    /// Time until a replacement may be created, because pods keep failing on the node.
     retry_after: Option<Duration>,
 }
 
 impl NodePlan {
+    fn ended(&self) -> Vec<(Arc<Pod>, String)> {
+        let ended = self.delete.iter().filter(|pod| self.may_run && is_terminal(pod));
+        ended.map(|pod| (pod.clone(), self.node.clone())).collect()
+    }
+
     fn kept(&self) -> impl Iterator<Item = &Arc<Pod>> {
         self.old.iter().chain(&self.new)
     }
@@ -138,6 +142,7 @@ impl NodePlan {
 struct Rollout<'a> {
     set: &'a DaemonSet,
     hash: &'a str,
+    memory: &'a Memory,
     now: Timestamp,
     min_ready: i32,
     /// Strategy `OnDelete`: pods of earlier revisions are replaced only after a user deleted them.
@@ -148,13 +153,15 @@ struct Rollout<'a> {
 }
 
 impl<'a> Rollout<'a> {
-    fn new(set: &'a DaemonSet, hash: &'a str, now: Timestamp) -> Self {
+    fn new(snapshot: &Snapshot<'a>, now: Timestamp) -> Self {
+        let set = snapshot.set;
         let spec = set.spec.clone().unwrap_or_default();
         let strategy = spec.update_strategy.unwrap_or_default();
         let rolling = strategy.rolling_update.unwrap_or_default();
         Self {
             set,
-            hash,
+            hash: snapshot.hash,
+            memory: snapshot.memory,
             now,
             min_ready: spec.min_ready_seconds.unwrap_or(0),
             is_on_delete: strategy.type_.as_deref() == Some("OnDelete"),
@@ -176,30 +183,29 @@ impl<'a> Rollout<'a> {
     }
 
     /// Decides which pods of one node stay.
-    fn plan_node(&self, node: &Node, pods: Vec<Arc<Pod>>, pod_spec: &PodSpec) -> NodePlan {
-        let fits = selects_node(pod_spec, node);
+    fn plan_node(&self, node: &Node, mut pods: Vec<Arc<Pod>>, pod_spec: &PodSpec) -> NodePlan {
+        let own_name = name(&node.metadata);
+        let fits = pod_spec.node_name.as_deref().is_none_or(|only| only.is_empty() || only == own_name)
+            && selects_node(pod_spec, node);
         let tolerates = |effects: &[&str]| untolerated(pod_spec, taints(node), effects).is_none();
         let should_run = fits && tolerates(&["NoSchedule", "NoExecute"]);
-        let should_continue_running = fits && tolerates(&["NoExecute"]);
+        let may_run = fits && tolerates(&["NoExecute"]);
+        // Assigned pods come first, then the oldest. Creation times have whole seconds.
+        pods.sort_by_key(|pod| (node_name(pod).is_none(), creation_time(&pod.metadata), self.is_new(pod)));
+        let has_failed_pod = may_run && pods.iter().any(|pod| phase(pod) == "Failed");
         let mut node_plan = NodePlan {
-            node: name(&node.metadata).to_owned(),
+            node: own_name.to_owned(),
             should_run,
-            node_failed: crate::node::has_failed(node),
-            has_pods: !pods.is_empty(),
+            may_run,
+            oldest: pods.first().cloned(),
             new: None,
             old: None,
             create: false,
             delete: Vec::new(),
-            retry_after: pods
-                .iter()
-                .filter_map(|pod| replacement_backoff(pod, self.now))
-                .min()
-                .filter(|_| should_run),
+            retry_after: self.memory.backoff(own_name, self.now).filter(|_| has_failed_pod),
         };
-        let mut active: Vec<&Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).collect();
-        // Prefers assigned pods, then ready ones, then the oldest.
-        active.sort_by_key(|pod| (node_name(pod).is_none(), !is_ready(pod), creation_time(&pod.metadata)));
-        if should_continue_running {
+        let active: Vec<&Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).collect();
+        if may_run {
             node_plan.new = active.iter().find(|pod| self.is_new(pod)).map(|pod| (*pod).clone());
             node_plan.old = active.iter().find(|pod| !self.is_new(pod)).map(|pod| (*pod).clone());
         }
@@ -212,12 +218,13 @@ impl<'a> Rollout<'a> {
             }
         }
         let is_empty = node_plan.new.is_none() && node_plan.old.is_none();
-        if node_plan.retry_after.is_some() && is_empty {
-            return node_plan;
-        }
-        let ended = || pods.iter().all(|pod| is_terminal(pod) && !is_deleting(pod));
-        node_plan.create = is_empty && should_run && (self.allows_surge() || ended());
-        let stays = |pod: &Arc<Pod>| node_plan.kept().any(|kept| kept.metadata.uid == pod.metadata.uid);
+        let is_in_backoff = node_plan.retry_after.is_some();
+        let has_room = self.allows_surge() || pods.iter().all(|pod| is_terminal(pod));
+        node_plan.create = is_empty && should_run && has_room && !is_in_backoff;
+        let stays = |pod: &Arc<Pod>| {
+            (is_in_backoff && phase(pod) == "Failed")
+                || node_plan.kept().any(|kept| kept.metadata.uid == pod.metadata.uid)
+        };
         node_plan.delete = pods.iter().filter(|pod| !is_deleting(pod) && !stays(pod)).cloned().collect();
         node_plan
     }
@@ -226,9 +233,8 @@ impl<'a> Rollout<'a> {
         let number = |keep: &dyn Fn(&NodePlan) -> bool| {
             node_plans.iter().filter(|node_plan| keep(node_plan)).count() as i32
         };
-        // During a surge the old pod counts.
         let pod = |node_plan: &NodePlan, is: &dyn Fn(&Pod) -> bool| {
-            node_plan.should_run && node_plan.kept().next().is_some_and(|pod| is(pod))
+            node_plan.should_run && node_plan.oldest.as_deref().is_some_and(is)
         };
         let desired = number(&|node_plan| node_plan.should_run);
         let available = number(&|node_plan| pod(node_plan, &|pod| self.is_available(pod)));
@@ -239,8 +245,8 @@ impl<'a> Rollout<'a> {
             collision_count: old.and_then(|status| status.collision_count),
             conditions: old.and_then(|status| status.conditions.clone()),
             desired_number_scheduled: desired,
-            current_number_scheduled: number(&|node_plan| node_plan.should_run && node_plan.has_pods),
-            number_misscheduled: number(&|node_plan| !node_plan.should_run && node_plan.has_pods),
+            current_number_scheduled: number(&|node_plan| node_plan.should_run && node_plan.oldest.is_some()),
+            number_misscheduled: number(&|node_plan| !node_plan.should_run && node_plan.oldest.is_some()),
             number_ready: number(&|node_plan| pod(node_plan, &is_ready)),
             number_available: positive(available),
             number_unavailable: positive(desired - available),
@@ -248,14 +254,35 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Replaces pods of earlier revisions, within the limits.
-    fn replace_old_pods(&self, node_plans: &mut [NodePlan]) {
-        let desired = node_plans.iter().filter(|node_plan| node_plan.should_run).count() as i32;
-        if self.allows_surge() {
-            self.create_surge_pods(node_plans, scaled_value(&self.max_surge, desired, true));
-        } else if !self.is_on_delete {
-            self.delete_old_pods(node_plans, scaled_value(&self.max_unavailable, desired, true).max(1));
+    /// Replaces pods of earlier revisions, within the limits. `deleted_nodes` counts those that still have pods.
+    fn replace_old_pods(&self, node_plans: &mut [NodePlan], deleted_nodes: usize) {
+        // A finished rollout may have left old pods on tainted nodes. A restart or upgrade of the servers must not stop them.
+        let is_rolling = self.memory.has_begun_rollout
+            || node_plans.iter().any(|node_plan| node_plan.should_run && node_plan.old.is_some());
+        if self.is_on_delete || !is_rolling {
+            return;
         }
+        let desired = node_plans.iter().filter(|node_plan| node_plan.should_run).count() as i32;
+        let surge = scaled_value(&self.max_surge, desired, true);
+        if surge > 0 {
+            self.create_surge_pods(node_plans, surge);
+            let working = node_plans.iter().filter(|node_plan| self.is_working(node_plan)).count() as i32;
+            let tainted =
+                node_plans.iter_mut().filter(|node_plan| !node_plan.should_run && node_plan.new.is_none());
+            self.delete_old_pods(tainted, working - desired);
+        } else {
+            let limit = scaled_value(&self.max_unavailable, desired, true).max(i32::from(desired > 0));
+            // Failed nodes count, because the new revision may have broken them.
+            let unavailable = node_plans.iter().filter(|node_plan| {
+                (node_plan.should_run || node_plan.oldest.is_some()) && !self.is_working(node_plan)
+            });
+            let room = limit - (unavailable.count() + deleted_nodes) as i32;
+            self.delete_old_pods(node_plans.iter_mut(), room);
+        }
+    }
+
+    fn is_working(&self, node_plan: &NodePlan) -> bool {
+        node_plan.kept().any(|pod| self.is_available(pod))
     }
 
     /// Creates new pods besides old ones, up to `limit` nodes.
@@ -275,14 +302,9 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Deletes old pods: unavailable ones, and others as long as few enough are unavailable. Failed nodes do not
-    /// count: otherwise each would block the rollout.
-    fn delete_old_pods(&self, node_plans: &mut [NodePlan], limit: i32) {
-        let is_working = |node_plan: &NodePlan| node_plan.kept().any(|pod| self.is_available(pod));
-        let missing =
-            |node_plan: &&NodePlan| node_plan.should_run && !node_plan.node_failed && !is_working(node_plan);
-        let mut room = limit - node_plans.iter().filter(missing).count() as i32;
-        for node_plan in node_plans.iter_mut().filter(|node_plan| node_plan.should_run) {
+    /// Deletes the old pods that are unavailable, and up to `room` others.
+    fn delete_old_pods<'n>(&self, node_plans: impl Iterator<Item = &'n mut NodePlan>, mut room: i32) {
+        for node_plan in node_plans {
             let Some(old) = node_plan.old.take() else { continue };
             if self.is_available(&old) {
                 if room <= 0 {
@@ -305,7 +327,7 @@ fn target_node(pod: &Pod) -> Option<&str> {
     let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
     let fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());
     fields
-        .filter(|field| field.key == "metadata.name")
+        .filter(|field| field.key == "metadata.name" && field.operator == "In")
         .find_map(|field| field.values.as_ref()?.first())
         .map(String::as_str)
 }
@@ -316,15 +338,23 @@ fn daemon_pod_spec(set: &DaemonSet) -> PodSpec {
     let in_host_network = spec.host_network.unwrap_or(false);
     let tolerations = spec.tolerations.get_or_insert_default();
     for (key, effect, only_in_host_network) in DAEMON_TOLERATIONS {
-        let has =
-            tolerations.iter().any(|t| t.key.as_deref() == Some(key) && t.effect.as_deref() == Some(effect));
-        if !has && (in_host_network || !only_in_host_network) {
-            tolerations.push(Toleration {
-                key: Some(key.into()),
-                operator: Some("Exists".into()),
-                effect: Some(effect.into()),
-                ..Toleration::default()
-            });
+        if only_in_host_network && !in_host_network {
+            continue;
+        }
+        let required = Toleration {
+            key: Some(key.into()),
+            operator: Some("Exists".into()),
+            effect: Some(effect.into()),
+            ..Toleration::default()
+        };
+        for own in tolerations.iter_mut() {
+            if own.key == required.key && own.operator == required.operator && own.effect == required.effect {
+                // This removes a time limit.
+                own.clone_from(&required);
+            }
+        }
+        if !tolerations.contains(&required) {
+            tolerations.push(required);
         }
     }
     spec
@@ -349,14 +379,9 @@ fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> Pod {
     };
     let affinity: &mut NodeAffinity =
         spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
-    let required: &mut NodeSelector =
-        affinity.required_during_scheduling_ignored_during_execution.get_or_insert_default();
-    if required.node_selector_terms.is_empty() {
-        required.node_selector_terms.push(NodeSelectorTerm::default());
-    }
-    for term in &mut required.node_selector_terms {
-        term.match_fields = Some(vec![field.clone()]);
-    }
+    let term = NodeSelectorTerm { match_fields: Some(vec![field]), match_expressions: None };
+    affinity.required_during_scheduling_ignored_during_execution =
+        Some(NodeSelector { node_selector_terms: vec![term] });
     pod.spec = Some(spec);
     pod
 }
@@ -393,7 +418,9 @@ mod tests {
     }
 
     fn decide(set: &DaemonSet, nodes: &[Arc<Node>], pods: &[Arc<Pod>]) -> Plan {
-        plan(&Snapshot { set, nodes, pods, hash: "new" }, at(100)).unwrap()
+        let mut memory = Memory::default();
+        memory.refresh(set, at(100));
+        plan(&Snapshot { set, nodes, pods, hash: "new", memory: &memory }, at(100)).unwrap()
     }
 
     fn deleted(plan: &Plan) -> Vec<&str> {
@@ -446,13 +473,13 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_node_does_not_halt_a_rollout() {
+    fn a_revision_that_breaks_its_node_reaches_no_other() {
         let failed = Arc::new(object(json!({ "metadata": { "name": "n1" },
             "status": { "conditions": [{ "type": "Ready", "status": "Unknown" }] } })));
         let nodes = [failed, node("n2", json!([])), node("n3", json!([]))];
         let pods =
             [daemon("a", "n1", "new", false), daemon("b", "n2", "old", true), daemon("c", "n3", "old", true)];
-        assert_eq!(deleted(&decide(&set(json!({})), &nodes, &pods)), ["b"]);
+        assert_eq!(deleted(&decide(&set(json!({})), &nodes, &pods)), [""; 0]);
     }
 
     #[test]
@@ -490,17 +517,70 @@ mod tests {
     }
 
     #[test]
-    fn ended_pods_are_replaced() {
+    fn failed_pods_are_replaced_with_a_backoff() {
         let nodes = [node("n1", json!([]))];
         let ended =
             pod("a", json!({ "owner": "ds-uid", "kind": "DaemonSet", "node": "n1", "phase": "Failed" }));
         let pods = [ended];
         let plan = decide(&set(json!({})), &nodes, &pods);
         assert_eq!((plan.create.len(), deleted(&plan)), (1, vec!["a"]));
-        // Not at once: the node rejected it, and would probably reject the next one.
-        let early = Snapshot { set: &set(json!({})), nodes: &nodes, pods: &pods, hash: "new" };
-        let early = super::plan(&early, at(3)).unwrap();
-        assert_eq!((early.create.len(), early.delete.len()), (0, 0));
-        assert_eq!(early.again_after, Some(Duration::from_secs(7)));
+        assert_eq!(plan.ended.len(), 1);
+        let set = set(json!({}));
+        let mut memory = Memory::default();
+        memory.refresh(&set, at(0));
+        for seconds in [1, 2, 4] {
+            memory.count_failure("n1", at(0));
+            let early = Snapshot { set: &set, nodes: &nodes, pods: &pods, hash: "new", memory: &memory };
+            let early = super::plan(&early, at(0)).unwrap();
+            assert_eq!((early.create.len(), early.delete.len()), (0, 0));
+            assert_eq!(early.again_after, Some(Duration::from_secs(seconds)));
+        }
+        memory.refresh(&set, at(1800));
+        memory.count_failure("n1", at(1800));
+        assert_eq!(memory.backoff("n1", at(1800)), Some(Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn a_deleted_pod_counts_until_it_has_ended() {
+        for (phase, created, ready) in [("Running", 0, 1), ("Failed", 1, 0)] {
+            let has =
+                json!({ "owner": "ds-uid", "node": "n1", "phase": phase, "ready": true, "deleting": true });
+            let plan = decide(&set(json!({})), &[node("n1", json!([]))], &[pod("a", has)]);
+            assert_eq!((plan.create.len(), plan.status.unwrap().number_ready), (created, ready), "{phase}");
+        }
+    }
+
+    #[test]
+    fn a_node_name_selects_one_node() {
+        let set = set(json!({ "template": { "spec": { "containers": [], "nodeName": "n2" } } }));
+        assert_eq!(decide(&set, &[node("n1", json!([])), node("n2", json!([]))], &[]).create.len(), 1);
+    }
+
+    #[test]
+    fn daemon_tolerations_have_no_time_limit() {
+        let timed = json!({ "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 9 });
+        let timed = set(json!({ "template": { "spec": { "containers": [], "tolerations": [timed] } } }));
+        assert_eq!(daemon_pod_spec(&timed), daemon_pod_spec(&set(json!({}))));
+    }
+
+    #[test]
+    fn only_a_rollout_deletes_old_pods_on_tainted_nodes() {
+        let nodes = [node("n1", json!([])), node("n2", json!([{ "key": "k", "effect": "NoSchedule" }]))];
+        let pods = |ready| [daemon("a", "n1", "new", ready), daemon("b", "n2", "old", true)];
+        for limits in [json!({}), json!({ "maxSurge": 1, "maxUnavailable": 0 })] {
+            let mut set = set(json!({ "updateStrategy": { "rollingUpdate": limits } }));
+            assert_eq!(deleted(&decide(&set, &nodes, &pods(false))), [""; 0]);
+            let plan = decide(&set, &nodes, &pods(true));
+            assert_eq!(deleted(&plan), ["b"]);
+            set.status = plan.status;
+            assert_eq!(deleted(&decide(&set, &nodes, &pods(true))), [""; 0], "after an upgrade");
+        }
+    }
+
+    #[test]
+    fn a_pod_that_leaves_its_node_delays_a_rollout() {
+        let nodes = [node("n1", json!([])), node("n2", json!([{ "key": "k", "effect": "NoExecute" }]))];
+        let pods = [daemon("a", "n1", "old", true), daemon("b", "n2", "old", true)];
+        assert_eq!(deleted(&decide(&set(json!({})), &nodes, &pods)), ["b"]);
     }
 }

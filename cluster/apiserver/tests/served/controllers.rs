@@ -83,6 +83,49 @@ async fn a_budget_protects_the_pods_of_a_custom_controller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_pod_stops_the_creation_of_further_claims() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let claim = json!({"metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let mut template = pod_template();
+    template["spec"]["priorityClassName"] = "missing".into();
+    let set = json!({"metadata": {"name": "db"}, "spec": {"replicas": 5, "podManagementPolicy": "Parallel",
+        "selector": {"matchLabels": {"app": "db"}}, "template": template, "volumeClaimTemplates": [claim]}});
+    admin.post(STATEFUL_SETS, &set).await.expect(201);
+    wait_for(&admin, EVENTS, |event| event["object"]["reason"] == "FailedCreate").await;
+    assert_eq!(admin.get(CLAIMS).await.expect(200)["items"].as_array().unwrap().len(), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_set_without_an_owner_scales_down_regardless_of_nodes() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let set = json!({"metadata": {"name": "db"},
+        "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "db"}}, "template": pod_template()}});
+    let set = admin.post("/apis/apps/v1/namespaces/default/replicasets", &set).await.expect(201);
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "db",
+        "uid": set["metadata"]["uid"], "controller": true});
+    for node in ["n1", "n2"] {
+        admin.post("/api/v1/nodes", &json!({"metadata": {"name": node}})).await.expect(201);
+    }
+    for (name, node, restarts) in [("a", "n1", 0), ("b", "n1", 0), ("c", "n2", 3)] {
+        let mut pod = pod_template();
+        pod["metadata"] = json!({"name": name, "labels": {"app": "db"}, "ownerReferences": [owner]});
+        pod["spec"]["nodeName"] = node.into();
+        admin.post(PODS, &pod).await.expect(201);
+        let status = json!({"status": {"containerStatuses": [{"name": "c", "restartCount": restarts}]}});
+        admin.merge(&format!("{PODS}/{name}/status"), &status).await.expect(200);
+    }
+    let _controllers = cluster.start_controllers();
+    let event = wait_for(&admin, EVENTS, |event| event["object"]["reason"] == "SuccessfulDelete").await;
+    assert_eq!(event["message"], "Deleted pod: c");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn claims_of_a_stateful_set_are_deleted_with_surplus_pods_and_with_the_set() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();

@@ -1,7 +1,7 @@
 //! Volume claims of a StatefulSet's pods: their names, and the owners that `persistentVolumeClaimRetentionPolicy`
 //! requires. The garbage collector deletes a claim with its owner, or orphans it if it or its volume is protected.
 
-use crate::objects::{Labels, name, owner_reference};
+use crate::objects::{Labels, name, owner_reference, uid};
 use k8s_openapi::{
     api::{
         apps::v1::StatefulSet,
@@ -56,9 +56,7 @@ impl RetentionPolicy {
         }
         let mut required: Vec<OwnerReference> =
             owners.iter().filter(|owner| !is_own(owner)).cloned().collect();
-        let has_other_controller = required.iter().any(|owner| owner.controller == Some(true));
-        let retains_all = !self.with_set && !self.with_surplus_pod;
-        if retains_all || !has_other_controller {
+        if !self.has_conflict(claim, set, pod) {
             required.extend(self.owner(set, pod, is_surplus));
         }
         let same = required.len() == owners.len() && required.iter().all(|owner| owners.contains(owner));
@@ -69,11 +67,27 @@ impl RetentionPolicy {
         })
     }
 
+    /// Returns whether the policy deletes claims, but cannot apply to `claim` because that has another controller.
+    pub fn has_conflict(self, claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &Pod) -> bool {
+        let is_other =
+            |owner: &OwnerReference| owner.uid != uid(&set.metadata) && owner.uid != uid(&pod.metadata);
+        let mut owners = claim.metadata.owner_references.iter().flatten();
+        (self.with_set || self.with_surplus_pod)
+            && owners.any(|owner| owner.controller == Some(true) && is_other(owner))
+    }
+
     /// Returns whether `claim` will be deleted with an earlier pod of this name: the next one must not use it.
     pub fn is_deleted_soon(self, claim: &PersistentVolumeClaim, pod_name: &str) -> bool {
         let owners = claim.metadata.owner_references.iter().flatten();
         self.with_surplus_pod && owners.into_iter().any(|owner| owner.kind == "Pod" && owner.name == pod_name)
     }
+}
+
+/// Returns whether the change of owners from `claim` to `updated` cancels a deletion.
+pub(super) fn cancels_deletion(claim: &PersistentVolumeClaim, updated: &PersistentVolumeClaim) -> bool {
+    let before = claim.metadata.owner_references.as_deref().unwrap_or(&[]);
+    let after = updated.metadata.owner_references.as_deref().unwrap_or(&[]);
+    after.len() < before.len() || before.iter().any(|owner| owner.kind == "Pod" && !after.contains(owner))
 }
 
 fn is_same_name(a: &OwnerReference, b: &OwnerReference) -> bool {

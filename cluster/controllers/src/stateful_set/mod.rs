@@ -5,15 +5,16 @@ mod plan;
 
 use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
+    batch::slow_start_batch,
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
-    history::{construct_history, delete_revisions, hash_of, revisions_of, template_of},
+    history::{construct_history, delete_revisions, revisions_of, template_of},
     indexes::claimable,
     objects::{
-        adopt_and_release, api_in, controller_key, name, namespace, owner_reference, selector,
+        adopt_and_release, api_in, controller_key, controller_of, name, namespace, owner_reference, selector,
         uid_precondition, update_status,
     },
-    pods::is_deleting,
+    pods::{is_deleting, is_terminal},
     sabotage::{self, Sabotage},
 };
 use client::{EventType, ObjectKey, Recorder};
@@ -31,7 +32,7 @@ use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
-        change.both().filter_map(|pod| controller_key(&**pod, "StatefulSet")).collect::<Vec<_>>()
+        change.both().filter_map(|pod| set_of(pod)).collect::<Vec<_>>()
     });
     // A pod may wait until its claim is created by another client, deleted or orphaned.
     let sets = context.caches.stateful_sets.clone();
@@ -47,6 +48,15 @@ pub(crate) async fn run(context: ControllerContext) {
     let recorder = context.recorder("statefulset-controller");
     let sources = vec![changed_keys(&context.caches.stateful_sets), pods, claims];
     run_controller(context.clone(), StatefulSetController { context, recorder }, sources).await;
+}
+
+/// Returns the StatefulSet of a pod. For an orphan it is the one that may adopt the pod, or that needs its name.
+fn set_of(pod: &Pod) -> Option<ObjectKey> {
+    if controller_of(&pod.metadata).is_some() {
+        return controller_key(pod, "StatefulSet");
+    }
+    let (set_name, ordinal) = name(&pod.metadata).rsplit_once('-')?;
+    ordinal.parse::<i32>().is_ok().then(|| ObjectKey::new(namespace(&pod.metadata), set_name))
 }
 
 struct StatefulSetController {
@@ -89,16 +99,10 @@ impl Controller for StatefulSetController {
         let claims = |name: &str| caches.claims.get(&key.namespace, name);
         let snapshot = Snapshot { set: &set, pods: &pods, claims: &claims, revisions };
         let Some(plan) = plan(&snapshot, Timestamp::now()) else { return Ok(None) };
-        self.act(&set, &plan).await?;
-        let mut in_use = plan.revisions_in_use.clone();
-        in_use.insert(hash_of(&history.current).to_owned());
-        delete_revisions(
-            &self.context,
-            &key.namespace,
-            &history.beyond_limit(spec.revision_history_limit, &in_use),
-        )
-        .await?;
-        Ok(plan.again_after)
+        let result = self.act(&set, &plan).await;
+        let surplus = history.beyond_limit(spec.revision_history_limit, &plan.revisions_in_use);
+        delete_revisions(&self.context, &key.namespace, &surplus).await?;
+        result.map(|()| plan.again_after)
     }
 }
 
@@ -111,7 +115,9 @@ impl StatefulSetController {
             let patch = serde_json::json!({ "metadata": { "uid": pod.metadata.uid, "labels": labels } });
             let patched =
                 pods.patch(name(&pod.metadata), &PatchParams::default(), &Patch::Strategic(patch)).await;
-            if let Some(patched) = ignore_not_found(patched)? {
+            if let Some(patched) =
+                self.report(set, "Update", name(&pod.metadata), ignore_not_found(patched))?
+            {
                 caches.pods.record_write(patched);
             }
         }
@@ -125,51 +131,84 @@ impl StatefulSetController {
             )
             .await?;
         }
-        for (claim, pod_name) in &plan.volumes {
-            self.create_claim(set, claim, pod_name).await?;
+        for (reason, message) in &plan.warnings {
+            self.recorder.event_for(set, EventType::Warning, reason, message.clone());
         }
-        let claims: Api<PersistentVolumeClaim> = api_in(&self.context.client, namespace(&set.metadata));
-        for claim in &plan.updated_volumes {
-            caches
-                .claims
-                .record_write(claims.replace(name(&claim.metadata), &PostParams::default(), claim).await?);
-        }
-        for pod in &plan.create {
-            self.create(set, &pods, pod).await?;
-        }
+        self.update_claims(set, plan).await?;
+        let created =
+            slow_start_batch(plan.create.len(), |index| self.create(set, &pods, &plan.create[index], plan))
+                .await;
         for pod in &plan.delete {
-            let deleted =
-                ignore_not_found(pods.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?;
-            if let Some(deleted) = deleted.and_then(|d| d.left()).filter(is_deleting) {
-                caches.pods.record_write(deleted);
+            // Running pods stay while missing ones are refused.
+            if created.is_ok() || is_terminal(pod) {
+                self.delete(set, &pods, pod).await?;
             }
-            let pod = name(&pod.metadata);
-            let set_name = name(&set.metadata);
-            let message = format!("Delete Pod {pod} in StatefulSet {set_name} successful");
-            self.recorder.event_for(set, EventType::Normal, "SuccessfulDelete", message);
+        }
+        created
+    }
+
+    /// Changes the owners of the claims of existing pods, and creates their missing claims.
+    async fn update_claims(&self, set: &StatefulSet, plan: &Plan) -> Result<(), kube::Error> {
+        let claims: Api<PersistentVolumeClaim> = api_in(&self.context.client, namespace(&set.metadata));
+        for (claim, pod_name) in &plan.updated_volumes {
+            let mut result = claims.replace(name(&claim.metadata), &PostParams::default(), claim).await;
+            if let Some(pod_name) = pod_name {
+                result = self.report(set, "Update", pod_name, result);
+            }
+            self.context.caches.claims.record_write(result?);
+        }
+        for (claim, pod_name) in &plan.volumes {
+            if !plan.create.iter().any(|pod| name(&pod.metadata) == pod_name) {
+                self.create_claim(set, claim, pod_name).await?;
+            }
         }
         Ok(())
     }
 
-    async fn create(&self, set: &StatefulSet, pods: &Api<Pod>, pod: &Pod) -> Result<(), kube::Error> {
+    /// Creates a pod after its claims.
+    async fn create(
+        &self,
+        set: &StatefulSet,
+        pods: &Api<Pod>,
+        pod: &Pod,
+        plan: &Plan,
+    ) -> Result<(), kube::Error> {
         let pod_name = name(&pod.metadata);
-        let set_name = name(&set.metadata);
-        match pods.create(&PostParams::default(), pod).await {
-            Ok(created) => {
-                let message = format!("Create Pod {pod_name} in StatefulSet {set_name} successful");
-                self.recorder.event_for(set, EventType::Normal, "SuccessfulCreate", message);
-                self.context.caches.pods.record_write(created);
-                Ok(())
-            }
-            Err(error) => {
-                let message = format!(
-                    "Create Pod {pod_name} in StatefulSet {set_name} failed error: {}",
-                    error_message(&error)
-                );
-                self.recorder.event_for(set, EventType::Warning, "FailedCreate", message);
-                Err(error)
+        for (claim, user) in &plan.volumes {
+            if user == pod_name {
+                self.create_claim(set, claim, pod_name).await?;
             }
         }
+        let result = pods.create(&PostParams::default(), pod).await;
+        self.context.caches.pods.record_write(self.report(set, "Create", pod_name, result)?);
+        Ok(())
+    }
+
+    async fn delete(&self, set: &StatefulSet, pods: &Api<Pod>, pod: &Pod) -> Result<(), kube::Error> {
+        let pod_name = name(&pod.metadata);
+        let result = ignore_not_found(pods.delete(pod_name, &uid_precondition(&pod.metadata)).await);
+        let answer = self.report(set, "Delete", pod_name, result)?;
+        if let Some(deleted) = answer.and_then(|answer| answer.left()).filter(is_deleting) {
+            self.context.caches.pods.record_write(deleted);
+        }
+        Ok(())
+    }
+
+    /// Records the result of a request for a pod as an event, and returns it.
+    fn report<T>(
+        &self,
+        set: &StatefulSet,
+        verb: &str,
+        pod_name: &str,
+        result: Result<T, kube::Error>,
+    ) -> Result<T, kube::Error> {
+        let (kind, reason, outcome) = match &result {
+            Ok(_) => (EventType::Normal, "Successful", "successful".to_owned()),
+            Err(error) => (EventType::Warning, "Failed", format!("failed error: {}", error_message(error))),
+        };
+        let message = format!("{verb} Pod {pod_name} in StatefulSet {} {outcome}", name(&set.metadata));
+        self.recorder.event_for(set, kind, &format!("{reason}{verb}"), message);
+        result
     }
 
     async fn create_claim(

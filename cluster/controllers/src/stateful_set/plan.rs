@@ -1,6 +1,6 @@
 //! Next pod to create, replace or delete, by ordinal.
 
-use super::claims::{RetentionPolicy, claim_name, new_claim};
+use super::claims::{RetentionPolicy, cancels_deletion, claim_name, new_claim};
 use crate::{
     history::HASH_LABEL,
     objects::{
@@ -46,8 +46,10 @@ pub(crate) struct Plan {
     pub claimed: ClaimedObjects<Pod>,
     /// Missing claims of pods, each with the name of its pod.
     pub volumes: Vec<(PersistentVolumeClaim, String)>,
-    /// Claims whose owners change. To be written before pods are deleted.
-    pub updated_volumes: Vec<PersistentVolumeClaim>,
+    /// Claims whose owners change, each with the name of its pod unless that is surplus. To be written before pods are deleted.
+    pub updated_volumes: Vec<(PersistentVolumeClaim, Option<String>)>,
+    /// Reasons and messages of events.
+    pub warnings: Vec<(&'static str, String)>,
     /// Adopted pods without the labels of their identity, with those labels.
     pub unlabelled: Vec<(Arc<Pod>, Labels)>,
     pub create: Vec<Pod>,
@@ -69,19 +71,22 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let by_ordinal: BTreeMap<i32, Arc<Pod>> =
         claimed.owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, pod.clone()))).collect();
     let step = Step::new(snapshot, by_ordinal, now);
-    let status = step.status();
     let again_after = next_available(claimed.owned.iter().map(|pod| &**pod), step.min_ready, now);
     let mut create = Vec::new();
     let mut delete = Vec::new();
     let mut volumes = Vec::new();
     let mut updated_volumes = Vec::new();
+    let mut warnings = Vec::new();
     if set.metadata.deletion_timestamp.is_none() {
         step.plan_pods(&mut create, &mut delete);
+        warnings = step.warnings(&create);
         create.retain(|number| !step.has_terminating_claim(*number));
         volumes = step.missing_claims(&create);
         updated_volumes = step.claims_with_other_owners();
     }
+    let status = step.status(&delete);
     Some(Plan {
+        warnings,
         volumes,
         updated_volumes,
         unlabelled: step.unlabelled_pods(),
@@ -132,9 +137,8 @@ fn revision_of(pod: &Pod) -> &str {
     labels(&pod.metadata).get(HASH_LABEL).map_or("", String::as_str)
 }
 
-/// Returns whether the pod is running, ready, and not being deleted.
-fn is_healthy(pod: &Pod) -> bool {
-    phase(pod) == "Running" && is_ready(pod) && !is_deleting(pod)
+fn is_running_and_ready(pod: &Pod) -> bool {
+    phase(pod) == "Running" && is_ready(pod)
 }
 
 struct Step<'a> {
@@ -146,6 +150,8 @@ struct Step<'a> {
     end: i32,
     /// Pods from this ordinal on should have the new revision.
     partition: i32,
+    /// Missing pods from this ordinal on are created with the new revision.
+    first_updated: i32,
     /// Strategy `OnDelete`: pods of another revision are replaced only after a user deleted them.
     is_on_delete: bool,
     in_order: bool,
@@ -158,6 +164,10 @@ impl<'a> Step<'a> {
         let first = spec.ordinals.and_then(|o| o.start).unwrap_or(0);
         let strategy = spec.update_strategy.unwrap_or_default();
         let is_on_delete = strategy.type_.as_deref() == Some("OnDelete");
+        // Without `rollingUpdate`, the pods that a rollout has not reached return with the current revision.
+        let status =
+            snapshot.set.status.as_ref().filter(|_| !is_on_delete && strategy.rolling_update.is_none());
+        let not_reached = status.and_then(|status| status.current_replicas);
         // The partition counts pods, regardless of the first ordinal.
         let partition = strategy.rolling_update.and_then(|rolling| rolling.partition).unwrap_or(0);
         Self {
@@ -167,6 +177,7 @@ impl<'a> Step<'a> {
             first,
             end: first.saturating_add(spec.replicas.unwrap_or(1)),
             partition: first.saturating_add(partition),
+            first_updated: first.saturating_add(not_reached.unwrap_or(partition)),
             is_on_delete,
             in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
             min_ready: spec.min_ready_seconds.unwrap_or(0),
@@ -180,7 +191,7 @@ impl<'a> Step<'a> {
 
     /// Returns whether the pod is available and not being deleted.
     fn is_available_pod(&self, pod: &Pod) -> bool {
-        is_healthy(pod) && is_available(pod, self.min_ready, self.now)
+        is_running_and_ready(pod) && !is_deleting(pod) && is_available(pod, self.min_ready, self.now)
     }
 
     /// Plans one step: create missing pods from the first ordinal up, delete surplus ones and replace old ones
@@ -325,19 +336,64 @@ impl<'a> Step<'a> {
         unlabelled.filter(|_| !is_deleted).map(with_labels).collect()
     }
 
-    /// Returns the claims of existing pods whose owners differ from the retention policy.
-    fn claims_with_other_owners(&self) -> Vec<PersistentVolumeClaim> {
+    /// Returns the claims of existing pods whose owners differ from the retention policy. Ordered pod management stops at
+    /// the first unavailable pod, except for changes that save a claim.
+    fn claims_with_other_owners(&self) -> Vec<(PersistentVolumeClaim, Option<String>)> {
         let set = self.snapshot.set;
         let policy = RetentionPolicy::new(set);
-        let claims = self.pods.iter().flat_map(|(number, pod)| {
-            self.existing_claims(*number).map(move |claim| (claim, pod, !self.is_wanted(*number)))
-        });
-        claims
-            .filter_map(|(claim, pod, is_surplus)| policy.update_owners(&claim, set, pod, is_surplus))
-            .collect()
+        let is_unavailable =
+            |number: &i32| self.pods.get(number).is_none_or(|pod| !self.is_available_pod(pod));
+        let stop = (self.first..self.end).find(is_unavailable).filter(|_| self.in_order);
+        let mut changes = Vec::new();
+        for (&number, pod) in &self.pods {
+            let is_wanted = self.is_wanted(number);
+            let is_reached = stop.is_none_or(|stop| {
+                is_wanted && (number < stop || (number == stop && phase(pod) == "Pending"))
+            });
+            for claim in self.existing_claims(number) {
+                let updated = policy.update_owners(&claim, set, pod, !is_wanted);
+                if let Some(updated) =
+                    updated.filter(|updated| is_reached || cancels_deletion(&claim, updated))
+                {
+                    changes.push((updated, pod.metadata.name.clone().filter(|_| is_wanted)));
+                }
+            }
+        }
+        changes
     }
 
-    fn status(&self) -> StatefulSetStatus {
+    /// Returns the warnings about the claims of missing and pending pods.
+    fn warnings(&self, missing: &[i32]) -> Vec<(&'static str, String)> {
+        let set = self.snapshot.set;
+        let set_name = name(&set.metadata);
+        let mut warnings = Vec::new();
+        for number in missing {
+            for claim in
+                self.existing_claims(*number).filter(|claim| claim.metadata.deletion_timestamp.is_some())
+            {
+                let message = format!(
+                    "Create Pod {set_name}-{number} in StatefulSet {set_name} failed error: pvc {} is being deleted",
+                    name(&claim.metadata)
+                );
+                warnings.push(("FailedCreate", message));
+            }
+        }
+        let policy = RetentionPolicy::new(set);
+        for (number, pod) in self.pods.iter().filter(|(_, pod)| phase(pod) == "Pending") {
+            for claim in self.existing_claims(*number).filter(|claim| policy.has_conflict(claim, set, pod)) {
+                // The spelling is that of Kubernetes.
+                let message = format!(
+                    "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a manging controller, \
+                     the retention policy is ignored for this claim",
+                    name(&claim.metadata)
+                );
+                warnings.push(("ConflictingController", message));
+            }
+        }
+        warnings
+    }
+
+    fn status(&self, delete: &[Arc<Pod>]) -> StatefulSetStatus {
         let set = self.snapshot.set;
         let old = set.status.clone().unwrap_or_default();
         let revisions = &self.snapshot.revisions;
@@ -345,17 +401,24 @@ impl<'a> Step<'a> {
         let number = |keep: &dyn Fn(&Pod) -> bool| self.pods.values().filter(|pod| keep(pod)).count() as i32;
         let positive = |n: i32| (n != 0).then_some(n);
         let of = |revision: &str| number(&|pod| revision_of(pod) == revision && !is_deleting(pod));
-        let ready = number(&is_healthy);
+        let ready = number(&is_running_and_ready);
         let mut current = revisions.current.clone();
         let updated = of(&revisions.update);
         if !self.is_on_delete && updated == desired && ready == desired && self.pods.len() as i32 == desired {
             current.clone_from(&revisions.update);
         }
+        // A replaced pod may be gone before the next step. If it still counted, it would return with the current revision.
+        let replaced = delete
+            .iter()
+            .filter(|pod| current != revisions.update && revision_of(pod) == current && !is_terminal(pod))
+            .count();
         StatefulSetStatus {
             replicas: self.pods.len() as i32,
             ready_replicas: positive(ready),
-            available_replicas: Some(number(&|pod| self.is_available_pod(pod))),
-            current_replicas: positive(of(&current)),
+            available_replicas: Some(number(&|pod| {
+                is_running_and_ready(pod) && is_available(pod, self.min_ready, self.now)
+            })),
+            current_replicas: positive(of(&current) - replaced as i32),
             updated_replicas: positive(updated),
             current_revision: Some(current),
             update_revision: Some(revisions.update.clone()),
@@ -368,16 +431,19 @@ impl<'a> Step<'a> {
     fn new_pod(&self, number: i32) -> Pod {
         let set = self.snapshot.set;
         let revisions = &self.snapshot.revisions;
-        let is_new = number >= self.partition || revisions.current == revisions.update;
+        let is_new = number >= self.first_updated || revisions.current == revisions.update;
         let template = match is_new {
             true => set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default(),
             false => revisions.current_template.clone(),
         };
         let revision = if is_new { &revisions.update } else { &revisions.current };
         let pod_name = format!("{}-{number}", name(&set.metadata));
-        let mut pod =
-            pods::from_template(&template, &pod_name, namespace(&set.metadata), owner_reference(set));
-        pod.metadata.generate_name = None;
+        let mut pod = pods::from_template(
+            &template,
+            name(&set.metadata),
+            namespace(&set.metadata),
+            owner_reference(set),
+        );
         pod.metadata.name = Some(pod_name.clone());
         let own = pod.metadata.labels.get_or_insert_default();
         own.extend(identity_labels(&pod_name, number));
@@ -385,18 +451,21 @@ impl<'a> Step<'a> {
         let spec = pod.spec.get_or_insert_default();
         spec.hostname = Some(pod_name);
         spec.subdomain = set.spec.as_ref().and_then(|spec| spec.service_name.clone());
-        for (template, claim_name) in self.claims(number) {
+        for (index, (template, claim_name)) in self.claims(number).enumerate() {
             let volume_name = name(&template.metadata).to_owned();
             let volumes = spec.volumes.get_or_insert_default();
             volumes.retain(|volume| volume.name != volume_name);
-            volumes.push(Volume {
-                name: volume_name,
-                persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-                    claim_name,
-                    read_only: None,
-                }),
-                ..Volume::default()
-            });
+            volumes.insert(
+                index.min(volumes.len()),
+                Volume {
+                    name: volume_name,
+                    persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                        claim_name,
+                        read_only: None,
+                    }),
+                    ..Volume::default()
+                },
+            );
         }
         pod
     }
@@ -625,7 +694,7 @@ mod tests {
             "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Delete" } });
         let claim = object(json!({ "metadata": { "name": "data" } }));
         let (plan, _) = full_with(&set(1, extra.clone()), "0:new 1:new", Some(claim));
-        let [claim] = plan.updated_volumes.as_slice() else { panic!("{:?}", plan.updated_volumes) };
+        let [(claim, None)] = plan.updated_volumes.as_slice() else { panic!("{:?}", plan.updated_volumes) };
         let owner = &claim.metadata.owner_references.as_ref().unwrap()[0];
         assert_eq!((plan.delete.len(), &*owner.kind, &*owner.name), (1, "Pod", "db-1"));
         // Scaled up again before the garbage collector has deleted the claim.
@@ -642,6 +711,7 @@ mod tests {
         let volume = &spec.volumes.as_ref().unwrap()[0];
         assert_eq!(volume.persistent_volume_claim.as_ref().unwrap().claim_name, "data-db-0");
         assert_eq!(plan.volumes[0].1, "db-0");
+        assert_eq!(plan.create[0].metadata.generate_name.as_deref(), Some("db-"));
         assert_eq!(plan.volumes[0].0.metadata.name.as_deref(), Some("data-db-0"));
         assert_eq!(labels(&plan.create[0].metadata)["apps.kubernetes.io/pod-index"], "0");
     }
@@ -682,5 +752,38 @@ mod tests {
         let large =
             set(i32::MAX, json!({ "podManagementPolicy": "Parallel", "volumeClaimTemplates": claims }));
         assert_eq!(full(&large, "").0.create.len(), 7);
+    }
+
+    #[test]
+    fn without_a_partition_pods_keep_their_revision_until_the_rollout_reaches_them() {
+        for (before, after, expected) in
+            [("0:old 1:old 2:new!", "1:old 2:new!", "old"), ("0:old 1:old 2:old", "0:old 1:old", "new")]
+        {
+            let mut three = set(3, json!({ "updateStrategy": { "type": "RollingUpdate" } }));
+            three.status = Some(full(&three, before).1);
+            assert_eq!(revision_of(&full(&three, after).0.create[0]), expected, "{before}");
+        }
+    }
+
+    #[test]
+    fn a_terminating_pod_counts_while_it_is_ready() {
+        let (_, status) = full(&set(1, json!({})), "0:newx");
+        assert_eq!(
+            (status.ready_replicas, status.available_replicas, status.updated_replicas),
+            (Some(1), Some(1), None)
+        );
+    }
+
+    #[test]
+    fn an_unavailable_pod_delays_new_owners_of_claims_but_not_their_removal() {
+        let extra = json!({ "volumeClaimTemplates": [{ "metadata": { "name": "data" }, "spec": {} }],
+        "persistentVolumeClaimRetentionPolicy": { "whenScaled": "Delete" } });
+        let one = set(1, extra);
+        for (members, owners, expected) in
+            [("0:new! 1:new", json!([]), 0), ("0:newx", json!([owner_reference(&*member("0:newx"))]), 1)]
+        {
+            let claim = object(json!({ "metadata": { "name": "data", "ownerReferences": owners } }));
+            assert_eq!(full_with(&one, members, Some(claim)).0.updated_volumes.len(), expected, "{members}");
+        }
     }
 }

@@ -108,6 +108,8 @@ pub(crate) struct ClaimedObjects<K> {
     pub adopt: Vec<Arc<K>>,
     /// Managed, but no longer selected: to be released.
     pub release: Vec<Arc<K>>,
+    /// Finalizer that objects get with their adoption.
+    pub finalizer: Option<&'static str>,
 }
 
 /// Sorts `candidates` (objects of the owner's namespace) by their relation to `owner`.
@@ -116,7 +118,8 @@ pub(crate) fn claim_objects<K: Resource>(
     selector: &LabelSelector,
     candidates: &[Arc<K>],
 ) -> ClaimedObjects<K> {
-    let mut claimed = ClaimedObjects { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
+    let mut claimed =
+        ClaimedObjects { owned: Vec::new(), adopt: Vec::new(), release: Vec::new(), finalizer: None };
     for candidate in candidates {
         let meta = candidate.meta();
         let selected = selector.matches_labels(labels(meta));
@@ -148,8 +151,11 @@ where
         check_can_adopt(api.clone().into_client(), namespace(first.meta()), owner).await?;
     }
     for object in &claimed.adopt {
-        let patch =
+        let mut patch =
             serde_json::json!({ "metadata": { "uid": object.meta().uid, "ownerReferences": [owner] } });
+        if let Some(finalizer) = claimed.finalizer {
+            patch["metadata"]["finalizers"] = serde_json::json!([finalizer]);
+        }
         let adopted =
             api.patch(name(object.meta()), &PatchParams::default(), &Patch::Strategic(patch)).await?;
         cache.record_write(adopted);

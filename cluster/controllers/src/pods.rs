@@ -155,12 +155,13 @@ pub(crate) fn is_tracked(pod: &Pod) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
 }
 
-/// Returns the name and the uid of the pod's Job.
+/// Returns the name and the uid of the pod's Job. Both are empty if only the finalizer is left of it, as after a Job with
+/// `manualSelector`.
 pub(crate) fn job_of(pod: &Pod) -> Option<(&str, &str)> {
     let Some(owner) = controller_of(&pod.metadata) else {
         // The garbage collector may have removed the owner reference already: use the labels instead.
         let label = |key: &str| labels(&pod.metadata).get(key).map(String::as_str);
-        return Some((label(JOB_NAME_LABEL)?, label(JOB_UID_LABEL)?));
+        return label(JOB_NAME_LABEL).zip(label(JOB_UID_LABEL)).or(is_tracked(pod).then_some(("", "")));
     };
     (owner.kind == "Job").then_some((owner.name.as_str(), owner.uid.as_str()))
 }

@@ -8,20 +8,20 @@ mod orphans;
 mod plan;
 
 use crate::{
-    api_errors::{error_message, ignore_not_found},
+    api_errors::{error_message, ignore_not_found, is_namespace_terminating},
     batch::slow_start_batch,
     caches::BY_JOB,
     context::ControllerContext,
-    controller::{Controller, changed_keys, keys_of_changes, run_controller},
+    controller::{Controller, changed_keys, keys_of_changes, pod_keys, run_controller},
     indexes::claimable,
     objects::{
-        adopt_and_release, api_in, name, namespace, owner_reference, selector, uid_precondition,
-        update_status,
+        adopt_and_release, api_in, controller_of, labels, name, namespace, owner_reference, selector, uid,
+        uid_precondition, update_status,
     },
     pods::{TRACKING_FINALIZER, is_deleting, job_of},
     sabotage::{self, Sabotage},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Cache, Change, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{
@@ -29,8 +29,9 @@ use kube::{
     api::{Patch, PatchParams, PostParams},
 };
 use orphans::orphans;
-use plan::{Plan, plan};
-use std::time::Duration;
+use parking_lot::Mutex;
+use plan::{Plan, RecentFailures, plan};
+use std::{collections::HashMap, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
     let pods = keys_of_changes(context.caches.pods.changes_from_index(BY_JOB), |change| {
@@ -38,13 +39,32 @@ pub(crate) async fn run(context: ControllerContext) {
         change.both().filter_map(|pod| key(pod)).collect::<Vec<_>>()
     });
     let recorder = context.recorder("job-controller");
-    let sources = vec![changed_keys(&context.caches.jobs), pods];
-    run_controller(context.clone(), JobController { context, recorder }, sources).await;
+    let jobs = context.caches.jobs.clone();
+    let adopters = pod_keys(&context.caches.pods, move |change| adopting_jobs(&jobs, change));
+    let sources = vec![changed_keys(&context.caches.jobs), pods, adopters];
+    let controller = JobController { context: context.clone(), recorder, failures: Mutex::default() };
+    run_controller(context, controller, sources).await;
+}
+
+/// Returns the Jobs that select a pod without a controller, if the pod is new or has changed its labels or owners.
+fn adopting_jobs(jobs: &Cache<Job>, change: &Change<Pod>) -> Vec<ObjectKey> {
+    let Some(new) = change.new.as_deref().map(|pod| &pod.metadata) else { return Vec::new() };
+    let is_same = |old: &Pod| old.metadata.labels == new.labels && controller_of(&old.metadata).is_none();
+    if controller_of(new).is_some() || change.old.as_deref().is_some_and(is_same) {
+        return Vec::new();
+    }
+    let key = |job: &Job| {
+        let selector = selector(job.spec.as_ref()?.selector.as_ref()?)?;
+        selector.matches_labels(labels(new)).then(|| ObjectKey::from_object(job))
+    };
+    jobs.list_in(namespace(new)).iter().filter_map(|job| key(job)).collect()
 }
 
 struct JobController {
     context: ControllerContext,
     recorder: Recorder,
+    /// Uid and failures of each Job.
+    failures: Mutex<HashMap<ObjectKey, (String, RecentFailures)>>,
 }
 
 impl Controller for JobController {
@@ -56,14 +76,17 @@ impl Controller for JobController {
         let caches = &self.context.caches;
         let tracked = caches.pods.by_index(BY_JOB, &key.to_string());
         let job = caches.jobs.get(&key.namespace, &key.name);
-        let job = job.filter(|job| job.metadata.deletion_timestamp.is_none());
         for pod in orphans(&key.name, job.as_deref(), &tracked) {
             self.release(pod).await?;
         }
+        let known = self.failures.lock().remove(key);
         let Some(job) = job else { return Ok(None) };
+        let job_uid = uid(&job.metadata);
+        let (_, mut failures) = known.filter(|(owner, _)| owner == job_uid).unwrap_or_default();
         let selector = job.spec.as_ref().and_then(|spec| selector(spec.selector.as_ref()?));
         let pods = claimable(&caches.pods, &job.metadata, selector.as_ref());
-        let Some(plan) = plan(&job, &pods, Timestamp::now()) else { return Ok(None) };
+        let Some(plan) = plan(&job, &pods, &mut failures, Timestamp::now()) else { return Ok(None) };
+        self.failures.lock().insert(key.clone(), (job_uid.to_owned(), failures));
         self.act(&job, &plan).await?;
         Ok(plan.again_after)
     }
@@ -92,8 +115,11 @@ impl JobController {
             self.release(pod).await?;
         }
         for pod in &plan.delete {
-            let deleted =
-                ignore_not_found(pods.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?;
+            let deleted = pods.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await;
+            let deleted = ignore_not_found(deleted).inspect_err(|error| {
+                let message = format!("Error deleting: {}", error_message(error));
+                self.recorder.event_for(job, EventType::Warning, "FailedDelete", message);
+            })?;
             if let Some(deleted) = deleted.and_then(|d| d.left()).filter(is_deleting) {
                 caches.pods.record_write(deleted);
             }
@@ -111,6 +137,7 @@ impl JobController {
                 self.context.caches.pods.record_write(created);
                 Ok(())
             }
+            Err(error) if is_namespace_terminating(&error) => Err(error),
             Err(error) => {
                 self.recorder.event_for(
                     job,

@@ -1,16 +1,19 @@
 //! Pods with the tracking finalizer of a Job that no longer exists.
 
 use crate::{
-    objects::uid,
+    objects::{controller_of, uid},
     pods::{is_tracked, job_of},
 };
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use std::sync::Arc;
 
-/// Returns those of `pods` that no Job will count: their Job `name` was deleted, or replaced by `current`.
+/// Returns those of `pods` that no Job will count: their Job `name` was deleted, or replaced by `current`, or is being deleted
+/// and has orphaned them.
 pub(super) fn orphans<'a>(name: &str, current: Option<&Job>, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
-    let current = current.map(|job| uid(&job.metadata));
     let is_orphan = |pod: &Pod| {
+        let is_owned = controller_of(&pod.metadata).is_some();
+        let current = current.filter(|job| is_owned || job.metadata.deletion_timestamp.is_none());
+        let current = current.map(|job| uid(&job.metadata));
         is_tracked(pod) && job_of(pod).is_some_and(|(job, uid)| job == name && current != Some(uid))
     };
     pods.iter().filter(|pod| is_orphan(pod)).collect()

@@ -5,7 +5,6 @@ mod rank;
 
 use api::selector::LabelSelector;
 use plan::{Owner, Plan, Status, plan};
-pub(crate) use rank::rank;
 
 use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found, is_namespace_terminating},

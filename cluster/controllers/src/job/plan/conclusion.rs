@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     objects::{remaining, time},
-    pods::{is_terminal, restart_count},
+    pods::{is_terminal, phase},
 };
 use client::EventType;
 
@@ -82,8 +82,15 @@ impl Step<'_> {
         let limit = self.spec.backoff_limit.unwrap_or(6);
         let on_failure =
             self.spec.template.spec.as_ref().and_then(|s| s.restart_policy.as_deref()) == Some("OnFailure");
-        let restarted: i32 =
-            if on_failure { self.active.iter().map(|pod| restart_count(pod)).sum() } else { 0 };
+        let running =
+            self.pods.iter().filter(|pod| on_failure && matches!(phase(pod), "Pending" | "Running"));
+        let restarted = running
+            .filter_map(|pod| pod.status.as_ref())
+            .flat_map(|status| {
+                status.container_statuses.iter().chain(&status.init_container_statuses).flatten()
+            })
+            .map(|container| container.restart_count)
+            .fold(0, i32::saturating_add);
         self.failed > limit || (restarted > 0 && restarted >= limit)
     }
 
@@ -125,7 +132,8 @@ impl Step<'_> {
         }
         let reached = match completions {
             Some(completions) => self.succeeded >= completions,
-            None => self.succeeded > 0 && self.active.is_empty(),
+            // A suspension ends the remaining pods, and after a success none is replaced.
+            None => self.succeeded > 0 && (self.active.is_empty() || self.is_suspended()),
         };
         let message = "Reached expected number of succeeded pods";
         reached.then(|| Conclusion::new(Outcome::Success, "CompletionsReached", message))
@@ -138,14 +146,8 @@ impl Step<'_> {
         if !self.has(announcement) {
             self.set(announcement, "True", reason, message);
         }
-        self.release = self.tracked();
-        for pod in self.release.clone() {
-            // Pods interrupted by a failure count as failed. After a success they are only superfluous.
-            let is_interrupted = *outcome == Outcome::Failure && !is_terminal(&pod);
-            if is_interrupted || self.needs_replacement(&pod) {
-                self.record_failure(&pod);
-            }
-        }
+        // Pods interrupted by a failure count as failed. After a success they are only superfluous.
+        self.release_all(*outcome == Outcome::Failure);
         self.delete = self.active.clone();
         if !self.active.is_empty() || self.status.terminating.unwrap_or(0) > 0 {
             return;
@@ -157,6 +159,10 @@ impl Step<'_> {
         match outcome {
             Outcome::Success => {
                 self.status.completion_time = time(self.now.max(start));
+                if self.spec.completions.is_some_and(|completions| self.succeeded > completions) {
+                    let message = "Too many succeeded pods running after completion count reached";
+                    self.add_event(EventType::Warning, "TooManySucceededPods", message);
+                }
                 self.add_event(EventType::Normal, "Completed", "Job completed");
             }
             Outcome::Failure => self.add_event(EventType::Warning, reason, message),
@@ -164,12 +170,21 @@ impl Step<'_> {
         self.finish_counting();
     }
 
+    /// Records the remaining failures, and releases all pods.
+    pub(super) fn release_all(&mut self, fails_running_pods: bool) {
+        self.release = self.tracked();
+        for pod in self.release.clone() {
+            if (fails_running_pods && !is_terminal(&pod)) || self.needs_replacement(&pod) {
+                self.record_failure(&pod);
+            }
+        }
+    }
+
     /// Completes the counts after the end of a Job, and releases all pods.
     pub(super) fn finish_counting(&mut self) {
         self.flush_uncounted(&[]);
-        // A finished Job reports no pods, even if it has adopted one.
+        // A finished Job reports no pods, even if a user has added one.
         (self.status.active, self.status.ready, self.status.terminating) = (None, Some(0), Some(0));
         self.release = self.tracked();
-        self.delete = self.active.clone();
     }
 }

@@ -2,7 +2,8 @@
 //! afterwards the uid is replaced by an increased count.
 
 use super::{
-    Step, finish_time,
+    Step,
+    backoff::finish_time,
     indexes::{Failures, format_indexes, index_of, parse_indexes},
     policy::{Action, on_failure},
 };

@@ -1,22 +1,26 @@
 //! Creation of a Job's pods, and selection of superfluous ones.
 
 use super::{
-    Step, backoff_after, finish_time,
+    Step,
+    backoff::{backoff_after, finish_time},
     indexes::{Failures, INDEX_KEY, Indexes, index_of},
 };
 use crate::{
-    objects::{name, namespace, owner_reference, remaining, uid},
+    objects::{creation_time, name, namespace, owner_reference, remaining, uid},
     pods::TRACKING_FINALIZER,
-    pods::{burst_size, from_template},
+    pods::{burst_size, from_template, is_tracked, node_name, phase, ready_since, restart_count},
 };
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use std::{
+    cmp::Reverse,
     collections::{BTreeSet, HashSet},
     sync::Arc,
     time::Duration,
 };
 
 pub(super) const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
+/// Length to which the API cuts a `generateName`.
+const MAX_NAME_PREFIX: usize = 58;
 
 impl Step<'_> {
     /// Creates `number` pods, except for indexes that are in backoff.
@@ -41,7 +45,8 @@ impl Step<'_> {
         if !self.is_indexed() && self.active.len() <= desired {
             return Vec::new();
         }
-        let mut surplus = crate::replicas::rank(&self.active, &[], self.now);
+        let mut surplus = self.active.clone();
+        surplus.sort_by_cached_key(|pod| progress(pod));
         let mut needed = surplus.len();
         if self.is_indexed() {
             let mut seen = BTreeSet::new();
@@ -75,14 +80,18 @@ impl Step<'_> {
         let meta = &self.job.metadata;
         let mut pod =
             from_template(&self.spec.template, name(meta), namespace(meta), owner_reference(self.job));
-        pod.metadata.finalizers.get_or_insert_default().push(TRACKING_FINALIZER.into());
+        if !is_tracked(&pod) {
+            pod.metadata.finalizers.get_or_insert_default().push(TRACKING_FINALIZER.into());
+        }
         pod
     }
 
     fn indexed_pod(&self, index: i32) -> Pod {
         let mut pod = self.pod();
-        let prefix = format!("{}-{index}", name(&self.job.metadata));
-        pod.metadata.generate_name = Some(format!("{prefix}-"));
+        let job = name(&self.job.metadata);
+        let suffix = format!("-{index}-");
+        let room = MAX_NAME_PREFIX - suffix.len();
+        pod.metadata.generate_name = Some(format!("{job:.room$}{suffix}"));
         let annotations = pod.metadata.annotations.get_or_insert_default();
         annotations.insert(INDEX_KEY.into(), index.to_string());
         if self.spec.backoff_limit_per_index.is_some() {
@@ -92,7 +101,7 @@ impl Step<'_> {
         }
         pod.metadata.labels.get_or_insert_default().insert(INDEX_KEY.into(), index.to_string());
         let spec = pod.spec.get_or_insert_default();
-        spec.hostname = Some(prefix);
+        spec.hostname = Some(format!("{job}-{index}"));
         let variable = index_variable();
         for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
             let env = container.env.get_or_insert_default();
@@ -102,6 +111,13 @@ impl Step<'_> {
         }
         pod
     }
+}
+
+/// Sort key for deletion: pods that have done the least work come first. Unlike for replicas, times are compared exactly.
+fn progress(pod: &Pod) -> impl Ord + use<> {
+    let state = (node_name(pod).is_some(), phase(pod) != "Pending", phase(pod) == "Running");
+    let age = Reverse(creation_time(&pod.metadata));
+    (state, ready_since(pod).map(Reverse), Reverse(restart_count(pod)), age, pod.metadata.uid.clone())
 }
 
 /// Environment variable with the index of the pod.

@@ -1,5 +1,6 @@
 //! Counting, creation and deletion of a Job's pods.
 
+mod backoff;
 mod conclusion;
 mod count;
 mod create;
@@ -7,22 +8,19 @@ mod indexes;
 mod policy;
 
 use crate::{
-    objects::{ClaimedObjects, claim_objects, creation_time, remaining, selector, time},
-    pods::{condition, is_active, is_deleting, is_ready, is_terminal, is_tracked, node_name, phase},
+    objects::{ClaimedObjects, claim_objects, selector, time},
+    pods::{TRACKING_FINALIZER, is_active, is_deleting, is_ready, is_terminal, is_tracked, node_name, phase},
 };
-use base::Backoff;
+pub(super) use backoff::RecentFailures;
 use client::EventType;
 use count::UncountedPods;
 use indexes::Indexes;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{Job, JobCondition, JobSpec, JobStatus},
     core::v1::Pod,
 };
 use std::{sync::Arc, time::Duration};
-
-/// Backoff before a failed pod is replaced, doubled with each further failure.
-const BACKOFF: Backoff = Backoff::exact(Duration::from_secs(10), Duration::from_secs(600));
 
 /// Planned actions, executed in this order (except the events).
 #[derive(Debug)]
@@ -39,23 +37,38 @@ pub(crate) struct Plan {
 }
 
 /// Plans the next step; `None` for a Job that is invalid or managed by another controller.
-pub(crate) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Option<Plan> {
+pub(crate) fn plan(
+    job: &Job,
+    pods: &[Arc<Pod>],
+    failures: &mut RecentFailures,
+    now: Timestamp,
+) -> Option<Plan> {
     let spec = job.spec.as_ref()?;
     if spec.managed_by.as_deref().is_some_and(|by| by != "kubernetes.io/job-controller") {
         return None;
     }
     let selector = selector(spec.selector.as_ref()?).filter(|s| !s.is_empty())?;
-    let claimed = claim_objects(&job.metadata, &selector, pods);
+    let mut claimed = claim_objects(&job.metadata, &selector, pods);
+    claimed.finalizer = Some(TRACKING_FINALIZER);
     let mut step = Step::new(job, spec, claimed.owned.clone(), now);
     if step.has("Complete") || step.has("Failed") {
         step.finish_counting();
+        // A finished Job changes no owners.
+        claimed.adopt.clear();
+        step.release.append(&mut claimed.release);
         return Some(step.into_plan(claimed));
     }
+    if !claimed.adopt.is_empty() {
+        // The adoption triggers the next reconciliation, which can count these pods.
+        return Some(Plan { status: None, ..step.into_plan(claimed) });
+    }
+    let backoff = step.backoff(failures);
     step.start();
     step.count();
     match step.conclusion() {
         Some(conclusion) => step.conclude(&conclusion),
-        None => step.manage_pods(),
+        None if step.is_deleting() => step.release_all(false),
+        None => step.manage_pods(backoff),
     }
     Some(step.into_plan(claimed))
 }
@@ -111,6 +124,10 @@ impl<'a> Step<'a> {
         self.spec.completion_mode.as_deref() == Some("Indexed")
     }
 
+    fn is_deleting(&self) -> bool {
+        self.job.metadata.deletion_timestamp.is_some()
+    }
+
     fn is_suspended(&self) -> bool {
         self.spec.suspend.unwrap_or(false)
     }
@@ -149,7 +166,7 @@ impl<'a> Step<'a> {
     }
 
     /// Creates and deletes pods to reach the required number; handles suspension.
-    fn manage_pods(&mut self) {
+    fn manage_pods(&mut self, backoff: Option<Duration>) {
         if self.is_suspended() {
             self.delete_superfluous(self.active.clone());
             if !self.has("Suspended") {
@@ -171,7 +188,7 @@ impl<'a> Step<'a> {
             return;
         }
         let taken = self.pods.iter().filter(|pod| self.occupies_slot(pod)).count();
-        match (desired.saturating_sub(taken), self.backoff()) {
+        match (desired.saturating_sub(taken), backoff) {
             (0, _) => {}
             (_, Some(delay)) => self.reconcile_after(delay),
             (missing, None) => self.create_pods(missing),
@@ -194,18 +211,21 @@ impl<'a> Step<'a> {
         self.delete.extend(pods);
     }
 
-    /// Returns the remaining backoff before the next pod, if pods have failed.
-    fn backoff(&self) -> Option<Duration> {
+    /// Records the ended pods, and returns the remaining backoff before the next pod.
+    fn backoff(&self, failures: &mut RecentFailures) -> Option<Duration> {
         if self.spec.backoff_limit_per_index.is_some() {
             // Each index has its own backoff.
             return None;
         }
-        let failures: Vec<&Arc<Pod>> = self.pods.iter().filter(|pod| phase(pod) == "Failed").collect();
-        let last = failures.iter().map(|pod| finish_time(pod)).max()?;
-        let last_success =
-            self.pods.iter().filter(|pod| phase(pod) == "Succeeded").map(|pod| finish_time(pod)).max();
-        let in_a_row = failures.iter().filter(|pod| Some(finish_time(pod)) > last_success).count();
-        remaining(last, backoff_after(in_a_row as i32), self.now)
+        // Deleted pods without the finalizer were recorded before, or were superfluous.
+        for pod in self.pods.iter().filter(|pod| is_tracked(pod) || !is_deleting(pod)) {
+            if phase(pod) == "Succeeded" {
+                failures.add_success(pod);
+            } else if self.needs_replacement(pod) {
+                failures.add_failure(pod);
+            }
+        }
+        failures.delay(self.now)
     }
 
     fn reconcile_after(&mut self, delay: Duration) {
@@ -247,29 +267,6 @@ impl<'a> Step<'a> {
 /// Returns whether the pod is being deleted and has not terminated yet.
 fn is_terminating(pod: &Pod) -> bool {
     is_deleting(pod) && !is_terminal(pod)
-}
-
-/// Returns the backoff after this many consecutive failures.
-fn backoff_after(failures: i32) -> Duration {
-    BACKOFF.delay_after(failures.max(0).unsigned_abs())
-}
-
-/// Returns when the pod ended: its last container terminated, it became unready, or it was deleted.
-fn finish_time(pod: &Pod) -> Timestamp {
-    let containers = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
-    let times: Option<Vec<Timestamp>> = containers
-        .map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0))
-        .collect();
-    let stopped = || {
-        let unready = condition(pod, "Ready").filter(|c| c.status == "False")?;
-        unready.last_transition_time.as_ref().map(|time| time.0)
-    };
-    let deleted = || {
-        let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
-        pod.metadata.deletion_timestamp.as_ref()?.0.checked_sub(grace).ok()
-    };
-    let last = times.and_then(|times| times.into_iter().max());
-    last.or_else(stopped).or_else(deleted).unwrap_or_else(|| creation_time(&pod.metadata))
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ fn indexed(index: i32, phase: &str) -> Arc<Pod> {
 }
 
 fn decide(job: &Job, pods: &[Arc<Pod>], seconds: i64) -> Plan {
-    plan(job, pods, at(seconds)).unwrap()
+    plan(job, pods, &mut RecentFailures::default(), at(seconds)).unwrap()
 }
 
 fn names(pods: &[Arc<Pod>]) -> Vec<&str> {
@@ -488,4 +488,62 @@ fn the_size_of_a_plan_does_not_depend_on_numbers_in_the_spec() {
     let template = json!({ "spec": { "containers": [container], "restartPolicy": "Never" } });
     let large = job(json!({ "completions": null, "parallelism": i32::MAX, "template": template }), json!({}));
     assert_eq!(decide(&large, &[], 0).create.len(), 7);
+}
+
+#[test]
+fn restarts_of_all_containers_count() {
+    let template = json!({ "spec": { "containers": [], "restartPolicy": "OnFailure" } });
+    let job = job(json!({ "backoffLimit": 4, "template": template }), json!({}));
+    for (init, main, fails) in [([4, 0], [0, 0], true), ([0, 0], [2, 2], true), ([1, 0], [1, 1], false)] {
+        let [init, main] = [init, main].map(|counts| counts.map(|n| json!({ "restartCount": n })));
+        let status = object(json!({ "initContainerStatuses": init, "containerStatuses": main }));
+        let pod = Arc::new(Pod { status, ..(*member("a", "Pending", true)).clone() });
+        assert_eq!(decide(&job, &[pod], 0).delete.len(), usize::from(fails), "{init:?} {main:?}");
+    }
+}
+
+#[test]
+fn the_backoff_outlives_the_pods() {
+    let job = job(json!({ "completions": 3 }), json!({}));
+    let mut failures = RecentFailures::default();
+    for (pods, delay_s) in [
+        (vec![deleted("a", "Running")], Some(10)),
+        (vec![deleted("a", "Failed"), exited("b", 1)], Some(20)),
+        (vec![], Some(20)),
+        (vec![member("c", "Succeeded", true)], None),
+    ] {
+        assert_eq!(
+            plan(&job, &pods, &mut failures, at(0)).unwrap().again_after,
+            delay_s.map(Duration::from_secs)
+        );
+    }
+}
+
+#[test]
+fn a_finished_job_neither_deletes_nor_adopts() {
+    let failed = job(json!({}), json!({ "conditions": [{ "type": "Failed", "status": "True" }] }));
+    let plan = decide(&failed, &[member("copy", "Running", false), pod("bare", json!({}))], 0);
+    assert!(plan.delete.is_empty() && plan.claimed.adopt.is_empty());
+}
+
+#[test]
+fn a_suspension_completes_a_work_queue_with_a_success() {
+    let job = job(json!({ "completions": null, "suspend": true }), json!({ "succeeded": 1 }));
+    let plan = decide(&job, &[member("a", "Running", true)], 0);
+    assert_eq!(conditions(&plan), ["SuccessCriteriaMet=True:CompletionsReached"]);
+}
+
+#[test]
+fn long_names_keep_the_index() {
+    let mut job = job(json!({ "completionMode": "Indexed" }), json!({}));
+    job.metadata.name = Some("w".repeat(60));
+    assert_eq!(decide(&job, &[], 0).create[0].metadata.generate_name, Some("w".repeat(55) + "-0-"));
+}
+
+#[test]
+fn the_youngest_pod_is_superfluous() {
+    let mut young = (*member("b", "Running", true)).clone();
+    young.metadata.creation_timestamp = time(at(1));
+    let pods = [member("a", "Running", true), Arc::new(young)];
+    assert_eq!(names(&decide(&job(json!({}), json!({})), &pods, 1000).delete), ["b"]);
 }

@@ -13,14 +13,14 @@ use crate::{
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    batch::v1::{CronJob, Job},
+    batch::v1::{CronJob, CronJobStatus, Job},
     core::v1::ObjectReference,
 };
 use kube::{
     Api, Resource, ResourceExt,
     api::{DeleteParams, PostParams, PropagationPolicy},
 };
-use plan::{Plan, plan};
+use plan::{Plan, plan, succeeded};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
@@ -59,24 +59,46 @@ impl CronJobController {
         for (kind, reason, message) in &plan.events {
             self.recorder.event_for(cron, *kind, reason, message.clone());
         }
-        let has_succeeded =
-            |job: &&Arc<Job>| job.status.as_ref().is_some_and(|status| status.completion_time.is_some());
-        // Successful Jobs are deleted last: until the status is written, only they have the time of the last success.
-        let (successful, others): (Vec<_>, Vec<_>) = plan.delete.iter().partition(has_succeeded);
-        self.delete(cron, &jobs, &others).await?;
+        let (finished, replaced): (Vec<_>, Vec<_>) =
+            plan.delete.iter().partition(|job| succeeded(job).is_some());
+        self.delete(cron, &jobs, &replaced).await?;
         let mut status = plan.status.clone();
-        if let (Some(job), Some(status)) = (&plan.create, &mut status)
-            && let Some(created) = self.create(cron, &jobs, job).await?
+        let started = match (&plan.create, &mut status) {
+            (Some(job), Some(status)) => self.start(cron, &jobs, job, status).await,
+            _ => Ok(()),
+        };
+        if status.is_some() && status != cron.status {
+            let api: Api<CronJob> = api_in(&self.context.client, namespace(&cron.metadata));
+            update_status(&api, &caches.cron_jobs, &CronJob { status, ..cron.clone() }).await?;
+        }
+        // Until the status is written, only finished Jobs have the time of the last success. Their deletion may free the quota
+        // for a refused Job. A refused deletion must not delay the next run: it has an event, and is repeated then.
+        match self.delete(cron, &jobs, &finished).await {
+            Err(error) if has_status_code(&error, 403) => started,
+            deleted => started.and(deleted),
+        }
+    }
+
+    /// Creates a Job and adds it to `status`. After a failure, its scheduled time stays due.
+    async fn start(
+        &self,
+        cron: &CronJob,
+        jobs: &Api<Job>,
+        job: &Job,
+        status: &mut CronJobStatus,
+    ) -> Result<(), kube::Error> {
+        let created = self.create(cron, jobs, job).await;
+        if created.is_err() {
+            status.last_schedule_time = cron.status.as_ref().and_then(|old| old.last_schedule_time.clone());
+        }
+        if let Some(created) = created?
+            && status.active.iter().flatten().all(|known| known.uid != created.metadata.uid)
         {
             let reference =
                 ObjectReference { resource_version: created.resource_version(), ..created.object_ref(&()) };
             status.active.get_or_insert_default().push(reference);
         }
-        if let Some(status) = status {
-            let api: Api<CronJob> = api_in(&self.context.client, namespace(&cron.metadata));
-            update_status(&api, &caches.cron_jobs, &CronJob { status: Some(status), ..cron.clone() }).await?;
-        }
-        self.delete(cron, &jobs, &successful).await
+        Ok(())
     }
 
     async fn delete(
@@ -85,15 +107,24 @@ impl CronJobController {
         jobs: &Api<Job>,
         surplus: &[&Arc<Job>],
     ) -> Result<(), kube::Error> {
+        let mut result = Ok(());
         for job in surplus {
             let policy = Some(PropagationPolicy::Background);
             let params = DeleteParams { propagation_policy: policy, ..uid_precondition(&job.metadata) };
-            if ignore_not_found(jobs.delete(name(&job.metadata), &params).await)?.is_some() {
-                let message = format!("Deleted job {}", name(&job.metadata));
-                self.recorder.event_for(cron, EventType::Normal, "SuccessfulDelete", message);
+            match ignore_not_found(jobs.delete(name(&job.metadata), &params).await) {
+                Ok(None) => {}
+                Ok(Some(_)) => {
+                    let message = format!("Deleted job {}", name(&job.metadata));
+                    self.recorder.event_for(cron, EventType::Normal, "SuccessfulDelete", message);
+                }
+                Err(error) => {
+                    let message = format!("Deleted job: {}", error_message(&error));
+                    self.recorder.event_for(cron, EventType::Warning, "FailedDelete", message);
+                    result = Err(error);
+                }
             }
         }
-        Ok(())
+        result
     }
 
     /// Creates a Job and returns it. Its name contains the scheduled time: a Job that exists was created before the

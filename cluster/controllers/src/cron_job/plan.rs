@@ -131,7 +131,7 @@ fn start_next_job(
 }
 
 /// Returns whether a finished Job was successful; `None` if it has not finished.
-fn succeeded(job: &Job) -> Option<bool> {
+pub(super) fn succeeded(job: &Job) -> Option<bool> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let ending = conditions
         .iter()
@@ -169,7 +169,10 @@ fn jobs_beyond_history_limits(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<
         let mut finished: Vec<_> =
             jobs.iter().filter(|job| succeeded(job) == Some(successful)).cloned().collect();
         finished.retain(|job| job.metadata.deletion_timestamp.is_none());
-        finished.sort_by_key(|job| job.status.as_ref().and_then(|s| s.start_time.clone()));
+        finished.sort_by_cached_key(|job| {
+            let start = job.status.as_ref().and_then(|s| s.start_time.clone());
+            (start.is_none(), start, job.metadata.name.clone())
+        });
         let number = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         surplus.extend(finished.into_iter().take(number));
     }

@@ -48,6 +48,13 @@ impl History {
         Self { earlier_change, ..Self::default() }
     }
 
+    /// Starts the stabilization windows when the target is first read, even if it has no metrics yet.
+    pub fn start(&mut self, current: i32, now: Timestamp) {
+        if self.recommendations.is_empty() {
+            self.recommendations.push((now, current));
+        }
+    }
+
     pub fn record_change(&mut self, change: i32, now: Timestamp) {
         self.changes.retain(|(at, _)| is_within(*at, MAX_PERIOD_S, now));
         self.changes.push((now, change));
@@ -69,9 +76,6 @@ impl History {
         let (up, down) = rules(spec);
         let up_s = up.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(0);
         let down_s = down.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(SCALE_DOWN_WINDOW_S);
-        if self.recommendations.is_empty() {
-            self.recommendations.push((now, current));
-        }
         self.recommendations.retain(|(at, _)| is_within(*at, up_s.max(down_s), now));
         let within = |seconds| {
             let recent = self.recommendations.iter().filter(move |(at, _)| is_within(*at, seconds, now));
@@ -169,6 +173,7 @@ mod tests {
 
     fn check(behavior: Value, mut history: History, mut current: i32, steps: &[Step]) {
         let spec = object(json!({"minReplicas": 2, "maxReplicas": 100, "behavior": behavior}));
+        history.start(current, at(0));
         for &(second, recommended, expected, reason) in steps {
             let (stable, stabilized) = history.stabilize(&spec, current, recommended, at(second));
             let (replicas, limited) = history.limit(&spec, current, stable, at(second));
@@ -204,6 +209,8 @@ mod tests {
             (400, 1, 2, "TooFewReplicas"),
         ];
         check(Value::Null, History::default(), 2, &steps);
+        // The first metrics arrive after the window.
+        check(Value::Null, History::default(), 9, &[(300, 3, 3, "")]);
         check(Value::Null, History::default(), 60, &[(0, i32::MAX, 100, "TooManyReplicas")]);
     }
 

@@ -156,10 +156,16 @@ impl Calculator<'_> {
 
     fn group(&self, samples: &Samples, resource: &str, target: PodTarget<'_>) -> Result<Groups, String> {
         let mut groups = Groups::default();
+        let mut failure = None;
         for pod in self.pods.iter().filter(|pod| !is_deleting(pod) && phase(pod) != "Failed") {
             let capacity = match target {
                 PodTarget::Average(value) => value,
-                PodTarget::Utilization { container, .. } => request(pod, resource, container)?,
+                PodTarget::Utilization { container, .. } => {
+                    request(pod, resource, container).unwrap_or_else(|why| {
+                        failure.get_or_insert(why);
+                        0
+                    })
+                }
             };
             let is_cpu = resource == "cpu";
             let (group, value) = match samples.get(name(&pod.metadata)) {
@@ -173,7 +179,9 @@ impl Calculator<'_> {
             };
             group.push(Load { value: value.into(), capacity: capacity.into() });
         }
-        Ok(groups)
+        // Without any sample, the caller reports that instead of a missing request.
+        let has_samples = !groups.measured.is_empty() || !groups.brief.is_empty();
+        failure.filter(|_| has_samples).map_or(Ok(groups), Err)
     }
 
     /// Returns whether the CPU sample may contain the work of the pod's start.
@@ -330,6 +338,7 @@ mod tests {
         for (words, resource, target, expected) in [
             ("", "cpu", HALF, NO_PODS),
             ("- pending:5", "cpu", HALF, "did not receive metrics for targeted pods (pods might be unready)"),
+            ("-", "disk", HALF, "did not receive metrics for targeted pods (pods might be unready)"),
             ("5", "disk", HALF, "missing request for disk in container c of Pod p0"),
             ("5", "cpu", sidecar, "container side not found in Pod p0"),
         ] {

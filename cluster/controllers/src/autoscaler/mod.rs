@@ -146,6 +146,7 @@ impl AutoscalerController {
             }
         };
         let current = target.replicas().spec;
+        self.with_state(autoscaler, |state| state.history.start(current, Timestamp::now()));
         let rescale = match plan::check_bounds(spec, current, report) {
             Bounds::Disabled => None,
             Bounds::Outside(rescale) => Some(rescale),

@@ -105,7 +105,10 @@ fn highest_proposal(snapshot: Snapshot<'_>, report: &mut Report, now: Timestamp)
         match propose(metric, measured, &calculator) {
             Ok(proposal) => {
                 statuses.push(proposal.status.clone());
-                if highest.as_ref().is_none_or(|highest| proposal.replicas > highest.replicas) {
+                if highest
+                    .as_ref()
+                    .is_none_or(|highest| highest.replicas == 0 || proposal.replicas > highest.replicas)
+                {
                     highest = Some(proposal);
                 }
             }

@@ -131,7 +131,7 @@ fn calculate(
 
 fn quantity(thousandths: i64, resource: &str) -> QuantityText {
     let quantity = match resource {
-        "memory" => Quantity::from_units(thousandths / 1000, Format::Binary),
+        "memory" if thousandths % 1000 == 0 => Quantity::from_units(thousandths / 1000, Format::Binary),
         _ => Quantity::from_milli(thousandths),
     };
     QuantityText(quantity.to_string())
@@ -146,4 +146,12 @@ fn describe_resource(resource: &str, source: &str, target: &MetricTarget) -> Str
 
 fn describe_external(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, selector_text(metric))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn averages_keep_fractions_of_bytes() {
+        assert_eq!([2_048_000, 2_048_333].map(|n| super::quantity(n, "memory").0), ["2Ki", "2048333m"]);
+    }
 }

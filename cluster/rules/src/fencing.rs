@@ -223,7 +223,7 @@ mod tests {
             (json!([tolerates(UNREACHABLE, json!(5))]), Some(5)),
             (json!([tolerates(UNREACHABLE, json!(-1))]), Some(0)),
             (json!([tolerates(UNREACHABLE, Value::Null)]), None),
-            // The shortest counts, as for the eviction.
+            // The shortest counts.
             (json!([tolerates(UNREACHABLE, json!(300)), { "operator": "Exists" }]), Some(300)),
         ] {
             let pod: Pod = from_json(json!({ "spec": { "containers": [], "tolerations": tolerations } }));

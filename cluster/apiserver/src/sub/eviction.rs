@@ -161,11 +161,18 @@ fn budget_update(
 
 fn refused(refusal: Refusal) -> Status {
     let (message, retry_s) = match refusal {
-        Refusal::Several(_) => return Status::internal(SEVERAL_BUDGETS),
+        Refusal::Several(_) => return Status::failure(500, "", SEVERAL_BUDGETS),
         Refusal::Unprocessed(name) => {
             (format!("The disruption budget {name} is still being processed by the server."), 10)
         }
-        Refusal::Exhausted { name, healthy, desired } => (
+        Refusal::Exhausted { name, failure: Some(why), .. } => {
+            let refusal = "does not allow evicting pods currently because it failed sync";
+            (format!("The disruption budget {name} {refusal}: {why}"), 0)
+        }
+        Refusal::Exhausted { name, healthy, desired, .. } if healthy > desired => {
+            (format!("The disruption budget {name} does not allow evicting pods currently"), 0)
+        }
+        Refusal::Exhausted { name, healthy, desired, .. } => (
             format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"),
             0,
         ),

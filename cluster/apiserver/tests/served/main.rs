@@ -24,6 +24,7 @@ mod history;
 mod history_gaps;
 mod identity;
 mod invalid_input;
+mod jobs;
 mod kept_volumes;
 mod monitoring;
 mod node_agents;

@@ -8,11 +8,11 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, pod_keys, run_controller},
     indexes::{selectable, selecting},
-    objects::{api_in, labels, remaining, selector, update_status},
+    objects::{api_in, labels, name, namespace, remaining, selector, update_status},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Cache, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::Api;
 use plan::{depends_on_replicas, failed_status, plan, selected_pods};
 use replicas::{ExpectedReplicas, ScaleError, expected_replicas, unmanaged_pods_message};
@@ -23,20 +23,33 @@ const GRANTED_LIMIT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(context: ControllerContext) {
     let budgets = context.caches.budgets.clone();
+    let recorder = context.recorder("controllermanager");
+    let events = recorder.clone();
     let pods = pod_keys(&context.caches.pods, move |change| {
-        let budgets: Vec<_> = change.both().flat_map(|pod| selecting(&budgets, &pod.metadata)).collect();
-        let selects = |budget: &PodDisruptionBudget| {
-            let selector = selector(budget.spec.as_ref()?.selector.as_ref()?)?;
-            change
-                .both()
-                .any(|pod| selector.matches_labels(labels(&pod.metadata)))
-                .then(|| ObjectKey::from_object(budget))
-        };
-        budgets.iter().filter_map(|budget| selects(budget)).collect::<BTreeSet<_>>()
+        let [old, new] = [&change.old, &change.new]
+            .map(|pod| pod.as_deref().map(|pod| budgets_of(&budgets, pod)).unwrap_or_default());
+        if let (Some(pod), [first, _, ..]) = (change.new.as_deref(), new.as_slice()) {
+            let message = format!(
+                "Pod {:?}/{:?} matches multiple PodDisruptionBudgets.  Chose {:?} arbitrarily.",
+                namespace(&pod.metadata),
+                name(&pod.metadata),
+                first.name
+            );
+            events.event_for(pod, EventType::Warning, "MultiplePodDisruptionBudgets", message);
+        }
+        old.into_iter().chain(new).collect::<BTreeSet<_>>()
     });
     let sources = vec![changed_keys(&context.caches.budgets), pods];
-    let recorder = context.recorder("controllermanager");
     run_controller(context.clone(), DisruptionController { context, recorder }, sources).await;
+}
+
+/// Returns the budgets that select the pod.
+fn budgets_of(budgets: &Cache<PodDisruptionBudget>, pod: &Pod) -> Vec<ObjectKey> {
+    let key = |budget: &PodDisruptionBudget| {
+        let selector = selector(budget.spec.as_ref()?.selector.as_ref()?)?;
+        selector.matches_labels(labels(&pod.metadata)).then(|| ObjectKey::from_object(budget))
+    };
+    selecting(budgets, &pod.metadata).iter().filter_map(|budget| key(budget)).collect()
 }
 
 struct DisruptionController {

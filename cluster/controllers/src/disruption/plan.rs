@@ -3,7 +3,7 @@
 use super::GRANTED_LIMIT;
 use crate::{
     objects::{labels, remaining, scaled_value, selector, time},
-    pods::{is_deleting, is_ready, is_terminal},
+    pods::{is_active, is_deleting, is_ready},
 };
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(super) fn selected_pods(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
     let selector = budget.spec.as_ref().and_then(|spec| selector(spec.selector.as_ref()?));
     let Some(selector) = selector else { return Vec::new() };
-    let is_selected = |pod: &&Arc<Pod>| selector.matches_labels(labels(&pod.metadata)) && !is_terminal(pod);
+    let is_selected = |pod: &&Arc<Pod>| selector.matches_labels(labels(&pod.metadata));
     pods.iter().filter(is_selected).cloned().collect()
 }
 
@@ -59,7 +59,7 @@ pub(super) fn plan(
         .collect();
     let granted = |pod: &Pod| pod.metadata.name.as_ref().is_some_and(|name| disrupted.contains_key(name));
     let healthy =
-        selected.iter().filter(|pod| is_ready(pod) && !is_deleting(pod) && !granted(pod)).count() as i32;
+        selected.iter().filter(|pod| is_ready(pod) && is_active(pod) && !granted(pod)).count() as i32;
     let allowed = rules::eviction::disruptions_allowed(expected, healthy, desired);
     let mut status = PodDisruptionBudgetStatus {
         current_healthy: Some(healthy),

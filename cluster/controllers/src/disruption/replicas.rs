@@ -5,6 +5,7 @@ use crate::{
     caches::Caches,
     context::ControllerContext,
     objects::{controller_of, name, namespace, selector_text, uid},
+    pods::is_terminal,
 };
 use k8s_openapi::{
     api::{core::v1::Pod, policy::v1::PodDisruptionBudget},
@@ -47,16 +48,19 @@ pub(super) async fn expected_replicas(
     pods: &[Arc<Pod>],
 ) -> Result<ExpectedReplicas, ScaleError> {
     let mut scales = BTreeMap::new();
-    let mut examined = BTreeSet::new();
+    let mut examined: BTreeSet<&String> = BTreeSet::new();
     for pod in pods {
-        let Some(owner) = controller_of(&pod.metadata).filter(|owner| examined.insert(&owner.uid)) else {
+        let Some(owner) = controller_of(&pod.metadata).filter(|owner| !examined.contains(&owner.uid)) else {
             continue;
         };
         let space = namespace(&pod.metadata);
         let scale = match cached_scale(&context.caches, space, owner) {
             Some(scale) => Some(scale),
+            // The pod of a finished Job must not block all evictions.
+            None if is_terminal(pod) => continue,
             None => request_scale(&context.client, space, owner).await?,
         };
+        examined.insert(&owner.uid);
         let unknown = || ScaleError::Owner(format!("found no controllers for pod {:?}", name(&pod.metadata)));
         scales.extend([scale.ok_or_else(unknown)?]);
     }

@@ -8,7 +8,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, mapped_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace, time, uid, uid_precondition},
-    pods::{fenced_by, is_active, node_name},
+    pods::{fenced_by, is_deleting, node_name},
     sabotage::{self, Sabotage},
 };
 use client::{EventType, ObjectKey, Recorder};
@@ -28,6 +28,8 @@ use tokio::time::Instant;
 
 /// Delay before the next check of a pod whose eviction the API's Node does not confirm.
 const RECHECK: Duration = Duration::from_secs(1);
+/// Reason of the condition `DisruptionTarget` of evicted pods.
+const EVICTED: &str = "DeletionByTaintManager";
 
 pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
@@ -93,13 +95,16 @@ struct TaintTimer {
     since: Instant,
 }
 
+fn is_evicted(pod: &Pod) -> bool {
+    let target = crate::pods::condition(pod, "DisruptionTarget");
+    is_deleting(pod) && target.is_some_and(|target| target.reason.as_deref() == Some(EVICTED))
+}
+
+/// Returns the limit of the first matching toleration.
 fn toleration_limit(pod: &Pod, taint: &Taint) -> Option<Duration> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
-    let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).peekable();
-    if matching.peek().is_none() {
-        return Some(Duration::ZERO);
-    }
-    matching.filter_map(|toleration| toleration.toleration_seconds).min().map(api::duration::seconds)
+    let first = tolerations.iter().find(|toleration| tolerates(toleration, taint));
+    first.map_or(Some(Duration::ZERO), |first| first.toleration_seconds.map(api::duration::seconds))
 }
 
 /// Returns a timer for each taint, so that a taint that comes and goes does not restart the toleration of another.
@@ -143,7 +148,7 @@ impl Controller for TaintEvictionController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
-        let pod = caches.pods.get(&key.namespace, &key.name).filter(|pod| is_active(pod));
+        let pod = caches.pods.get(&key.namespace, &key.name).filter(|pod| !is_evicted(pod));
         let node = pod.as_deref().and_then(node_name).and_then(|node| caches.nodes.get("", node));
         let is_tainted = node.as_deref().is_some_and(|node| no_execute(node).next().is_some());
         let (Some(pod), Some(node), true) = (&pod, &node, is_tainted) else {
@@ -169,9 +174,13 @@ impl TaintEvictionController {
     fn decide(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Decision {
         let (mut first_seen, now) = (self.first_seen.lock(), Instant::now());
         let earlier = first_seen.remove(key).filter(|seen| seen.uid == uid(&pod.metadata));
-        let earlier = earlier.map(|seen| seen.timers).unwrap_or_default();
+        let (earlier, was_scheduled) =
+            earlier.map(|seen| (seen.timers, seen.is_scheduled)).unwrap_or_default();
         let timers = update_timers(pod, node, &earlier, now);
         let decision = plan(&timers, now);
+        if was_scheduled && decision == Decision::Keep {
+            report(&self.recorder, pod, "Cancelling deletion of");
+        }
         let is_scheduled = matches!(decision, Decision::EvictAfter(_));
         first_seen
             .insert(key.clone(), FirstSeen { uid: uid(&pod.metadata).to_owned(), timers, is_scheduled });
@@ -206,10 +215,11 @@ pub(super) async fn evict(
     let api: Api<Pod> = api_in(&context.client, namespace(&pod.metadata));
     report(recorder, pod, "Marking for deletion");
     let message = "Taint manager: deleting due to NoExecute taint";
-    add_disruption_target(&api, pod, "DeletionByTaintManager", message, None).await?;
-    if let Some(deleted) =
-        ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?
-        && let Some(deleted) = deleted.left().filter(crate::pods::is_deleting)
+    add_disruption_target(&api, pod, EVICTED, message, None).await?;
+    if !is_deleting(pod)
+        && let Some(deleted) =
+            ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?
+        && let Some(deleted) = deleted.left().filter(is_deleting)
     {
         context.caches.pods.record_write(deleted);
     }
@@ -226,7 +236,7 @@ pub(crate) async fn add_disruption_target(
     phase: Option<&str>,
 ) -> Result<(), kube::Error> {
     let condition = serde_json::json!({ "type": "DisruptionTarget", "status": "True", "reason": reason,
-        "message": message, "lastTransitionTime": time(Timestamp::now()) });
+        "message": message, "observedGeneration": pod.metadata.generation, "lastTransitionTime": time(Timestamp::now()) });
     let mut patch = serde_json::json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "conditions": [condition] } });
     if let Some(phase) = phase {
         patch["status"]["phase"] = phase.into();
@@ -293,6 +303,17 @@ mod tests {
         ] {
             let timers = update_timers(&pod, &node(taints.clone()), &earlier, now);
             assert_eq!(plan(&timers, now), Decision::EvictAfter(Duration::from_secs(left_s)), "{taints}");
+        }
+    }
+
+    #[test]
+    fn the_first_matching_toleration_applies() {
+        for (limits, expected) in [([None, Some(0)], Decision::Keep), ([Some(0), None], Decision::Evict)] {
+            let tolerations = limits.map(|limit| json!({ "operator": "Exists", "tolerationSeconds": limit }));
+            assert_eq!(
+                decide(json!(tolerations), json!([{ "key": "t", "effect": "NoExecute" }]), 0),
+                expected
+            );
         }
     }
 }

@@ -3,7 +3,7 @@
 use api::json::Value;
 use api::meta;
 use api::selector::LabelSelector;
-use api::value::{get, int, text};
+use api::value::{get, int, items, text};
 
 use super::objects::{Objects, ready_since};
 
@@ -35,6 +35,8 @@ pub enum Refusal {
         name: String,
         healthy: i64,
         desired: i64,
+        /// Reason why the numbers could not be calculated.
+        failure: Option<String>,
     },
 }
 
@@ -75,7 +77,9 @@ fn apply(budget: &Value, pod: &Value) -> Budget {
     } else if number("status.observedGeneration") < number("metadata.generation") {
         Budget::Refuses(Refusal::Unprocessed(name))
     } else if number("status.disruptionsAllowed") <= 0 {
-        Budget::Refuses(Refusal::Exhausted { name, healthy, desired })
+        let failed = items(budget, "status.conditions").iter().find(|own| own["reason"] == "SyncFailed");
+        let failure = failed.map(|own| text(own, "message").to_owned());
+        Budget::Refuses(Refusal::Exhausted { name, healthy, desired, failure })
     } else {
         Budget::Counts(name)
     }

@@ -16,10 +16,10 @@ pub(super) fn budget(refusal: Refusal) -> String {
     match refusal {
         Refusal::Several(names) => format!("it has more than one budget: pdb/{}", names.join(", pdb/")),
         Refusal::Unprocessed(name) => format!("pdb/{name} has not counted its pods, and allows no eviction"),
-        Refusal::Exhausted { name, healthy, desired } if healthy > desired => {
+        Refusal::Exhausted { name, healthy, desired, .. } if healthy > desired => {
             format!("pdb/{name} cannot count its pods, and allows no eviction")
         }
-        Refusal::Exhausted { name, healthy, desired } => {
+        Refusal::Exhausted { name, healthy, desired, .. } => {
             format!("pdb/{name} needs {desired} of its pods ready, and {healthy} would be")
         }
     }

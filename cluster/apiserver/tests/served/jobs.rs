@@ -1,0 +1,82 @@
+//! Jobs, budgets and taint eviction, with pods that have ended or have no owner.
+
+use crate::support::{Client, Cluster, until};
+use serde_json::{Value, json};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+
+fn pod(name: &str) -> Value {
+    json!({"metadata": {"name": name, "labels": {"app": "a"}},
+        "spec": {"nodeName": "n", "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}})
+}
+
+async fn set_phase(admin: &Client, pod: &str, phase: &str) {
+    admin.merge(&format!("{PODS}/{pod}/status"), &json!({"status": {"phase": phase}})).await.expect(200);
+}
+
+/// Waits until the object at `path` has `expected` at a JSON pointer. An absent field is null.
+async fn until_field(admin: &Client, path: &str, pointer: &str, expected: Value) {
+    let has_field = |text: &str| {
+        let object: Value = serde_json::from_str(text).unwrap();
+        object.pointer(pointer).unwrap_or(&Value::Null) == &expected
+    };
+    until(|| admin.get(path), |answer| answer.code == 200 && has_field(&answer.text)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_counts_adopted_pods_and_reports_during_its_deletion() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    admin.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    admin.post(PODS, &pod("done")).await.expect(201);
+    set_phase(&admin, "done", "Succeeded").await;
+    let mut orphan = pod("runs");
+    orphan["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+    admin.post(PODS, &orphan).await.expect(201);
+    let runs = format!("{PODS}/runs");
+    until_field(&admin, &runs, "/metadata/finalizers/0", Value::Null).await;
+
+    let job = json!({"metadata": {"name": "j", "finalizers": ["example.com/hold"]},
+        "spec": {"completions": 2, "manualSelector": true, "selector": {"matchLabels": {"app": "a"}}, "template": pod("t")}});
+    admin.post(JOBS, &job).await.expect(201);
+    let job = format!("{JOBS}/j");
+    until_field(&admin, &job, "/status/succeeded", json!(1)).await;
+    until_field(&admin, &job, "/status/active", json!(1)).await;
+
+    admin.delete(&format!("{job}?propagationPolicy=Background")).await;
+    until_field(&admin, &runs, "/metadata/finalizers/0", Value::Null).await;
+    set_phase(&admin, "runs", "Succeeded").await;
+    until_field(&admin, &job, "/status/active", Value::Null).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn budgets_and_taints_apply_to_ended_and_terminating_pods() {
+    const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    admin.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    for (name, phase) in [("done", "Failed"), ("runs", "Running")] {
+        admin.post(PODS, &pod(name)).await.expect(201);
+        set_phase(&admin, name, phase).await;
+        let budget = json!({"metadata": {"name": name}, "spec": {"minAvailable": 1, "selector": {}}});
+        admin.post(BUDGETS, &budget).await.expect(201);
+    }
+    until_field(&admin, &format!("{BUDGETS}/runs"), "/status/expectedPods", json!(2)).await;
+    let runs = format!("{PODS}/runs");
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "runs"}});
+    let refusal = admin.post(&format!("{runs}/eviction"), &eviction).await.expect(500);
+    assert!(refusal["message"].as_str().unwrap().starts_with("This pod has"), "{refusal}");
+    admin.delete(&runs).await.expect(200);
+    until(|| admin.get(EVENTS), |answer| answer.text.contains("MultiplePodDisruptionBudgets")).await;
+
+    let tainted = json!({"spec": {"taints": [{"key": "t", "effect": "NoExecute"}]}});
+    admin.merge("/api/v1/nodes/n", &tainted).await.expect(200);
+    admin.until_code(&format!("{PODS}/done"), 404).await;
+    until(|| admin.get(&runs), |answer| answer.text.contains("DeletionByTaintManager")).await;
+    cluster.stop().await;
+}

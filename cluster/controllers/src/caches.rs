@@ -60,7 +60,7 @@ pub(crate) const BY_CLAIM: &str = "claim";
 pub(crate) const BY_RESOURCE_CLAIM: &str = "resource-claim";
 /// Index of ResourceSlices and allocated ResourceClaims by the name of the pool.
 pub(crate) const BY_POOL: &str = "pool";
-/// Index of unbound claims by storage class, `-` for none.
+/// Index of unbound and lost claims by storage class, `-` for none.
 pub(crate) const UNBOUND: &str = "unbound";
 /// Index of the Deployments that run Stakater's Reloader, and its only value.
 pub(crate) const RELOADERS: &str = "reloader";
@@ -465,7 +465,8 @@ fn volume_of_attachment(attachment: &VolumeAttachment) -> Vec<String> {
 
 fn unbound(claim: &PersistentVolumeClaim) -> Vec<String> {
     let class = Some(class_of_claim(claim)).filter(|class| !class.is_empty()).unwrap_or(NO_CLASS);
-    if is_bound(claim) { Vec::new() } else { vec![class.to_owned()] }
+    let is_lost = claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Lost"));
+    if is_bound(claim) && !is_lost { Vec::new() } else { vec![class.to_owned()] }
 }
 
 /// Returns the key of a claim in [`BY_CLAIM`].

@@ -119,7 +119,7 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     differs(volume, claim, false)
 }
 
-/// Like [`mismatch`]; a volume `chosen` for the claim need not match its class and access modes.
+/// Like [`mismatch`]; a volume `chosen` for the claim need not match its class.
 fn differs(volume: &PersistentVolume, claim: &PersistentVolumeClaim, chosen: bool) -> Option<String> {
     let offered = volume.spec.as_ref().cloned().unwrap_or_default();
     let claimed = claim.spec.as_ref().cloned().unwrap_or_default();
@@ -142,7 +142,7 @@ fn differs(volume: &PersistentVolume, claim: &PersistentVolumeClaim, chosen: boo
         return Some("incompatible volumeMode".to_owned());
     }
     let modes = offered.access_modes.unwrap_or_default();
-    if !chosen && !claimed.access_modes.iter().flatten().all(|mode| modes.contains(mode)) {
+    if !claimed.access_modes.iter().flatten().all(|mode| modes.contains(mode)) {
         return Some("incompatible accessMode".to_owned());
     }
     None
@@ -184,7 +184,7 @@ pub fn best_match<'a>(
 }
 
 /// Returns the order in which sufficient volumes are preferred: fewest access modes, then smallest capacity.
-pub fn volume_order(volume: &PersistentVolume) -> (usize, i64) {
+fn volume_order(volume: &PersistentVolume) -> (usize, i64) {
     let modes = volume.spec.as_ref().and_then(|s| s.access_modes.as_ref());
     (modes.map_or(0, Vec::len), capacity(volume))
 }
@@ -319,6 +319,10 @@ mod tests {
             (reserved_for("a", ""), Some("kept")),
             (reserved_for("a", "old"), Some("free")),
             (reserved_for("b", ""), Some("free")),
+            (
+                json!({ "claimRef": { "name": "a", "namespace": "ns" }, "accessModes": ["ReadOnlyMany"] }),
+                Some("free"),
+            ),
         ] {
             let volumes = [volume("free", "2Gi", json!({})), volume("kept", "9Gi", reference.clone())];
             let found = best_match(&claim(json!({})), volumes.iter(), None, false);

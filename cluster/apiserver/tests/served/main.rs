@@ -13,6 +13,7 @@ mod controllers;
 mod custom_resources;
 mod definition_changes;
 mod delete_protection;
+mod deletions;
 mod devices;
 mod drain_predictions;
 mod dual_stack;

@@ -9,9 +9,8 @@ use k8s_openapi::api::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use rules::volumes::{
-    BOUND_BY_CONTROLLER, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, best_match, claim_ref,
-    class_of_claim, is_bound, is_reserved_for, mismatch, reclaim_policy, requested, storage, volume_name,
-    waits_for_consumer,
+    BOUND_BY_CONTROLLER, PROVISIONED_BY, SELECTED_NODE, best_match, bytes, claim_ref, class_of_claim,
+    is_bound, is_reserved_for, mismatch, reclaim_policy, requested, storage, volume_name, waits_for_consumer,
 };
 use std::sync::Arc;
 
@@ -167,11 +166,9 @@ fn unbound_claim(
         let message = format!("storageclass.storage.k8s.io \"{class_name}\" not found");
         return (ClaimStep::Wait, Some(EventDetails::warning("ProvisioningFailed", message)));
     };
-    if class.provisioner == NO_PROVISIONER || class.provisioner.starts_with("kubernetes.io/") {
-        return (
-            ClaimStep::Wait,
-            Some(EventDetails::warning("ProvisioningFailed", "no volume plugin matched")),
-        );
+    if class.provisioner.starts_with("kubernetes.io/") {
+        let message = format!("no volume plugin matched name: {}", class.provisioner);
+        return (ClaimStep::Wait, Some(EventDetails::warning("ProvisioningFailed", message)));
     }
     (ClaimStep::Provision(class.provisioner.clone()), None)
 }
@@ -221,8 +218,8 @@ pub(super) fn claim_with_phase(
     status.access_modes = spec.as_ref().and_then(|spec| spec.access_modes.clone());
     if is_new_phase || spec.is_none() {
         status.capacity = spec.as_ref().and_then(|spec| spec.capacity.clone());
-        if let Some(size) = volume.and_then(|volume| annotation(&volume.metadata, BEFORE_RESIZE)) {
-            let size = Quantity(size.to_owned());
+        let size = volume.and_then(|volume| annotation(&volume.metadata, BEFORE_RESIZE));
+        if let Some(size) = size.map(|size| Quantity(size.to_owned())).filter(|size| bytes(size).is_some()) {
             status.capacity.get_or_insert_default().insert("storage".to_owned(), size);
         }
         status.current_volume_attributes_class_name = spec.and_then(|spec| spec.volume_attributes_class_name);
@@ -268,11 +265,12 @@ pub(super) fn plan_volume(volume: &PersistentVolume, claim: Option<&PersistentVo
 }
 
 /// Returns an event if the reclaim policy of a released volume cannot be applied. A volume is deleted by its
-/// provisioner.
+/// provisioner or its CSI driver.
 fn reclaim_failure(volume: &PersistentVolume) -> Option<EventDetails> {
     let provisioner = annotation(&volume.metadata, PROVISIONED_BY);
     match reclaim_policy(volume) {
         "Retain" => None,
+        "Delete" if volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some()) => None,
         "Delete" if provisioner.is_some_and(|name| !name.starts_with("kubernetes.io/")) => None,
         "Delete" => Some(EventDetails::warning(
             "VolumeFailedDelete",

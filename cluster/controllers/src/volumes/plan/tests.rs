@@ -1,5 +1,6 @@
 use super::*;
 use crate::testing::{object, pod};
+use rules::volumes::NO_PROVISIONER;
 use serde_json::{Value, json};
 
 fn merged(mut base: Value, more: Value) -> Value {
@@ -156,9 +157,11 @@ fn an_event_names_the_component_that_expands_the_volume() {
         let named = Some(a_volume(annotations, claim_ref_to("a", "a-uid")));
         assert_eq!(next_step(&grows, &ClaimSnapshot { named, ..ClaimSnapshot::default() }), expected);
     }
-    let unfinished = a_volume(json!({ BEFORE_RESIZE: "9Mi" }), json!({}));
-    let bound = claim_with_phase(&a_claim(json!({}), json!({})), "Bound", Some(&unfinished));
-    assert_eq!(storage(bound.status.unwrap().capacity.as_ref()), 9 << 20);
+    for (before, expected) in [("9Mi", 9 << 20), ("invalid", 1 << 30)] {
+        let unfinished = a_volume(json!({ BEFORE_RESIZE: before }), json!({}));
+        let bound = claim_with_phase(&a_claim(json!({}), json!({})), "Bound", Some(&unfinished));
+        assert_eq!(storage(bound.status.unwrap().capacity.as_ref()), expected);
+    }
 }
 
 #[test]
@@ -179,6 +182,12 @@ fn volumes_follow_their_claims() {
         (json!({}), claim_ref_to("a", "old-uid"), Some(&bound), "Release"),
         (json!({}), claim_ref_to("a", "a-uid"), None, "Release"),
         (created, delete.clone(), None, "Release"),
+        (
+            json!({}),
+            merged(delete.clone(), json!({ "csi": { "driver": "d", "volumeHandle": "h" } })),
+            None,
+            "Release",
+        ),
         (json!({}), delete, None, "Release VolumeFailedDelete"),
         (json!({}), recycle, None, "Release VolumeFailedRecycle"),
     ] {

@@ -207,3 +207,20 @@ fn each_node_gets_its_smallest_local_volume() {
     }
     assert_eq!(decide(&cluster), "volumes on n2: bind small");
 }
+
+#[test]
+fn the_smallest_volume_is_selected_even_with_more_access_modes() {
+    let mut cluster = cluster();
+    add_claim(&mut cluster, json!({}), json!({ "storageClassName": "static" }));
+    for (name, size, modes) in [
+        ("large", "100Gi", json!(["ReadWriteOnce"])),
+        ("small", "1Gi", json!(["ReadWriteOnce", "ReadWriteMany"])),
+    ] {
+        let spec =
+            json!({ "storageClassName": "static", "capacity": { "storage": size }, "accessModes": modes });
+        let volume =
+            json!({ "metadata": { "name": name }, "spec": spec, "status": { "phase": "Available" } });
+        put_storage(&mut cluster, "volume", volume);
+    }
+    assert!(decide(&cluster).ends_with("bind small"));
+}

@@ -12,7 +12,6 @@ use k8s_openapi::api::{
 use kube::ResourceExt;
 use rules::volumes::{
     NO_PROVISIONER, PROVISIONING_FAILURE, SELECTED_NODE, annotate, best_match, bind_volume, fits_node,
-    volume_order,
 };
 use std::{collections::HashMap, sync::Arc};
 
@@ -23,7 +22,7 @@ pub(super) struct UnboundClaim<'a> {
     pub claim: &'a PersistentVolumeClaim,
     class: &'a StorageClass,
     selected_node: Option<&'a String>,
-    /// Existing volumes that can serve the claim, the best first.
+    /// Existing volumes that can serve the claim, the smallest first.
     volumes: Vec<&'a PersistentVolume>,
     /// Positions in `volumes`, by the only host that can use them; `None` for the others.
     by_host: HashMap<Option<&'a str>, Vec<usize>>,
@@ -50,7 +49,7 @@ impl<'a> UnboundClaim<'a> {
             Some(reserved) => vec![reserved],
             None => all.into_iter().filter(can_serve).map(|volume| &**volume).collect(),
         };
-        volumes.sort_by_cached_key(|volume| volume_order(volume));
+        volumes.sort_by_cached_key(|volume| rules::volumes::capacity(volume));
         let mut by_host: HashMap<_, Vec<usize>> = HashMap::new();
         for (position, volume) in volumes.iter().enumerate() {
             by_host.entry(only_host(volume)).or_default().push(position);

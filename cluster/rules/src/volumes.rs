@@ -52,6 +52,19 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
+/// Returns advice for a provisioner of local volumes that other distributions include, such as k3s, kind, minikube, MicroK8s and
+/// Docker Desktop. The built-in provisioner leaves its claims alone, because the cluster may run it, too.
+pub fn provisioner_advice(provisioner: &str) -> Option<String> {
+    let is_local =
+        ["local-path", "hostpath", "openebs.io/local"].into_iter().any(|part| provisioner.contains(part));
+    (is_local && provisioner != LOCAL_PROVISIONER).then(|| {
+        format!(
+            "The provisioner {provisioner} is not built in. Unless you have installed it, create the StorageClass again \
+             with the provisioner {LOCAL_PROVISIONER} and the volumeBindingMode WaitForFirstConsumer"
+        )
+})
+}
+
 /// Returns the name of the volume that a claim refers to; `""` for none.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|s| s.volume_name.as_deref()).unwrap_or("")

@@ -70,7 +70,9 @@ fn unbound(objects: &Objects, claim: &Object) -> Result<Option<Answer>> {
         ),
         provisioner => held_up(
             format!("waits for the provisioner {provisioner}"),
-            "Check that it runs: kubectl get csidrivers,pods -A",
+            rules::volumes::provisioner_advice(provisioner)
+                .as_deref()
+                .unwrap_or("Check that it runs: kubectl get csidrivers,pods -A"),
         ),
     }
 }

@@ -10,7 +10,8 @@ use k8s_openapi::api::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use rules::volumes::{
     BOUND_BY_CONTROLLER, PROVISIONED_BY, SELECTED_NODE, best_match, bytes, claim_ref, class_of_claim,
-    is_bound, is_reserved_for, mismatch, reclaim_policy, requested, storage, volume_name, waits_for_consumer,
+    is_bound, is_reserved_for, mismatch, provisioner_advice, reclaim_policy, requested, storage, volume_name,
+    waits_for_consumer,
 };
 use std::sync::Arc;
 
@@ -170,7 +171,9 @@ fn unbound_claim(
         let message = format!("no volume plugin matched name: {}", class.provisioner);
         return (ClaimStep::Wait, Some(EventDetails::warning("ProvisioningFailed", message)));
     }
-    (ClaimStep::Provision(class.provisioner.clone()), None)
+    let advice =
+        provisioner_advice(&class.provisioner).map(|text| EventDetails::normal("ProvisioningAdvice", text));
+    (ClaimStep::Provision(class.provisioner.clone()), advice)
 }
 
 fn waiting_for(pods: &[Arc<Pod>]) -> EventDetails {

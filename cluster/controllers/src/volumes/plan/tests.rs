@@ -213,3 +213,26 @@ fn a_reservation_by_a_user_is_kept() {
         unbind_volume(&a_volume(json!({ BOUND_BY_CONTROLLER: "yes" }), claim_ref_to("a", "a-uid")));
     assert!(claim_ref(&by_controller).is_none());
 }
+
+#[test]
+fn claims_for_the_local_provisioners_of_other_distributions_get_advice() {
+    for (provisioner, expected) in [
+        ("rancher.io/local-path", true),
+        ("k8s.io/minikube-hostpath", true),
+        ("microk8s.io/hostpath", true),
+        ("ebs.csi.aws.com", false),
+        (LOCAL_PROVISIONER, false),
+    ] {
+        let snapshot = ClaimSnapshot {
+            classes: vec![class("fast", "Immediate", provisioner)],
+            ..ClaimSnapshot::default()
+        };
+        let (step, event) = plan_claim(&a_claim(json!({}), json!({})), &snapshot);
+        assert_eq!(step, ClaimStep::Provision(provisioner.to_owned()));
+        assert_eq!(
+            event.is_some_and(|event| event.message.contains(LOCAL_PROVISIONER)),
+            expected,
+            "{provisioner}"
+        );
+    }
+}

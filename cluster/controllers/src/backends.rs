@@ -59,14 +59,14 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
     let backend = |pod: &Arc<Pod>| {
         let serving = is_ready(pod);
         let terminating = is_deleting(pod);
-        Some(Backend {
+        Backend {
             ready: publishes_all || (serving && !terminating),
             serving,
             terminating,
             hostname: hostname(service, pod),
-            ports: ports(service, pod)?,
+            ports: ports(service, pod),
             pod: pod.clone(),
-        })
+        }
     };
     let mut selected: Vec<_> = selected.filter(|pod| !addresses(pod).is_empty()).collect();
     let port_count = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).count();
@@ -78,7 +78,7 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
         selected.sort_by_key(|pod| (!is_ready(pod), name(&pod.metadata)));
         selected.truncate(max_pods);
     }
-    selected.into_iter().filter_map(backend).collect()
+    selected.into_iter().map(backend).collect()
 }
 
 /// Returns all IP addresses of the pod.
@@ -117,9 +117,8 @@ fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     (spec.subdomain.as_deref() == Some(name(&service.metadata))).then_some(hostname)
 }
 
-/// Returns the ports of the Service, resolved for the pod; `None` if the Service has ports but the pod has none of
-/// them.
-fn ports(service: &Service, pod: &Pod) -> Option<Vec<Port>> {
+/// Returns the ports of the Service, resolved for the pod, without the named ports that it lacks.
+fn ports(service: &Service, pod: &Pod) -> Vec<Port> {
     let service_ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or(&[]);
     let named = named_ports(pod);
     let mut found: Vec<Port> = service_ports
@@ -134,7 +133,7 @@ fn ports(service: &Service, pod: &Pod) -> Option<Vec<Port>> {
         })
         .collect();
     found.sort();
-    (service_ports.is_empty() || !found.is_empty()).then_some(found)
+    found
 }
 
 fn protocol(protocol: Option<&str>) -> String {

@@ -1,10 +1,10 @@
 //! Endpoints: the predecessor of EndpointSlices.
 
 use crate::{
-    api_errors::{has_status_code, ignore_not_found},
+    api_errors::{has_status_code, ignore_not_found, is_delete_protected},
     backends::{Backend, Port, address, backends, is_headless, node, reference, selector},
     context::ControllerContext,
-    controller::{Controller, changed_keys, run_controller},
+    controller::{Controller, changed_keys, mapped_keys, run_controller},
     indexes::selectable,
     objects::{api_in, labels, name, namespace, uid, uid_precondition},
     slices::selected_by,
@@ -15,8 +15,9 @@ use kube::{
     Api,
     api::{ObjectMeta, PostParams},
 };
+use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, HashMap},
     sync::Arc,
     time::Duration,
 };
@@ -32,13 +33,28 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
-    let sources =
-        vec![changed_keys(&caches.services), selected_by(&context), changed_keys(&caches.endpoints)];
-    run_controller(context.clone(), EndpointsController { context }, sources).await;
+    let orphans: Orphans = Arc::default();
+    let recorded = orphans.clone();
+    let endpoints = caches.endpoints.clone();
+    let services = mapped_keys(&caches.services, move |change| {
+        if change.new.is_none()
+            && let Some(found) = endpoints.get(&change.key.namespace, &change.key.name)
+        {
+            recorded.lock().insert(change.key.clone(), found);
+        }
+        Some(change.key.clone())
+    });
+    let sources = vec![services, selected_by(&context), changed_keys(&caches.endpoints)];
+    run_controller(context.clone(), EndpointsController { context, orphans }, sources).await;
 }
+
+/// Endpoints that existed when their Service was deleted. They have no owner reference, and other manual Endpoints without a
+/// Service may just have been created before it.
+type Orphans = Arc<Mutex<HashMap<ObjectKey, Arc<Endpoints>>>>;
 
 struct EndpointsController {
     context: ControllerContext,
+    orphans: Orphans,
 }
 
 impl Controller for EndpointsController {
@@ -50,20 +66,20 @@ impl Controller for EndpointsController {
         let caches = &self.context.caches;
         let api: Api<Endpoints> = api_in(&self.context.client, &key.namespace);
         let found = caches.endpoints.get(&key.namespace, &key.name);
+        let orphan = self.orphans.lock().remove(key);
         let Some(service) = caches.services.get(&key.namespace, &key.name) else {
-            // Endpoints have no owner reference: the controller deletes its own ones when their Service is
-            // deleted.
-            if let Some(endpoints) =
-                found.filter(|e| labels(&e.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER))
+            let own = found.filter(|e| labels(&e.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
+            if let Some(endpoints) = own {
+                ignore_not_found(api.delete(&key.name, &uid_precondition(&endpoints.metadata)).await)?;
+            } else if let Some(orphan) = orphan
+                && let Err(error) = self.delete_manual(key, &orphan).await
             {
-                ignore_not_found(
-                    api.delete(name(&endpoints.metadata), &uid_precondition(&endpoints.metadata)).await,
-                )?;
+                self.orphans.lock().entry(key.clone()).or_insert(orphan);
+                return Err(error);
             }
             return Ok(None);
         };
-        let Some(selector) = selector(&service).filter(|_| service.metadata.deletion_timestamp.is_none())
-        else {
+        let Some(selector) = selector(&service) else {
             return Ok(None);
         };
         let pods = selectable(&caches.pods, &key.namespace, &selector);
@@ -74,13 +90,23 @@ impl Controller for EndpointsController {
             "" => api.create(&PostParams::default(), &desired).await,
             _ => api.replace(name(&desired.metadata), &PostParams::default(), &desired).await,
         };
-        match written {
-            Ok(written) => caches.endpoints.record_write(written),
-            // The namespace is being deleted and accepts no new Endpoints.
-            Err(error) if has_status_code(&error, 403) && uid(&desired.metadata).is_empty() => {}
-            Err(error) => return Err(error),
-        }
+        caches.endpoints.record_write(written?);
         Ok(None)
+    }
+}
+
+impl EndpointsController {
+    /// Deletes Endpoints that no controller would create again, unless they are protected or their Service is back.
+    async fn delete_manual(&self, key: &ObjectKey, endpoints: &Endpoints) -> Result<(), kube::Error> {
+        let services: Api<Service> = api_in(&self.context.client, &key.namespace);
+        if services.get_opt(&key.name).await?.is_some() {
+            return Ok(());
+        }
+        let api: Api<Endpoints> = api_in(&self.context.client, &key.namespace);
+        match api.delete(&key.name, &uid_precondition(&endpoints.metadata)).await {
+            Err(error) if has_status_code(&error, 409) || is_delete_protected(&error) => Ok(()),
+            result => ignore_not_found(result).map(drop),
+        }
     }
 }
 
@@ -91,6 +117,9 @@ fn plan(service: &Service, pods: &[Arc<Pod>], found: Option<&Endpoints>) -> Opti
     let mut all = backends(service, pods);
     let publishes_all = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses).unwrap_or(false);
     all.retain(|backend| !backend.terminating || publishes_all);
+    let has_ports =
+        service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).is_some_and(|ports| !ports.is_empty());
+    all.retain(|backend| !has_ports || !backend.ports.is_empty());
     let truncated = all.len() > MAX_ADDRESSES;
     all.sort_by_key(|backend| !backend.ready);
     all.truncate(MAX_ADDRESSES);
@@ -121,17 +150,14 @@ fn plan(service: &Service, pods: &[Arc<Pod>], found: Option<&Endpoints>) -> Opti
 
 /// Groups addresses with the same ports into subsets, ordered by address.
 fn subsets(backends: &[Backend], family: &str) -> Vec<EndpointSubset> {
-    // Ports by address and readiness.
-    let mut by_address: BTreeMap<(String, bool), (BTreeSet<Port>, &Backend)> = BTreeMap::new();
-    for backend in backends {
-        let Some(ip) = address(&backend.pod, family) else { continue };
-        let entry = by_address.entry((ip, backend.ready)).or_insert_with(|| (BTreeSet::new(), backend));
-        entry.0.extend(backend.ports.iter().cloned());
-    }
-    let mut groups: BTreeMap<BTreeSet<Port>, EndpointSubset> = BTreeMap::new();
-    for ((ip, ready), (ports, backend)) in by_address {
-        let subset = groups.entry(ports).or_default();
-        let list = if ready { &mut subset.addresses } else { &mut subset.not_ready_addresses };
+    let mut by_address: Vec<_> =
+        backends.iter().filter_map(|backend| Some((address(&backend.pod, family)?, backend))).collect();
+    // Pods in the network of one node share their address.
+    by_address.sort_by_cached_key(|(ip, backend)| (ip.clone(), backend.pod.metadata.uid.clone()));
+    let mut groups: BTreeMap<Vec<Port>, EndpointSubset> = BTreeMap::new();
+    for (ip, backend) in by_address {
+        let subset = groups.entry(backend.ports.clone()).or_default();
+        let list = if backend.ready { &mut subset.addresses } else { &mut subset.not_ready_addresses };
         list.get_or_insert_default().push(EndpointAddress {
             ip,
             hostname: backend.hostname.clone(),
@@ -191,5 +217,17 @@ mod tests {
         );
         assert!(plan(&service, &pods, Some(&endpoints)).is_none(), "up to date");
         assert_eq!(plan(&service, &[], Some(&endpoints)).unwrap().subsets, None);
+    }
+
+    #[test]
+    fn each_pod_with_a_port_is_listed_even_if_they_share_an_address() {
+        let pods = ["a", "b"].map(|name| pod(name, json!({ "ip": "192.0.2.1", "ready": true })));
+        for (target, expected) in [(json!(80), 2), (json!("http"), 0)] {
+            let spec =
+                json!({ "selector": { "app": "web" }, "ports": [{ "port": 80, "targetPort": target }] });
+            let service: Service = object(json!({ "metadata": { "name": "web" }, "spec": spec }));
+            let subsets = plan(&service, &pods, None).unwrap().subsets.unwrap_or_default();
+            assert_eq!(subsets.iter().flat_map(|subset| subset.addresses.iter().flatten()).count(), expected);
+        }
     }
 }

@@ -4,6 +4,10 @@ use crate::controllers::wait_for;
 use crate::support::Cluster;
 use serde_json::json;
 
+const SERVICES: &str = "/api/v1/namespaces/default/services";
+const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
+const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_claim_is_bound_when_its_volume_is_created_again() {
     const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
@@ -20,5 +24,47 @@ async fn a_lost_claim_is_bound_when_its_volume_is_created_again() {
     admin.post("/api/v1/persistentvolumes", &volume).await.expect(201);
     let bound = wait_for(&admin, CLAIMS, |event| event["object"]["status"]["phase"] == "Bound").await;
     assert_eq!(bound["status"]["capacity"]["storage"], "1Gi");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manual_endpoints_are_deleted_with_their_service() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    for name in ["early", "db"] {
+        let subset = json!({"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 80}]});
+        admin.post(ENDPOINTS, &json!({"metadata": {"name": name}, "subsets": [subset]})).await.expect(201);
+    }
+    for (name, selector) in [("db", json!({})), ("web", json!({"app": "web"}))] {
+        let spec = json!({"selector": selector, "ports": [{"port": 80}]});
+        admin.post(SERVICES, &json!({"metadata": {"name": name}, "spec": spec})).await.expect(201);
+    }
+    // These two objects show that the controller runs, and that its caches have the Service and its Endpoints.
+    admin.until_code(&format!("{ENDPOINTS}/web"), 200).await;
+    wait_for(&admin, SLICES, |event| event["object"]["metadata"]["generateName"] == "db-").await;
+    admin.delete(&format!("{SERVICES}/db")).await.expect(200);
+    admin.until_code(&format!("{ENDPOINTS}/db"), 404).await;
+    admin.get(&format!("{ENDPOINTS}/early")).await.expect(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_endpoints_of_a_service_are_updated_while_it_waits_for_a_finalizer() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let service = json!({"metadata": {"name": "web", "finalizers": ["example.com/hold"]},
+        "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+    admin.post(SERVICES, &service).await.expect(201);
+    wait_for(&admin, SLICES, |event| event["object"]["metadata"]["generateName"] == "web-").await;
+    let path = format!("{SERVICES}/web");
+    admin.delete(&path).await.expect(200);
+    admin.merge(&path, &json!({"metadata": {"labels": {"team": "a"}}})).await.expect(200);
+    for path in [ENDPOINTS, SLICES] {
+        let updated =
+            wait_for(&admin, path, |event| event["object"]["metadata"]["labels"]["team"] == "a").await;
+        assert!(!updated.is_null(), "{path}");
+    }
     cluster.stop().await;
 }

@@ -1,8 +1,10 @@
 //! EndpointSlice mirroring: creates slices for manually managed Endpoints, for Services without a selector.
 
-use super::{MANAGER_LABEL, SERVICE_LABEL, apply, from_slices, plan::Edit};
+use super::{
+    MANAGER_LABEL, SERVICE_LABEL, apply, from_slices,
+    plan::{Edit, without_creations},
+};
 use crate::{
-    backends,
     caches::{BY_SERVICE, service_key},
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
@@ -22,6 +24,12 @@ const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Annotation of Endpoints that are only used as a lock for leader election (obsolete).
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
+/// Annotations that apply only to the Endpoints themselves.
+const NOT_MIRRORED: [&str; 3] = [
+    "endpoints.kubernetes.io/last-change-trigger-time",
+    "kubectl.kubernetes.io/last-applied-configuration",
+    api::annotations::DELETE_PROTECTION,
+];
 /// Maximum number of addresses mirrored per subset.
 const MAX_ADDRESSES: usize = 1000;
 
@@ -47,7 +55,9 @@ impl Controller for EndpointSliceMirroringController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let service = caches.services.get(&key.namespace, &key.name);
-        let has_no_selector = service.is_some_and(|service| backends::selector(&service).is_none());
+        let has_no_selector = service.is_some_and(|service| {
+            service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).is_none_or(BTreeMap::is_empty)
+        });
         let endpoints =
             caches.endpoints.get(&key.namespace, &key.name).filter(|e| has_no_selector && is_mirrored(e));
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
@@ -60,7 +70,6 @@ impl Controller for EndpointSliceMirroringController {
 fn is_mirrored(endpoints: &Endpoints) -> bool {
     labels(&endpoints.metadata).get(SKIP_LABEL).is_none_or(|skip| skip != "true")
         && annotation(&endpoints.metadata, LEADER_ANNOTATION).is_none()
-        && endpoints.metadata.deletion_timestamp.is_none()
 }
 
 /// Plans one slice for each subset and address family; existing slices are reused in order.
@@ -74,22 +83,25 @@ fn plan(endpoints: Option<&Endpoints>, slices: &[Arc<EndpointSlice>]) -> Vec<Edi
             continue;
         };
         let found = free.remove(at);
-        let same = (&found.endpoints, &found.ports) == (&slice.endpoints, &slice.ports)
-            && found.metadata.labels == slice.metadata.labels;
-        if !same {
-            slice.metadata = ObjectMeta { labels: slice.metadata.labels, ..found.metadata.clone() };
+        let ObjectMeta { labels, annotations, owner_references, .. } = slice.metadata;
+        slice.metadata = ObjectMeta { labels, annotations, owner_references, ..found.metadata.clone() };
+        if slice != *found {
             edits.push(Edit::Update(slice));
         }
     }
     edits.extend(free.into_iter().map(Edit::Delete));
-    edits
+    let is_deleting = endpoints.is_some_and(|endpoints| endpoints.metadata.deletion_timestamp.is_some());
+    if is_deleting { without_creations(edits) } else { edits }
 }
 
 fn mirrored_slices(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut labels = labels(&endpoints.metadata).clone();
     labels.insert(SERVICE_LABEL.into(), name(&endpoints.metadata).into());
     labels.insert(MANAGER_LABEL.into(), MANAGER.into());
+    let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
+    annotations.retain(|key, _| !NOT_MIRRORED.contains(&key.as_str()));
     let metadata = ObjectMeta {
+        annotations: Some(annotations).filter(|all| !all.is_empty()),
         generate_name: Some(format!("{}-", name(&endpoints.metadata))),
         namespace: Some(namespace(&endpoints.metadata).into()),
         labels: Some(labels),
@@ -182,5 +194,19 @@ mod tests {
             .collect();
         assert_eq!(plan(Some(&endpoints), &stored), []);
         assert_eq!(plan(None, &stored[..1]), [Edit::Delete(stored[0].clone())]);
+    }
+
+    #[test]
+    fn a_slice_follows_the_annotations_and_the_uid_of_its_endpoints() {
+        let endpoints = |metadata: serde_json::Value| -> Endpoints {
+            object(json!({ "metadata": metadata, "subsets": [{ "addresses": [{ "ip": "192.0.2.1" }] }] }))
+        };
+        let old = mirrored_slices(&endpoints(json!({ "name": "db", "uid": "old" }))).remove(0);
+        let annotations = json!({ "note": "a", "kubectl.kubernetes.io/last-applied-configuration": "{}" });
+        let new = endpoints(json!({ "name": "db", "uid": "new", "annotations": annotations }));
+        let edits = plan(Some(&new), &[Arc::new(old)]);
+        let [Edit::Update(slice)] = edits.as_slice() else { panic!("{edits:?}") };
+        assert_eq!(json!(slice.metadata.annotations), json!({ "note": "a" }));
+        assert_eq!(slice.metadata.owner_references, Some(vec![owner_reference(&new)]));
     }
 }

@@ -107,8 +107,7 @@ impl Controller for EndpointSliceController {
         let caches = &self.context.caches;
         // The slices of a deleted Service are garbage-collected, as it owns them.
         let Some(service) = caches.services.get(&key.namespace, &key.name) else { return Ok(None) };
-        let Some(selector) = selector(&service).filter(|_| service.metadata.deletion_timestamp.is_none())
-        else {
+        let Some(selector) = selector(&service) else {
             return Ok(None);
         };
         let mut pods = selectable(&caches.pods, &key.namespace, &selector);
@@ -121,7 +120,7 @@ impl Controller for EndpointSliceController {
         let sizes = zones::is_automatic(&service).then(|| zones::zone_sizes(&caches.nodes.list()));
         let edits = plan(&service, &pods, &slices, sizes.as_ref(), &|node| {
             let node = caches.nodes.get("", node)?;
-            labels(&node.metadata).get(zones::ZONE_LABEL).cloned()
+            labels(&node.metadata).get(zones::ZONE_LABEL).filter(|zone| !zone.is_empty()).cloned()
         });
         apply(&self.context, &key.namespace, edits).await?;
         Ok(None)

@@ -82,9 +82,32 @@ pub(crate) fn plan(
         edits.extend(distribute(service, &group, endpoints, matching));
     }
     edits.extend(free.into_iter().filter(|s| s.metadata.deletion_timestamp.is_none()).map(Edit::Delete));
+    if service.metadata.deletion_timestamp.is_some() {
+        edits = without_creations(edits);
+    }
     // Proxies must get the new pods before they lose the old ones.
     edits.sort_by_key(|edit| !adds_ready_endpoint(edit, slices));
     edits
+}
+
+/// Returns the edits for an owner that is being deleted. A new slice would delay its foreground deletion, so it can only take
+/// the place of an obsolete one.
+pub(super) fn without_creations(edits: Vec<Edit>) -> Vec<Edit> {
+    let (creations, mut others): (Vec<_>, Vec<_>) =
+        edits.into_iter().partition(|edit| matches!(edit, Edit::Create(_)));
+    for creation in creations {
+        let Edit::Create(new) = creation else { continue };
+        for edit in &mut others {
+            if let Edit::Delete(old) = edit
+                && old.address_type == new.address_type
+            {
+                let metadata = old.metadata.clone();
+                *edit = Edit::Update(EndpointSlice { metadata, ..new });
+                break;
+            }
+        }
+    }
+    others
 }
 
 fn adds_ready_endpoint(edit: &Edit, slices: &[Arc<EndpointSlice>]) -> bool {
@@ -175,7 +198,9 @@ fn with_endpoints(
     let mut slice = slice;
     slice.address_type.clone_from(family);
     slice.metadata.labels = Some(slice_labels(service));
-    if !slice.metadata.owner_references.iter().flatten().any(|o| o.uid == uid(&service.metadata)) {
+    if service.metadata.deletion_timestamp.is_none()
+        && !slice.metadata.owner_references.iter().flatten().any(|o| o.uid == uid(&service.metadata))
+    {
         slice.metadata.owner_references = Some(vec![owner_reference(service)]);
     }
     let had = slice.endpoints.take();

@@ -205,3 +205,23 @@ fn a_new_pod_is_written_before_an_old_one_leaves_another_slice() {
     let edits = decide(&service, &pods, &slices);
     assert!(matches!(edits[..], [Edit::Create(_), Edit::Update(_)]), "{edits:?}");
 }
+
+#[test]
+fn a_pod_without_the_named_port_is_listed_without_ports() {
+    let pods = [pod("a", json!({ "ip": "10.244.0.1" }))];
+    let slice = stored(&decide(&service(json!({})), &pods, &[])[0], "web-1");
+    assert_eq!(slice.endpoints.iter().flatten().count(), 1);
+    assert_eq!(slice.ports, Some(Vec::new()));
+}
+
+#[test]
+fn a_service_that_is_being_deleted_reuses_its_slices_and_gets_no_new_ones() {
+    let mut service = service(json!({}));
+    let empty = stored(&decide(&service, &[], &[])[0], "web-1");
+    service.metadata.deletion_timestamp = object(json!(crate::testing::START));
+    let pods = [backend("a", "10.244.0.1", 8080, json!({}))];
+    assert_eq!(decide(&service, &pods, &[]), []);
+    let edits = decide(&service, &pods, &[empty]);
+    let [Edit::Update(slice)] = edits.as_slice() else { panic!("{edits:?}") };
+    assert_eq!((name(&slice.metadata), slice.endpoints.iter().flatten().count()), ("web-1", 1));
+}

@@ -173,6 +173,52 @@ impl Deleted {
         }
         Ok(())
     }
+
+    /// Adds the manual Endpoints of the Services that were deleted at the revision `since` or later. They have no owner reference,
+    /// so only the cascade of a namespace has them. Returns warnings.
+    pub(crate) async fn add_endpoints(
+        &mut self,
+        cluster: &Cluster,
+        since: u64,
+    ) -> Result<Vec<String>, Status> {
+        let mut warnings = Vec::new();
+        for name in self.missing_endpoints() {
+            match cluster.history(&name).await {
+                Ok(history) => {
+                    let Some(entry) = next_deletion(&history, since) else { continue };
+                    match text(entry, "unreadable") {
+                        "" => self.add_entry(name, entry["before"].clone(), entry),
+                        reason => self.add_unreadable(&name, reason),
+                    }
+                }
+                Err(status) if status.code == 403 => {
+                    warnings.push(format!("You may not read {name}. If it existed, it is not restored."));
+                }
+                Err(status) => return Err(status),
+            }
+        }
+        Ok(warnings)
+    }
+
+    fn missing_endpoints(&self) -> Vec<ObjectName> {
+        if self.root().name.is_namespace() {
+            return Vec::new();
+        }
+        self.objects
+            .iter()
+            .filter(|one| one.name.is_core("services") && members(&one.old, "spec.selector").next().is_none())
+            .map(|one| ObjectName::core("endpoints", &one.name.namespace, &one.name.name))
+            .filter(|name| self.objects.iter().all(|one| one.name != *name))
+            .collect()
+    }
+}
+
+/// Returns the deletion of the object that existed at the revision `since`.
+fn next_deletion(history: &Value, since: u64) -> Option<&Value> {
+    let next = items(history, "items")
+        .iter()
+        .rfind(|entry| revision(entry) > since && text(entry, "verb") != "update");
+    next.filter(|entry| text(entry, "verb") == "delete")
 }
 
 /// Returns by resource the number of objects that a namespace or definition had at its deletion, and that its cascade lacks.
@@ -203,5 +249,20 @@ mod tests {
             json!([{ "group": "apps", "resource": "deployments" }, { "group": "", "resource": "secrets" }]);
         let cascade = json!({ "items": items, "withheld": { "services": 1 } });
         assert_eq!(unrecorded(&entry, &cascade), [("secrets", 2)]);
+    }
+
+    #[test]
+    fn a_service_without_a_selector_gets_the_endpoints_that_it_had() {
+        let name = ObjectName::core("services", "shop", "db");
+        for (spec, expected) in [(json!({}), 1), (json!({ "selector": { "app": "db" } }), 0)] {
+            assert_eq!(
+                Deleted::from_version(&name, json!({ "spec": spec })).missing_endpoints().len(),
+                expected
+            );
+        }
+        let entry = |revision: u64, verb: &str| json!({ "revision": revision, "verb": verb });
+        let history = json!({ "items": [entry(8, "delete"), entry(6, "create"), entry(4, "delete"), entry(2, "update")] });
+        let found = [1, 5, 7, 9].map(|since| next_deletion(&history, since).map(revision));
+        assert_eq!(found, [Some(4), None, Some(8), None]);
     }
 }

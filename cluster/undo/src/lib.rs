@@ -164,7 +164,9 @@ async fn from_history(
         }
         None => {
             outcome.warnings.extend(select::other_deletions(entries, at));
-            Deleted::read(cluster, object, &entries[at]).await?
+            let mut deleted = Deleted::read(cluster, object, &entries[at]).await?;
+            outcome.warnings.extend(deleted.add_endpoints(cluster, revision(&entries[at])).await?);
+            deleted
         }
     };
     Ok(Work::Restore(restore::plan(cluster, &deleted, request, outcome).await?))

@@ -68,3 +68,22 @@ async fn the_endpoints_of_a_service_are_updated_while_it_waits_for_a_finalizer()
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn foreground_deletion_takes_dependents_that_do_not_block_it() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let owner = json!({"metadata": {"name": "owner", "finalizers": ["example.com/hold"]}});
+    let owner = admin.post(MAPS, &owner).await.expect(201);
+    let owner =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner["metadata"]["uid"]});
+    admin
+        .post(MAPS, &json!({"metadata": {"name": "dependent", "ownerReferences": [owner]}}))
+        .await
+        .expect(201);
+    admin.delete(&format!("{MAPS}/owner?propagationPolicy=Foreground")).await.expect(200);
+    let _controllers = cluster.start_controllers();
+    admin.until_code(&format!("{MAPS}/dependent"), 404).await;
+    cluster.stop().await;
+}

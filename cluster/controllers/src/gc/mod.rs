@@ -111,9 +111,39 @@ impl Collector {
     /// Reconciles one object.
     async fn reconcile(&self, uid: &str) -> Result<(), kube::Error> {
         let releases_owners = self.releases_owners.load(Relaxed);
+        let Some((item, action)) = self.decide(uid).await? else { return Ok(()) };
+        match &action {
+            Action::Orphan(_) | Action::FinishForeground(_) if !releases_owners => {
+                self.queue.add_after(item.uid, RELEASE_RETRY);
+                return Ok(());
+            }
+            // Without its finalizer the owner counts as present again, so the dependents cannot wait in the queue.
+            Action::FinishForeground(dependents) => {
+                for uid in dependents {
+                    if let Err(error) = self.reconcile_dependent(uid).await {
+                        tracing::debug!(%uid, error = error_message(&error), "deletion of a dependent failed, retrying");
+                        self.queue.retry(uid.clone());
+                    }
+                }
+            }
+            _ => {}
+        }
+        self.act(&item, action).await
+    }
+
+    /// Reconciles an object out of its turn, unless it is being deleted.
+    async fn reconcile_dependent(&self, uid: &str) -> Result<(), kube::Error> {
+        match self.decide(uid).await? {
+            Some((item, action)) if !item.deleting => self.act(&item, action).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns an object and its action; `None` if the graph does not have it.
+    async fn decide(&self, uid: &str) -> Result<Option<(Item, Action)>, kube::Error> {
         let (item, dependents) = {
             let graph = self.graph.lock();
-            let Some(item) = graph.get(uid).cloned() else { return Ok(()) };
+            let Some(item) = graph.get(uid).cloned() else { return Ok(None) };
             let dependents: Vec<Item> = graph.dependents(uid).cloned().collect();
             (item, dependents)
         };
@@ -123,13 +153,8 @@ impl Collector {
                 owners.push((owner.clone(), self.owner_state(&item, owner).await?));
             }
         }
-        match plan(&item, &owners, &dependents) {
-            Action::Orphan(_) | Action::FinishForeground if !releases_owners => {
-                self.queue.add_after(item.uid, RELEASE_RETRY);
-                Ok(())
-            }
-            action => self.act(&item, action).await,
-        }
+        let action = plan(&item, &owners, &dependents);
+        Ok(Some((item, action)))
     }
 
     /// Returns the state of an owner; requests it from the API if the graph does not have it.
@@ -194,7 +219,7 @@ impl Collector {
                 }
                 self.remove_finalizer(item, graph::ORPHAN).await?;
             }
-            Action::FinishForeground => self.remove_finalizer(item, graph::FOREGROUND).await?,
+            Action::FinishForeground(_) => self.remove_finalizer(item, graph::FOREGROUND).await?,
             Action::Unblock(foreground) => {
                 self.unblock(item).await?;
                 self.delete(item, foreground).await?;
@@ -209,6 +234,7 @@ impl Collector {
     async fn delete(&self, item: &Item, policy: PropagationPolicy) -> Result<(), kube::Error> {
         let api = self.api(item);
         let now = self.slow.limit(&item.resource, api.get_metadata_opt(&item.name)).await?;
+        let now = now.filter(|now| now.metadata.deletion_timestamp.is_none());
         let Some(now) = now.filter(|now| item.has_owners_of(&now.metadata)) else { return Ok(()) };
         let preconditions =
             Preconditions { uid: Some(item.uid.clone()), resource_version: now.metadata.resource_version };

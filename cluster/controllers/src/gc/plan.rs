@@ -31,8 +31,8 @@ pub(crate) enum Action {
     RemoveOwners(Vec<String>),
     /// Orphan these dependents, then release the object.
     Orphan(Vec<Item>),
-    /// Its dependents were deleted: remove the finalizer of foreground deletion.
-    FinishForeground,
+    /// No dependent blocks it: reconcile these remaining ones once, then remove the finalizer of foreground deletion.
+    FinishForeground(Vec<String>),
     /// The object and its owners wait for each other (a cycle): stop it from blocking them, then delete it.
     Unblock(PropagationPolicy),
     Delete(PropagationPolicy),
@@ -82,7 +82,8 @@ fn plan_deleting(item: &Item, dependents: &[Item]) -> Action {
         dependent.owners.iter().any(|o| o.uid == item.uid && o.block_owner_deletion == Some(true))
     };
     if !dependents.iter().any(|dependent| blocks(&dependent)) {
-        return Action::FinishForeground;
+        let remaining = dependents.iter().filter(|d| !d.deleting);
+        return Action::FinishForeground(remaining.map(|d| d.uid.clone()).collect());
     }
     let remaining = dependents.iter().filter(|d| !(d.deleting && d.foreground));
     Action::Reconcile(remaining.map(|d| d.uid.clone()).collect())
@@ -154,8 +155,11 @@ mod tests {
         let mut loose = item("z", &["x"]);
         loose.owners[0].block_owner_deletion = None;
         assert_eq!(plan(&deleting, &[], std::slice::from_ref(&dependent)), Action::Nothing);
-        assert_eq!(plan(&foreground, &[], &[]), Action::FinishForeground);
-        assert_eq!(plan(&foreground, &[], std::slice::from_ref(&loose)), Action::FinishForeground);
+        assert_eq!(plan(&foreground, &[], &[]), Action::FinishForeground(Vec::new()));
+        assert_eq!(
+            plan(&foreground, &[], std::slice::from_ref(&loose)),
+            Action::FinishForeground(vec!["z".into()])
+        );
         let both = [dependent.clone(), loose];
         assert_eq!(plan(&foreground, &[], &both), Action::Reconcile(vec!["y".into(), "z".into()]));
         assert_eq!(plan(&orphan, &[], std::slice::from_ref(&dependent)), Action::Orphan(vec![dependent]));

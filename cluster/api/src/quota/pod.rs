@@ -56,12 +56,13 @@ pub(super) fn unspecified(limited: &[&str], pod: &Value) -> Option<String> {
         if !matches!(resource, "cpu" | "memory") {
             continue;
         }
-        let containers: Vec<&str> = items(pod, "spec.containers")
+        let mut containers: Vec<&str> = items(pod, "spec.containers")
             .iter()
             .chain(items(pod, "spec.initContainers"))
             .filter(|container| container["resources"][kind][resource].is_null())
             .map(|container| text(container, "name"))
             .collect();
+        containers.sort_unstable();
         if !containers.is_empty() {
             missing.push(format!("{name} for: {}", containers.join(",")));
         }

@@ -18,7 +18,8 @@ use api::{
 };
 use client::{Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceRequirements};
 use kube::Api;
 use parking_lot::Mutex;
 use pod_usage::PodUsage;
@@ -80,17 +81,26 @@ fn in_namespace<K: Cacheable>(
     })
 }
 
-/// Status changes are irrelevant, except the end of the pod and the claim for its extended resources.
+/// Status changes are irrelevant, except the end of the pod or of a resize, and the claim for its extended resources.
 fn changes_pod_usage(change: &Change<Pod>) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
             old.metadata.uid != new.metadata.uid
                 || old.metadata.generation != new.metadata.generation
+                || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp
+                || !actual_resources(old).eq(actual_resources(new))
                 || is_terminal(old) != is_terminal(new)
                 || claim_status(old) != claim_status(new)
         }
         _ => true,
     }
+}
+
+fn actual_resources(pod: &Pod) -> impl Iterator<Item = &ResourceRequirements> {
+    pod.status.iter().flat_map(|status| {
+        let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+        containers.filter_map(|container| container.resources.as_ref()).chain(&status.resources)
+    })
 }
 
 struct ResourceQuotaController {
@@ -112,12 +122,15 @@ impl Controller for ResourceQuotaController {
         let current = value(&*quota);
         let mut resources = counted(&current);
         let mut used = Vec::new();
-        if resources.remove(&(String::new(), "pods".to_owned())) {
+        let until_expiry = if resources.remove(&(String::new(), "pods".to_owned())) {
             catch_up(&self.context.caches.pods, &quota).await;
-            used.push(self.pod_usage.used(key, &current));
+            let (of_pods, until_expiry) = self.pod_usage.used(key, &current, Timestamp::now());
+            used.push(of_pods);
+            until_expiry
         } else {
             self.pod_usage.forget(key);
-        }
+            None
+        };
         let hard = amounts(&current["spec"]["hard"]);
         let mut unknown = Vec::new();
         for (group, plural) in resources {
@@ -134,7 +147,7 @@ impl Controller for ResourceQuotaController {
             let api: Api<ResourceQuota> = api_in(&self.context.client, &key.namespace);
             update_status(&api, &self.context.caches.quotas, &next).await?;
         }
-        Ok((!unknown.is_empty()).then_some(FIRST_LIST_TIMEOUT))
+        Ok(if unknown.is_empty() { until_expiry } else { Some(FIRST_LIST_TIMEOUT) })
     }
 }
 
@@ -373,5 +386,19 @@ mod tests {
         assert_eq!(plan(&quota, &[], &["pods"]).unwrap()["used"]["pods"], quota["status"]["used"]["pods"]);
         quota["spec"]["hard"]["pods"] = "6".into();
         assert_eq!(plan(&quota, &contents, &[]).unwrap()["hard"]["pods"], "6");
+    }
+
+    #[test]
+    fn the_end_of_a_resize_changes_the_usage() {
+        let pod = |cpu: &str| -> Option<Arc<Pod>> {
+            let pod =
+                serde_json::json!({"metadata": {}, "status": {"resources": {"requests": {"cpu": cpu}}}});
+            Some(Arc::new(crate::testing::object(pod)))
+        };
+        for (cpu, expected) in [("2", false), ("1", true)] {
+            let change =
+                Change { key: ObjectKey::new("ns", "a"), old: pod("2"), new: pod(cpu), stored: None };
+            assert_eq!(changes_pod_usage(&change), expected);
+        }
     }
 }

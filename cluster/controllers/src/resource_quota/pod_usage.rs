@@ -7,14 +7,17 @@ use api::{
     amounts::{Amounts, amounts},
     quantity::Quantity,
     quota::{GroupResource, counts, usage},
+    value::{int, text},
 };
 use client::{Cache, Changes, ObjectKey};
 use futures::{FutureExt, StreamExt};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 pub(super) struct PodUsage {
@@ -39,6 +42,8 @@ struct Total {
     sum: Amounts,
     /// Share of each pod, in the order of `sum`.
     shares: HashMap<Arc<str>, Vec<Quantity>>,
+    /// Terminating pods that still use resources, each with its [`expiry`].
+    expiries: HashMap<Arc<str>, Timestamp>,
 }
 
 impl PodUsage {
@@ -57,25 +62,28 @@ impl PodUsage {
         }
     }
 
-    /// Returns the usage of all pods that the cache has now. Calls for the same quota must not overlap.
-    pub fn used(&self, key: &ObjectKey, quota: &Value) -> Amounts {
+    /// Returns the usage of all pods that the cache has now, and the time until that of a terminating one expires.
+    /// Calls for the same quota must not overlap.
+    pub fn used(&self, key: &ObjectKey, quota: &Value, now: Timestamp) -> (Amounts, Option<Duration>) {
         self.record_changes();
         let changed = {
             let names = &mut self.changed.lock().names;
             names.entry(key.namespace.clone()).or_default().insert(key.name.clone(), PodNames::new())
         };
         let known = self.totals.lock().remove(key).filter(|total| total.spec == quota["spec"]);
-        let (mut total, changed) = known.zip(changed).unwrap_or_else(|| {
+        let (mut total, mut changed) = known.zip(changed).unwrap_or_else(|| {
             let all = self.pods.list_in(&key.namespace);
             (Total::new(quota), all.iter().map(|pod| ObjectKey::from_object(&**pod).name).collect())
         });
+        changed.extend(total.expiries.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.clone()));
         for name in changed {
             let pod = self.pods.get(&key.namespace, &name).map(|pod| value(&*pod));
-            total.set(name, pod.as_ref(), quota);
+            total.set(name, pod.as_ref(), quota, now);
         }
         let used = total.sum.clone();
+        let again_after = total.expiries.values().min().map(|at| at.duration_since(now).unsigned_abs());
         self.totals.lock().insert(key.clone(), total);
-        used
+        (used, again_after)
     }
 
     /// Drops the total of a quota that is deleted or limits no pods.
@@ -94,25 +102,45 @@ impl PodUsage {
 impl Total {
     fn new(quota: &Value) -> Self {
         let sum = amounts(&quota["spec"]["hard"]).into_keys().map(|name| (name, Quantity::default()));
-        Self { spec: quota["spec"].clone(), sum: sum.collect(), shares: HashMap::new() }
+        Self {
+            spec: quota["spec"].clone(),
+            sum: sum.collect(),
+            shares: HashMap::new(),
+            expiries: HashMap::new(),
+        }
     }
 
     /// Replaces the share of a pod; `None` for a deleted one.
-    fn set(&mut self, name: Arc<str>, pod: Option<&Value>, quota: &Value) {
+    fn set(&mut self, name: Arc<str>, pod: Option<&Value>, quota: &Value, now: Timestamp) {
+        self.expiries.remove(&name);
         for (sum, old) in self.sum.values_mut().zip(self.shares.remove(&name).unwrap_or_default()) {
             *sum = sum.minus(&old);
         }
         let of = GroupResource::new("", "pods");
-        let Some(used) = pod.filter(|pod| counts(quota, of, pod)).map(|pod| usage(of, pod)) else { return };
+        let Some(pod) = pod.filter(|pod| counts(quota, of, pod)) else { return };
+        let mut used = usage(of, pod);
+        match expiry(pod) {
+            Some(at) if at <= now => used.retain(|resource, _| *resource == of.count_name()),
+            Some(at) => _ = self.expiries.insert(name.clone(), at),
+            None => {}
+        }
         let share: Vec<_> = self.sum.keys().map(|own| used.get(own).copied().unwrap_or_default()).collect();
         self.sum.values_mut().zip(&share).for_each(|(sum, new)| *sum = sum.plus(new));
         self.shares.insert(name, share);
     }
 }
 
+/// Returns the time from which a terminating pod counts only as an object: one grace period after its deadline. Its node may be
+/// lost, and its replacement needs the quota.
+fn expiry(pod: &Value) -> Option<Timestamp> {
+    let grace_period = SignedDuration::from_secs(int(pod, "metadata.deletionGracePeriodSeconds")?);
+    text(pod, "metadata.deletionTimestamp").parse::<Timestamp>().ok()?.checked_add(grace_period).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{START, at};
     use api::amounts::written;
     use api::json::json;
 
@@ -136,8 +164,20 @@ mod tests {
             ("b", None, "1", "250m"),
             ("a", pod("250m", "Succeeded", None), "0", "0"),
         ] {
-            total.set(name.into(), pod.as_ref(), &quota);
+            total.set(name.into(), pod.as_ref(), &quota, at(0));
             assert_eq!(written(&total.sum), json!({"pods": pods, "cpu": cpu}), "{name} {pod:?}");
+        }
+    }
+
+    #[test]
+    fn a_pod_that_stays_terminating_counts_only_as_an_object() {
+        let quota = json!({"spec": {"hard": {"pods": "5", "count/pods": "5"}}});
+        let pod = json!({"metadata": {"deletionTimestamp": START, "deletionGracePeriodSeconds": 30}});
+        let mut total = Total::new(&quota);
+        for (seconds, pods, expires) in [(29, "1", Some(at(30))), (30, "0", None)] {
+            total.set("a".into(), Some(&pod), &quota, at(seconds));
+            assert_eq!(written(&total.sum), json!({"pods": pods, "count/pods": "1"}));
+            assert_eq!(total.expiries.get("a").copied(), expires);
         }
     }
 }

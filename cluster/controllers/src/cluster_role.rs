@@ -54,9 +54,11 @@ fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>>
     for selector in selectors.iter().filter_map(selector) {
         for part in all.iter().filter(|part| part.metadata.name != role.metadata.name) {
             if selector.matches_labels(labels(&part.metadata)) {
-                let new: Vec<_> =
-                    part.rules.iter().flatten().filter(|rule| !rules.contains(rule)).cloned().collect();
-                rules.extend(new);
+                for rule in part.rules.iter().flatten() {
+                    if !rules.contains(rule) {
+                        rules.push(rule.clone());
+                    }
+                }
             }
         }
     }
@@ -90,5 +92,17 @@ mod tests {
         );
         assert_eq!(plan(&ClusterRole { rules: Some(rules), ..aggregated }, &all), None);
         assert_eq!(plan(&all[0], &all), None);
+    }
+
+    #[test]
+    fn a_rule_that_one_role_repeats_is_aggregated_once() {
+        let role = |value: serde_json::Value| -> ClusterRole { crate::testing::object(value) };
+        let all = role(
+            json!({ "metadata": { "name": "all" }, "aggregationRule": { "clusterRoleSelectors": [{}] } }),
+        );
+        let part = role(
+            json!({ "metadata": { "name": "a" }, "rules": [{ "verbs": ["get"] }, { "verbs": ["get"] }] }),
+        );
+        assert_eq!(plan(&all, &[Arc::new(part)]).unwrap().len(), 1);
     }
 }

@@ -237,11 +237,14 @@ fn plan(namespace: &Namespace, content: &Content, now: Timestamp) -> Option<Name
     let list = |of: &BTreeMap<String, usize>, text: &dyn Fn(&String, &usize) -> String| {
         of.iter().map(|(name, count)| text(name, count)).collect::<Vec<_>>().join(", ")
     };
-    let remain =
-        list(&content.remaining, &|resource, count| format!("{resource} has {count} resource instances"));
+    let remain = list(&content.remaining, &|resource, count| {
+        // Kubernetes also writes the dot before the empty name of the core group.
+        let dot = if resource.contains('.') { "" } else { "." };
+        format!("{resource}{dot} has {count} resource instances")
+    });
     let held =
         list(&content.finalizers, &|finalizer, count| format!("{finalizer} in {count} resource instances"));
-    let failures = content.failures.join("; ");
+    let failures = content.failures.join(", ");
     let problem = |text: String, prefix: &str| (!text.is_empty()).then(|| format!("{prefix}{text}"));
     let conditions = [
         (
@@ -256,7 +259,10 @@ fn plan(namespace: &Namespace, content: &Content, now: Timestamp) -> Option<Name
         ),
         (
             "NamespaceDeletionContentFailure",
-            problem(failures, "Failed to delete all resource types: "),
+            problem(
+                failures,
+                &format!("Failed to delete all resource types, {} remaining: ", content.failures.len()),
+            ),
             (
                 "ContentDeletionFailed",
                 "ContentDeleted",
@@ -337,7 +343,7 @@ mod tests {
             [
                 (
                     "NamespaceContentRemaining",
-                    "Some resources are remaining: pods has 2 resource instances, widgets.example.com has 1 resource instances"
+                    "Some resources are remaining: pods. has 2 resource instances, widgets.example.com has 1 resource instances"
                 ),
                 (
                     "NamespaceFinalizersRemaining",

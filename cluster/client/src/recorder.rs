@@ -135,7 +135,7 @@ impl Recorder {
 /// Fields that must be equal for two events to be counted as one.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct EventKey {
-    object: (Option<String>, Option<String>, Option<String>, Option<String>),
+    object: [Option<String>; 5],
     kind: EventType,
     reason: String,
     message: String,
@@ -284,7 +284,7 @@ impl Writer {
 fn event_key(event: &PendingEvent) -> EventKey {
     let object = event.object.clone();
     EventKey {
-        object: (object.kind, object.namespace, object.name, object.uid.or(object.field_path)),
+        object: [object.kind, object.namespace, object.name, object.uid, object.field_path],
         kind: event.kind,
         reason: event.reason.clone(),
         message: event.message.clone(),
@@ -385,5 +385,16 @@ mod tests {
         let expected = [("a", "Pulled", 1, 3, 2), ("b", "Pulled", 2, 2, 1), ("a", "Started", 4, 4, 1)]
             .map(|(pod, reason, first, last, count)| (pod.to_owned(), reason.to_owned(), first, last, count));
         assert_eq!(counted, expected);
+    }
+
+    #[test]
+    fn events_of_different_containers_are_counted_separately() {
+        let events = ["a", "b"].map(|container| {
+            let mut event = event("pod", "Unhealthy", 1);
+            event.object.uid = Some("u".into());
+            event.object.field_path = Some(format!("spec.containers{{{container}}}"));
+            event
+        });
+        assert_eq!(count_duplicates(events.into()).len(), 2);
     }
 }

@@ -8,10 +8,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 const BLOCK: usize = 32 * 1024;
 /// A background process of the command may keep its output open. Longest time to wait for it.
 const DRAIN: Duration = Duration::from_secs(2);
+/// More than a pipe and the shim hold when a command ends, in bytes. Later output is that of a background process.
+const MAX_BUFFERED: usize = 2 << 20;
 
 /// Streams that the client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,20 +79,17 @@ pub async fn run(
             }
         }
     };
-    let stdout = tokio::spawn(copy_output(session.stdout.take(), out.clone(), Output::Stdout));
-    let stderr = tokio::spawn(copy_output(session.stderr.take(), out.clone(), Output::Stderr));
+    let ended = CancellationToken::new();
+    let stdout = tokio::spawn(copy_output(session.stdout.take(), out.clone(), Output::Stdout, ended.clone()));
+    let stderr = tokio::spawn(copy_output(session.stderr.take(), out.clone(), Output::Stderr, ended.clone()));
     let work = async {
         let code = tokio::select! {
             code = session.wait() => code,
             Ok(()) = on_input_end => Ok(0),
         };
-        let drained = async {
-            // A task that panicked has no more output.
-            let _ = stdout.await;
-            let _ = stderr.await;
-        };
-        // The time limit is intended: output that is still open is not held by the command itself.
-        let _ = tokio::time::timeout(DRAIN, drained).await;
+        ended.cancel();
+        // A task that panicked has no more output.
+        let _ = tokio::join!(stdout, stderr);
         code
     };
     let inputs = async {
@@ -116,21 +117,31 @@ async fn copy_input(writer: Option<runtime::handle::Writer>, mut stdin: mpsc::Re
     let _ = writer.shutdown().await;
 }
 
+/// Copies one stream to its end. After `ended`, the wait for further output is limited, but never the wait for the client.
 async fn copy_output<R: AsyncRead + Unpin>(
     reader: Option<R>,
     out: mpsc::Sender<Output>,
     wrap: fn(Bytes) -> Output,
+    ended: CancellationToken,
 ) {
     let Some(mut reader) = reader else { return };
     let mut block = vec![0u8; BLOCK];
-    loop {
-        match reader.read(&mut block).await {
-            Ok(n) if n > 0 => {
-                if out.send(wrap(Bytes::copy_from_slice(&block[..n]))).await.is_err() {
-                    return;
-                }
-            }
-            _ => return,
+    while let Some(read) = ended.run_until_cancelled(reader.read(&mut block)).await {
+        let Ok(count @ 1..) = read else { return };
+        if out.send(wrap(Bytes::copy_from_slice(&block[..count]))).await.is_err() {
+            return;
+        }
+    }
+    let ended_at = Instant::now();
+    let mut wait_left = DRAIN;
+    let mut copied = 0;
+    while copied < MAX_BUFFERED || ended_at.elapsed() < DRAIN {
+        let before = Instant::now();
+        let Ok(Ok(count @ 1..)) = timeout(wait_left, reader.read(&mut block)).await else { return };
+        wait_left = wait_left.saturating_sub(before.elapsed());
+        copied += count;
+        if out.send(wrap(Bytes::copy_from_slice(&block[..count]))).await.is_err() {
+            return;
         }
     }
 }
@@ -172,5 +183,27 @@ mod tests {
         assert_eq!(failed["details"]["causes"][0], json!({"reason": "ExitCode", "message": "3"}));
         let size: Size = serde_json::from_str(r#"{"Width":80,"Height":24}"#).unwrap();
         assert_eq!((size.width, size.height), (80, 24));
+    }
+
+    /// Returns the number of bytes that a slow client receives after the end of the command.
+    async fn received_slowly(output: impl AsyncRead + Unpin + Send + 'static) -> usize {
+        let (out, mut client) = mpsc::channel(1);
+        let ended = CancellationToken::new();
+        ended.cancel();
+        tokio::spawn(copy_output(Some(output), out, Output::Stdout, ended));
+        let mut received = 0;
+        while let Some(Output::Stdout(bytes)) = client.recv().await {
+            received += bytes.len();
+            tokio::time::advance(10 * DRAIN).await;
+        }
+        received
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_client_gets_all_output_and_background_processes_do_not_hold_it() {
+        let (mut still_open, output) = tokio::io::duplex(8 * BLOCK);
+        still_open.write_all(&vec![0; 8 * BLOCK]).await.unwrap();
+        assert_eq!(received_slowly(output).await, 8 * BLOCK);
+        assert_eq!(received_slowly(tokio::io::repeat(0)).await, MAX_BUFFERED);
     }
 }

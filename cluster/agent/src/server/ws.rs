@@ -30,8 +30,8 @@ const RESIZE: u8 = 4;
 /// Channel for close signals in v5: the next byte is the channel that the peer has closed.
 const CLOSE: u8 = 255;
 const BACKLOG: usize = 16;
-/// Time limit for the client's close frame at the end of a session.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for the client's close frame at the end of a session. A slow client first reads the buffered output.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
 

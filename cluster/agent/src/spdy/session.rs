@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -18,6 +19,8 @@ const WRITE_BACKLOG: usize = 64;
 const MAX_STREAMS: usize = 1000;
 /// Longest data frame sent, in bytes.
 const MAX_DATA: usize = 64 * 1024;
+/// Time for the peer to read the buffered output and close the connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const RST_REFUSED: u32 = 3;
 const RST_CANCEL: u32 = 5;
@@ -50,7 +53,7 @@ impl Session {
     where
         I: AsyncRead + AsyncWrite + Send + 'static,
     {
-        let (read, write) = tokio::io::split(io);
+        let (mut read, write) = tokio::io::split(io);
         let (out, out_rx) = mpsc::channel(WRITE_BACKLOG);
         let (incoming_tx, incoming) = mpsc::channel(STREAM_BACKLOG);
         let end = CancellationToken::new();
@@ -60,9 +63,12 @@ impl Session {
         let reader_end = end.clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = reader.run(read) => {}
+                () = reader.run(&mut read) => return,
                 () = reader_end.cancelled() => {}
             }
+            // A ping to a closed socket would reset the connection, and discard the output that is still being sent.
+            let mut discarded = tokio::io::sink();
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, tokio::io::copy(&mut read, &mut discarded)).await;
         });
         Session { incoming, _end: end.drop_guard() }
     }

@@ -140,9 +140,8 @@ fn initialized(state: &PodState, new: &PodStatus, phase: &str, previous: &PodSta
         s.last_state.as_ref().is_some_and(|l| l.terminated.is_some())
             || now.is_some_and(|n| n.running.is_some() || n.terminated.is_some())
     });
-    // An initialized pod stays so while it restarts in place.
-    let before = spec::can_restart_all(&state.pod)
-        && find(previous, "Initialized").is_some_and(|c| c.status == "True");
+    // An initialized pod stays so while its init containers run again.
+    let before = find(previous, "Initialized").is_some_and(|c| c.status == "True");
     if begun || before {
         return Value::is_true();
     }

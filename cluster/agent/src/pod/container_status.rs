@@ -40,7 +40,7 @@ pub fn generate(pod: &PodState, c: &ContainerState) -> ContainerStatus {
     ContainerStatus {
         name: c.name().to_owned(),
         image: c.spec.image.clone().unwrap_or_default(),
-        image_id: c.image_id.clone(),
+        image_id: if c.created { c.image_id.clone() } else { String::new() },
         container_id: (!id.is_empty()).then(|| full_id(&id)),
         ready: c.is_ready(),
         started: (c.role != Role::Ephemeral).then(|| c.started && c.run.instance().is_some()),
@@ -134,7 +134,7 @@ fn is_missing(pod: &PodState, c: &ContainerState) -> bool {
 /// Reason of a container whose start has not failed.
 fn not_started(pod: &PodState) -> &'static str {
     let has_init = pod.containers.iter().any(|c| matches!(c.role, Role::Init | Role::Sidecar));
-    if has_init && !pod.initialized { "PodInitializing" } else { "ContainerCreating" }
+    if has_init { "PodInitializing" } else { "ContainerCreating" }
 }
 
 fn waiting(pod: &PodState, c: &ContainerState, reason: &WaitReason) -> (&'static str, Option<String>) {
@@ -174,8 +174,10 @@ fn mounts(c: &ContainerState) -> Option<Vec<VolumeMountStatus>> {
         name: m.name.clone(),
         mount_path: m.mount_path.clone(),
         read_only: m.read_only,
-        recursive_read_only: (m.read_only == Some(true))
-            .then(|| m.recursive_read_only.clone().unwrap_or_else(|| "Disabled".to_owned())),
+        recursive_read_only: (m.read_only == Some(true)).then(|| match m.recursive_read_only.as_deref() {
+            Some("Enabled" | "IfPossible") => "Enabled".to_owned(),
+            _ => "Disabled".to_owned(),
+        }),
         ..VolumeMountStatus::default()
     };
     Some(mounts.iter().map(status).collect())

@@ -10,7 +10,9 @@ use super::backoff::{RecentAttempts, after};
 use super::effect::Effect;
 use super::input::{ProbeKind, PullFailure, StartFailure};
 use super::spec::{self, Role};
-use super::state::{Instance, PodState, RestartMode, Run, SetupStep, Stage, Terminated, WaitReason};
+use super::state::{
+    ContainerState, Instance, PodState, RestartMode, Run, SetupStep, Stage, Terminated, WaitReason,
+};
 use super::{resize, restart, termination};
 
 /// Time for which `ErrImagePull` is shown before `ImagePullBackOff`.
@@ -103,6 +105,7 @@ fn start_if_due(state: &mut PodState, i: usize, now: Timestamp, fx: &mut Vec<Eff
         }
         restart::schedule(state, i, now, fx);
     }
+    let is_held = waits_for_earlier(state, i);
     let c = &mut state.containers[i];
     let Run::Waiting { reason, until } = &c.run else { return };
     // A new instance may need more than the pod's cgroup allows yet.
@@ -120,11 +123,30 @@ fn start_if_due(state: &mut PodState, i: usize, now: Timestamp, fx: &mut Vec<Eff
         fx.push(Effect::Event { warning: true, reason: "Failed", message, container: Some(i) });
         return;
     }
+    if is_held {
+        return;
+    }
     if matches!(reason, WaitReason::CrashLoop { .. }) {
         c.restarts.advance(now);
     }
     c.run = Run::Pulling;
     fx.push(Effect::EnsureImage { container: i });
+}
+
+/// Containers start one by one, each after the postStart hook of the previous one: service meshes rely on that. A failed
+/// start does not hold the next container. Ephemeral containers never wait, so that a hook that hangs can be debugged.
+fn waits_for_earlier(state: &PodState, i: usize) -> bool {
+    state.containers[i].role != Role::Ephemeral
+        && state.containers[..i].iter().any(|c| matches!(c.run, Run::Pulling | Run::Starting(_)))
+}
+
+/// Message of the event `Killing` for a container that is stopped while its pod continues.
+fn stop_message(c: &ContainerState, cause: &str) -> String {
+    match c.role {
+        Role::Sidecar => format!("Init container {} {cause}", c.name()),
+        _ if c.replacing => format!("Container {} {cause}, will be restarted", c.name()),
+        _ => format!("Container {} {cause}", c.name()),
+    }
 }
 
 /// Handles the result of a pull: starts the container, or waits before the next pull.
@@ -309,12 +331,10 @@ pub fn probed(
             };
             let grace_s = spec::probe_grace_s(&state.pod, probe);
             let probe = kind.name().to_lowercase();
-            let mut consequence = "";
             if spec::restarts_after_probe(&state.pod, &c.spec) {
                 c.replace(RestartMode::AfterProbe);
-                consequence = ", will be restarted";
             }
-            let reason = format!("Container {} failed {probe} probe{consequence}", c.name());
+            let reason = stop_message(c, &format!("failed {probe} probe"));
             tracing::debug!(pod = %spec::display(&state.pod), container = c.name(), %message, "probe failed");
             termination::stop_one(state, i, grace_s, Some(reason), now, fx);
         }
@@ -362,7 +382,7 @@ fn image_changed(state: &mut PodState, before: &Container, now: Timestamp, fx: &
     match &mut c.run {
         Run::Running(_) if c.role.is_service() => {
             c.replace(RestartMode::Immediately);
-            let reason = format!("Container {} definition changed, will be restarted", before.name);
+            let reason = stop_message(c, "definition changed");
             let grace_s = spec::grace_s(&state.pod);
             termination::stop_one(state, i, grace_s, Some(reason), now, fx);
         }

@@ -234,7 +234,11 @@ fn set_up(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
         state.volumes = busy(&state.volumes);
         fx.push(Effect::PrepareVolumes);
     }
-    if due(&state.sandbox, now) && !state.containers.iter().any(|c| c.is_start_lost) {
+    // A pod that has run does not wait for its volumes: its probes and its status need its current address.
+    let may_create = state.volumes == SetupStep::Ready
+        || state.sandbox != SetupStep::Idle
+        || state.containers.iter().any(|c| c.created);
+    if may_create && due(&state.sandbox, now) && !state.containers.iter().any(|c| c.is_start_lost) {
         state.sandbox = busy(&state.sandbox);
         fx.push(Effect::CreateSandbox { attempt: state.sandbox_attempt });
     }

@@ -187,3 +187,25 @@ fn a_start_in_progress_ends_before_a_lost_sandbox_is_replaced() {
         assert_eq!(work, [&Effect::CreateSandbox { attempt: 1 }, &Effect::Start { container: 0, attempt }]);
     }
 }
+
+#[test]
+fn volumes_sandbox_and_containers_start_one_by_one() {
+    let instance = Instance { id: "a0".into(), started_at: at(0), user: None };
+    let failure = StartFailure::NotCreated { reason: "CreateContainerError", message: String::new() };
+    for result in [Ok(instance), Err(failure)] {
+        let mut state = PodState::new(pod(with_rules("Always", json!({}))), at(0));
+        let mut step = |input| step(&mut state, input, at(0));
+        assert_eq!(step(Input::Wake), [Effect::PrepareVolumes]);
+        assert_eq!(step(Input::VolumesReady(Ok(()))), [Effect::CreateSandbox { attempt: 0 }]);
+        assert_eq!(step(Input::SandboxReady(Ok(vec![]))), [Effect::EnsureImage { container: 0 }]);
+        let pulled = Input::Image { container: 0, result: Ok("x".into()) };
+        assert_eq!(step(pulled), [Effect::Start { container: 0, attempt: 0 }]);
+        if let Ok(instance) = result.clone() {
+            assert_eq!(step(Input::PostStartHookStarted { container: 0, attempt: 0, instance }), []);
+        }
+        assert_eq!(
+            step(Input::Started { container: 0, attempt: 0, result }),
+            [Effect::EnsureImage { container: 1 }]
+        );
+    }
+}

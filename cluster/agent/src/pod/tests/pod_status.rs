@@ -81,3 +81,16 @@ fn restarting_containers_do_not_end_the_pod_phase() {
     assert_eq!(c.last_state.unwrap().terminated.unwrap().exit_code, 0);
     assert_eq!(w.phase(), "Running");
 }
+
+#[test]
+fn a_container_that_is_being_created_has_the_status_of_a_kubelet() {
+    let mount = json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": "IfPossible"});
+    let main = json!({"name": "a", "volumeMounts": [mount]});
+    let mut w = TestPod::new(json!({"containers": [main], "initContainers": [{"name": "i"}]}));
+    step(&mut w.state, Input::Exited(ended("i0", 0, 0)), at(0));
+    step(&mut w.state, Input::Image { container: 1, result: Ok("x".into()) }, at(0));
+    assert_eq!(w.waiting(0).0, "PodInitializing");
+    let status = w.status().container_statuses.unwrap().remove(0);
+    assert_eq!(status.image_id, "");
+    assert_eq!(status.volume_mounts.unwrap()[0].recursive_read_only.as_deref(), Some("Enabled"));
+}

@@ -348,7 +348,11 @@ fn mounts(
         [("etc-hosts", "/etc/hosts"), ("resolv.conf", "/etc/resolv.conf"), ("hostname", "/etc/hostname")]
     {
         if !mounts.iter().any(|m| m.container_path == Path::new(path)) {
-            mounts.push(file_mount(dir.join(file), path));
+            let has_read_only_root =
+                c.security_context.as_ref().is_some_and(|own| own.read_only_root_filesystem == Some(true));
+            // On Kubernetes, too, the hosts file stays writable.
+            let read_only = has_read_only_root && path != "/etc/hosts";
+            mounts.push(Mount { read_only, ..file_mount(dir.join(file), path) });
         }
     }
     if let Some(path) = c.termination_message_path.as_deref().filter(|p| !p.is_empty()) {
@@ -478,6 +482,8 @@ mod tests {
         assert_eq!(c.log_path, Path::new("/log/a/2.log"));
         let by_path = |p: &str| c.mounts.iter().find(|m| m.container_path == Path::new(p)).unwrap();
         assert!(by_path("/c").read_only && !by_path("/h").read_only);
+        let files = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+        assert_eq!(files.map(|path| by_path(path).read_only), [false, true, true]);
         let [device] = c.devices.as_slice() else { panic!("one device: {:?}", c.devices) };
         assert_eq!(
             (device.host_path.as_path(), device.permissions.as_str()),

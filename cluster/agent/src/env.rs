@@ -328,7 +328,14 @@ fn go_quote(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             '\r' => out.push_str("\\r"),
-            c if c.is_control() => out.push_str(&format!("\\u{:04x}", c as u32)),
+            '\x07' => out.push_str("\\a"),
+            '\x08' => out.push_str("\\b"),
+            '\x0b' => out.push_str("\\v"),
+            '\x0c' => out.push_str("\\f"),
+            c if c.is_ascii_control() => out.push_str(&format!("\\x{:02x}", c as u32)),
+            c if c.is_control() || (c.is_whitespace() && c != ' ') => {
+                out.push_str(&format!("\\u{:04x}", c as u32))
+            }
             c => out.push(c),
         }
     }
@@ -337,7 +344,7 @@ fn go_quote(text: &str) -> String {
 }
 
 /// Value of a container's request or limit (`resourceFieldRef`); `own` is the default container. Without a limit, the
-/// node's allocatable amount.
+/// pod's limit or else the node's allocatable amount.
 pub fn resource(
     pod: &Pod,
     own: Option<&Container>,
@@ -363,6 +370,9 @@ pub fn resource(
         _ => return Err(unsupported()),
     };
     let milli = match list {
+        "limits" if matches!(name, "cpu" | "memory") => {
+            qos::effective_limit_milli(pod, container, name).unwrap_or(default_milli)
+        }
         "limits" => qos::limit_milli(container, name).unwrap_or(default_milli),
         "requests" => {
             let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
@@ -634,5 +644,20 @@ mod tests {
         alone.spec.as_mut().unwrap().enable_service_links = Some(false);
         let vars = service_variables(&alone, &services);
         assert!(vars.contains_key("KUBERNETES_SERVICE_HOST") && !vars.contains_key("MY_DB_SERVICE_HOST"));
+    }
+
+    #[test]
+    fn a_missing_limit_is_that_of_the_pod_or_else_of_the_node() {
+        let spec = json!({"resources": {"limits": {"memory": "64Mi"}}, "containers": [{"name": "a"}]});
+        let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+        for (name, expected) in [("limits.memory", "67108864"), ("limits.cpu", "2")] {
+            let selector = serde_json::from_value(json!({"containerName": "a", "resource": name})).unwrap();
+            assert_eq!(resource(&pod, None, &node(), &selector).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn unprintable_characters_are_quoted_like_in_go() {
+        assert_eq!(go_quote("a \x07\x1b\u{a0}"), r#""a \a\x1b\u00a0""#);
     }
 }

@@ -126,8 +126,8 @@ pub fn resolv_conf(pod: &Pod, cluster: &DnsSettings, node_conf: &str) -> (String
             let name = option.name.clone().unwrap_or_default();
             r.options.retain(|o| o.split(':').next() != Some(&name));
             r.options.push(match &option.value {
-                Some(value) => format!("{name}:{value}"),
-                None => name,
+                Some(value) if !value.is_empty() => format!("{name}:{value}"),
+                _ => name,
             });
         }
     }
@@ -219,8 +219,8 @@ mod tests {
             (json!({"dnsPolicy": "Default"}), default),
             (
                 json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["a.b"],
-                    "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}),
-                "search a.b\nnameserver 1.1.1.1\noptions ndots:2 edns0\n",
+                    "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}, {"name": "rotate", "value": ""}]}}),
+                "search a.b\nnameserver 1.1.1.1\noptions ndots:2 edns0 rotate\n",
             ),
         ];
         for (spec, expected) in cases {

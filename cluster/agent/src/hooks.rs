@@ -54,26 +54,53 @@ pub async fn run(
 
 /// Number of a signal, given as name (`SIGTERM`, `TERM`) or number. SIGTERM if it is empty or unknown.
 pub fn signal_number(name: &str) -> i32 {
-    const NAMES: [(&str, i32); 12] = [
+    const NAMES: &[(&str, i32)] = &[
         ("HUP", libc::SIGHUP),
         ("INT", libc::SIGINT),
         ("QUIT", libc::SIGQUIT),
+        ("ILL", libc::SIGILL),
+        ("TRAP", libc::SIGTRAP),
         ("ABRT", libc::SIGABRT),
+        ("IOT", libc::SIGABRT),
+        ("BUS", libc::SIGBUS),
+        ("FPE", libc::SIGFPE),
         ("KILL", libc::SIGKILL),
         ("USR1", libc::SIGUSR1),
+        ("SEGV", libc::SIGSEGV),
         ("USR2", libc::SIGUSR2),
+        ("PIPE", libc::SIGPIPE),
         ("ALRM", libc::SIGALRM),
         ("TERM", libc::SIGTERM),
+        ("STKFLT", libc::SIGSTKFLT),
+        ("CHLD", libc::SIGCHLD),
+        ("CLD", libc::SIGCHLD),
         ("CONT", libc::SIGCONT),
         ("STOP", libc::SIGSTOP),
+        ("TSTP", libc::SIGTSTP),
+        ("TTIN", libc::SIGTTIN),
+        ("TTOU", libc::SIGTTOU),
+        ("URG", libc::SIGURG),
+        ("XCPU", libc::SIGXCPU),
+        ("XFSZ", libc::SIGXFSZ),
+        ("VTALRM", libc::SIGVTALRM),
+        ("PROF", libc::SIGPROF),
         ("WINCH", libc::SIGWINCH),
+        ("IO", libc::SIGIO),
+        ("POLL", libc::SIGIO),
+        ("PWR", libc::SIGPWR),
+        ("SYS", libc::SIGSYS),
     ];
-    let bare = name.strip_prefix("SIG").unwrap_or(name);
-    if let Some(offset) = bare.strip_prefix("RTMIN") {
-        return libc::SIGRTMIN() + offset.strip_prefix('+').and_then(|o| o.parse::<i32>().ok()).unwrap_or(0);
-    }
+    // The numbers of other runtimes. Those of the C library differ between glibc and musl.
+    const REAL_TIME: [(&str, i32); 2] = [("RTMIN", 34), ("RTMAX", 64)];
+    let name = name.to_ascii_uppercase();
+    let bare = name.strip_prefix("SIG").unwrap_or(&name);
+    let real_time = REAL_TIME.into_iter().find_map(|(prefix, base)| match bare.strip_prefix(prefix)? {
+        "" => Some(base),
+        offset => base.checked_add(offset.parse().ok()?),
+    });
     let by_name = NAMES.iter().find(|(n, _)| *n == bare).map(|(_, number)| *number);
-    by_name.or_else(|| name.parse().ok()).unwrap_or(libc::SIGTERM)
+    let number = by_name.or(real_time).or_else(|| name.parse().ok());
+    number.filter(|number| (1..=64).contains(number)).unwrap_or(libc::SIGTERM)
 }
 
 #[cfg(test)]
@@ -82,9 +109,17 @@ mod tests {
 
     #[test]
     fn signals_have_names_and_numbers() {
-        for (name, number) in
-            [("SIGQUIT", 3), ("TERM", 15), ("", 15), ("9", 9), ("SIGRTMIN+3", libc::SIGRTMIN() + 3)]
-        {
+        for (name, number) in [
+            ("SIGQUIT", 3),
+            ("TERM", 15),
+            ("", 15),
+            ("9", 9),
+            ("SIGRTMIN+3", 37),
+            ("SIGRTMAX-2", 62),
+            ("SIGPWR", 30),
+            ("sigint", 2),
+            ("0", 15),
+        ] {
             assert_eq!(signal_number(name), number, "{name}");
         }
     }

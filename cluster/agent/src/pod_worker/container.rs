@@ -62,6 +62,7 @@ impl ContainerManager {
         self.events.pod(&state.pod, Some(&c.spec), false, "Created", "Container created".to_owned());
         let started = self.metrics.operation("start_container", self.runtime.start_container(&id)).await;
         if let Err(error) = started {
+            self.events.pod(&state.pod, Some(&c.spec), true, "Failed", format!("Error: {error}"));
             return Err(StartFailure::Ended(not_started(&id, &error)));
         }
         self.events.pod(&state.pod, Some(&c.spec), false, "Started", "Container started".to_owned());
@@ -102,6 +103,7 @@ impl ContainerManager {
         tracing::info!(pod = %spec::display(&state.pod), container = c.name(), %error, "postStart hook failed");
         let message = "PostStartHook failed".to_owned();
         self.events.pod(&state.pod, Some(&c.spec), true, "FailedPostStartHook", message);
+        self.events.pod(&state.pod, Some(&c.spec), false, "Killing", "FailedPostStartHook".to_owned());
         self.stopper.stop(state, i, id, spec::grace_s(&state.pod), true).await;
         let ended = exit::collect(&self.runtime, &self.layout, Some(c.spec.clone()), id).await;
         Err(StartFailure::Ended(ended))
@@ -224,10 +226,9 @@ fn debug_target(state: &PodState, i: usize) -> Result<Option<String>, Box<StartF
 }
 
 fn not_started(id: &str, error: &RuntimeError) -> Terminated {
-    let exit_code = if let RuntimeError::Start { exit_code, .. } = error { *exit_code } else { 128 };
     Terminated {
         id: id.to_owned(),
-        exit_code,
+        exit_code: exit::START_ERROR_CODE,
         signal: None,
         reason: "StartError".to_owned(),
         message: error.to_string(),

@@ -19,7 +19,7 @@ use crate::pod::effect::Effect;
 use crate::pod::input::{Input, PullFailure, StartFailure};
 use crate::pod::resources::AllocatedResources;
 use crate::pod::spec;
-use crate::pod::state::{PodState, Terminated};
+use crate::pod::state::PodState;
 use crate::pod_cleanup::PodCleanup;
 use crate::volumes::Layout;
 
@@ -128,10 +128,22 @@ impl EffectExecutor {
         let pod = &state.pod;
         let container = &state.containers[i].spec;
         let pull_secrets = spec::spec(pod).image_pull_secrets.iter().flatten();
-        let names: Vec<&String> = pull_secrets.map(|r| &r.name).collect();
+        let names: Vec<&String> = pull_secrets.map(|r| &r.name).filter(|name| !name.is_empty()).collect();
         let mut secrets = Vec::new();
         if !names.is_empty() {
             let objects = context.sources.objects().await.map_err(|e| failed(e.to_string()))?;
+            let missing: Vec<&str> = names
+                .iter()
+                .map(|name| name.as_str())
+                .filter(|name| !objects.secrets.contains_key(*name))
+                .collect();
+            if !missing.is_empty() {
+                let message = format!(
+                    "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                    missing.join(", ")
+                );
+                self.events.pod(pod, None, true, "FailedToRetrieveImagePullSecret", message);
+            }
             // Missing Secrets are skipped, as in Kubernetes: the image may not need them.
             secrets.extend(names.into_iter().filter_map(|name| objects.secrets.get(name).cloned()));
         }
@@ -147,10 +159,7 @@ impl EffectExecutor {
         let container = state.containers[i].spec.clone();
         let result = self.containers.start(context, state, i, attempt).await;
         let id = result.as_ref().ok().map(|instance| instance.id.clone());
-        if let Err(
-            StartFailure::NotCreated { message, .. } | StartFailure::Ended(Terminated { message, .. }),
-        ) = &result
-        {
+        if let Err(StartFailure::NotCreated { message, .. }) = &result {
             self.events.pod(&state.pod, Some(&container), true, "Failed", format!("Error: {message}"));
         }
         // The loss of a shim is not handled while its sandbox is being set up.

@@ -1,7 +1,7 @@
 //! Termination status of a container: exit code, reason and termination message.
 
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,9 +14,14 @@ use crate::pod::adopt::{Observed, ObservedState};
 use crate::pod::state::{Instance, Terminated};
 use crate::volumes::Layout;
 
+/// Exit code of a container that could not be started, whatever the cause.
+pub const START_ERROR_CODE: i32 = 128;
+
 const MAX_MESSAGE: usize = 4096;
 const MAX_LOG_TAIL: usize = 2048;
 const MAX_LOG_LINES: usize = 80;
+/// Part of a log that is searched for its tail, in bytes: more than the tail and the longest record.
+const LOG_WINDOW: usize = 128 << 10;
 
 /// Termination status of the container `id`, from the runtime and its termination message.
 pub async fn collect(
@@ -42,8 +47,8 @@ pub async fn collect(
 
 /// Builds the termination status of a container, message included. Blocking (reads a small file).
 fn terminated(layout: &Layout, container: Option<&Container>, status: &ContainerStatus) -> Terminated {
-    let exit_code = status.exit_code.unwrap_or(137);
     let not_started = status.started_at.is_none() && !status.message.is_empty();
+    let exit_code = if not_started { START_ERROR_CODE } else { status.exit_code.unwrap_or(137) };
     let reason = match exit_code {
         _ if not_started => "StartError",
         _ if status.oom_killed => "OOMKilled",
@@ -68,11 +73,8 @@ fn terminated(layout: &Layout, container: Option<&Container>, status: &Container
 }
 
 fn termination_message(path: &Path, container: Option<&Container>, exit_code: i32, log: &Path) -> String {
-    let mut message = Vec::new();
-    if let Ok(file) = File::open(path) {
-        // An unreadable message is omitted. The container has ended either way.
-        let _ = file.take(MAX_MESSAGE as u64).read_to_end(&mut message);
-    }
+    // An unreadable message is omitted. The container has ended either way.
+    let message = read_end(path, MAX_MESSAGE).unwrap_or_default();
     let fallback =
         container.and_then(|c| c.termination_message_policy.as_deref()) == Some("FallbackToLogsOnError");
     if message.is_empty() && fallback && exit_code != 0 {
@@ -82,25 +84,21 @@ fn termination_message(path: &Path, container: Option<&Container>, exit_code: i3
 }
 
 fn log_tail(path: &Path) -> String {
-    let Ok(mut file) = File::open(path) else { return String::new() };
-    let len = file.metadata().map_or(0, |m| m.len());
-    let window = 4 * MAX_LOG_TAIL as u64;
-    let mut bytes = Vec::new();
-    let read =
-        file.seek(SeekFrom::Start(len.saturating_sub(window))).and_then(|_| file.read_to_end(&mut bytes));
-    if read.is_err() {
-        return String::new();
-    }
-    let mut text = String::new();
+    let bytes = read_end(path, LOG_WINDOW).unwrap_or_default();
     let lines: Vec<&[u8]> = bytes.split_inclusive(|b| *b == b'\n').collect();
-    for line in lines.iter().rev().take(MAX_LOG_LINES).rev() {
-        if let Some(line) = logs::parse(line) {
-            text.push_str(&String::from_utf8_lossy(line.content));
-        }
-    }
-    let cut = text.len().saturating_sub(MAX_LOG_TAIL);
-    let start = (cut..=text.len()).find(|i| text.is_char_boundary(*i)).unwrap_or(0);
-    text.split_off(start)
+    let records = lines[lines.len().saturating_sub(MAX_LOG_LINES)..].iter().copied().filter_map(logs::parse);
+    let text: Vec<u8> = records.flat_map(|record| record.content).copied().collect();
+    String::from_utf8_lossy(&text[text.len().saturating_sub(MAX_LOG_TAIL)..]).into_owned()
+}
+
+/// Reads the last `limit` bytes of a file.
+fn read_end(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    let start = file.metadata()?.len().saturating_sub(limit as u64);
+    file.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
+    file.take(limit as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Describes a container of the runtime, for the adoption of its pod. Blocking.
@@ -120,4 +118,19 @@ pub fn observe(
         (ContainerState::Exited, _) => ObservedState::Exited(terminated(layout, container, status)),
     };
     Observed { name: status.name.clone(), attempt: status.attempt, image_id: image_ref, state }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_messages_and_log_lines_keep_their_end() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path();
+        let line = format!("2026-11-21T02:00:00Z stdout F {}end\n", "x".repeat(16_000));
+        std::fs::write(path, &line).unwrap();
+        assert_eq!(termination_message(path, None, 1, path), &line[line.len() - MAX_MESSAGE..]);
+        assert_eq!(log_tail(path), &line[line.len() - MAX_LOG_TAIL..]);
+    }
 }

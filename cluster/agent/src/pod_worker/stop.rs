@@ -60,7 +60,8 @@ impl ContainerStopper {
     async fn signal(&self, state: &PodState, i: usize, id: &str, grace_s: i64) {
         let c = &state.containers[i];
         let of_container = c.spec.lifecycle.as_ref().and_then(|l| l.stop_signal.clone());
-        let image = self.runtime.image(c.spec.image.as_deref().unwrap_or_default());
+        // The specification may name another image by now.
+        let image = self.runtime.container(id).and_then(|running| self.runtime.image(&running.image_id));
         let signal = of_container.or(image.map(|i| i.config.stop_signal)).unwrap_or_default();
         let stop = self.runtime.stop_container(id, hooks::signal_number(&signal), spec::seconds(grace_s));
         if let Err(error) = self.metrics.operation("stop_container", stop).await {

@@ -103,6 +103,7 @@ async fn termination_status_has_exit_code_reason_and_message() {
     let pod = node.api.wait(&path, |p| phase(p) == "Failed").await.unwrap();
     let t = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
     assert_eq!(t["reason"], "StartError", "{t}");
+    assert_eq!(t["exitCode"], 128, "{t}");
     let path = node.bind("c", json!({"containers": [shell("a", "exit 1")]}));
     let waiting =
         |p: &serde_json::Value| p["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();

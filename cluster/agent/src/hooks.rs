@@ -7,25 +7,27 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use runtime::Runtime;
 
+use crate::events::EventRecorder;
 use crate::pod::spec;
+use crate::pod::state::PodState;
 use crate::probe;
 
 /// Kubernetes does not limit postStart hooks. This limit is far beyond any use.
-pub const NO_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const NO_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Runs a hook of a container, for at most `timeout`. `pod_ip`: default host of HTTP requests.
+/// Runs a hook of a container of the pod in `state`.
 pub async fn run(
     runtime: &Arc<Runtime>,
+    events: &EventRecorder,
+    state: &PodState,
     hook: &LifecycleHandler,
     container: &Container,
     id: &str,
-    pod_ip: Option<IpAddr>,
-    timeout: Duration,
 ) -> Result<(), String> {
     if let Some(exec) = &hook.exec {
         let command = exec.command.clone().unwrap_or_default();
         let text = format!("{command:?}");
-        return match runtime.exec_sync(id, command, timeout, probe::MAX_OUTPUT).await {
+        return match runtime.exec_sync(id, command, NO_TIMEOUT, probe::MAX_OUTPUT).await {
             Ok(out) if out.exit_code == 0 => Ok(()),
             Ok(out) => {
                 let output = if out.stderr.is_empty() { &out.stdout } else { &out.stderr };
@@ -37,9 +39,13 @@ pub async fn run(
     }
     let work = async {
         if let Some(get) = &hook.http_get {
-            // Any response counts as success.
-            let pod_ip = pod_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-            probe::http::get(get, container, pod_ip, "kube-lifecycle/1.36").await.map(drop)
+            let pod_ip = state.ips.first().copied().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+            let request = probe::http::Request::new(get, container, pod_ip, "kube-lifecycle/1.36")
+                .map_err(|e| e.to_string())?;
+            if let Some(probe::Warning(message)) = request.hook().await.map_err(|e| e.to_string())? {
+                events.pod(&state.pod, None, true, "LifecycleHTTPFallback", message);
+            }
+            Ok(())
         } else if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(spec::seconds(sleep.seconds)).await;
             Ok(())
@@ -47,9 +53,9 @@ pub async fn run(
             Err("invalid handler: exec, httpGet or sleep is required".to_owned())
         }
     };
-    tokio::time::timeout(timeout, work)
+    tokio::time::timeout(NO_TIMEOUT, work)
         .await
-        .unwrap_or_else(|_| Err(format!("hook did not end within {timeout:?}")))
+        .unwrap_or_else(|_| Err(format!("hook did not end within {NO_TIMEOUT:?}")))
 }
 
 /// Number of a signal, given as name (`SIGTERM`, `TERM`) or number. SIGTERM if it is empty or unknown.

@@ -97,8 +97,7 @@ impl ContainerManager {
         let Some(hook) = hook.filter(|_| c.role.is_service()) else { return Ok(()) };
         let instance = instance.clone();
         context.inbox.send(Input::PostStartHookStarted { container: i, attempt, instance });
-        let ip = state.ips.first().copied();
-        let run = hooks::run(&self.runtime, hook, &c.spec, id, ip, hooks::NO_TIMEOUT);
+        let run = hooks::run(&self.runtime, &self.events, state, hook, &c.spec, id);
         let Err(error) = run.await else { return Ok(()) };
         tracing::info!(pod = %spec::display(&state.pod), container = c.name(), %error, "postStart hook failed");
         let message = "PostStartHook failed".to_owned();

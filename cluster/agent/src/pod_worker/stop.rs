@@ -51,8 +51,7 @@ impl ContainerStopper {
     pub async fn run_pre_stop_hook(&self, state: &PodState, i: usize, id: &str) {
         let Some(hook) = pre_stop_hook(state, i) else { return };
         let container = &state.containers[i].spec;
-        let ip = state.ips.first().copied();
-        if let Err(error) = hooks::run(&self.runtime, hook, container, id, ip, hooks::NO_TIMEOUT).await {
+        if let Err(error) = hooks::run(&self.runtime, &self.events, state, hook, container, id).await {
             self.hook_failed(state, i, &error);
         }
     }

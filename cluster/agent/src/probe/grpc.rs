@@ -32,10 +32,18 @@ pub async fn check(ip: IpAddr, port: i32, service: &str) -> Outcome {
     let response = client.call("/grpc.health.v1.Health/Check", request, NO_TIMEOUT).await;
     match response {
         Ok(HealthCheckResponse { status: SERVING }) => Ok(()),
-        Ok(_) => Err("service unhealthy (responded with \"NOT_SERVING\")".into()),
-        Err(error) if error.code == Code::Unimplemented => {
-            Err("error: this server does not implement the grpc health protocol".into())
+        Ok(HealthCheckResponse { status }) => {
+            let name = match status {
+                2 => "NOT_SERVING",
+                3 => "SERVICE_UNKNOWN",
+                _ => "UNKNOWN",
+            };
+            Err(format!("service unhealthy (responded with {name:?})"))
         }
+        Err(error) if error.code == Code::Unimplemented => Err(format!(
+            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}",
+            error.message
+        )),
         Err(error) => Err(format!("error: health rpc probe failed: {error}")),
     }
 }

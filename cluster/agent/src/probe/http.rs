@@ -1,29 +1,47 @@
 //! HTTP requests of probes and hooks. Each uses its own connection; certificates are not verified (as Kubernetes
 //! documents).
 
-use std::collections::HashSet;
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use http::HeaderMap;
-use http::header::{ACCEPT, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
+use http::header::{HeaderName, HeaderValue};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use url::Url;
+use tokio::time::{Instant, timeout_at};
+use url::{Position, Url};
 
-use super::Warning;
+use super::response::{ReadError, Response};
+use super::{Failure, Warning};
 
 const MAX_REDIRECTS: usize = 10;
-/// Part of a response that is read, in bytes.
-const MAX_BODY: usize = 10 * 1024;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// Failure of a request. The messages are those of a kubelet.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("{0}")]
+    Connect(String),
+    #[error("http: server gave HTTP response to HTTPS client")]
+    NotTls,
+    #[error("net/http: invalid header field value for {0:?}")]
+    Header(String),
+    #[error("net/http: HTTP/1.x transport connection broken: {0}")]
+    Response(#[from] ReadError),
+    #[error("failed to parse Location header {0:?}: {1}")]
+    Location(String, url::ParseError),
+    #[error("stopped after 10 redirects")]
+    Redirects,
+    #[error("context deadline exceeded (Client.Timeout exceeded while awaiting headers)")]
+    Timeout,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// Opens a TCP connection.
 pub async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
@@ -34,137 +52,203 @@ pub async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
     Ok(stream)
 }
 
-fn bracketed(host: &str) -> String {
+/// Formats a host for use before a port.
+pub fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-fn go_message(e: &std::io::Error) -> String {
+fn go_message(e: &io::Error) -> String {
     match e.kind() {
-        std::io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
-        std::io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
+        io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
+        io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
         _ => e.to_string(),
     }
 }
 
-/// Response to a request, after the redirects that were followed.
-pub struct Response {
-    pub status: u16,
-    pub body: String,
+/// GET request to a container.
+#[derive(Clone)]
+pub struct Request {
+    url: Url,
+    /// Path and query as they are sent. In `url`, dot segments are resolved.
+    target: String,
+    /// Names are in title case.
+    headers: Vec<(String, String)>,
 }
 
-/// Sends the request described by `get`, and follows redirects that do not change the host name.
-pub async fn get(
-    get: &HTTPGetAction,
-    container: &Container,
-    pod_ip: IpAddr,
-    agent: &str,
-) -> Result<Response, String> {
-    let (host, port, path) = super::address(get, container, pod_ip)?;
-    let scheme = if get.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
-    let url = format!("{scheme}://{}:{port}{path}", bracketed(&host));
-    let mut url = Url::parse(&url).map_err(|e| format!("parse \"{url}\": {e}"))?;
-    let mut headers = headers(get, agent)?;
-    for _ in 0..MAX_REDIRECTS {
-        let (response, location) =
-            once(&url, headers.clone()).await.map_err(|e| format!("Get \"{url}\": {e}"))?;
-        let Some(location) = location else { return Ok(response) };
-        let next = url
-            .join(&location)
-            .map_err(|e| format!("Get \"{url}\": failed to parse Location header \"{location}\": {e}"))?;
-        if next.host_str() != url.host_str() {
-            return Ok(response);
+impl Request {
+    /// Builds the request that `get` describes. `agent` is the default of `User-Agent`.
+    pub fn new(
+        get: &HTTPGetAction,
+        container: &Container,
+        pod_ip: IpAddr,
+        agent: &str,
+    ) -> Result<Request, Failure> {
+        let host = get.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_string());
+        let port = super::port(&get.port, container)?;
+        let scheme = if get.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
+        let target = escaped(get.path.as_deref().unwrap_or_default());
+        let url = format!("{scheme}://{}:{port}{target}", bracketed(&host));
+        let url = Url::parse(&url).map_err(|e| Failure::Errored(format!("parse \"{url}\": {e}")))?;
+        let given = get.http_headers.iter().flatten();
+        let mut headers: Vec<_> = given.map(|h| (title_case(&h.name), h.value.trim().to_owned())).collect();
+        for (name, default) in [("User-Agent", agent), ("Accept", "*/*"), ("Connection", "close")] {
+            if !headers.iter().any(|(given, _)| given == name) {
+                headers.push((name.to_owned(), default.to_owned()));
+            }
         }
-        // A Host header of the probe is meant for its own URL.
-        if Url::parse(&location).is_ok() {
-            headers.remove(HOST);
+        headers.retain(|(name, value)| match name.as_str() {
+            "Accept" | "Host" | "User-Agent" => !value.is_empty(),
+            "Content-Length" | "Trailer" | "Transfer-Encoding" => false,
+            _ => true,
+        });
+        Ok(Request { url, target, headers })
+    }
+
+    /// Sends the request as a probe: 200 to 399 are successful. A redirect that is not followed adds a warning.
+    pub async fn probe(mut self, timeout: Duration) -> Result<Option<Warning>, Failure> {
+        const SLOW_BODY: &str =
+            "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
+        let deadline = Instant::now() + timeout;
+        let response = timeout_at(deadline, self.follow()).await.unwrap_or(Err(RequestError::Timeout));
+        let response = response.map_err(|error| self.failure(&error))?;
+        let status = response.status;
+        let body = timeout_at(deadline, response.body()).await;
+        let body = body.map_err(|_| Failure::BodyUnread(SLOW_BODY.to_owned()))?;
+        let body = body.map_err(|error| Failure::BodyUnread(error.to_string()))?;
+        match status {
+            200..300 => Ok(None),
+            300..400 => Ok(Some(Warning(format!("Probe terminated redirects, Response body: {body}")))),
+            _ => Err(Failure::Unhealthy(format!("HTTP probe failed with statuscode: {status}"))),
         }
-        url = next;
     }
-    Err(format!("Get \"{url}\": stopped after 10 redirects"))
-}
 
-/// Result of a probe for a response: 200 to 399 are successful. A redirect to another host is successful with a
-/// warning.
-pub fn check(response: Response) -> Result<Option<Warning>, String> {
-    match response.status {
-        200..300 => Ok(None),
-        300..400 => {
-            Ok(Some(Warning(format!("Probe terminated redirects, Response body: {}", response.body))))
+    /// Sends the request as a hook: any response is successful. If the port does not speak TLS, the request is repeated with
+    /// HTTP and without credentials, which adds a warning.
+    pub async fn hook(mut self) -> Result<Option<Warning>, Failure> {
+        let mut response = self.clone().follow().await;
+        let mut warning = None;
+        if matches!(response, Err(RequestError::NotTls)) {
+            let host = self.authority();
+            let plain = Url::parse(&format!("http://{host}{}", self.target));
+            self.url = plain.map_err(|error| Failure::Errored(error.to_string()))?;
+            self.headers.retain(|(name, _)| name != "Authorization");
+            response = self.follow().await;
+            warning = Some(Warning(format!(
+                "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"
+            )));
         }
-        status => Err(format!("HTTP probe failed with statuscode: {status}")),
+        let response = response.map_err(|error| self.failure(&error))?;
+        // The hook lasts until the body has ended, in whatever way.
+        let _ = response.body().await;
+        Ok(warning)
+    }
+
+    /// Sends the request, and follows redirects that do not change the host name.
+    async fn follow(&mut self) -> Result<Response, RequestError> {
+        for _ in 0..MAX_REDIRECTS {
+            let mut response = self.send().await?;
+            let is_redirect = matches!(response.status, 301..=303 | 307 | 308);
+            let Some(location) = response.location.take().filter(|_| is_redirect) else {
+                return Ok(response);
+            };
+            let next = self.url.join(&location).map_err(|e| RequestError::Location(location.clone(), e))?;
+            if next.host_str() != self.url.host_str() {
+                return Ok(response);
+            }
+            // A Host header of the probe is meant for its own URL.
+            if Url::parse(&location).is_ok() {
+                self.headers.retain(|(name, _)| name != "Host");
+            }
+            self.target = next[Position::BeforePath..Position::AfterQuery].to_owned();
+            self.url = next;
+        }
+        Err(RequestError::Redirects)
+    }
+
+    async fn send(&self) -> Result<Response, RequestError> {
+        let head = self.head()?;
+        let host = self.url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let tcp = connect(host, self.port()).await.map_err(RequestError::Connect)?;
+        let mut io: Box<dyn Stream> =
+            if self.url.scheme() == "https" { Box::new(over_tls(tcp, host).await?) } else { Box::new(tcp) };
+        io.write_all(head.as_bytes()).await?;
+        io.flush().await?;
+        Ok(Response::read(Box::new(io)).await?)
+    }
+
+    fn head(&self) -> Result<String, RequestError> {
+        let mut head = format!("GET {} HTTP/1.1\r\n", self.target);
+        if !self.headers.iter().any(|(name, _)| name == "Host") {
+            head.push_str(&format!("Host: {}\r\n", self.authority()));
+        }
+        for (name, value) in &self.headers {
+            if name.parse::<HeaderName>().is_err() || HeaderValue::from_str(value).is_err() {
+                return Err(RequestError::Header(name.clone()));
+            }
+            head.push_str(&format!("{name}: {value}\r\n"));
+        }
+        Ok(head + "\r\n")
+    }
+
+    fn port(&self) -> u16 {
+        self.url.port_or_known_default().unwrap_or(80)
+    }
+
+    fn authority(&self) -> String {
+        format!("{}:{}", self.url.host_str().unwrap_or_default(), self.port())
+    }
+
+    fn failure(&self, error: &RequestError) -> Failure {
+        let url = format!("{}://{}{}", self.url.scheme(), self.authority(), self.target);
+        Failure::Unhealthy(format!("Get \"{url}\": {error}"))
     }
 }
 
-/// Sends one request. Returns the response and, for a redirect, its `Location`.
-async fn once(url: &Url, headers: HeaderMap) -> Result<(Response, Option<String>), String> {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let tcp = connect(host, url.port_or_known_default().unwrap_or(80)).await?;
-    let io: Box<dyn Stream> =
-        if url.scheme() == "https" { Box::new(over_tls(tcp, host).await?) } else { Box::new(tcp) };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(|e| e.to_string())?;
-    let driver = tokio::spawn(connection);
-    let answer = sender.send_request(request(url, headers)?).await.map_err(|e| e.to_string())?;
-    let status = answer.status().as_u16();
-    let location = answer.headers().get(LOCATION).and_then(|l| l.to_str().ok()).map(str::to_owned);
-    let body = read_start(answer.into_body()).await;
-    driver.abort();
-    let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
-    Ok((Response { status, body }, location.filter(|_| is_redirect)))
-}
-
-/// Reads at most [`MAX_BODY`] bytes. What follows them, and errors, do not matter to a probe.
-async fn read_start(mut body: hyper::body::Incoming) -> String {
-    let mut start = Vec::new();
-    while start.len() < MAX_BODY
-        && let Some(Ok(frame)) = body.frame().await
-    {
-        start.extend(frame.into_data().unwrap_or_default());
-    }
-    start.truncate(MAX_BODY);
-    String::from_utf8_lossy(&start).into_owned()
-}
-
-fn request(url: &Url, mut headers: HeaderMap) -> Result<http::Request<Empty<Bytes>>, String> {
-    let target = &url[url::Position::BeforePath..url::Position::AfterQuery];
-    let mut request = http::Request::get(target).body(Empty::new()).map_err(|e| e.to_string())?;
-    if !headers.contains_key(HOST) {
-        let port = url.port_or_known_default().unwrap_or(80);
-        let host = format!("{}:{port}", url.host_str().unwrap_or_default());
-        headers.insert(HOST, HeaderValue::from_str(&host).map_err(|e| e.to_string())?);
-    }
-    *request.headers_mut() = headers;
-    Ok(request)
-}
-
-/// Headers of a request: the defaults, and those that the probe sets.
-fn headers(get: &HTTPGetAction, agent: &str) -> Result<HeaderMap, String> {
-    let mut headers = HeaderMap::new();
-    headers.insert(USER_AGENT, HeaderValue::from_str(agent).map_err(|e| e.to_string())?);
-    headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
-    headers.insert(http::header::CONNECTION, HeaderValue::from_static("close"));
-    let mut set = HashSet::new();
-    for given in get.http_headers.iter().flatten() {
-        let name: HeaderName = given.name.parse().map_err(|e| format!("header {:?}: {e}", given.name))?;
-        let value =
-            HeaderValue::from_str(&given.value).map_err(|e| format!("header {:?}: {e}", given.name))?;
-        // The first value of a header replaces the default; others are added.
-        if set.insert(name.clone()) {
-            headers.insert(name, value);
+/// Converts the path of a probe to a request target. Existing escapes and dot segments stay, a fragment is removed.
+fn escaped(path: &str) -> String {
+    let path = path.split('#').next().unwrap_or_default().trim_end().as_bytes();
+    let mut target = String::from(if path.starts_with(b"/") { "" } else { "/" });
+    let mut in_query = false;
+    for (at, &byte) in path.iter().enumerate() {
+        in_query |= byte == b'?';
+        let is_allowed = match byte {
+            b'%' if !in_query => {
+                path.get(at + 1..at + 3).is_some_and(|code| code.iter().all(u8::is_ascii_hexdigit))
+            }
+            b'"' | b'<' | b'>' => false,
+            b'\\' | b'^' | b'`' | b'{' | b'|' | b'}' => in_query,
+            _ => byte.is_ascii_graphic(),
+        };
+        if is_allowed {
+            target.push(char::from(byte));
         } else {
-            headers.append(name, value);
+            target.push_str(&format!("%{byte:02X}"));
         }
     }
-    if headers.get(ACCEPT).is_some_and(HeaderValue::is_empty) {
-        headers.remove(ACCEPT);
-    }
-    Ok(headers)
+    target
 }
 
-async fn over_tls(tcp: TcpStream, host: &str) -> Result<tokio_rustls::client::TlsStream<TcpStream>, String> {
+fn title_case(name: &str) -> String {
+    let previous = std::iter::once('-').chain(name.chars());
+    name.chars()
+        .zip(previous)
+        .map(|(c, before)| if before == '-' { c.to_ascii_uppercase() } else { c.to_ascii_lowercase() })
+        .collect()
+}
+
+async fn over_tls(
+    tcp: TcpStream,
+    host: &str,
+) -> Result<tokio_rustls::client::TlsStream<TcpStream>, RequestError> {
     let config = https::config_without_verification().with_no_client_auth();
-    let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
-    tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let connected = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
+    connected.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            RequestError::NotTls
+        }
+        _ => RequestError::Io(error),
+    })
 }
 
 #[cfg(test)]
@@ -176,7 +260,7 @@ mod tests {
     use rustls::pki_types::PrivateKeyDer;
     use rustls::pki_types::pem::PemObject;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -280,8 +364,8 @@ mCovpc9c9JPqUrLXCv1H9JGWjCzLWfW9JldS0x1iyweqOGTeqZFKCb3y
                 http_headers: Some(vec![host.clone()]).filter(|_| path == "/vhost"),
                 ..HTTPGetAction::default()
             };
-            let response = get(&action, &Container::default(), Ipv4Addr::LOCALHOST.into(), "test").await;
-            match (response.and_then(check), expected) {
+            let result = request_of(&action).unwrap().probe(Duration::from_secs(60)).await;
+            match (result.map_err(|failure| failure.to_string()), expected) {
                 (Ok(found), Ok(expected)) => {
                     assert_eq!(found.as_ref().map(|w| w.0.as_str()), expected, "{path}");
                 }
@@ -289,5 +373,50 @@ mCovpc9c9JPqUrLXCv1H9JGWjCzLWfW9JldS0x1iyweqOGTeqZFKCb3y
                 (found, _) => panic!("{path}: {found:?}"),
             }
         }
+    }
+
+    fn request_of(action: &HTTPGetAction) -> Result<Request, Failure> {
+        Request::new(action, &Container::default(), Ipv4Addr::LOCALHOST.into(), "test")
+    }
+
+    fn action_with_header(port: u16, name: &str) -> HTTPGetAction {
+        let header = HTTPHeader { name: name.to_owned(), value: "1".to_owned() };
+        HTTPGetAction {
+            port: IntOrString::Int(port.into()),
+            http_headers: Some(vec![header]),
+            ..HTTPGetAction::default()
+        }
+    }
+
+    #[test]
+    fn requests_keep_their_path_and_have_headers_in_title_case() {
+        let mut action = action_with_header(80, "x-OWN");
+        action.path = Some("a b/../%2F%?c=|#d".to_owned());
+        let head = request_of(&action).unwrap().head().unwrap();
+        let lines: Vec<&str> = head.lines().take(3).collect();
+        assert_eq!(lines, ["GET /a%20b/../%2F%25?c=| HTTP/1.1", "Host: 127.0.0.1:80", "X-Own: 1"]);
+        action.port = IntOrString::String("unknown".to_owned());
+        assert!(matches!(request_of(&action), Err(Failure::Errored(_))));
+    }
+
+    #[tokio::test]
+    async fn an_https_hook_to_a_plain_port_is_repeated_without_credentials() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let mut action = action_with_header(listener.local_addr().unwrap().port(), "authorization");
+        action.scheme = Some("HTTPS".to_owned());
+        let server = tokio::spawn(async move {
+            let mut last = Vec::new();
+            for _ in 0..2 {
+                let (mut tcp, _) = listener.accept().await.unwrap();
+                tcp.write_all(b"HTTP/1.1 400 No\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+                last.clear();
+                // The failed handshake may end with a reset.
+                let _ = tcp.read_to_end(&mut last).await;
+            }
+            String::from_utf8(last).unwrap()
+        });
+        assert!(request_of(&action).unwrap().hook().await.unwrap().is_some());
+        let last = server.await.unwrap();
+        assert!(last.starts_with("GET / ") && !last.contains("Authorization"), "{last}");
     }
 }

@@ -2,6 +2,7 @@
 
 mod grpc;
 pub mod http;
+mod response;
 mod threshold;
 
 use std::collections::HashMap;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, ExecAction, HTTPGetAction, Probe};
+use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use runtime::{ExecError, Runtime};
 use tokio::sync::watch;
@@ -22,6 +23,8 @@ use threshold::{Counter, EarlyAttempts, Thresholds};
 
 /// Size limit for the output of a probe's or hook's command, in bytes; the same as in Kubernetes.
 pub const MAX_OUTPUT: u64 = 10 << 10;
+/// Number of immediate repetitions of an attempt that has no result.
+const ERROR_RETRIES: usize = 2;
 
 /// Container to probe.
 #[derive(Clone)]
@@ -42,15 +45,21 @@ pub type Outcome = Result<(), String>;
 pub struct Warning(pub String);
 
 /// Error of a probe attempt.
-enum Failure {
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
     /// The container answered with a failure, or not in time.
+    #[error("{0}")]
     Unhealthy(String),
     /// The probe could not be executed: this says nothing about the container's health.
+    #[error("{0}")]
     Errored(String),
+    /// The body of an HTTP response is incomplete. As on Kubernetes, the attempt does not count.
+    #[error("{0}")]
+    BodyUnread(String),
 }
 
 /// Probes until the future is dropped. Calls `report` whenever the state changes, `event` with reason and message for
-/// every failure and warning, and `count` for every attempt (for metrics).
+/// every failure and warning, and `count` for every result (for metrics).
 pub async fn run(
     target: Target,
     report: impl Fn(bool, String),
@@ -63,13 +72,26 @@ pub async fn run(
     let running = Timestamp::now().duration_since(target.started_at);
     let first = if delay.is_zero() && target.kind == ProbeKind::Liveness { period } else { delay };
     tokio::time::sleep(first.saturating_sub(running.try_into().unwrap_or_default())).await;
-    let mut early = EarlyAttempts::new(target.kind, period);
-    let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut counter = Counter::new(Thresholds::of(&probe, target.kind));
+    repeat(&probe, target.kind, || attempt(&target, &probe), report, event, count).await;
+}
+
+/// Makes the attempts of [`run`]. A whole period lies between the starts of two that count.
+async fn repeat<F: Future<Output = Result<Option<Warning>, Failure>>>(
+    probe: &Probe,
+    kind: ProbeKind,
+    attempt: impl Fn() -> F,
+    report: impl Fn(bool, String),
+    event: impl Fn(&'static str, String),
+    count: impl Fn(bool),
+) {
+    let mut early = EarlyAttempts::new(kind, period(probe));
+    let mut counter = Counter::new(Thresholds::of(probe, kind));
     loop {
-        let outcome = attempt(&target, &probe).await;
-        count(outcome.is_ok());
+        let next = tokio::time::sleep(period(probe));
+        let outcome = attempt().await;
+        if has_result(&outcome) {
+            count(outcome.is_ok());
+        }
         if outcome.is_err()
             && let Some(wait) = early.next()
         {
@@ -77,7 +99,7 @@ pub async fn run(
             continue;
         }
         early.end();
-        let kind = target.kind.name();
+        let kind = kind.name();
         let result = match outcome {
             Ok(warning) => {
                 if let Some(Warning(message)) = warning {
@@ -89,6 +111,10 @@ pub async fn run(
                 event("Unhealthy", format!("{kind} probe failed: {message}"));
                 Some(Err(message))
             }
+            Err(Failure::BodyUnread(error)) => {
+                event("Unhealthy", format!("{kind} probe errored and resulted in failure state: {error}"));
+                None
+            }
             Err(Failure::Errored(error)) => {
                 event("Unhealthy", format!("{kind} probe errored and resulted in unknown state: {error}"));
                 None
@@ -99,7 +125,7 @@ pub async fn run(
         {
             report(healthy, result.err().unwrap_or_default());
         }
-        ticks.tick().await;
+        next.await;
     }
 }
 
@@ -111,7 +137,7 @@ pub async fn follow_ready(target: Target, probe: Probe, passes: watch::Sender<bo
         let changed = match attempt(&target, &probe).await {
             Ok(_) => counter.record(true),
             Err(Failure::Unhealthy(_)) => counter.record(false),
-            Err(Failure::Errored(_)) => None,
+            Err(Failure::Errored(_) | Failure::BodyUnread(_)) => None,
         };
         if let Some(healthy) = changed {
             passes.send_replace(healthy);
@@ -132,35 +158,45 @@ fn probe_of(target: &Target) -> Option<Probe> {
     }
 }
 
+fn has_result(outcome: &Result<Option<Warning>, Failure>) -> bool {
+    matches!(outcome, Ok(_) | Err(Failure::Unhealthy(_)))
+}
+
 async fn attempt(target: &Target, probe: &Probe) -> Result<Option<Warning>, Failure> {
+    for _ in 0..ERROR_RETRIES {
+        let outcome = execute(target, probe).await;
+        if has_result(&outcome) {
+            return outcome;
+        }
+    }
+    execute(target, probe).await
+}
+
+async fn execute(target: &Target, probe: &Probe) -> Result<Option<Warning>, Failure> {
     let timeout = spec::seconds(probe.timeout_seconds.unwrap_or(1).max(1).into());
     if let Some(exec) = &probe.exec {
         let command = command(exec, &target.container).map_err(|e| Failure::Errored(e.to_string()))?;
         return exec_in(target, command, timeout).await.map(|()| None);
     }
-    let work = async {
-        let result = if let Some(get) = &probe.http_get {
-            http::get(get, &target.container, target.pod_ip, "kube-probe/1.36").await.and_then(http::check)
-        } else if let Some(tcp) = &probe.tcp_socket {
-            let host =
-                tcp.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| target.pod_ip.to_string());
-            let port = port(&tcp.port, &target.container).map_err(Failure::Errored)?;
-            http::connect(&host, port).await.map(|_| None)
-        } else if let Some(grpc) = &probe.grpc {
-            grpc::check(target.pod_ip, grpc.port, grpc.service.as_deref().unwrap_or("")).await.map(|()| None)
-        } else {
-            return Err(Failure::Errored("missing probe handler".to_owned()));
-        };
-        result.map_err(Failure::Unhealthy)
-    };
-    let timed_out = if probe.http_get.is_some() {
-        "context deadline exceeded (Client.Timeout exceeded while awaiting headers)".to_owned()
-    } else if probe.grpc.is_some() {
-        format!("timeout: health rpc did not complete within {}s", timeout.as_secs())
+    if let Some(get) = &probe.http_get {
+        let request = http::Request::new(get, &target.container, target.pod_ip, "kube-probe/1.36")?;
+        return request.probe(timeout).await;
+    }
+    let result = if let Some(tcp) = &probe.tcp_socket {
+        let host = tcp.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| target.pod_ip.to_string());
+        let port = port(&tcp.port, &target.container)?;
+        let connected = tokio::time::timeout(timeout, http::connect(&host, port)).await;
+        connected
+            .unwrap_or_else(|_| Err(format!("dial tcp {}:{port}: i/o timeout", http::bracketed(&host))))
+            .map(drop)
+    } else if let Some(grpc) = &probe.grpc {
+        let check = grpc::check(target.pod_ip, grpc.port, grpc.service.as_deref().unwrap_or(""));
+        let checked = tokio::time::timeout(timeout, check).await;
+        checked.unwrap_or_else(|_| Err(format!("timeout: health rpc did not complete within {timeout:?}")))
     } else {
-        "i/o timeout".to_owned()
+        return Err(Failure::Errored("missing probe handler".to_owned()));
     };
-    tokio::time::timeout(timeout, work).await.unwrap_or(Err(Failure::Unhealthy(timed_out)))
+    result.map(|()| None).map_err(Failure::Unhealthy)
 }
 
 /// Command of a probe, expanded with the variables that the container declares by value.
@@ -175,6 +211,7 @@ fn command(exec: &ExecAction, container: &Container) -> Result<Vec<String>, EnvE
 }
 
 async fn exec_in(target: &Target, command: Vec<String>, timeout: Duration) -> Result<(), Failure> {
+    let line = command.join(" ");
     match target.runtime.exec_sync(&target.id, command, timeout, MAX_OUTPUT).await {
         Ok(out) if out.exit_code == 0 => Ok(()),
         Ok(out) => {
@@ -184,35 +221,52 @@ async fn exec_in(target: &Target, command: Vec<String>, timeout: Duration) -> Re
         }
         Err(ExecError::Timeout(_)) => {
             let after = timeout.as_secs();
-            Err(Failure::Unhealthy(format!("command timed out: \"{}\" timed out after {after}s", target.id)))
+            Err(Failure::Unhealthy(format!("command timed out: {line:?} timed out after {after}s")))
         }
         Err(error) => Err(Failure::Errored(error.to_string())),
     }
 }
 
 /// Resolves a port given by number or name.
-pub fn port(given: &IntOrString, container: &Container) -> Result<u16, String> {
+fn port(given: &IntOrString, container: &Container) -> Result<u16, Failure> {
     let number = match given {
-        IntOrString::Int(n) => Some(*n),
+        IntOrString::Int(n) => *n,
         IntOrString::String(name) => {
             let named = container.ports.iter().flatten().find(|p| p.name.as_deref() == Some(name));
-            named.map(|p| p.container_port).or_else(|| name.parse().ok())
+            let unknown = || Failure::Errored(format!("port {name} not found"));
+            named.map(|p| p.container_port).or_else(|| name.parse().ok()).ok_or_else(unknown)?
         }
     };
-    number
-        .and_then(|n| u16::try_from(n).ok())
-        .filter(|n| *n > 0)
-        .ok_or_else(|| format!("invalid port {given:?}"))
+    let port = u16::try_from(number).ok().filter(|n| *n > 0);
+    port.ok_or_else(|| Failure::Errored(format!("invalid port number: {number}")))
 }
 
-/// Host, port and path of an HTTP request to a container.
-pub fn address(
-    get: &HTTPGetAction,
-    container: &Container,
-    pod_ip: IpAddr,
-) -> Result<(String, u16, String), String> {
-    let host = get.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_string());
-    let path = get.path.clone().unwrap_or_default();
-    let path = if path.starts_with('/') { path } else { format!("/{path}") };
-    Ok((host, port(&get.port, container)?, path))
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_that_count_are_a_period_apart() {
+        let probe = Probe::default();
+        for kind in ProbeKind::ALL {
+            let times = RefCell::new(Vec::new());
+            let fail = || std::future::ready(Err(Failure::Unhealthy(String::new())));
+            let probing = repeat(
+                &probe,
+                *kind,
+                fail,
+                |_, _| {},
+                |_, _| times.borrow_mut().push(Instant::now()),
+                |_| {},
+            );
+            timeout(Duration::from_secs(29), probing).await.unwrap_err();
+            let pauses: Vec<u64> =
+                times.borrow().windows(2).map(|pair| (pair[1] - pair[0]).as_secs()).collect();
+            assert_eq!(pauses, [10, 10], "{kind:?}");
+        }
+    }
 }

@@ -17,8 +17,8 @@ pub struct Thresholds {
 }
 
 impl Thresholds {
-    /// A container counts as live and not ready until its probes report otherwise; whether it has started is
-    /// undetermined.
+    /// A container counts as live until its probe fails. The other probes report their first state, whichever it is: an
+    /// adopted container may be ready already.
     pub fn of(probe: &Probe, kind: ProbeKind) -> Self {
         let at_least_one = |n: Option<i32>, default| n.unwrap_or(default).max(1) as u32;
         Thresholds {
@@ -26,8 +26,7 @@ impl Thresholds {
             failures: at_least_one(probe.failure_threshold, 3),
             initial: match kind {
                 ProbeKind::Liveness => Some(true),
-                ProbeKind::Readiness => Some(false),
-                ProbeKind::Startup => None,
+                ProbeKind::Readiness | ProbeKind::Startup => None,
             },
         }
     }
@@ -103,7 +102,8 @@ mod tests {
 
     #[test]
     fn consecutive_results_change_the_state() {
-        let cases: [(ProbeKind, i32, i32, &str, &str); 6] = [
+        let cases: [(ProbeKind, i32, i32, &str, &str); 7] = [
+            (ProbeKind::Readiness, 1, 2, "---", " -"),
             (ProbeKind::Readiness, 1, 3, "+", "+"),
             (ProbeKind::Readiness, 2, 3, "+-++", "   +"),
             (ProbeKind::Readiness, 1, 2, "+-+--", "+   -"),

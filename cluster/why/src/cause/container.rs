@@ -33,7 +33,10 @@ pub fn examine_all(objects: &Objects, pod: &Object) -> Result<Option<Answer>> {
 
 /// Returns the newest warning of the node about volumes, devices or the network of the pod.
 fn creation_failure(objects: &Objects, pod: &Object) -> Result<Option<Answer>> {
-    let is_of_node = |event: &Value| event["type"] == "Warning" && event["reason"] != "FailedScheduling";
+    let unrelated = ["FailedScheduling", "FailedToRetrieveImagePullSecret", "LifecycleHTTPFallback"];
+    let is_of_node = |event: &Value| {
+        event["type"] == "Warning" && unrelated.iter().all(|reason| event["reason"] != *reason)
+    };
     let warning = objects.event(pod, is_of_node)?;
     Ok(warning
         .map(|message| Answer::held_up(pod, format!("cannot start: {message}"), help_for(pod, &message))))

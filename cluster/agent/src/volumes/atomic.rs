@@ -83,7 +83,8 @@ fn check(path: &str) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, format!("path {path:?} is outside of the volume")))
 }
 
-fn set_directory(dir: &Path, group: Group) -> io::Result<()> {
+/// Sets the group and the mode of a directory. New entries inherit the group.
+pub fn set_directory(dir: &Path, group: Group) -> io::Result<()> {
     let mode = if group.is_some() { 0o2755 } else { 0o755 };
     chown(dir, None, group)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(mode))

@@ -4,7 +4,7 @@
 //! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
-//!   service account tokens; `large`: skips unchanged large ones
+//!   service account tokens; `large`: skips unchanged large ones; `nested`: mount points inside of them (pure)
 //! - `certificates`: pod certificates; `trust_bundle`: files from ClusterTrustBundles (pure); `pem`: their encoding
 //! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
 //!   volumes in use, as reported to the cluster
@@ -41,6 +41,7 @@ pub mod layout;
 mod local;
 mod local_device;
 mod local_volume;
+mod nested;
 mod nfs;
 mod ownership;
 mod path;

@@ -1,7 +1,7 @@
 //! Set-up of one volume on the node's own storage. Blocking.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ use super::external::ResolvedVolume;
 use super::layout::Layout;
 use super::ownership::fs_group;
 use super::path::VolumePath;
-use super::{VolumeError, at, atomic, empty_dir, host_path};
+use super::{VolumeError, at, atomic, empty_dir, host_path, nested};
 use crate::pod::spec;
 
 /// Writes the files of a volume that come from the API.
@@ -32,8 +32,12 @@ pub(super) fn write_files(
     }
     let group = fs_group(input.pod);
     fs::create_dir_all(&path).map_err(at(&path))?;
-    let mode = if group.is_some() { 0o2755 } else { 0o755 };
-    fs::set_permissions(&path, fs::Permissions::from_mode(mode)).map_err(at(&path))?;
+    atomic::set_directory(&path, group).map_err(at(&path))?;
+    // These come before the files: behind the link to a version, a mount would be lost with the next update.
+    let points = nested::mount_points(input.pod, &volume.name, &payload);
+    for point in points.iter().map(|point| path.join(point)).filter(|point| !point.exists()) {
+        fs::DirBuilder::new().recursive(true).mode(0o755).create(&point).map_err(at(&point))?;
+    }
     atomic::write(&path, &payload, group, Timestamp::now()).map_err(at(&path))?;
     Ok(VolumePath::new(path, true))
 }

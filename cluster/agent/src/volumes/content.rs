@@ -125,7 +125,9 @@ impl Output<'_> {
         if *self.used_bytes > MAX_POD_BYTES {
             return Err(ContentError::TooLarge);
         }
-        self.files.insert(path.to_owned(), File { data: data.to_vec().into(), mode, owner });
+        // The API allows paths such as `./a` and `a//b`.
+        let parts: Vec<_> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+        self.files.insert(parts.join("/"), File { data: data.to_vec().into(), mode, owner });
         Ok(())
     }
 }
@@ -329,6 +331,10 @@ mod tests {
                 vec!["dir/x:400:v", "y:777:\0\x01"],
             ),
             (json!({"configMap": {"name": "no", "optional": true}}), vec![]),
+            (
+                json!({"secret": {"secretName": "s", "items": [{"key": "s", "path": "./a//b/"}]}}),
+                vec!["a/b:644:x"],
+            ),
             (json!({"secret": {"secretName": "s"}}), vec!["s:644:x"]),
             (
                 json!({"downwardAPI": {"items": [

@@ -23,6 +23,8 @@ pub enum EmptyDirError {
     NoHugePages(String),
     #[error("medium: {0} can't be used if container requests multiple huge page sizes")]
     ManyPageSizes(String),
+    #[error("unknown storage medium {0:?}")]
+    UnknownMedium(String),
 }
 
 /// File system to mount for the volume, with its options; `None` for a plain directory. `node_memory`: the node's
@@ -35,6 +37,7 @@ fn file_system(
     match source.medium.as_deref().unwrap_or("") {
         "" => Ok(None),
         "Memory" => Ok(Some(("tmpfs", format!("mode=0777,size={}", memory_size(pod, source, node_memory))))),
+        medium if !medium.starts_with("HugePages") => Err(EmptyDirError::UnknownMedium(medium.to_owned())),
         medium => {
             page_size(pod, medium).map(|size| Some(("hugetlbfs", format!("mode=0777,pagesize={size}"))))
         }
@@ -55,7 +58,8 @@ fn memory_size(pod: &Pod, source: &EmptyDirVolumeSource, node_memory: i64) -> i6
 fn page_size(pod: &Pod, medium: &str) -> Result<String, EmptyDirError> {
     let s = spec::spec(pod);
     let containers = s.containers.iter().chain(s.init_containers.iter().flatten());
-    let requests = containers.flat_map(|c| c.resources.iter().flat_map(|r| r.requests.iter().flatten()));
+    let resources = containers.filter_map(|c| c.resources.as_ref()).chain(&s.resources);
+    let requests = resources.flat_map(|r| r.requests.iter().flatten());
     let mut sizes: Vec<&str> = requests.filter_map(|(name, _)| name.strip_prefix(HUGE_PAGES)).collect();
     sizes.sort_unstable();
     sizes.dedup();
@@ -135,6 +139,7 @@ mod tests {
         let two = json!({"requests": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}});
         for (resources, medium, expected) in [
             (one.clone(), "HugePages", Some("mode=0777,pagesize=2M")),
+            (one.clone(), "memory", None),
             (one, "HugePages-1Gi", None),
             (two.clone(), "HugePages-1Gi", Some("mode=0777,pagesize=1G")),
             (two, "HugePages", None),

@@ -453,6 +453,7 @@ impl PodVolumes {
             };
             let mut paths = VolumePaths::new();
             let mut used_bytes = 0;
+            let mut first_error = None;
             for volume in spec::spec(&pod).volumes.iter().flatten() {
                 let path = match &resolved {
                     // The runtime mounts the image's content itself.
@@ -467,8 +468,15 @@ impl PodVolumes {
                     Some(all) => set_up(&layout, &input, volume, all.get(&volume.name)).map(Some),
                     None => Ok(None),
                 };
-                let path = path.map_err(|e| set_up_failed(&volume.name, &e))?;
-                paths.extend(path.map(|path| (volume.name.clone(), path)));
+                match path {
+                    Ok(path) => paths.extend(path.map(|path| (volume.name.clone(), path))),
+                    Err(e) if resolved.is_some() => return Err(set_up_failed(&volume.name, &e)),
+                    // The other volumes are still updated: their tokens would expire.
+                    Err(e) => first_error = first_error.or(Some(set_up_failed(&volume.name, &e))),
+                }
+            }
+            if let Some(message) = first_error {
+                return Err(message);
             }
             if let Some(all) = &resolved {
                 let owns_volume = all.values().any(ResolvedVolume::is_exclusive);

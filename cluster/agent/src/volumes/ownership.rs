@@ -51,11 +51,22 @@ pub fn set_group(pod: &Pod, volume: &Path) -> io::Result<()> {
     if checks_root_only(pod) && is_done(root.gid(), root.mode(), group) {
         return Ok(());
     }
+    // As with a kubelet, the pod also starts on storage that refuses the change, such as NFS with `root_squash`.
+    let mut has_warned = false;
+    let mut tolerate = |result: io::Result<()>| match result {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EPERM | libc::EROFS | libc::EOPNOTSUPP)) => {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(volume = %volume.display(), %error, "fsGroup not applied to all files");
+            }
+            Ok(())
+        }
+        other => other,
+    };
     // The path of a local volume may itself be a link; links inside of it are not followed.
-    walk(&fs::canonicalize(volume)?, &mut |entry| set_entry_group(entry, group))?;
+    walk(&fs::canonicalize(volume)?, &mut |entry| tolerate(set_entry_group(entry, group)))?;
     // The root directory last: it marks the volume as done.
-    std::os::unix::fs::chown(volume, None, Some(group))?;
-    fs::set_permissions(volume, fs::Permissions::from_mode((root.mode() & 0o7777) | DIRECTORIES))
+    tolerate(std::os::unix::fs::chown(volume, None, Some(group)))?;
+    tolerate(fs::set_permissions(volume, fs::Permissions::from_mode((root.mode() & 0o7777) | DIRECTORIES)))
 }
 
 /// Runs [`set_group`] on a thread of its own.
@@ -136,5 +147,16 @@ mod tests {
         );
         set_group(&pod("Always"), &volume).unwrap();
         assert_eq!(mode(&volume.join("d/f")), 0o660);
+    }
+
+    #[test]
+    fn storage_that_refuses_the_group_is_no_error() {
+        use super::super::layout::{mount, unmount_below};
+        let dir = tempfile::tempdir().unwrap();
+        let pod = json!({"spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
+        mount(dir.path(), "tmpfs", "ro").unwrap();
+        let result = set_group(&serde_json::from_value(pod).unwrap(), dir.path());
+        unmount_below(dir.path()).unwrap();
+        result.unwrap();
     }
 }

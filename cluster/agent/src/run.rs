@@ -242,12 +242,16 @@ impl Agent {
         }
     }
 
+    fn pods_memory_bytes(&self) -> u64 {
+        self.runtime.capacity().memory_bytes.saturating_sub(self.cfg.reserved_memory_bytes)
+    }
+
     fn cgroup_manager(&self) -> CgroupManager {
         CgroupManager {
             runtime: self.runtime.clone(),
             workers: self.workers.clone(),
             cpu_milli: self.resources.allocatable("cpu"),
-            memory_bytes: self.runtime.capacity().memory_bytes.saturating_sub(self.cfg.reserved_memory_bytes),
+            memory_bytes: self.pods_memory_bytes(),
         }
     }
 
@@ -371,6 +375,7 @@ impl Agent {
     fn eviction_manager(&self) -> EvictionManager {
         EvictionManager {
             settings: self.cfg.eviction.clone(),
+            pods_memory_bytes: self.pods_memory_bytes(),
             kept_volumes: self.kept_volumes.clone(),
             runtime: self.runtime.clone(),
             workers: self.workers.clone(),

@@ -89,6 +89,8 @@ pub fn disk_reserve(settings: &Eviction, images: &gc::Policy) -> DiskReserve {
 /// Evicts pods when the node runs out of resources.
 pub struct EvictionManager {
     pub settings: Eviction,
+    /// Memory limit of all pods together.
+    pub pods_memory_bytes: u64,
     pub runtime: Arc<Runtime>,
     pub workers: PodWorkers,
     pub images: Arc<ImageManager>,
@@ -104,7 +106,8 @@ pub struct EvictionManager {
 
 impl EvictionManager {
     /// Monitors the node's resources. Never returns.
-    pub async fn run(self) {
+    pub async fn run(mut self) {
+        self.settings.enforce_allocatable();
         let mut history = History::default();
         // Uses a monotonic clock, so that setting the machine's clock does not change any interval.
         let started = Timestamp::now();
@@ -146,7 +149,7 @@ impl EvictionManager {
     }
 
     fn observe(&self) -> Observations {
-        observe::observe(&self.runtime, &self.data_dir)
+        observe::observe(&self.runtime, &self.data_dir, self.pods_memory_bytes)
     }
 
     /// Measures the resources, after the data of deleted volumes has made room: it must cause no pressure.
@@ -190,8 +193,8 @@ impl EvictionManager {
                 continue;
             }
             let used = self.disk_usage.usage(&view, self.settings.check_interval).await;
-            if let Some(message) = limits::exceeded(pod, &used) {
-                self.metrics.evictions.with_label_values(&["ephemeral-storage.limit"]).inc();
+            if let Some((signal, message)) = limits::exceeded(pod, &used) {
+                self.metrics.evictions.with_label_values(&[signal]).inc();
                 self.evict(&worker, message, FailureCause::OwnLimit, HARD_GRACE_S);
                 any = true;
             }
@@ -277,7 +280,10 @@ impl EvictionManager {
             }
         });
         let written = disk.as_ref().map(|d| d.total());
+        let of_pod = spec::spec(pod).resources.as_ref().and_then(|r| r.requests.as_ref()?.get("memory"));
         Usage {
+            name: spec::name(pod).to_owned(),
+            pod_level_memory: of_pod.map(|request| request.0.clone()),
             critical: spec::is_critical(pod),
             priority: spec::spec(pod).priority.unwrap_or(0),
             grace_s: spec::grace_s(pod),

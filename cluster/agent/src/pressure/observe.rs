@@ -11,13 +11,14 @@ use tokio::io::unix::AsyncFd;
 
 use super::plan::{Observations, Observed};
 use super::threshold::Signal;
+use crate::pod::qos::{self, Class};
 
 /// Trigger: some process stalled on memory for 200 ms within 2 s. Other window lengths require privileges.
 const STALL: &[u8] = b"some 200000 2000000\0";
 
 /// Measures the resources of all signals. Cheap: reads some small files and queries two file systems. `data_dir`: data
-/// directory of the agent.
-pub fn observe(runtime: &Runtime, data_dir: &Path) -> Observations {
+/// directory of the agent. `pods_memory_bytes`: limit of all pods together.
+pub fn observe(runtime: &Runtime, data_dir: &Path, pods_memory_bytes: u64) -> Observations {
     let mut all = Observations::new();
     let mut put = |signal, observed: Option<Observed>| {
         if let Some(observed) = observed.filter(|o| o.capacity > 0) {
@@ -25,6 +26,9 @@ pub fn observe(runtime: &Runtime, data_dir: &Path) -> Observations {
         }
     };
     put(Signal::MemoryAvailable, memory(&read("/proc/meminfo")));
+    let used = runtime.parent_memory(qos::parent_cgroup(Class::Guaranteed));
+    let of_pods = Observed { available: pods_memory_bytes.saturating_sub(used), capacity: pods_memory_bytes };
+    put(Signal::AllocatableMemoryAvailable, Some(of_pods));
     if let Ok(disk) = statvfs(data_dir) {
         let bytes = |blocks: u64| blocks * disk.f_frsize;
         let available = bytes(disk.f_bavail);

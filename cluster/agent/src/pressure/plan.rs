@@ -45,7 +45,7 @@ enum Condition {
 impl Condition {
     fn of(signal: Signal) -> Condition {
         match signal {
-            Signal::MemoryAvailable => Condition::Memory,
+            Signal::MemoryAvailable | Signal::AllocatableMemoryAvailable => Condition::Memory,
             Signal::PidAvailable => Condition::Pid,
             _ => Condition::Disk,
         }
@@ -77,8 +77,11 @@ pub fn plan(settings: &Eviction, history: &mut History, observed: &Observations,
     let grace_end = |(i, since): (&usize, &Timestamp)| (*i, later(*since, settings.thresholds[*i].grace));
     history.reclaiming =
         history.met_since.iter().map(grace_end).filter(|(_, at)| *at <= now).map(|(i, _)| i).collect();
-    let relieve =
-        history.reclaiming.iter().map(|i| settings.thresholds[*i]).min_by_key(|t| (t.signal, t.grace));
+    let relieve = history
+        .reclaiming
+        .iter()
+        .map(|i| settings.thresholds[*i])
+        .min_by_key(|t| (Condition::of(t.signal), t.grace, t.signal));
     let grace_ends = history.met_since.iter().map(grace_end).map(|(_, at)| at).filter(|at| *at > now);
     let ends = history.pressures.values().map(|at| later(*at, settings.transition));
     let next = later(now, safe_interval(settings, observed));
@@ -134,10 +137,11 @@ fn is_met(threshold: &Threshold, observed: &Observations, with_reclaim: bool) ->
 
 /// Time in which no threshold can be reached: the less memory is left above its threshold, the shorter.
 fn safe_interval(settings: &Eviction, observed: &Observations) -> Duration {
-    let Some(memory) = observed.get(&Signal::MemoryAvailable) else { return settings.check_interval };
-    let of_memory = settings.thresholds.iter().filter(|t| t.signal == Signal::MemoryAvailable);
-    let minimum = of_memory.map(|t| t.minimum.of(memory.capacity)).max().unwrap_or(0);
-    let margin = memory.available.saturating_sub(minimum);
+    let of_memory = settings.thresholds.iter().filter(|t| Condition::of(t.signal) == Condition::Memory);
+    let margins = of_memory.filter_map(|t| {
+        observed.get(&t.signal).map(|memory| memory.available.saturating_sub(t.minimum.of(memory.capacity)))
+    });
+    let Some(margin) = margins.min() else { return settings.check_interval };
     Duration::from_secs((margin / FASTEST_FILL).max(1)).min(settings.check_interval)
 }
 
@@ -232,5 +236,17 @@ mod tests {
         let pauses = [None, Some(Relief::Reclaimed), Some(Relief::Evicted), Some(Relief::Nothing)]
             .map(|relief| pause(&settings, &plan, relief, at(5)).as_secs());
         assert_eq!(pauses, [0, 1, 0, 10]);
+    }
+
+    #[test]
+    fn pods_that_fill_the_allocatable_memory_cause_pressure() {
+        let mut settings = Eviction::default();
+        settings.enforce_allocatable();
+        let signal = Signal::AllocatableMemoryAvailable;
+        let [near, full] =
+            [GIB, 99 << 20].map(|left| plan(&settings, &mut History::default(), &seen(signal, left), at(0)));
+        assert_eq!((near.relieve, near.check_at), (None, at(1)));
+        assert_eq!(full.relieve.map(|t| t.signal), Some(signal));
+        assert!(full.pressures.is_only_memory());
     }
 }

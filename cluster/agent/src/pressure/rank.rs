@@ -12,6 +12,9 @@ use super::threshold::{Signal, Threshold};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub uid: String,
+    pub name: String,
+    /// Memory request in `spec.resources`.
+    pub pod_level_memory: Option<String>,
     /// Never evicted.
     pub critical: bool,
     pub priority: i32,
@@ -56,8 +59,14 @@ fn order(signal: Signal, a: &Usage, b: &Usage) -> Ordering {
         let excess = amounts.used.map(|used| i128::from(used) - i128::from(amounts.requested));
         // Every pod has processes: under PID pressure, priority alone decides first.
         let within_request = signal != Signal::PidAvailable && excess.is_some_and(|e| e <= 0);
-        // A pod without statistics comes before all others.
-        (excess.is_some(), within_request, p.priority, Reverse(excess))
+        // A pod without statistics comes before all others; under PID pressure, before those of its priority.
+        (
+            excess.is_some() || signal == Signal::PidAvailable,
+            within_request,
+            p.priority,
+            excess.is_some(),
+            Reverse(excess),
+        )
     };
     key(a).cmp(&key(b))
 }
@@ -70,6 +79,13 @@ pub fn message(threshold: &Threshold, seen: Observed, pod: &Usage) -> String {
     let minimum = quantity(threshold.minimum.of(seen.capacity), binary);
     let available = quantity(seen.available, binary);
     text.push_str(&format!("Threshold quantity: {minimum}, available: {available}. "));
+    if let ("memory", Some(requested), Some(used)) = (resource, &pod.pod_level_memory, pod.memory.used) {
+        let used = quantity(used, true);
+        text.push_str(&format!(
+            "Pod {} was using {used}, request is {requested}, has larger consumption of memory. ",
+            pod.name
+        ));
+    }
     for c in &pod.containers {
         let amounts = match resource {
             "memory" => c.memory,
@@ -129,6 +145,7 @@ mod tests {
             // There are no requests for inodes or PIDs.
             (ImageFsInodesFree, vec![&within, &above, &far], Some("within")),
             (PidAvailable, vec![&far, &above, &within], Some("within")),
+            (PidAvailable, vec![&unknown, &far], Some("far")),
             (PidAvailable, vec![&above, &far], Some("far")),
             (MemoryAvailable, vec![&critical], None),
         ];

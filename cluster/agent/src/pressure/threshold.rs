@@ -10,6 +10,8 @@ use api::quantity::Quantity;
 pub enum Signal {
     /// Available memory of the machine.
     MemoryAvailable,
+    /// Memory that is left below the limit of all pods together.
+    AllocatableMemoryAvailable,
     /// File system of the agent's data directory: logs, volumes.
     NodeFsAvailable,
     NodeFsInodesFree,
@@ -24,8 +26,9 @@ use Signal::*;
 
 impl Signal {
     /// In the order in which shortages are handled.
-    pub const ALL: [Signal; 6] = [
+    pub const ALL: [Signal; 7] = [
         MemoryAvailable,
+        AllocatableMemoryAvailable,
         NodeFsAvailable,
         NodeFsInodesFree,
         ImageFsAvailable,
@@ -37,6 +40,7 @@ impl Signal {
     pub fn name(self) -> &'static str {
         match self {
             MemoryAvailable => "memory.available",
+            AllocatableMemoryAvailable => "allocatableMemory.available",
             NodeFsAvailable => "nodefs.available",
             NodeFsInodesFree => "nodefs.inodesFree",
             ImageFsAvailable => "imagefs.available",
@@ -55,7 +59,7 @@ impl Signal {
     /// Name of the scarce resource in messages.
     pub fn resource(self) -> &'static str {
         match self {
-            MemoryAvailable => "memory",
+            MemoryAvailable | AllocatableMemoryAvailable => "memory",
             NodeFsAvailable | ImageFsAvailable => "ephemeral-storage",
             NodeFsInodesFree | ImageFsInodesFree => "inodes",
             PidAvailable => "pids",
@@ -63,7 +67,7 @@ impl Signal {
     }
 
     pub fn is_disk(self) -> bool {
-        !matches!(self, MemoryAvailable | PidAvailable)
+        !matches!(self, MemoryAvailable | AllocatableMemoryAvailable | PidAvailable)
     }
 }
 
@@ -121,6 +125,14 @@ pub struct Eviction {
     pub max_grace_s: i64,
     /// Check interval while the node is healthy.
     pub check_interval: Duration,
+}
+
+impl Eviction {
+    /// Applies the hard threshold of the machine's memory to the memory of all pods, too.
+    pub(super) fn enforce_allocatable(&mut self) {
+        let hard = self.thresholds.iter().copied().find(|t| t.signal == MemoryAvailable && t.grace.is_zero());
+        self.thresholds.extend(hard.map(|hard| Threshold { signal: AllocatableMemoryAvailable, ..hard }));
+    }
 }
 
 impl Default for Eviction {
@@ -190,6 +202,8 @@ impl EvictionOptions {
                 .ok_or_else(|| format!("the soft threshold of {name} needs a grace period: {name}=90s"))?;
             eviction.thresholds.push(Threshold { signal, minimum, grace, reclaim: Amount::Units(0) });
         }
+        // For a kubelet, 100% disables a threshold.
+        eviction.thresholds.retain(|threshold| threshold.minimum != Amount::Percent(100.0));
         for threshold in &mut eviction.thresholds {
             if let Some(amount) = reclaim.get(&threshold.signal) {
                 threshold.reclaim = *amount;
@@ -234,6 +248,7 @@ mod tests {
     #[test]
     fn options_are_those_of_the_kubelet() {
         assert_eq!(options(&[], &[], &[], &[]).unwrap(), Eviction::default());
+        assert!(options(&["nodefs.available<100%"], &[], &[], &[]).unwrap().thresholds.is_empty());
         let read = options(
             &["memory.available<200Mi,nodefs.available<5%"],
             &["memory.available<1Gi"],

@@ -162,7 +162,7 @@ async fn a_pod_with_too_many_processes_is_evicted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_are_less_frequent_when_no_pod_can_be_evicted() {
-    let node = Node::start_tuned("vital", None, |cfg| cfg.eviction = below("memory.available<100%")).await;
+    let node = Node::start_tuned("vital", None, |cfg| cfg.eviction = below("memory.available<99.9%")).await;
     let vital = json!({"priority": 2_000_000_000, "containers": [shell("a", "sleep 1000")]});
     let vital = node.bind("vital", vital);
     node.ready(&vital).await;

@@ -113,6 +113,11 @@ impl<'a> Group<'a> {
         stats::read(&dirs)
     }
 
+    /// Returns its bytes of memory without the page cache.
+    pub fn memory_without_cache(&self) -> u64 {
+        self.dirs().map(|(_, dir)| stats::memory_without_cache(&dir)).max().unwrap_or(0)
+    }
+
     /// Returns how many of its processes the OOM killer has killed.
     pub fn oom_kills(&self) -> u64 {
         self.dirs().map(|(_, dir)| stats::oom_kills(&dir)).max().unwrap_or(0)

@@ -57,6 +57,16 @@ fn read_v2(dir: &Path, stats: &mut Stats) {
     }
 }
 
+/// Returns the bytes of memory in one directory without the page cache; 0 without the memory controller.
+pub fn memory_without_cache(dir: &Path) -> u64 {
+    let table = text(&dir.join("memory.stat"));
+    let without = |usage: &str, lists: [&str; 2]| {
+        number(&dir.join(usage)).saturating_sub(lists.iter().map(|list| entry(&table, list)).sum())
+    };
+    let v2 = without("memory.current", ["active_file", "inactive_file"]);
+    v2.max(without("memory.usage_in_bytes", ["total_active_file", "total_inactive_file"]))
+}
+
 /// Returns the number of OOM kills counted in one directory.
 pub fn oom_kills(dir: &Path) -> u64 {
     let v2 = entry(&text(&dir.join("memory.events")), "oom_kill");

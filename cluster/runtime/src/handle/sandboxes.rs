@@ -191,6 +191,11 @@ impl Runtime {
         repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
+    /// Returns the bytes of memory in a parent cgroup of pods, without the page cache; 0 if it does not exist.
+    pub fn parent_memory(&self, group: &str) -> u64 {
+        Group::new(&self.layout, Path::new(&self.cfg.cgroup_parent).join(group)).memory_without_cache()
+    }
+
     /// Returns all counters of a whole pod, for monitoring.
     pub fn sandbox_counters(&self, id: &str) -> Result<Counters, RuntimeError> {
         let path = self.sandboxes.get(id)?.cgroup();

@@ -95,7 +95,7 @@ impl NodeReporter {
             if self.needs_refresh(&node, &known, &status, written_at) || status::differs(&status, &written) {
                 match self.write(&api, &status).await {
                     Ok(new) => {
-                        self.record_condition_events(&written, &status);
+                        self.record_events(&known, &written, &status);
                         written = status;
                         written_at = Some((Instant::now(), status::revision(&new)));
                         node = Arc::new(new);
@@ -150,8 +150,11 @@ impl NodeReporter {
         old || contradicted
     }
 
-    /// Records the events for changed conditions.
-    fn record_condition_events(&self, before: &NodeStatus, now: &NodeStatus) {
+    /// Records the events for changed conditions, and for a reboot since the status `stored` in the API.
+    fn record_events(&self, stored: &NodeStatus, before: &NodeStatus, now: &NodeStatus) {
+        if let Some(message) = status::reboot_message(&self.object.name, stored, now) {
+            self.events.node(true, "Rebooted", message);
+        }
         for (reason, message) in status::condition_events(&self.object.name, before, now) {
             self.events.node(false, reason, message);
         }

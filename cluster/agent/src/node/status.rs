@@ -304,6 +304,13 @@ pub fn condition_events(node: &str, before: &NodeStatus, now: &NodeStatus) -> Ve
     reason.map(|reason| (reason, format!("Node {node} status is now: {reason}"))).collect()
 }
 
+/// Returns the message of the event `Rebooted`, if the boot ID has changed.
+pub fn reboot_message(node: &str, before: &NodeStatus, now: &NodeStatus) -> Option<String> {
+    let before = &before.node_info.as_ref()?.boot_id;
+    let now = &now.node_info.as_ref()?.boot_id;
+    (!before.is_empty() && before != now).then(|| format!("Node {node} has been rebooted, boot id: {now}"))
+}
+
 /// Returns whether anything differs except the time of the last heartbeat.
 pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     let without_heartbeat = |s: &NodeStatus| {
@@ -420,5 +427,13 @@ mod tests {
             &status(json!({"capacity": both, "allocatable": both})),
             &NodeStatus::default()
         ));
+    }
+
+    #[test]
+    fn a_changed_boot_id_is_a_reboot() {
+        let of =
+            |id: &str| -> NodeStatus { serde_json::from_value(json!({"nodeInfo": {"bootID": id}})).unwrap() };
+        let messages = ["", "b", "a"].map(|before| reboot_message("n1", &of(before), &of("b")));
+        assert_eq!(messages, [None, None, Some("Node n1 has been rebooted, boot id: b".to_owned())]);
     }
 }

@@ -4,6 +4,7 @@
 //! - `threshold`: the settings; `plan`: decisions from the available resources (pure); `rank`: order of eviction, and
 //!   its messages (pure)
 //! - `limits`: pods that exceed their own disk limits (pure); `observe`: measurements of the machine
+//! - `system_oom`: kills by the kernel, for events
 //! - `reclaim`: removal of unused data before any pod is evicted; this file: executes the decisions
 
 mod limits;
@@ -11,6 +12,7 @@ mod observe;
 mod plan;
 mod rank;
 mod reclaim;
+mod system_oom;
 mod threshold;
 
 use std::path::PathBuf;
@@ -121,7 +123,12 @@ impl EvictionManager {
             tracing::info!(%error, "no pressure stall information from the kernel: memory is checked periodically");
         }
         let mut stalls = stalls.ok();
+        let mut kernel_log = system_oom::KernelLog::open()
+            .inspect_err(|error| tracing::info!(%error, "cannot read the kernel's log: no SystemOOM events"));
         loop {
+            for message in kernel_log.iter_mut().flat_map(system_oom::KernelLog::oom_messages) {
+                self.events.node(true, "SystemOOM", message);
+            }
             let observed = self.observe_without_kept_data().await;
             let plan = plan::plan(&self.settings, &mut history, &observed, now());
             self.pressures.send_if_modified(|p| std::mem::replace(p, plan.pressures) != plan.pressures);

@@ -2,7 +2,7 @@
 
 use crate::text::quoted;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::Range};
 
 pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
@@ -70,6 +70,30 @@ pub fn decoded(path: &str) -> Cow<'_, [u8]> {
         bytes.to_mut().dedup_by(|a, b| *a == b'/' && *b == b'/');
     }
     bytes
+}
+
+/// Returns a range of the [`decoded`] form of a canonical path, in the client's encoding. Plain slashes are not repeated.
+/// `None` if an encoded slash is outside of the range or begins it: it then counts as a separator, and so must all others.
+pub fn as_sent(path: &str, range: &Range<usize>) -> Option<String> {
+    let mut text = String::new();
+    let mut rest = path.as_bytes();
+    let mut count = 0;
+    let mut follows_slash = false;
+    while let Some(&first) = rest.first() {
+        let (unit, after) = rest.split_at_checked(if first == b'%' { 3 } else { 1 })?;
+        rest = after;
+        let is_slash = first == b'/' || unit == b"%2F";
+        count += usize::from(!(is_slash && follows_slash));
+        follows_slash = is_slash;
+        match (first, range.contains(&(count - 1))) {
+            (b'%', is_inside) if is_slash && (!is_inside || text.is_empty()) => return None,
+            (_, false) => {}
+            (b'/', true) if text.ends_with('/') => {}
+            (b'%', true) => text.extend(unit.iter().copied().map(char::from)),
+            (_, true) => text.extend(percent_encode(unit, ENCODED)),
+        }
+    }
+    Some(text)
 }
 
 /// Returns the form of a path that rules are compared with. All encodings of the same bytes have the same form.

@@ -287,6 +287,28 @@ async fn only_trusted_proxies_name_the_client() {
     }
 }
 
+#[tokio::test]
+async fn rewrites_keep_the_encoding_unless_it_avoids_a_restriction() {
+    let objects = Objects::new("").and([
+        ingress("open", "a.test", (SPECIFIC, "/api/?(.*)"), "a", &[("rewrite-target", "/$1")]),
+        ingress("keys", "a.test", (SPECIFIC, "/api/repos/[^/]+/keys"), "a", &[OFFICE]),
+    ]);
+    let (objects, _a, _b) = with_backends(objects).await;
+    let proxy = Proxy::start(&objects).await;
+    proxy
+        .check(&[
+            ("GET a.test/api/repos/a%2Fb%2B+%24?c=%2F", &["GET /repos/a%2Fb%2B+%24?c=%2F"]),
+            ("GET a.test/api//queues/%2F//a%2F%2F", &["GET /queues/%2F/a%2F%2F"]),
+            ("GET a.test/api/repos%2Fa%2fkeys", &["403"]),
+            ("GET a.test/api/repos/a%2Fb/keys", &["GET /repos/a/b/keys"]),
+            ("GET a.test/api%2Frepos/a%2Fb/keys", &["GET /repos/a/b/keys"]),
+            ("GET a.test/api/%2Frepos/a%2Fb/keys", &["GET /repos/a/b/keys"]),
+            ("GET a.test/api..%2Fx", &["400"]),
+            ("GET a.test/api/x/..%3B/y", &["400"]),
+        ])
+        .await;
+}
+
 /// Makes certificates as the usual guides do. With OpenSSL 3.0, those of `x509 -req` without extensions have version 1.
 const OPENSSL: &str = r#"
 key="-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"

@@ -3,6 +3,7 @@
 use super::{
     exchange::{Outgoing, Target, cookie},
     limits::Permit,
+    matching,
     record::Client,
     routing::Routing,
 };
@@ -52,8 +53,8 @@ pub struct Expansions {
     groups: OnceLock<Box<Groups>>,
 }
 
-/// A decoded path, and the positions of its groups.
-type Groups = (Vec<u8>, [Option<Range<usize>>; 10]);
+/// A decoded path, the positions of its groups, and the groups that keep the client's encoding.
+type Groups = (Vec<u8>, [Option<Range<usize>>; 10], [Option<String>; 10]);
 
 impl Context<'_> {
     /// Expands a template whose variables the controller has checked. `None` if the result is too long.
@@ -91,9 +92,13 @@ impl Context<'_> {
             Variable::QueryMark => text.extend(target.uri.query().map(|_| '?')),
             Variable::Client => text.push_str(&target.origin.address.to_string()),
             Variable::Group(index) => {
-                let (path, groups) = &**self.expansions.groups.get_or_init(|| self.groups().into());
-                let encoded = if text.contains('?') { ENCODED_IN_QUERY } else { path::ENCODED };
-                text.extend(percent_encode(&path[groups[index].clone().unwrap_or_default()], encoded));
+                let (path, groups, sent) = &**self.expansions.groups.get_or_init(|| self.groups().into());
+                let decoded = &path[groups[index].clone().unwrap_or_default()];
+                match &sent[index] {
+                    _ if text.contains('?') => text.extend(percent_encode(decoded, ENCODED_IN_QUERY)),
+                    Some(sent) => text.push_str(sent),
+                    None => text.extend(percent_encode(decoded, path::ENCODED)),
+                }
             }
             Variable::Header("authorization") if self.authorization.is_some() => {
                 text.extend(self.authorization.iter().flat_map(HeaderValue::to_str));
@@ -123,7 +128,12 @@ impl Context<'_> {
         if found[0].is_none() && path.pop_if(|last| *last == b'\n').is_some() {
             found = groups(&path);
         }
-        (path, found)
+        let keeps_encoding = self.target.path.contains('%')
+            && !matching::is_ambiguous(self.routing, self.client, self.target, self.entry);
+        let sent = found
+            .each_ref()
+            .map(|range| path::as_sent(&self.target.path, range.as_ref().filter(|_| keeps_encoding)?));
+        (path, found, sent)
     }
 
     /// Like [`Self::expand`], for a header. It has no value if the result is empty.

@@ -173,7 +173,7 @@ fn changed_target(context: &Context<'_>, change: &PathChange, request: &Outgoing
     };
     let changed = if changed.starts_with('/') { changed } else { format!("/{changed}") };
     let path = changed.split('?').next().unwrap_or_default();
-    if path::comparable(path).split('/').any(|segment| matches!(segment, "." | ".."))
+    if path::comparable(path).split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")))
         || path::canonical(path).is_none()
     {
         return None;

@@ -27,9 +27,7 @@ pub fn find<'r>(
             return Err(StatusCode::MISDIRECTED_REQUEST);
         }
     }
-    let comparable = path::comparable(&target.path);
-    let mut request =
-        Compared { target, comparable: &comparable, decoded: None, parts, meter: Meter::default() };
+    let mut request = Compared { path: PathForms::new(&target.path), parts, meter: Meter::default() };
     for entry in routing.entries(of_host, &target.host) {
         if request.matches(entry).map_err(|TooCostly| StatusCode::URI_TOO_LONG)? {
             return Ok(entry);
@@ -38,18 +36,73 @@ pub fn find<'r>(
     Err(StatusCode::NOT_FOUND)
 }
 
+/// Returns whether the request could belong to another entry than `found` if `%2F` did not separate segments.
+/// A backend that reads the path in this way could then serve a resource that the other entry restricts.
+pub fn is_ambiguous(routing: &Routing, client: &Client, target: &Target, found: &Entry) -> bool {
+    if !target.path.contains("%2F") {
+        return false;
+    }
+    let Some(listener) = routing.listener(client.port, client.protocol(), &target.host) else { return true };
+    let literal = target.path.replace("%2F", "%252F");
+    let mut readings = [PathForms::new(&target.path), PathForms::new(&literal)];
+    let mut meter = Meter::default();
+    for entry in routing.entries(listener, &target.host) {
+        let [split, joined] = readings.each_mut().map(|path| path.matches(&entry.path, &mut meter).ok());
+        if split.is_none() || split != joined {
+            return true;
+        }
+        if std::ptr::eq(entry, found) {
+            break;
+        }
+    }
+    false
+}
+
+/// A path in the forms that entries are compared with.
+struct PathForms<'a> {
+    sent: &'a str,
+    comparable: Cow<'a, str>,
+    decoded: Option<Cow<'a, [u8]>>,
+}
+
+impl<'a> PathForms<'a> {
+    fn new(sent: &'a str) -> Self {
+        Self { sent, comparable: path::comparable(sent), decoded: None }
+    }
+
+    fn matches(&mut self, wanted: &PathMatch, meter: &mut Meter) -> Result<bool, TooCostly> {
+        let path = &*self.comparable;
+        let sent = self.sent;
+        Ok(match wanted {
+            PathMatch::Exact(exact) => path == exact,
+            PathMatch::Prefix(prefix) => path::strip_segments(path, prefix).is_some(),
+            PathMatch::StartsWith(start) => path.starts_with(start),
+            PathMatch::Location(location) => {
+                let decoded = self.decoded.get_or_insert_with(|| path::decoded(sent));
+                // In PCRE, `$` also matches before a final newline.
+                location.is_match(decoded, meter)?
+                    || (decoded.ends_with(b"\n")
+                        && location.is_match(&decoded[..decoded.len() - 1], meter)?)
+            }
+            // Its author may have written the bytes beyond ASCII with or without encoding.
+            PathMatch::Regex(pattern) => {
+                pattern.is_match(path.as_bytes(), meter)?
+                    || (path.contains('%') && pattern.is_match(&path::decoded(sent), meter)?)
+            }
+        })
+    }
+}
+
 /// A request in the forms that entries are compared with.
 struct Compared<'a> {
-    target: &'a Target,
-    comparable: &'a str,
-    decoded: Option<Cow<'a, [u8]>>,
+    path: PathForms<'a>,
     parts: &'a Parts,
     meter: Meter,
 }
 
 impl Compared<'_> {
     fn matches(&mut self, entry: &Entry) -> Result<bool, TooCostly> {
-        if !self.has_path(&entry.path)?
+        if !self.path.matches(&entry.path, &mut self.meter)?
             || entry.method.as_ref().is_some_and(|method| method != self.parts.method.as_str())
         {
             return Ok(false);
@@ -68,28 +121,6 @@ impl Compared<'_> {
             }
         }
         Ok(true)
-    }
-
-    fn has_path(&mut self, wanted: &PathMatch) -> Result<bool, TooCostly> {
-        let path = self.comparable;
-        let sent = self.target.path.as_str();
-        Ok(match wanted {
-            PathMatch::Exact(exact) => path == exact,
-            PathMatch::Prefix(prefix) => path::strip_segments(path, prefix).is_some(),
-            PathMatch::StartsWith(start) => path.starts_with(start),
-            PathMatch::Location(location) => {
-                let decoded = self.decoded.get_or_insert_with(|| path::decoded(sent));
-                // In PCRE, `$` also matches before a final newline.
-                location.is_match(decoded, &mut self.meter)?
-                    || (decoded.ends_with(b"\n")
-                        && location.is_match(&decoded[..decoded.len() - 1], &mut self.meter)?)
-            }
-            // Its author may have written the bytes beyond ASCII with or without encoding.
-            PathMatch::Regex(pattern) => {
-                pattern.is_match(path.as_bytes(), &mut self.meter)?
-                    || (path.contains('%') && pattern.is_match(&path::decoded(sent), &mut self.meter)?)
-            }
-        })
     }
 
     fn has_value<'v>(

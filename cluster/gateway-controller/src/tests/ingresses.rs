@@ -163,3 +163,19 @@ fn names_of_proxies_are_valid_for_services() {
     }
     assert_ne!(name_for("a.b-c", "trireme"), name_for("a-b.c", "trireme"));
 }
+
+#[test]
+fn a_backend_may_name_the_target_port() {
+    let service = "{kind: Service, name: web, spec: {ports: [
+        {port: 80, targetPort: 81}, {port: 81, targetPort: 8080}, {port: 82, targetPort: admin}]}}";
+    for (port, expected) in [
+        (json!({"number": 81}), "app/web:81"),
+        (json!({"number": 8080}), "app/web:81"),
+        (json!({"name": "admin"}), "app/web:82"),
+    ] {
+        let mut object = ingress("i", "a.test", ROOT, "web", &[]);
+        object["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"] = port;
+        let plan = Objects::new(service).and([object]).plan();
+        assert_eq!(plan.workloads[0].config.upstreams[0].name, expected);
+    }
+}

@@ -14,6 +14,7 @@ use k8s_openapi::api::{
     core::v1::{Service, ServicePort},
     networking::v1::ServiceBackendPort,
 };
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::{cell::Cell, sync::Arc};
 
 /// Annotation of a Service: the namespaces whose Ingresses may use it through a Service of type ExternalName, or `*`.
@@ -46,6 +47,16 @@ impl Backends<'_> {
         ports.filter(|port| builder::protocol(port) == "TCP")
     }
 
+    /// Finds a port by the number or name of its target port, which ingress-nginx accepts, too.
+    fn by_target_port<'s>(
+        &self,
+        service: &'s Service,
+        wanted: &ServiceBackendPort,
+    ) -> Option<&'s ServicePort> {
+        let target = wanted.name.clone().map(IntOrString::String).or(wanted.number.map(IntOrString::Int))?;
+        self.tcp_ports(service).find(|port| port.target_port.as_ref() == Some(&target))
+    }
+
     /// Resolves a Service in the namespace of an Ingress. Without a port, its first one is used.
     pub fn service(
         &self,
@@ -67,6 +78,7 @@ impl Backends<'_> {
             format!("Service {namespace}/{name} has no TCP port {}", port.unwrap_or_default())
         };
         let Some(host) = builder::external_name(&service) else {
+            let port = port.or_else(|| self.by_target_port(&service, wanted?));
             let tls = unverified_tls(has_tls, &format!("{name}.{namespace}.svc"));
             return Ok(builder.service(self.lookup, &service, port.ok_or_else(no_port)?, is_http2, tls));
         };

@@ -2,7 +2,7 @@
 //! gets a response.
 
 use crate::{
-    certificates::{parse, roots},
+    certificates::{certificates, parse},
     text::Parse,
 };
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject};
@@ -16,13 +16,15 @@ use x509_parser::{
 /// CA certificates and their revocation lists, parsed from one text in PEM.
 pub struct Authorities {
     roots: https::Roots,
+    /// CAs below a revoked one. They count only with another chain to the roots.
+    intermediates: Vec<CertificateDer<'static>>,
     /// Issuers and serial numbers.
     revoked: HashSet<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Parse for Arc<Authorities> {
     fn parse(text: &str) -> Result<Self, String> {
-        let roots = roots(text)?;
+        let all = certificates(text)?;
         let mut revoked = HashSet::new();
         for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
             let der = der.map_err(|error| format!("invalid revocation list: {error}"))?;
@@ -31,7 +33,28 @@ impl Parse for Arc<Authorities> {
             let serials = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
             revoked.extend(serials.map(|serial| (issuer_digest(list.issuer()), serial)));
         }
-        Ok(Arc::new(Authorities { roots, revoked }))
+        let mut trusted = Vec::new();
+        let mut distrusted = Vec::new();
+        for der in &all {
+            let ca = parse(der)?;
+            let [issuer, subject] = [ca.issuer(), ca.subject()].map(issuer_digest);
+            if revoked.contains(&(issuer.clone(), ca.raw_serial().to_vec())) {
+                distrusted.push(subject);
+            } else {
+                trusted.push((issuer, subject, der.clone()));
+            }
+        }
+        let mut intermediates = Vec::new();
+        while let Some(name) = distrusted.pop() {
+            for (_, subject, der) in
+                trusted.extract_if(.., |(issuer, subject, _)| *issuer == name && *subject != name)
+            {
+                distrusted.push(subject);
+                intermediates.push(der);
+            }
+        }
+        let roots = https::Roots::default().with(trusted.into_iter().map(|(.., der)| der));
+        Ok(Arc::new(Authorities { roots, intermediates, revoked }))
     }
 }
 
@@ -43,7 +66,8 @@ impl Authorities {
     /// Verifies a client's certificate, with at most `depth` of its intermediate ones.
     pub fn verify(&self, chain: &[CertificateDer<'_>], depth: usize) -> Result<(), String> {
         let (leaf, intermediates) = chain.split_first().ok_or("no certificate")?;
-        let intermediates = &intermediates[..depth.min(intermediates.len())];
+        let intermediates =
+            [&intermediates[..depth.min(intermediates.len())], &self.intermediates[..]].concat();
         for der in chain {
             let certificate = parse(der)?;
             if self
@@ -53,7 +77,7 @@ impl Authorities {
                 return Err("certificate revoked".into());
             }
         }
-        let verified = self.roots.verify(leaf, intermediates, https::Usage::Client, UnixTime::now());
+        let verified = self.roots.verify(leaf, &intermediates, https::Usage::Client, UnixTime::now());
         verified.map_err(|error| error.to_string())
     }
 }

@@ -316,8 +316,12 @@ for ca in ca other; do openssl req -x509 $key -keyout $ca.key -out $ca.crt -subj
 echo extendedKeyUsage=clientAuth >extensions
 sign() { openssl req $key -keyout $1.key -subj "/O=Shop, Inc/CN=$1" | openssl x509 -req -CA $2.crt -CAkey $2.key -out $1.crt $3; }
 sign plain ca; sign server ca; sign extended ca "-extfile extensions"; sign revoked ca; sign forged other
+echo basicConstraints=CA:TRUE >authority
+sign lost ca "-extfile authority"; sign below lost "-extfile authority"; sign child lost; sign grandchild below
+cat ca.crt lost.crt below.crt >all.crt
 printf '[ca]\ndefault_ca=a\n[a]\ndatabase=index\ndefault_md=sha256\n' >conf; touch index
-ca="openssl ca -config conf -keyfile ca.key -cert ca.crt"; $ca -revoke revoked.crt; $ca -gencrl -crldays 1 -out ca.crl"#;
+ca="openssl ca -config conf -keyfile ca.key -cert ca.crt"; $ca -revoke revoked.crt; $ca -revoke lost.crt
+$ca -gencrl -crldays 1 -out ca.crl"#;
 
 #[tokio::test]
 async fn client_certificates_protect_all_paths_of_the_host() {
@@ -331,7 +335,7 @@ async fn client_certificates_protect_all_paths_of_the_host() {
     };
     let required = ("auth-tls-secret", "app/ca");
     let objects = Objects::new("")
-        .secret("ca", &[("ca.crt", &file("ca.crt")), ("ca.crl", &file("ca.crl"))])
+        .secret("ca", &[("ca.crt", &file("all.crt")), ("ca.crl", &file("ca.crl"))])
         .secret("tls", &[("tls.crt", &file("server.crt")), ("tls.key", &file("server.key"))])
         .and([
             ingress("neighbour", "on.test", ("Prefix", "/other"), "a", &[("ssl-redirect", "false")]),
@@ -369,6 +373,8 @@ async fn client_certificates_protect_all_paths_of_the_host() {
         ("on", "on.test/other", None, &["400"]),
         ("on", "on.test/", Some("forged"), &["400"]),
         ("on", "on.test/", Some("revoked"), &["400"]),
+        ("on", "on.test/", Some("child"), &["400"]),
+        ("on", "on.test/", Some("grandchild"), &["400"]),
         ("alias", "alias.test/", None, &["400"]),
         ("alias", "alias.test/", Some("plain"), &["a HTTP"]),
         ("open", "on.test/", Some("plain"), &["421"]),

@@ -6,8 +6,13 @@ use anyhow::{Context, Result};
 
 /// Returns the mount points below `root`, in mount order.
 pub fn below(root: &Path) -> Result<Vec<PathBuf>> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").context("read the mount table")?;
-    Ok(mounts_below(&table, root))
+    let table = base::system_file::read("/proc/self/mountinfo").context("read the mount table")?;
+    let mounts = mounts_below(&table, Path::new(&*root.to_string_lossy()));
+    // A removal would not recognize such a mount point, and would delete its files.
+    if let Some(mount) = mounts.iter().find(|mount| mount.to_string_lossy().contains('\u{fffd}')) {
+        anyhow::bail!("the name of the mount point {} is not UTF-8: unmount it", mount.display());
+    }
+    Ok(mounts)
 }
 
 /// Unmounts the mounts of the node with this data directory, the deepest first.

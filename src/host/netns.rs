@@ -82,7 +82,7 @@ mod tests {
             mount_change(&root, MountPropagationFlags::SHARED | MountPropagationFlags::REC)?;
             [&other, &after].into_iter().try_for_each(|path| ensure(path))?;
             [&before, &after, &after].into_iter().try_for_each(|path| remove(path))?;
-            let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
+            let mounts = base::system_file::read("/proc/thread-self/mountinfo")?;
             for (path, expected) in [(before, false), (other, true), (after, false)] {
                 let is_mounted = mounts.contains(&*path.to_string_lossy());
                 assert_eq!((is_mounted, path.exists()), (expected, expected), "{}", path.display());

@@ -158,14 +158,14 @@ fn exits_within(handle: &OwnedFd, timeout: Duration) -> Result<bool> {
 
 /// Reads the start time of a process from `/proc/PID/stat` (proc(5), field 22).
 fn started_ticks(pid: i32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let stat = base::system_file::read(format!("/proc/{pid}/stat")).ok()?;
     let after_name = &stat[stat.rfind(')')? + 2..];
     after_name.split(' ').nth(19)?.parse().ok()
 }
 
 /// Returns whether the main thread has exited, or a SIGKILL is pending.
 fn is_exiting(pid: i32) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/status")).map_or(true, |status| shows_exit(&status))
+    base::system_file::read(format!("/proc/{pid}/status")).map_or(true, |status| shows_exit(&status))
 }
 
 /// Evaluates `/proc/PID/status` (proc(5)): the state, and the sets of pending signals.

@@ -5,7 +5,7 @@
 //! - [`atomic_file`]: replaces a file in one step, with a stated durability
 //! - [`Backoff`]: growing delays between attempts
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
-//! - [`config_file`]: reads the files that people write
+//! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
 
 pub mod atomic_file;
@@ -14,6 +14,7 @@ pub mod config_file;
 pub mod deadline;
 pub mod panics;
 mod secret;
+pub mod system_file;
 
 pub use backoff::Backoff;
 pub use secret::Secret;

@@ -86,7 +86,7 @@ pub fn open_shim(pid: Pid, dir: &Path) -> Option<OwnedFd> {
 /// mounted.
 pub fn unmount_below(root: &Path) -> Result<(), RuntimeError> {
     let table = Path::new("/proc/self/mountinfo");
-    let text = std::fs::read_to_string(table).map_err(RuntimeError::io(table))?;
+    let text = base::system_file::read(table).map_err(RuntimeError::io(table))?;
     let mount_points = text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
     let mut mount_points: Vec<PathBuf> = mount_points.filter(|p| p.starts_with(root) && p != root).collect();
     mount_points.sort_by_key(|p| std::cmp::Reverse(p.components().count()));

@@ -193,7 +193,9 @@ fn server_configuration(
 /// Starts the agents that do not run. Agents that have not joined yet are started only with `may_join`.
 fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> {
     // A node has its own network namespace: a resolver of this machine on a loopback address is not there.
-    let upstream_dns = config::name_servers(&config::resolv_conf())?;
+    let mut upstream_dns = config::name_servers(&config::resolv_conf())?;
+    // Neither is the interface of a link-local address.
+    upstream_dns.retain(|server| !matches!(server, std::net::SocketAddr::V6(v6) if v6.scope_id() != 0));
     for node in cluster.node_hosts() {
         let joins = !agent::has_joined(&files.host(&node.name));
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {

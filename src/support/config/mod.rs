@@ -2,6 +2,7 @@
 
 mod k3s_keys;
 pub mod keys;
+mod name_server;
 mod options_file;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -94,16 +95,12 @@ fn resolv_conf_of([usual, of_resolved]: [PathBuf; 2]) -> PathBuf {
 
 /// Returns the name servers in a resolv.conf(5), with port 53. A missing file has none.
 pub fn name_servers(path: &Path) -> Result<Vec<SocketAddr>> {
-    let text = match std::fs::read(path).and_then(config_file::decode) {
-        Ok(text) => text,
+    let text = match base::system_file::read(path) {
+        Ok(text) => config_file::normalize(&text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
-    let addresses = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
-    Ok(addresses
-        .filter_map(|rest| rest.trim().parse().ok())
-        .map(|ip: IpAddr| SocketAddr::new(ip, 53))
-        .collect())
+    Ok(name_server::parse_all(&text))
 }
 
 #[cfg(test)]
@@ -132,7 +129,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
         assert!(name_servers(&path).unwrap().is_empty());
-        std::fs::write(&path, "# x\nsearch a\nnameserver 10.0.0.2\nnameserver fe80::1%eth0\n").unwrap();
+        std::fs::write(&path, b"# B\xfcro\nsearch a\nnameserver 10.0.0.2\r\nnameserver none\n").unwrap();
         assert_eq!(name_servers(&path).unwrap(), [SocketAddr::from(([10, 0, 0, 2], 53))]);
     }
 

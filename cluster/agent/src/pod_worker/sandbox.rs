@@ -136,8 +136,8 @@ impl SandboxManager {
         let resolv = self.resolv_conf.clone();
         let warnings = blocking::run(move || {
             std::fs::create_dir_all(&dir)?;
-            let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
-            let node_resolv = std::fs::read_to_string(resolv).unwrap_or_default();
+            let node_hosts = base::system_file::read("/etc/hosts").unwrap_or_default();
+            let node_resolv = base::system_file::read(resolv).unwrap_or_default();
             let (resolver, warnings) = network_files::resolv_conf(&own, &dns, &node_resolv);
             std::fs::write(dir.join("etc-hosts"), network_files::hosts(&own, &ips, &names, &node_hosts))?;
             std::fs::write(dir.join("resolv.conf"), resolver)?;

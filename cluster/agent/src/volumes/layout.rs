@@ -235,7 +235,7 @@ pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
 /// Makes mounts propagate: a CSI driver mounts volumes in `dir` within its own container, and they must appear here and
 /// in other containers.
 fn share(dir: &Path) -> io::Result<()> {
-    if is_shared(&fs::read_to_string("/proc/self/mountinfo")?, &real(dir)?) {
+    if is_shared(&base::system_file::read("/proc/self/mountinfo")?, &real(dir)?) {
         return Ok(());
     }
     rustix::mount::mount_bind_recursive(dir, dir)?;
@@ -257,7 +257,7 @@ fn is_shared(mountinfo: &str, path: &Path) -> bool {
 
 /// Returns the mount points at or below `dir`, deepest first.
 pub fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(points_below(&fs::read_to_string("/proc/self/mountinfo")?, &real(dir)?))
+    Ok(points_below(&base::system_file::read("/proc/self/mountinfo")?, &real(dir)?))
 }
 
 /// Returns the mount point of the file system that contains `path`.

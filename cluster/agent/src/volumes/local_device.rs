@@ -32,7 +32,7 @@ pub fn mount(device: &Path, dir: &Path, wanted: FileSystem<'_>) -> Result<(), Fi
     }
     let number = locked.metadata().map_err(at(device))?.rdev();
     let number = format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
-    let mountinfo = fs::read_to_string(MOUNTINFO).map_err(at(Path::new(MOUNTINFO)))?;
+    let mountinfo = base::system_file::read(MOUNTINFO).map_err(at(Path::new(MOUNTINFO)))?;
     let unusable =
         |reason: &str| FileSystemError::Unusable { device: device.to_owned(), reason: reason.to_owned() };
     match is_mounted_read_only(&mountinfo, &number, &fs::canonicalize(device).map_err(at(device))?) {
@@ -47,7 +47,7 @@ pub fn mount(device: &Path, dir: &Path, wanted: FileSystem<'_>) -> Result<(), Fi
 
 /// Grows the file system that is mounted at `dir` to the size of its device.
 pub fn grow(dir: &Path) -> Result<(), FileSystemError> {
-    let mountinfo = fs::read_to_string(MOUNTINFO).map_err(at(Path::new(MOUNTINFO)))?;
+    let mountinfo = base::system_file::read(MOUNTINFO).map_err(at(Path::new(MOUNTINFO)))?;
     let (program, arguments) = grow_command(&mountinfo, &fs::canonicalize(dir).map_err(at(dir))?)
         .map_err(|reason| FileSystemError::NotExpanded { dir: dir.to_owned(), reason })?;
     Programs::default().run(program, &arguments.iter().map(String::as_str).collect::<Vec<_>>())?;

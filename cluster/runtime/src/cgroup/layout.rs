@@ -58,7 +58,7 @@ pub struct Layout {
 impl Layout {
     /// Reads the mount table of the calling thread, which may have its own mount namespace.
     pub fn detect() -> io::Result<Layout> {
-        Ok(Layout::from_mountinfo(&std::fs::read_to_string("/proc/thread-self/mountinfo")?))
+        Ok(Layout::from_mountinfo(&base::system_file::read("/proc/thread-self/mountinfo")?))
     }
 
     fn from_mountinfo(text: &str) -> Layout {
@@ -97,7 +97,7 @@ impl Layout {
 
 /// Returns the mount points of the cgroup v1 hierarchies in which this runtime creates no cgroups.
 pub fn unused_mounts() -> Vec<PathBuf> {
-    let table = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
+    let table = base::system_file::read("/proc/thread-self/mountinfo").unwrap_or_default();
     let unused = |line: &str| {
         let (left, right) = line.split_once(" - cgroup ")?;
         let is_used = right.split([' ', ',']).any(|option| USED_V1.contains(&option));

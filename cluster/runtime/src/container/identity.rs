@@ -90,8 +90,12 @@ struct Passwd<'a> {
     home: &'a str,
 }
 
+fn records(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.starts_with('#'))
+}
+
 fn passwd_entries(text: &str) -> impl Iterator<Item = Passwd<'_>> {
-    text.lines().filter_map(|line| {
+    records(text).filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         let uid = fields.get(2)?.parse().ok()?;
         let gid = fields.get(3)?.parse().ok()?;
@@ -100,7 +104,7 @@ fn passwd_entries(text: &str) -> impl Iterator<Item = Passwd<'_>> {
 }
 
 fn group_entries(text: &str) -> impl Iterator<Item = (&str, u32, &str)> {
-    text.lines().filter_map(|line| {
+    records(text).filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         Some((fields[0], fields.get(2)?.parse().ok()?, fields.get(3).copied().unwrap_or("")))
     })
@@ -213,8 +217,8 @@ fn rlimit_kind(name: &str) -> Option<libc::__rlimit_resource_t> {
 mod tests {
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:w:/srv:/bin/sh\nbroken\n";
-    const GROUP: &str = "root:x:0:\nwebs:x:34:\nlogs:x:40:other,web\n";
+    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\n web:x:33:34:w:/srv:/bin/sh\nbroken\n";
+    const GROUP: &str = "root:x:0:\nwebs:x:34:\nlogs:x:40:other,web\n#old:x:41:web\n";
 
     fn find(image: &str, spec: UserSpec) -> Result<(u32, u32, Vec<u32>, String), String> {
         let found = resolve_in(image, &spec, PASSWD, GROUP).map_err(|e| e.message)?;

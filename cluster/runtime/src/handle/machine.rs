@@ -6,7 +6,11 @@ use crate::cgroup::{Layout, Mode};
 use crate::status::{Capacity, VersionInfo};
 
 fn text(path: &str) -> String {
-    std::fs::read_to_string(path).map(|t| t.trim().to_owned()).unwrap_or_default()
+    base::system_file::read(path).map(|t| t.trim().to_owned()).unwrap_or_default()
+}
+
+fn first_text(paths: [&str; 2]) -> String {
+    paths.into_iter().map(text).find(|found| !found.is_empty()).unwrap_or_default()
 }
 
 /// Returns the size of the machine, and of the file system of `root`.
@@ -28,13 +32,13 @@ pub fn capacity(root: &Path) -> Capacity {
 
 /// Returns the versions of runtime, kernel and operating system, and the ids of the machine.
 pub fn version(layout: &Layout) -> VersionInfo {
-    let machine_id = text("/etc/machine-id");
+    let machine_id = first_text(["/etc/machine-id", "/var/lib/dbus/machine-id"]);
     let uuid = text("/sys/class/dmi/id/product_uuid");
     VersionInfo {
         runtime_name: "trireme".to_owned(),
         runtime_version: env!("CARGO_PKG_VERSION").to_owned(),
         kernel_version: rustix::system::uname().release().to_string_lossy().into_owned(),
-        os_image: os_image(&text("/etc/os-release")),
+        os_image: os_image(&first_text(["/etc/os-release", "/usr/lib/os-release"])),
         operating_system: "linux".to_owned(),
         architecture: crate::image::architecture().to_owned(),
         system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
@@ -51,6 +55,6 @@ pub fn version(layout: &Layout) -> VersionInfo {
 }
 
 fn os_image(release: &str) -> String {
-    let value = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    value.map_or_else(|| "Linux".to_owned(), |v| v.trim_matches('"').to_owned())
+    let value = release.lines().find_map(|line| line.trim().strip_prefix("PRETTY_NAME="));
+    value.map_or_else(|| "Linux".to_owned(), |v| v.trim_matches(['"', '\'']).to_owned())
 }

@@ -274,3 +274,24 @@ async fn the_node_completes_the_expansion_of_local_volumes() {
     let claim = node.api.wait(CLAIM, |claim| claim.is_some_and(has_grown)).await.unwrap();
     assert_eq!(claim["status"]["allocatedResourceStatuses"]["storage"], Value::Null);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn updates_keep_nested_mounts_and_continue_after_a_failed_volume() {
+    let node = Node::start("nested").await;
+    let put = |key: &str| {
+        let map =
+            json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "c"}, "data": {key: key}});
+        node.api.put("/api/v1/namespaces/ns/configmaps/c", map);
+    };
+    put("old");
+    let mut main = shell("a", "sleep 1000");
+    main["volumeMounts"] =
+        json!([{"name": "one", "mountPath": "/all/one"}, {"name": "all", "mountPath": "/all"}]);
+    let volumes = json!([{"name": "one", "configMap": {"name": "c", "items": [{"key": "old", "path": "./file"}]}},
+        {"name": "all", "configMap": {"name": "c"}}]);
+    let pod = node.ready(&node.bind("p", json!({"containers": [main], "volumes": volumes}))).await;
+    put("new");
+    let file = node.dir.join("agent/pods/uid-p/volumes/kubernetes.io~configmap/all/new");
+    eventually("the second volume is updated", || file.exists()).await;
+    assert_eq!(node.exec(&pod, "cat /all/one/file /all/new").await, "oldnew");
+}

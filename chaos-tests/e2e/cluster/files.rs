@@ -9,6 +9,7 @@ const TOKEN: &str =
 const SERVER: &[(&str, &str)] = &[
     ("backupSchedule: off", VALID),
     ("tls-san: [a.example]", VALID),
+    ("encryption-provider-config: encryption.yaml", VALID),
     ("tlsSan: a.example, b.example\n---\n", VALID),
     ("tlsSan: https://a.example", "without a scheme"),
     ("disable: [traefik]", "line 2: unknown field `disable`: remove it"),
@@ -38,6 +39,8 @@ const REGISTRIES: &[(&str, &str)] = &[
     ("mirrors: {docker.io: {endpoint: ['htps://m.example']}}", "htps"),
 ];
 
+const OLD_ENCRYPTION: &str = "apiVersion: v1\nkind: EncryptionConfig\nresources: [{resources: [secrets], providers: [{identity: {}}]}]";
+
 /// Saves a text as editors on Linux and on Windows do.
 const ENCODINGS: [fn(&str) -> Vec<u8>; 2] = [
     |text| text.into(),
@@ -64,6 +67,7 @@ pub fn all() {
             assert!(is_expected, "{lines}\nexpected {expected:?}: {}", text(&output));
         };
         write("token", &format!("{TOKEN}\n"));
+        write("encryption.yaml", OLD_ENCRYPTION);
         SERVER.iter().for_each(|(lines, expected)| check("server", lines, expected));
         AGENT.iter().for_each(|(lines, expected)| check("agent", lines, expected));
         for (lines, expected) in REGISTRIES {

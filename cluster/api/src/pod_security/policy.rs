@@ -154,19 +154,24 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Parses a `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io/v1`. Absent fields get
-    /// Kubernetes' defaults.
+    /// Parses a `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io`, whose versions have the same
+    /// fields. Absent fields get Kubernetes' defaults.
     ///
     /// # Errors
     /// An error per unknown or invalid field.
     pub fn from_value(value: &Value) -> Result<Self, Vec<FieldError>> {
         let mut errors = Vec::new();
         known_fields(value, "", &["apiVersion", "kind", "defaults", "exemptions"], &mut errors);
-        const GROUP: &str = "pod-security.admission.config.k8s.io/v1";
-        for (field, expected) in [("apiVersion", GROUP), ("kind", "PodSecurityConfiguration")] {
-            if value[field] != expected {
+        const VERSIONS: &[&str] = &[
+            "pod-security.admission.config.k8s.io/v1",
+            "pod-security.admission.config.k8s.io/v1beta1",
+            "pod-security.admission.config.k8s.io/v1alpha1",
+        ];
+        const KINDS: &[&str] = &["PodSecurityConfiguration"];
+        for (field, expected) in [("apiVersion", VERSIONS), ("kind", KINDS)] {
+            if !expected.iter().any(|known| value[field] == *known) {
                 let given = value[field].clone();
-                errors.push(FieldError::not_supported(field, given, [expected]));
+                errors.push(FieldError::not_supported(field, given, expected.iter().copied()));
             }
         }
         let defaults = defaults(&value["defaults"], &mut errors);

@@ -213,6 +213,14 @@ fn violating_pods_are_rejected_and_templates_get_warnings() {
 }
 
 #[test]
+fn older_versions_of_the_configuration_are_read() {
+    for (version, is_known) in [("v1alpha1", true), ("v1beta1", true), ("v2", false)] {
+        let version = format!("pod-security.admission.config.k8s.io/{version}");
+        assert_eq!(configuration(json!({"apiVersion": version})).is_ok(), is_known);
+    }
+}
+
+#[test]
 fn configuration_is_validated() {
     let errors = configuration(json!({
         "defaults": {"enforce": "none", "warn-version": "x", "other": 1},

@@ -150,7 +150,9 @@ pub(crate) fn parse(
     let form = |reason: String| ConfigError::Syntax { path: path.to_owned(), reason };
     let text = base::config_file::decode(bytes.to_vec()).map_err(|e| form(e.to_string()))?;
     let document: Document = base::config_file::read(&text).map_err(|e| form(e.to_string()))?;
-    if document.api_version != "apiserver.config.k8s.io/v1" || document.kind != "EncryptionConfiguration" {
+    // Kubernetes still reads the second name, which older guides use.
+    let kinds = [("apiserver.config.k8s.io/v1", "EncryptionConfiguration"), ("v1", "EncryptionConfig")];
+    if !kinds.contains(&(document.api_version.as_str(), document.kind.as_str())) {
         return Err(form(format!(
             "apiVersion apiserver.config.k8s.io/v1 and kind EncryptionConfiguration are needed, not {:?} and {:?}",
             document.api_version, document.kind

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use anyhow::{Result, anyhow, ensure};
 use api::json::Value;
-use base::config_file::{documents, has_manifest_ending};
+use base::config_file::{documents, has_manifest_ending, no_break_space, to_strict_yaml};
 
 /// Ending of a file that switches off the manifest of the same name, as in k3s.
 const SKIP: &str = ".skip";
@@ -79,32 +79,42 @@ fn add_directory(listing: &mut Listing, dir: &Path, prefix: &str, above: &[PathB
 pub fn parse(text: &str) -> Result<Vec<Value>> {
     let mut objects = Vec::new();
     for (line, document) in documents(text) {
-        // A long list in JSON may exceed the limit of YAML documents.
-        let parsed = api::schema::parse_yaml(document).map(|parsed| parsed.value);
-        let parsed = parsed.or_else(|error| serde_json::from_str(document).map_err(|_| error));
-        let items = match parsed.map_err(|error| anyhow!("document at line {line}: {error}"))? {
-            Value::Null => Vec::new(),
-            list if list["kind"].as_str().is_some_and(|kind| kind.ends_with("List"))
-                && list["items"].is_array() =>
-            {
-                list["items"].as_array().cloned().unwrap_or_default()
-            }
-            object => vec![object],
-        };
-        for field in ["/apiVersion", "/kind", "/metadata/name"] {
-            let has_field = |item: &Value| item.pointer(field).is_some_and(Value::is_string);
-            ensure!(
-                items.iter().all(has_field),
-                "document at line {line}: {} is missing",
-                field[1..].replace('/', ".")
-            );
-        }
+        let items = parse_document(line, document).map_err(|error| match no_break_space(document, line) {
+            Some(space) => anyhow!("{space} ({error})"),
+            None => error,
+        })?;
         objects.extend(items);
     }
     objects.sort_by_key(|object| {
         !matches!(object["kind"].as_str(), Some("Namespace" | "CustomResourceDefinition"))
     });
     Ok(objects)
+}
+
+fn parse_document(line: usize, document: &str) -> Result<Vec<Value>> {
+    // A long list in JSON may exceed the limit of YAML documents.
+    let parsed = api::schema::parse_yaml(document).map(|parsed| parsed.value);
+    let parsed = parsed.or_else(|error| serde_json::from_str(document).map_err(|_| error));
+    let repaired = || Some(api::schema::parse_yaml(&to_strict_yaml(document)?).ok()?.value);
+    let parsed = parsed.or_else(|error| repaired().ok_or(error));
+    let items = match parsed.map_err(|error| anyhow!("document at line {line}: {error}"))? {
+        Value::Null => Vec::new(),
+        list if list["kind"].as_str().is_some_and(|kind| kind.ends_with("List"))
+            && list["items"].is_array() =>
+        {
+            list["items"].as_array().cloned().unwrap_or_default()
+        }
+        object => vec![object],
+    };
+    for field in ["/apiVersion", "/kind", "/metadata/name"] {
+        let has_field = |item: &Value| item.pointer(field).is_some_and(Value::is_string);
+        ensure!(
+            items.iter().all(has_field),
+            "document at line {line}: {} is missing",
+            field[1..].replace('/', ".")
+        );
+    }
+    Ok(items)
 }
 
 #[cfg(test)]
@@ -125,9 +135,11 @@ mod tests {
         let kinds: Vec<_> = objects.iter().map(|object| object["kind"].as_str().unwrap()).collect();
         assert_eq!(kinds, ["Namespace", "Secret", "Service"]);
         assert_eq!(objects[0]["mode"], 0o644);
-        for (invalid, expected) in
-            [("kind: Pod", "line 8: apiVersion is missing"), ("a: [", "document at line 8")]
-        {
+        for (invalid, expected) in [
+            ("kind: Pod", "line 8: apiVersion is missing"),
+            ("a: [", "document at line 8"),
+            ("kind:\u{a0}Pod\na: b", "line 9: it has a no-break space"),
+        ] {
             let error = parse(&format!("{text}---\n{invalid}")).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }

@@ -170,6 +170,18 @@ async fn apply(
 fn message(error: kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message,
+        kube::Error::Discovery(kube::error::DiscoveryError::MissingKind(_)) => {
+            "check the spelling of `kind` and `apiVersion` with `kubectl api-resources`".to_owned()
+        }
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_mistyped_kind_gets_advice() {
+        let error = kube::error::DiscoveryError::MissingKind("GroupVersionKind".to_owned());
+        assert!(super::message(kube::Error::Discovery(error)).starts_with("check the spelling"));
     }
 }

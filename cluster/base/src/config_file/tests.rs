@@ -37,11 +37,19 @@ fn every_encoding_and_line_ending_gives_the_same_text() {
         }
     }
     for (bytes, expected) in [
-        (&b"a: 1\r\n# B\xfcro"[..], "line 2: invalid UTF-8"),
+        (&b"a: 1\r\nb: a#B\xfcro"[..], "line 2: invalid UTF-8"),
         (b"\xff\xfea\0\n\0\0\xd8", "line 2: invalid UTF-16"),
     ] {
         assert!(decode(bytes.to_vec()).unwrap_err().to_string().starts_with(expected), "{expected}");
     }
+}
+
+#[test]
+fn only_comments_may_be_in_another_encoding() {
+    let sample = |bytes: &[u8]| read::<Sample>(&decode(bytes.to_vec()).unwrap());
+    let mixed = sample(b"\xef\xbb\xbf# B\xfcro\rschedule: \xc3\xbc # \xc2\x93\x90\xdd\x92\xe8\r\n");
+    assert_eq!(mixed.unwrap().schedule, "ü");
+    assert!(sample(b"schedule: 'a #\xfc'").unwrap_err().reason.starts_with("invalid UTF-8"));
 }
 
 #[test]
@@ -51,6 +59,11 @@ fn other_spellings_give_the_result_of_the_clean_file() {
     for (from, to) in [
         ("listenPort", "listen-port"),
         ("listenPort", "LISTEN_PORT"),
+        ("\"off\"", "\"off\"# never"),
+        ("b]", "b]# two"),
+        ("[\"012\", b]", "[\n\t\"012\",\n\tb\n]"),
+        ("true\n", "true\u{85}"),
+        ("true\n", "true\u{2028}"),
         ("80", "\"80\""),
         ("true", "on"),
         ("true", "\"Yes\""),
@@ -67,6 +80,8 @@ fn other_spellings_give_the_result_of_the_clean_file() {
         assert_eq!(read::<Sample>(&CLEAN.replace(from, to)).as_ref(), Ok(&clean), "{to}");
     }
     assert_eq!(read::<Sample>("passwords: a b").unwrap().passwords, ["a b"]);
+    assert_eq!(read::<Sample>("schedule: 'a\nb'").unwrap().schedule, "a b");
+    assert!(read::<Sample>("parts:\n  a:\n\tsize: 1").is_err());
     assert_eq!(read::<Sample>("# nothing"), Ok(Sample::default()));
 }
 

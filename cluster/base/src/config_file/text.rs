@@ -2,10 +2,12 @@
 
 use std::io;
 
+use super::Unusable;
+
 /// Returns the text of a file, as [`normalize`] does. Use it as `fs::read(path).and_then(decode)`.
 ///
 /// # Errors
-/// The file is neither UTF-8 nor UTF-16. The message has the line.
+/// The file is neither UTF-16 nor, apart from its comments, UTF-8. The message has the line.
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let invalid = |valid: &str, encoding: &str| {
         let line = normalize(valid).matches('\n').count() + 1;
@@ -20,10 +22,12 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
         [0xff, 0xfe, ..] | [1..0x80, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..0x80, ..] => u16::from_be_bytes,
         _ => {
-            return match bytes.utf8_chunks().next() {
-                Some(chunk) if !chunk.invalid().is_empty() => Err(invalid(chunk.valid(), "UTF-8")),
-                chunk => Ok(normalize(chunk.map_or("", |chunk| chunk.valid()))),
-            };
+            let mut text = String::new();
+            for line in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
+                let line = decode_line(line).ok_or_else(|| invalid(&text, "UTF-8"))?;
+                text.push_str(&line);
+            }
+            return Ok(normalize(&text));
         }
     };
     let (units, rest) = bytes.as_chunks();
@@ -32,6 +36,29 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
         text.push(character.map_err(|_| invalid(&text, "UTF-16"))?);
     }
     if rest.is_empty() { Ok(normalize(&text)) } else { Err(invalid(&text, "UTF-16")) }
+}
+
+/// Decodes a line of UTF-8. In a comment in another encoding, U+FFFD replaces all bytes that are not ASCII.
+fn decode_line(line: &[u8]) -> Option<String> {
+    let valid = line.utf8_chunks().next()?.valid();
+    if valid.len() == line.len() {
+        return Some(valid.to_owned());
+    }
+    let mut before_signs = valid.match_indices('#').map(|(at, _)| &valid[..at]);
+    let code = before_signs.find(|code| code.is_empty() || code.ends_with([' ', '\t', '\u{feff}']))?;
+    let letter = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { char::REPLACEMENT_CHARACTER };
+    Some(code.chars().chain(line[code.len()..].iter().map(letter)).collect())
+}
+
+/// Returns the error for the first no-break space outside of a comment. Text from web pages has such spaces, and parsers
+/// fail at a later line. `first_line`: the number of the text's first line.
+pub fn no_break_space(text: &str, first_line: usize) -> Option<Unusable> {
+    let index =
+        text.lines().position(|line| line.split('#').next().is_some_and(|code| code.contains('\u{a0}')))?;
+    Some(Unusable::at(
+        first_line + index,
+        "it has a no-break space (U+00A0): replace that with a plain space",
+    ))
 }
 
 /// Ends all lines with LF, and removes byte order marks at their beginnings: joined files have several.

@@ -55,14 +55,11 @@ impl Node {
 /// The text is invalid YAML, has two documents, or has a key twice.
 pub fn parse(text: &str) -> Result<Node, Unusable> {
     let text = super::normalize(text);
-    // Text from web pages has such spaces. The parser fails at a later line.
-    let no_break =
-        text.lines().position(|line| line.split('#').next().is_some_and(|code| code.contains('\u{a0}')));
-    parse_normalized(&text).map_err(|error| match no_break.filter(|index| Some(*index) < error.line) {
-        Some(index) => {
-            Unusable::at(index + 1, "it has a no-break space (U+00A0): replace that with a plain space")
-        }
-        None => error,
+    parse_normalized(&text).or_else(|error| {
+        let repaired = super::to_strict_yaml(&text).and_then(|text| parse_normalized(&text).ok());
+        repaired.ok_or_else(|| {
+            super::no_break_space(&text, 1).filter(|space| space.line <= error.line).unwrap_or(error)
+        })
     })
 }
 
@@ -116,6 +113,12 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Builder<I> {
                 Event::SequenceStart(_, anchor, _) => (line, anchor, Content::List(self.children(depth)?)),
                 Event::MappingStart(_, anchor, _) => {
                     (line, anchor, Content::Map(entries(self.children(depth)?)?))
+                }
+                // The decoder takes a `#` between quotation marks for the start of a comment.
+                Event::Scalar(text, ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted, ..)
+                    if text.contains('#') && text.contains(char::REPLACEMENT_CHARACTER) =>
+                {
+                    return Err(Unusable::at(line, "invalid UTF-8: save the file as UTF-8"));
                 }
                 Event::Scalar(text, style, anchor, tag) => {
                     self.size.bytes += text.len();

@@ -13,11 +13,11 @@ use super::flags::Flags;
 use super::mode::Mode;
 use crate::daemons::server::{self, Settings, Standalone};
 use crate::support::families::{CLUSTER_CIDRS, PerFamily};
-use crate::support::{duration, private_files};
+use crate::support::private_files;
 
 /// Beginnings of the options that mean the same in both programs, as far as `trireme server` has them.
 const SAME: &str = "admission- anonymous- audit- authentication- authorization-config client-ca- default- disable-admission- \
-    enable-admission- encryption- max- oidc- service-account- tls-cert- tls-private- token-auth-";
+    enable-admission- encryption- max- oidc- request-timeout service-account- service-node-port-range tls-cert- tls-private- token-auth-";
 
 /// Options that tune parts of kube-apiserver which Trireme does not have. No response depends on them.
 const WITHOUT_EFFECT: &str = "contention-profiling delete-collection-workers enable-aggregator-routing endpoint-reconciler-type \
@@ -68,15 +68,7 @@ pub(super) struct Translated {
 /// Translates the flags. Returns an error that names a flag if Trireme cannot honour it.
 pub(super) fn translate(mut flags: Flags, mode: &Mode) -> Result<Translated> {
     flags.take_list("feature-gates").iter().try_for_each(|entry| feature_gates::check(entry))?;
-    let standalone = Standalone {
-        simulated_nodes: mode.simulated_nodes,
-        node_ports: flags.take("service-node-port-range").map(|text| port_range(&text)).transpose()?,
-        request_timeout: flags
-            .take("request-timeout")
-            .map(|text| duration::parse(&text))
-            .transpose()
-            .context("--request-timeout")?,
-    };
+    let standalone = Standalone { simulated_nodes: mode.simulated_nodes };
     let mut arguments: Vec<String> = DEFAULTS.split(' ').map(str::to_owned).collect();
     arguments.push(format!("--controllers={}", mode.controllers));
     arguments.push(runtime_config(&mut flags));
@@ -136,13 +128,6 @@ impl Translated {
 
 fn values<'f>(flags: &'f Flags, name: &'f str) -> impl DoubleEndedIterator<Item = &'f String> {
     flags.0.iter().filter(move |(other, _)| other == name).map(|(_, value)| value)
-}
-
-fn port_range(text: &str) -> Result<std::ops::RangeInclusive<u16>> {
-    let range = text.split_once('-').and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?));
-    range
-        .filter(|range| !range.is_empty() && *range.start() > 0)
-        .with_context(|| format!("invalid --service-node-port-range={text}: must be like 30000-32767"))
 }
 
 /// Disables the APIs that kube-apiserver does not serve by default.

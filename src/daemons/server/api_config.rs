@@ -46,12 +46,12 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
     config.concurrency = settings.max_requests.unwrap_or(config.concurrency);
     settings.switches.apply(&mut config);
     config.verifies_kubelets = settings.verify_kubelet_certificates;
-    if let Some(standalone) = &settings.standalone {
+    config.node_ports = settings.node_ports.clone().unwrap_or(config.node_ports);
+    config.request_timeout = settings.request_timeout.unwrap_or(config.request_timeout);
+    if settings.standalone.is_some() {
         config.is_standalone = true;
         // kube-apiserver has no pod network, and so reserves no addresses for one.
         config.pod_cidrs.clear();
-        config.node_ports = standalone.node_ports.clone().unwrap_or(config.node_ports);
-        config.request_timeout = standalone.request_timeout.unwrap_or(config.request_timeout);
     } else {
         config.dns_ip = families::dns_address(service_cidrs[0])?;
     }

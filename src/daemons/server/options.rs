@@ -111,8 +111,11 @@ pub struct Options {
     pub(super) member_record_dir: Option<PathBuf>,
     /// IP range for Services, one for each family of --cluster-cidr [default: that of the cluster; for a new one
     /// 10.96.0.0/16, fd00:10:96::/112 for IPv6].
-    #[arg(long, help_heading = NETWORK, value_name = "CIDR[,CIDR]")]
+    #[arg(long, help_heading = NETWORK, alias = "service-cluster-ip-range", value_name = "CIDR[,CIDR]")]
     pub(super) service_cidr: Option<PerFamily<IpNet>>,
+    /// Range of the node ports of Services. Set it on all servers [default: 30000-32767].
+    #[arg(long, help_heading = NETWORK, value_name = "FIRST-LAST")]
+    pub(super) service_node_port_range: Option<String>,
     /// IP range for pods, IPv4 or IPv6, or both for dual stack; each node gets a part of it [default: 10.244.0.0/16].
     #[arg(long, help_heading = NETWORK, value_name = "CIDR[,CIDR]")]
     pub(super) cluster_cidr: Option<PerFamily<IpNet>>,
@@ -121,7 +124,7 @@ pub struct Options {
     #[arg(long, help_heading = NETWORK, value_name = "RANGE", value_delimiter = ',')]
     pub(super) load_balancer_addresses: Vec<String>,
     /// Prefix length of the range for the pods of each new node, from 16 to 28 [default: 24].
-    #[arg(long, help_heading = NETWORK, value_name = "BITS")]
+    #[arg(long, help_heading = NETWORK, alias = "node-cidr-mask-size-ipv4", value_name = "BITS")]
     pub(super) node_cidr_mask_size: Option<u8>,
     /// The same for IPv6, from 48 to 120 [default: 64].
     #[arg(long, help_heading = NETWORK, value_name = "BITS")]
@@ -219,6 +222,9 @@ pub struct Options {
     /// Maximum number of concurrent write requests.
     #[arg(long, help_heading = ADMISSION, value_name = "N")]
     pub(super) max_mutating_requests_inflight: Option<usize>,
+    /// Timeout of requests, except for watches and streams [default: 1m].
+    #[arg(long, help_heading = ADMISSION, value_name = "DURATION")]
+    pub(super) request_timeout: Option<String>,
     /// Audit policy file (audit.k8s.io/v1 Policy).
     #[arg(long, help_heading = AUDIT, value_name = "FILE")]
     pub(super) audit_policy_file: Option<PathBuf>,

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use base::Secret;
 use ipnet::IpNet;
 
@@ -54,6 +56,8 @@ pub struct Settings {
     pub scheduler: scheduler::Config,
     pub(super) identity: Identity,
     pub audit: Option<apiserver::AuditConfig>,
+    pub(super) node_ports: Option<RangeInclusive<u16>>,
+    pub(super) request_timeout: Option<Duration>,
     pub max_requests: Option<usize>,
     pub quota_backend_bytes: Option<u64>,
     pub(super) eviction: EvictionSettings,
@@ -67,8 +71,6 @@ pub struct Settings {
 pub struct Standalone {
     /// Number of simulated nodes; `None` disables the simulation.
     pub simulated_nodes: Option<u8>,
-    pub node_ports: Option<std::ops::RangeInclusive<u16>>,
-    pub request_timeout: Option<std::time::Duration>,
 }
 
 impl Settings {
@@ -96,7 +98,11 @@ impl Settings {
         let domain = flags.cluster_domain.clone().or(file.cluster_domain);
         let data_dir =
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
+        let ports = flags.service_node_port_range.clone().or(file.service_node_port_range);
+        let timeout = flags.request_timeout.clone().or(file.request_timeout);
         Ok(Settings {
+            node_ports: ports.as_deref().map(node_ports).transpose()?,
+            request_timeout: timeout.as_deref().map(request_timeout).transpose()?,
             options,
             admission,
             load_balancer_addresses: pool,
@@ -213,6 +219,25 @@ fn max_requests(flags: &Options, file: &Options) -> Option<usize> {
     reads.or(writes).map(|_| reads.unwrap_or(0) + writes.unwrap_or(0))
 }
 
+/// Parses `FIRST-LAST`, `FIRST+OFFSET` or one port, as kube-apiserver does. Port 0 is left out: it means "not set".
+fn node_ports(text: &str) -> Result<RangeInclusive<u16>> {
+    let port = |text: &str| text.trim().parse::<u16>().ok();
+    let (first, second) = text.split_once(['-', '+']).unwrap_or((text, text));
+    let range = port(first).zip(port(second)).and_then(|(first, second)| {
+        let last = if text.contains('+') { first.checked_add(second)? } else { second };
+        Some(first.max(1)..=last)
+    });
+    range
+        .filter(|range| !range.is_empty())
+        .with_context(|| format!("invalid --service-node-port-range {text:?}: must be like 30000-32767"))
+}
+
+fn request_timeout(text: &str) -> Result<Duration> {
+    api::duration::parse(text)
+        .filter(|timeout| !timeout.is_zero())
+        .with_context(|| format!("invalid --request-timeout {text:?}: must be a duration such as 300s"))
+}
+
 fn cluster_cidrs(flags: &Options, file: &Options) -> Result<Vec<(IpNet, u8)>> {
     let size = flags.node_cidr_mask_size.or(file.node_cidr_mask_size).unwrap_or(24);
     anyhow::ensure!((16..=28).contains(&size), "--node-cidr-mask-size must be from 16 to 28, not {size}");
@@ -275,6 +300,25 @@ mod tests {
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 (found, _) => panic!("{keys}: {found:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn node_ports_and_the_request_timeout_can_be_set() {
+        let text =
+            "{name: a, advertiseAddress: 192.0.2.7, service-node-port-range: 80-90, request-timeout: 5m}";
+        let settings = Settings::resolve(&config::parse(text).unwrap()).unwrap();
+        assert_eq!(settings.node_ports, Some(80..=90));
+        assert_eq!(settings.request_timeout, Some(Duration::from_secs(300)));
+        for (text, expected) in [
+            ("0-65535", Some(1..=65535)),
+            ("80+2", Some(80..=82)),
+            ("80", Some(80..=80)),
+            ("90-80", None),
+            ("65535+1", None),
+            ("0", None),
+        ] {
+            assert_eq!(node_ports(text).ok(), expected, "{text}");
         }
     }
 }

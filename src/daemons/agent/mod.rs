@@ -213,11 +213,6 @@ fn network_config(
     registry: &prometheus::Registry,
     log: &LogOptions,
 ) -> Result<network::NetworkConfig> {
-    let upstream_dns = if settings.upstream_dns.is_empty() {
-        config::name_servers(Path::new(config::RESOLV_CONF))?
-    } else {
-        settings.upstream_dns.clone()
-    };
     Ok(network::NetworkConfig {
         node_name: settings.name.clone(),
         stacks: settings.stacks.clone(),
@@ -232,10 +227,27 @@ fn network_config(
         cni: settings.add_ons.cni.clone(),
         encryption: settings.add_ons.encryption,
         bgp: settings.bgp.clone(),
-        upstream_dns,
+        upstream_dns: upstream_dns(settings)?,
         healthz_address: settings.healthz_address,
         registry: registry.clone(),
     })
+}
+
+/// Returns the name servers to which the cluster DNS forwards.
+fn upstream_dns(settings: &Settings) -> Result<Vec<SocketAddr>> {
+    if !settings.upstream_dns.is_empty() {
+        return Ok(settings.upstream_dns.clone());
+    }
+    if let Some(file) = &settings.resolv_conf {
+        let own = crate::support::families::dns_address(settings.stacks[0].service_cidr)?;
+        let mut servers = config::name_servers(file)?;
+        servers.retain(|server| server.ip() != own);
+        if !servers.is_empty() {
+            return Ok(servers);
+        }
+        tracing::warn!(file = %file.display(), "--resolv-conf has no upstream name server: using those of the machine");
+    }
+    config::name_servers(Path::new(config::RESOLV_CONF))
 }
 
 /// Returns the network settings that other nodes and `trireme why` read from the Node.
@@ -295,7 +307,7 @@ fn agent_config(
         static_pod_dir: None,
         neighbours,
         servers: None,
-        resolv_conf: settings.resolv_conf.clone(),
+        resolv_conf: settings.resolv_conf.clone().unwrap_or_else(config::resolv_conf),
         security: settings.security.clone(),
         runtime_handlers: settings.runtime_handlers.clone(),
         images: settings.images.settings()?,
@@ -317,5 +329,20 @@ mod tests {
         let machine = (PathBuf::from("/var/log/pods"), Some(PathBuf::from("/var/log/containers")));
         assert_eq!(log_dirs(&Defaults::default().agent()), machine);
         assert_eq!(log_dirs(Path::new("/srv/n1")), (PathBuf::from("/srv/n1/pod-logs"), None));
+    }
+
+    fn settings(keys: &str) -> Settings {
+        let text = format!("name: a\nnodeIp: 192.0.2.7\njoin: https://192.0.2.1:6443\n{keys}");
+        config::parse::<Options>(&text).unwrap().resolve().unwrap()
+    }
+
+    #[test]
+    fn the_cluster_dns_forwards_to_the_servers_of_resolv_conf_but_not_to_itself() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "nameserver 10.96.0.10\nnameserver 192.0.2.53\n").unwrap();
+        for (more, last) in [("", 53), ("upstreamDns: 192.0.2.54", 54)] {
+            let settings = settings(&format!("resolv-conf: {}\n{more}", file.path().display()));
+            assert_eq!(upstream_dns(&settings).unwrap(), [SocketAddr::from(([192, 0, 2, last], 53))]);
+        }
     }
 }

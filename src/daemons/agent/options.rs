@@ -63,10 +63,12 @@ pub struct Options {
     insecure_registries: Vec<String>,
     #[command(flatten)]
     images: ImageOptions,
-    /// DNS server for names outside the cluster (repeatable) [default: name servers in /etc/resolv.conf].
+    /// DNS server for names outside the cluster (repeatable) [default: name servers in --resolv-conf if it is set, or
+    /// else in /etc/resolv.conf].
     #[arg(long, value_name = "IP[:PORT]", value_delimiter = ',')]
     upstream_dns: Vec<NameServer>,
-    /// resolv.conf of pods with `dnsPolicy: Default` [default: /etc/resolv.conf, or that of systemd-resolved].
+    /// resolv.conf of pods with `dnsPolicy: Default`, and source of the name servers of the cluster DNS [default:
+    /// /etc/resolv.conf, or that of systemd-resolved].
     #[arg(long, value_name = "FILE")]
     resolv_conf: Option<PathBuf>,
     /// Address for health checks of the service proxy by load balancers (/healthz); port 0 disables them [default:
@@ -156,7 +158,7 @@ pub struct Settings {
     pub insecure_registries: Vec<String>,
     pub images: ImageOptions,
     pub upstream_dns: Vec<SocketAddr>,
-    pub resolv_conf: PathBuf,
+    pub resolv_conf: Option<PathBuf>,
     pub healthz_address: Option<SocketAddr>,
     pub labels: Vec<(String, String)>,
     pub max_pods: u32,
@@ -281,7 +283,7 @@ impl Options {
                 .iter()
                 .map(|server| server.0)
                 .collect(),
-            resolv_conf: self.resolv_conf.clone().or(file.resolv_conf).unwrap_or_else(config::resolv_conf),
+            resolv_conf: self.resolv_conf.clone().or(file.resolv_conf),
             healthz_address: self
                 .healthz_bind_address
                 .or(file.healthz_bind_address)

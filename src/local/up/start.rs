@@ -193,9 +193,7 @@ fn server_configuration(
 /// Starts the agents that do not run. Agents that have not joined yet are started only with `may_join`.
 fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> {
     // A node has its own network namespace: a resolver of this machine on a loopback address is not there.
-    let mut upstream_dns = config::name_servers(&config::resolv_conf())?;
-    // Neither is the interface of a link-local address.
-    upstream_dns.retain(|server| !matches!(server, std::net::SocketAddr::V6(v6) if v6.scope_id() != 0));
+    let resolv_conf = config::resolv_conf();
     for node in cluster.node_hosts() {
         let joins = !agent::has_joined(&files.host(&node.name));
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {
@@ -206,7 +204,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "dataDir": files.host(&node.name),
             "join": join_urls(cluster),
             "nodeIp": PerFamily(cluster.addresses(&node)),
-            "upstreamDns": upstream_dns,
+            "resolvConf": resolv_conf,
             "cgroupParent": cluster.cgroup_parent(&node.name),
             "imageProxy": cluster.gateway_url(),
             // The disk belongs to the user of this machine. Unused images are deleted when a node's images take up as

@@ -113,6 +113,8 @@ pub struct Timings {
     pub status_refresh: Duration,
     /// Time without heartbeats after which the cluster considers a silent machine unreachable.
     pub monitor_grace: Duration,
+    /// Longest back-off of container restarts in seconds, if it is shorter than the default.
+    pub max_restart_delay_s: Option<u32>,
 }
 
 impl Default for Timings {
@@ -121,6 +123,7 @@ impl Default for Timings {
             heartbeat: Duration::from_secs(1),
             status_refresh: Duration::from_secs(300),
             monitor_grace: MONITOR_GRACE,
+            max_restart_delay_s: None,
         }
     }
 }

@@ -463,6 +463,7 @@ impl Agent {
             devices: self.devices.clone(),
             failed_containers: self.stall.containers.clone(),
             executor: self.effect_executor(cleanup),
+            max_restart_delay_s: self.cfg.timings.max_restart_delay_s,
             prober: Prober {
                 runtime: self.runtime.clone(),
                 events: self.events.clone(),

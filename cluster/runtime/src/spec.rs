@@ -20,6 +20,28 @@ pub struct RuntimeConfig {
     pub cgroup_parent: String,
     /// Registries and their mirrors.
     pub registries: RegistryConfig,
+    /// Exceptions from the limits of all pods and containers.
+    pub enforcement: Enforcement,
+}
+
+/// Exceptions from the enforcement of limits on a node.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Enforcement {
+    /// CPU limits do not throttle.
+    pub no_cpu_quota: bool,
+    /// See [`Resources::single_process_oom_kill`].
+    pub single_process_oom_kill: bool,
+}
+
+impl Enforcement {
+    /// Returns the limits to write. A quota becomes unlimited instead of absent, so that running containers lose theirs.
+    pub(crate) fn apply(self, resources: &Resources) -> Resources {
+        Resources {
+            cpu_quota: resources.cpu_quota.map(|quota| if self.no_cpu_quota { -1 } else { quota }),
+            single_process_oom_kill: self.single_process_oom_kill || resources.single_process_oom_kill,
+            ..resources.clone()
+        }
+    }
 }
 
 /// Access to image registries.
@@ -88,6 +110,9 @@ pub struct Resources {
     /// Maximum size of huge pages in bytes, by page size as named by the kernel (`2MB`, `1GB`).
     #[serde(default)]
     pub huge_pages: BTreeMap<String, u64>,
+    /// With cgroup v2, the OOM killer kills one process of a container instead of all.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single_process_oom_kill: bool,
 }
 
 /// Location and limits of a pod's cgroup.

@@ -22,6 +22,12 @@ pub struct ImageOptions {
     /// Pull only from mirrors if a registry has any, never from the registry itself.
     #[arg(long)]
     disable_default_registry_endpoint: bool,
+    /// Maximum number of concurrent image pulls [default: no limit].
+    #[arg(long, value_name = "N")]
+    max_parallel_image_pulls: Option<u16>,
+    /// Pull one image at a time [default: false].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    serialize_image_pulls: Option<bool>,
     /// CredentialProviderConfig of the kubelet: a file, or a directory of such files.
     #[arg(long, value_name = "PATH")]
     image_credential_provider_config: Option<PathBuf>,
@@ -36,16 +42,16 @@ pub struct ImageOptions {
     #[arg(long = "preloaded-image", value_name = "IMAGE")]
     preloaded_images_verification_allowlist: Vec<String>,
     /// Disk usage in percent above which unused images are deleted; 100 disables this [default: 85].
-    #[arg(long, value_name = "PERCENT")]
+    #[arg(long, alias = "image-gc-high-threshold-percent", value_name = "PERCENT")]
     image_gc_high_threshold: Option<u8>,
     /// Disk usage in percent down to which unused images are deleted [default: 80].
-    #[arg(long, value_name = "PERCENT")]
+    #[arg(long, alias = "image-gc-low-threshold-percent", value_name = "PERCENT")]
     image_gc_low_threshold: Option<u8>,
     /// Apply the thresholds to image size plus free space instead of the whole disk, and never delete imported images.
     #[arg(long)]
     image_gc_shared_disk: bool,
     /// Minimum age of an image before it can be deleted [default: 2m].
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, alias = "image-minimum-gc-age", value_name = "DURATION")]
     minimum_image_ttl_duration: Option<String>,
     /// Time after which an unused image is deleted; 0 disables this [default: 0].
     #[arg(long, value_name = "DURATION")]
@@ -79,6 +85,8 @@ impl ImageOptions {
             image_maximum_gc_age: text(&self.image_maximum_gc_age, &file.image_maximum_gc_age),
             disable_default_registry_endpoint: self.disable_default_registry_endpoint
                 || file.disable_default_registry_endpoint,
+            max_parallel_image_pulls: self.max_parallel_image_pulls.or(file.max_parallel_image_pulls),
+            serialize_image_pulls: self.serialize_image_pulls.or(file.serialize_image_pulls),
             image_gc_shared_disk: self.image_gc_shared_disk || file.image_gc_shared_disk,
             preloaded_images_verification_allowlist: allowed[usize::from(allowed[0].is_empty())].clone(),
             image_gc_high_threshold: self.image_gc_high_threshold.or(file.image_gc_high_threshold),
@@ -103,9 +111,21 @@ impl ImageOptions {
             || self.image_credential_provider_bin_dir.clone().unwrap_or_else(|| PathBuf::from(PROVIDER_DIR));
         Ok(ImageSettings {
             gc: self.gc()?,
+            max_parallel_pulls: self.max_parallel_pulls()?,
             verification: self.verification()?,
             providers: self.image_credential_provider_config.clone().map(|config| (config, bin_dir())),
         })
+    }
+
+    fn max_parallel_pulls(&self) -> Result<Option<u16>> {
+        match (self.serialize_image_pulls, self.max_parallel_image_pulls) {
+            (_, Some(0)) => bail!("invalid --max-parallel-image-pulls 0: must be at least 1"),
+            (Some(true), Some(2..)) => {
+                bail!("--serialize-image-pulls conflicts with --max-parallel-image-pulls above 1")
+            }
+            (Some(true), _) => Ok(Some(1)),
+            (_, limit) => Ok(limit),
+        }
     }
 
     fn gc(&self) -> Result<ImageGcPolicy> {

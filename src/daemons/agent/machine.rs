@@ -1,5 +1,5 @@
-//! Options of `trireme agent` for cloud providers, reserved resources, eviction, logs, shutdown and static pods. In the
-//! configuration file they are below `machine`.
+//! Options of `trireme agent` for cloud providers, reserved resources, limits, eviction, logs, shutdown and static pods.
+//! In the configuration file they are below `machine`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,13 +30,25 @@ pub struct MachineOptions {
     #[arg(long, value_name = "ID")]
     provider_id: Option<String>,
     /// Directory of static pod manifests [default: `manifests` in the data directory].
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, alias = "pod-manifest-path", value_name = "DIR")]
     static_pod_path: Option<PathBuf>,
     /// Resources reserved for the system, not allocatable to pods: cpu=200m, memory=500Mi, ephemeral-storage=1Gi
     /// (comma-separated, repeatable).
     #[arg(long, alias = "reserved", value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     #[serde(alias = "reserved")]
     system_reserved: Vec<String>,
+    /// Resources reserved for the agent and the server, in addition to --system-reserved (comma-separated, repeatable).
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
+    kube_reserved: Vec<String>,
+    /// Throttle pods and containers at their CPU limits [default: true].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    cpu_cfs_quota: Option<bool>,
+    /// Kill one process of a container that is out of memory, instead of all. Cgroup v1 always does [default: false].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    single_process_oom_kill: Option<bool>,
+    /// Longest back-off before the restart of a container, from 1s to 5m [default: 5m].
+    #[arg(long, value_name = "DURATION")]
+    max_container_restart_period: Option<String>,
     /// Maximum number of processes and threads per pod; -1 or 0 disables the limit [default: -1].
     #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
     #[serde(alias = "podPidsLimit")]
@@ -93,6 +105,10 @@ impl MachineOptions {
             provider_id: text(|o| &o.provider_id),
             static_pod_path: self.static_pod_path.clone().or_else(|| file.static_pod_path.clone()),
             system_reserved: list(|o| &o.system_reserved),
+            kube_reserved: list(|o| &o.kube_reserved),
+            cpu_cfs_quota: self.cpu_cfs_quota.or(file.cpu_cfs_quota),
+            single_process_oom_kill: self.single_process_oom_kill.or(file.single_process_oom_kill),
+            max_container_restart_period: text(|o| &o.max_container_restart_period),
             pod_max_pids: self.pod_max_pids.or(file.pod_max_pids),
             eviction_hard: list(|o| &o.eviction_hard),
             eviction_soft: list(|o| &o.eviction_soft),
@@ -117,21 +133,11 @@ impl MachineOptions {
         config.cloud = self.cloud()?;
         config.static_pod_dir =
             Some(self.static_pod_path.clone().unwrap_or_else(|| data_dir.join("manifests")));
-        for text in &self.system_reserved {
-            let invalid = || {
-                format!("invalid --system-reserved {text:?}: must be RESOURCE=AMOUNT, such as memory=500Mi")
-            };
-            let (name, value) = text.split_once('=').with_context(invalid)?;
-            let amount = Quantity::parse(value).ok().filter(|q| !q.is_negative()).with_context(invalid)?;
-            match name {
-                "cpu" => config.reserved_cpu_millis = amount.milli_value() as u64,
-                "memory" => config.reserved_memory_bytes = amount.value() as u64,
-                "ephemeral-storage" => config.reserved_disk_bytes = amount.value() as u64,
-                other => bail!(
-                    "invalid --system-reserved {text:?}: {other:?} is not cpu, memory or ephemeral-storage"
-                ),
-            }
-        }
+        let system = parse_reserved("--system-reserved", &self.system_reserved)?;
+        let kube = parse_reserved("--kube-reserved", &self.kube_reserved)?;
+        [config.reserved_cpu_millis, config.reserved_memory_bytes, config.reserved_disk_bytes] =
+            [0, 1, 2].map(|i: usize| system[i] + kube[i]);
+        config.timings.max_restart_delay_s = self.max_restart_delay_s()?;
         if let Some(dir) = &self.pod_logs_dir {
             config.log_dir.clone_from(dir);
         }
@@ -140,6 +146,22 @@ impl MachineOptions {
         self.logs(&mut config.log_limits)?;
         config.shutdown_grace = self.shutdown()?;
         Ok(())
+    }
+
+    /// Returns the exceptions from limits, for the runtime.
+    pub fn enforcement(&self) -> runtime::Enforcement {
+        runtime::Enforcement {
+            no_cpu_quota: self.cpu_cfs_quota == Some(false),
+            single_process_oom_kill: self.single_process_oom_kill == Some(true),
+        }
+    }
+
+    fn max_restart_delay_s(&self) -> Result<Option<u32>> {
+        let Some(text) = &self.max_container_restart_period else { return Ok(None) };
+        match api::duration::parse(text).map(|period| period.as_secs()) {
+            Some(seconds @ 1..=300) => Ok(Some(seconds as u32)),
+            _ => bail!("invalid --max-container-restart-period {text:?}: must be from 1s to 5m"),
+        }
     }
 
     fn cloud(&self) -> Result<CloudProvider> {
@@ -208,6 +230,23 @@ impl MachineOptions {
         }
         Ok(grace)
     }
+}
+
+/// Returns the reserved CPU in millicores, and memory and disk in bytes.
+fn parse_reserved(option: &str, entries: &[String]) -> Result<[u64; 3]> {
+    let [mut cpu, mut memory, mut disk] = [0; 3];
+    for text in entries {
+        let invalid = || format!("invalid {option} {text:?}: must be RESOURCE=AMOUNT, such as memory=500Mi");
+        let (name, value) = text.split_once('=').with_context(invalid)?;
+        let amount = Quantity::parse(value).ok().filter(|q| !q.is_negative()).with_context(invalid)?;
+        match name {
+            "cpu" => cpu = amount.milli_value() as u64,
+            "memory" => memory = amount.value() as u64,
+            "ephemeral-storage" => disk = amount.value() as u64,
+            other => bail!("invalid {option} {text:?}: {other:?} is not cpu, memory or ephemeral-storage"),
+        }
+    }
+    Ok([cpu, memory, disk])
 }
 
 /// Parses `KEY=VALUE:EFFECT`, the format of `kubectl taint`.

@@ -199,6 +199,7 @@ async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {
         root: runtime_root(&settings.data_dir),
         shim_exe: std::env::current_exe().context("find the path of this program")?,
         cgroup_parent: settings.cgroup_parent.clone(),
+        enforcement: settings.machine.enforcement(),
         registries: settings.images.registries(runtime::RegistryConfig {
             insecure_http: settings.insecure_registries.clone(),
             proxy: settings.image_proxy.clone(),
@@ -343,6 +344,29 @@ mod tests {
         for (more, last) in [("", 53), ("upstreamDns: 192.0.2.54", 54)] {
             let settings = settings(&format!("resolv-conf: {}\n{more}", file.path().display()));
             assert_eq!(upstream_dns(&settings).unwrap(), [SocketAddr::from(([192, 0, 2, last], 53))]);
+        }
+    }
+
+    #[test]
+    fn keys_of_a_kubelet_configuration_reach_the_agent() {
+        let build = |keys: &str| {
+            let neighbours = Arc::new(agent::Neighbours::new(watch::channel(client::Endpoints::default()).1));
+            agent_config(&settings(keys), watch::channel(None).1, prometheus::Registry::new(), neighbours)
+        };
+        let keys = "kubeReserved: {cpu: 100m}\nsystemReserved: {cpu: 1}\nevictionHard: {memory.available: 5%}\n\
+            crashLoopBackOff: {maxContainerRestartPeriod: 30s}\nserializeImagePulls: true\nimageGCHighThresholdPercent: 90";
+        let built = build(keys).unwrap();
+        assert_eq!((built.reserved_cpu_millis, built.eviction.thresholds.len()), (1100, 1));
+        assert_eq!(built.timings.max_restart_delay_s, Some(30));
+        assert_eq!((built.images.max_parallel_pulls, built.images.gc.high_percent), (Some(1), 90));
+        let limits = settings("cpuCFSQuota: false\nsingleProcessOOMKill: true").machine.enforcement();
+        assert!(limits.no_cpu_quota && limits.single_process_oom_kill);
+        for invalid in [
+            "maxParallelImagePulls: 0",
+            "maxParallelImagePulls: 2\nserializeImagePulls: true",
+            "maxContainerRestartPeriod: 6m",
+        ] {
+            assert!(build(invalid).is_err(), "{invalid}");
         }
     }
 }

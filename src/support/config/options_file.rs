@@ -9,6 +9,9 @@ use serde::de::DeserializeOwned;
 use super::k3s_keys;
 use super::keys::{self, Key};
 
+/// Section of a KubeletConfiguration whose keys the agent has.
+const KUBELET_SECTION: &str = "crashLoopBackOff";
+
 /// Parses a file. The error lists all invalid keys.
 pub fn parse<T: Args + DeserializeOwned>(text: &str) -> Result<T> {
     let file = config_file::parse(text)?;
@@ -43,8 +46,10 @@ pub fn parse<T: Args + DeserializeOwned>(text: &str) -> Result<T> {
 
 /// Moves the keys of all sections to the top level.
 fn without_sections(entries: Vec<Entry>, keys: &[Key]) -> Vec<Entry> {
-    let is_section =
-        |name: &str| keys.iter().any(|key| !key.section.is_empty() && is_same_key(key.section, name));
+    let is_section = |name: &str| {
+        is_same_key(KUBELET_SECTION, name)
+            || keys.iter().any(|key| !key.section.is_empty() && is_same_key(key.section, name))
+    };
     let flatten = |entry: Entry| match entry.value.content {
         Content::Map(children) if is_section(&entry.key) => children,
         _ if is_section(&entry.key) && entry.value.is_null() => Vec::new(),
@@ -88,13 +93,18 @@ fn checked<T: DeserializeOwned>(key: &Key, entry: &Entry) -> Result<Option<Entry
 /// Splits values at commas, or joins them, as the flag does.
 fn as_flag_takes_it(key: &Key, value: &Node) -> Content {
     let form = key.flag.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str());
+    let sign = if form.contains('<') { '<' } else { '=' };
     let texts: Option<Vec<String>> = match &value.content {
         Content::List(items) => items.iter().map(|item| item.text().map(str::to_owned)).collect(),
-        // `disk: ssd` for `disk=ssd`.
-        Content::Map(pairs) if form.contains('=') => pairs
+        // `disk: ssd` for `disk=ssd`, and `memory.available: 5%` for `memory.available<5%`.
+        Content::Map(pairs) if form.contains(sign) => pairs
             .iter()
             .map(|pair| {
-                Some(format!("{}={}", pair.key, pair.value.text().or(pair.value.is_null().then_some(""))?))
+                Some(format!(
+                    "{}{sign}{}",
+                    pair.key,
+                    pair.value.text().or(pair.value.is_null().then_some(""))?
+                ))
             })
             .collect(),
         _ => value.text().map(|text| vec![text.to_owned()]),

@@ -21,7 +21,7 @@ use client::EventType;
 use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, PodSpec, Secret, Volume};
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts};
 use runtime::{ImageInfo, PullError, PullProgress, Pulled, RegistryAuth, Runtime};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::events::EventRecorder;
 use crate::pod::input::PullFailure;
@@ -48,6 +48,8 @@ pub struct ImageSettings {
     pub verification: Verification,
     /// Configuration and program directory of the credential provider plugins.
     pub providers: Option<(PathBuf, PathBuf)>,
+    /// Maximum number of concurrent pulls, at least 1; `None`: no limit.
+    pub max_parallel_pulls: Option<u16>,
 }
 
 /// Error at the start of the image manager.
@@ -73,6 +75,8 @@ pub struct ImageManager {
     metrics: Metrics,
     /// Notified after each pull.
     pulled: Notify,
+    /// Each running pull holds a permit.
+    pull_slots: Semaphore,
 }
 
 /// Metrics under the kubelet's names.
@@ -175,7 +179,19 @@ impl ImageManager {
         let node_credentials = read_node_credentials(&data_dir.join("config.json"))?;
         let metrics = Metrics::register(registry)?;
         let pulled = Notify::new();
-        Ok(ImageManager { runtime, events, pods, records, providers, node_credentials, metrics, pulled })
+        let pull_slots =
+            Semaphore::new(settings.max_parallel_pulls.map_or(Semaphore::MAX_PERMITS, usize::from));
+        Ok(ImageManager {
+            runtime,
+            events,
+            pods,
+            records,
+            providers,
+            node_credentials,
+            metrics,
+            pulled,
+            pull_slots,
+        })
     }
 
     /// Provides an image for a pod with these pull secrets. Records the usual events.
@@ -272,6 +288,8 @@ impl ImageManager {
             failed(format!("Failed to record image pull intent for container image \"{image}\": {e}"))
         })?;
         event(EventType::Normal, "Pulling", format!("Pulling image \"{image}\""));
+        let queued = Instant::now();
+        let _slot = self.pull_slots.acquire().await.map_err(|error| failed(error.to_string()))?;
         let started = Instant::now();
         let auth: Vec<RegistryAuth> = credentials.iter().map(|c| c.auth.clone()).collect();
         let outcome = self.transfer(image, &auth, about).await;
@@ -284,9 +302,10 @@ impl ImageManager {
             Ok(Pulled { image: info, .. }) => {
                 let took = started.elapsed();
                 let text = go_duration(took);
+                let total = go_duration(queued.elapsed());
                 let size = info.size;
                 let message = format!(
-                    "Successfully pulled image \"{image}\" in {text} ({text} including waiting). Image size: {size} \
+                    "Successfully pulled image \"{image}\" in {text} ({total} including waiting). Image size: {size} \
                      bytes."
                 );
                 event(EventType::Normal, "Pulled", message);

@@ -38,6 +38,7 @@ pub fn schedule(state: &mut PodState, i: usize, now: Timestamp, fx: &mut Vec<Eff
         fx.push(Effect::RemoveContainer { id: older.id });
     }
     let delay_s = since.map_or(0, |_| c.restarts.delay_s(finished_at));
+    let delay_s = delay_s.min(state.max_restart_delay_s.unwrap_or(u32::MAX));
     let until = since.map_or(now, |at| after(at, i64::from(delay_s)));
     if until <= now {
         if since.is_some() {

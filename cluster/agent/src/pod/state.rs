@@ -17,6 +17,8 @@ pub struct PodState {
     /// Newest version of the object, with the resources that the node allocated.
     pub pod: Arc<Pod>,
     pub resize: Resize,
+    /// Longest back-off of container restarts on this node in seconds, if it is shorter than the default.
+    pub max_restart_delay_s: Option<u32>,
     pub stage: Stage,
     pub volumes: SetupStep,
     /// Sandbox and network.
@@ -308,6 +310,7 @@ impl PodState {
         PodState {
             resize: Resize { applied: AllocatedResources::of_pod(&pod), ..Resize::default() },
             pod,
+            max_restart_delay_s: None,
             stage: Stage::Starting,
             volumes: SetupStep::Idle,
             sandbox: SetupStep::Idle,

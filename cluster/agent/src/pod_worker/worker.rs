@@ -51,6 +51,8 @@ pub struct WorkerStarter {
     /// Notified when the resources that the node's pods request have changed.
     pub requests_changed: Arc<Notify>,
     pub node: NodeValues,
+    /// Longest back-off of container restarts on this node in seconds, if it is shorter than the default.
+    pub max_restart_delay_s: Option<u32>,
     /// Time from when a pod is first observed until it is reported as running.
     pub pod_start: Histogram,
     pub terminated_containers: prometheus::IntCounterVec,
@@ -61,6 +63,7 @@ pub struct WorkerStarter {
 impl WorkerStarter {
     /// Starts a worker with the initial `state`. Sends the pod's uid to `finished` when the worker ends.
     pub fn start(self: &Arc<Self>, state: PodState, finished: mpsc::UnboundedSender<String>) -> WorkerHandle {
+        let state = PodState { max_restart_delay_s: self.max_restart_delay_s, ..state };
         let (inbox, messages) = Inbox::new();
         let previous = state.pod.status.clone().unwrap_or_default();
         let view = PodView { state: Arc::new(state.clone()), status: Arc::new(previous.clone()) };

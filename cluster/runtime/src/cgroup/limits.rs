@@ -139,7 +139,10 @@ fn settings(hierarchy: &Hierarchy, level: Level, r: &Resources) -> Vec<Setting> 
             ("memory.swap.max", Some("0".to_owned())),
             ("memory.max", memory),
             // The OOM killer kills all processes of a container, instead of one that the others may wait for.
-            ("memory.oom.group", (level == Level::Container).then(|| "1".to_owned())),
+            (
+                "memory.oom.group",
+                (level == Level::Container).then(|| u8::from(!r.single_process_oom_kill).to_string()),
+            ),
         ]);
     } else {
         all.extend([

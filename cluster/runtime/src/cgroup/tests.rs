@@ -36,6 +36,7 @@ fn example_limits() -> [Resources; 3] {
         memory_limit: Some(1 << 20),
         pids: Some(7),
         huge_pages: [("2MB".to_owned(), 4 << 20)].into(),
+        single_process_oom_kill: false,
     };
     let free = Resources { cpu_quota: Some(-1), ..Resources::default() };
     let tiny = Resources {
@@ -88,6 +89,16 @@ fn limits_are_written_to_cgroup_v2_files() {
     let one_cpu = Resources { cpu_shares: Some(1024), ..Resources::default() };
     limits::apply(&unified, dir.path(), Level::Container, &one_cpu).expect("apply");
     assert_eq!(written(dir.path()), ["cpu.weight=100", "memory.oom.group=1", "memory.swap.max=0"]);
+}
+
+#[test]
+fn a_node_can_disable_cpu_quotas_and_group_kills() {
+    let unified = Hierarchy { mount: PathBuf::new(), controllers: Vec::new() };
+    let dir = files(&["cpu.max", "memory.oom.group"]);
+    let node = crate::spec::Enforcement { no_cpu_quota: true, single_process_oom_kill: true };
+    let limited = Resources { cpu_quota: Some(50_000), ..Resources::default() };
+    limits::apply(&unified, dir.path(), Level::Container, &node.apply(&limited)).expect("apply");
+    assert_eq!(written(dir.path()), ["cpu.max=max 100000", "memory.oom.group=0"]);
 }
 
 #[test]

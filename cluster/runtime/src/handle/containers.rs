@@ -38,8 +38,9 @@ impl Runtime {
     pub async fn create_container(
         &self,
         sandbox_id: &str,
-        spec: ContainerSpec,
+        mut spec: ContainerSpec,
     ) -> Result<String, RuntimeError> {
+        spec.resources = self.cfg.enforcement.apply(&spec.resources);
         let entry = self.sandboxes.get(sandbox_id)?;
         apparmor::provide_default(&spec.apparmor, spec.privileged).await;
         let (launch, status, claims) = prepare::plan_launch(&self.images, &entry, spec)?;
@@ -143,14 +144,15 @@ impl Runtime {
     pub async fn update_resources(&self, id: &str, resources: Resources) -> Result<(), RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
         let path = entry.cgroup().join(id);
-        let limited = Group::of_container(&self.layout, &path).limit(&resources);
+        let limited = Group::of_container(&self.layout, &path).limit(&self.cfg.enforcement.apply(&resources));
         limited.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
     /// Restores the limits of a running container if they differ; returns whether they did.
     pub fn repair_container(&self, id: &str, resources: &Resources) -> Result<bool, RuntimeError> {
         let path = self.sandboxes.container(id)?.0.cgroup().join(id);
-        let repaired = Group::of_container(&self.layout, &path).repair(resources);
+        let repaired =
+            Group::of_container(&self.layout, &path).repair(&self.cfg.enforcement.apply(resources));
         repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 

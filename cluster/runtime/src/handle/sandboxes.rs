@@ -29,7 +29,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 impl Runtime {
     /// Starts a sandbox's shim. If the same id and attempt is already running, it is returned; an earlier
     /// attempt is removed first.
-    pub async fn create_sandbox(&self, spec: SandboxSpec) -> Result<Sandbox, RuntimeError> {
+    pub async fn create_sandbox(&self, mut spec: SandboxSpec) -> Result<Sandbox, RuntimeError> {
+        spec.cgroup.resources = self.cfg.enforcement.apply(&spec.cgroup.resources);
         prepare::check_id(&spec.id)?;
         prepare::check_namespaces(&spec)?;
         spec.handler.iter().try_for_each(|handler| handler.check_sandbox(&spec))?;
@@ -165,7 +166,7 @@ impl Runtime {
     /// Changes the limits of a whole pod; absent ones are left unchanged.
     pub fn update_sandbox(&self, id: &str, resources: &Resources) -> Result<(), RuntimeError> {
         let path = self.sandboxes.get(id)?.cgroup();
-        let limited = Group::new(&self.layout, &path).limit(resources);
+        let limited = Group::new(&self.layout, &path).limit(&self.cfg.enforcement.apply(resources));
         limited.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
@@ -173,6 +174,7 @@ impl Runtime {
     pub fn repair_sandbox(&self, id: &str, resources: Resources) -> Result<bool, RuntimeError> {
         let entry = self.sandboxes.get(id)?;
         let path = entry.cgroup();
+        let resources = self.cfg.enforcement.apply(&resources);
         let pids = entry.spec.sandbox.cgroup.resources.pids;
         let repaired = Group::new(&self.layout, &path).repair(&Resources { pids, ..resources });
         repaired.map_err(|source| RuntimeError::Cgroup { path, source })

@@ -226,6 +226,19 @@ fn phases_by_policy_and_exit_code() {
 }
 
 #[test]
+fn a_node_can_shorten_restart_delays() {
+    let mut w = TestPod::new(one("Always"));
+    w.state.max_restart_delay_s = Some(15);
+    w.exit("a0", 1);
+    for (id, delay) in [("a1", 10), ("a2", 15), ("a3", 15)] {
+        w.exit(id, 1);
+        assert_eq!(next_wake(&w.state), Some(at(w.now + delay)));
+        w.now += delay;
+        w.input(Input::Wake);
+    }
+}
+
+#[test]
 fn restart_delays_start_at_ten_seconds_and_double() {
     let mut w = TestPod::new(one("Always"));
     w.exit("a0", 1);

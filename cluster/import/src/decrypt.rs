@@ -67,7 +67,7 @@ impl OldKeys {
             .with_context(|| format!("read {}", path.display()))?;
         let configuration: Configuration =
             base::config_file::read(&text).with_context(|| format!("{} is invalid", path.display()))?;
-        if configuration.kind != "EncryptionConfiguration" {
+        if !["EncryptionConfiguration", "EncryptionConfig"].contains(&configuration.kind.as_str()) {
             bail!("{} is not an EncryptionConfiguration", path.display());
         }
         let mut all = Vec::new();

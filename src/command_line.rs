@@ -1,6 +1,9 @@
 //! Command line of the program: one module per subcommand.
 
+use std::ffi::OsString;
+
 use anyhow::Result;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{
@@ -8,6 +11,7 @@ use crate::commands::{
 };
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::{chaos, down, shell, up};
+use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
@@ -93,7 +97,27 @@ enum Local {
     Chaos(chaos::Options),
 }
 
+/// Returns an error with advice if a server or an agent got a flag of k3s or Kubernetes.
+fn with_advice(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
+    let flag = error
+        .get(ContextKind::InvalidArg)
+        .filter(|_| error.kind() == ErrorKind::UnknownArgument)?
+        .to_string();
+    let advice = foreign_options::advice(flag.strip_prefix('-')?.split('=').next()?)?;
+    let program = Arguments::command();
+    let command = words.iter().skip(1).find_map(|word| program.find_subcommand(word))?.get_name();
+    let message = format!(
+        "unexpected argument '{flag}': {advice}\n\nEach key is also a flag: see `trireme {command} --help`.\n"
+    );
+    matches!(command, "server" | "agent").then(|| clap::Error::raw(ErrorKind::UnknownArgument, message))
+}
+
 impl Arguments {
+    /// Parses a command line, which begins with the name of the program.
+    pub fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
+        Self::try_parse_from(words).map_err(|error| with_advice(&error, words).unwrap_or(error))
+    }
+
     /// Returns whether the command is a long-running process, whose memory use matters.
     pub fn is_daemon(&self) -> bool {
         matches!(
@@ -172,6 +196,42 @@ mod tests {
             "t admin certs rotate --no-wait",
         ] {
             parse(line);
+        }
+    }
+
+    fn assert_options_or_advice<T: clap::Args + serde::de::DeserializeOwned>() {
+        let keys = crate::support::config::keys::all::<T>();
+        let lists = include_str!("support/config/foreign_names.txt").split("\n\n").skip(1);
+        for (title, names) in lists.map(|list| list.split_once(":\n").unwrap()) {
+            for name in names.split_whitespace().filter(|name| foreign_options::advice(name).is_none()) {
+                let key = keys.iter().find(|key| key.is_named(name));
+                let flag = &key.unwrap_or_else(|| panic!("{title}: no key or advice for {name}")).flag;
+                let is_flag = flag.get_long() == Some(name)
+                    || flag.get_all_aliases().unwrap_or_default().contains(&name);
+                assert!(is_flag || title.starts_with("keys"), "{title}: no flag or advice for {name}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_option_of_k3s_and_kubernetes_exists_or_has_advice() {
+        assert_options_or_advice::<server::Options>();
+        assert_options_or_advice::<agent::Options>();
+    }
+
+    #[test]
+    fn foreign_flags_of_servers_and_agents_get_advice() {
+        for (line, expected) in [
+            ("t server --disable=traefik", "no Traefik"),
+            ("t server --max-pods 250", "a flag of `trireme agent`"),
+            ("t --log-level debug agent --fail-swap-on=false", "machine with swap"),
+            ("t agent -v 2", "TRIREME_LOG"),
+            ("t agent --max-pdos 1", "--max-pods"),
+            ("t status --disable server", "Usage:"),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let error = Arguments::from_words(&words).unwrap_err().to_string();
+            assert!(error.contains(expected), "{line}: {error}");
         }
     }
 }

@@ -20,7 +20,6 @@ test_support::sandbox!(
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
-use clap::Parser;
 use command_line::Arguments;
 use support::{allocator, errors};
 
@@ -53,7 +52,8 @@ fn run() -> Result<()> {
         disable_huge_pages();
         return program();
     }
-    let arguments = Arguments::parse();
+    let words: Vec<_> = std::env::args_os().collect();
+    let arguments = Arguments::from_words(&words).unwrap_or_else(|error| error.exit());
     if arguments.is_daemon() {
         disable_huge_pages();
     }

@@ -27,6 +27,7 @@ const AGENT: &[(&str, &str)] = &[
     ("token: abcdef", "invalid token"),
     ("nodeLabels: [node-role.kubernetes.io/worker=true]", "kubectl label node"),
     ("nodeLabels: [disk=very fast]", "invalid label disk=very fast"),
+    ("cpuManagerPolicy: static", "there is no equivalent"),
     ("name: Node_1", "invalid node name"),
     ("maxPdos: 10", "line 3: unknown field `maxPdos`: did you mean `maxPods`?"),
 ];

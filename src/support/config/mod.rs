@@ -1,6 +1,6 @@
 //! Shared by `trireme server` and `trireme agent`: the configuration file, and defaults detected from the machine.
 
-mod k3s_keys;
+pub mod foreign_options;
 pub mod keys;
 mod name_server;
 mod options_file;

@@ -6,7 +6,7 @@ use base::config_file::{self, Content, Entry, Node, Unusable, closest, is_same_k
 use clap::{ArgAction, Args};
 use serde::de::DeserializeOwned;
 
-use super::k3s_keys;
+use super::foreign_options;
 use super::keys::{self, Key};
 
 /// Section of a KubeletConfiguration whose keys the agent has.
@@ -125,7 +125,7 @@ fn unknown(written: &str, keys: &[Key]) -> String {
         closest(written, keys.iter().map(|key| key.name.as_str()))
             .map(|name| format!("did you mean `{name}`?"))
     };
-    let advice = k3s_keys::advice(written).map(str::to_owned).or_else(similar);
+    let advice = foreign_options::advice(written).map(str::to_owned).or_else(similar);
     let advice = advice.unwrap_or_else(|| {
         "`trireme config example` lists the keys of server.yaml and of agent.yaml".to_owned()
     });

@@ -15,26 +15,25 @@ pub fn are_set(pod: &Pod) -> bool {
     volumes.any(|e| e.size_limit.is_some()) || total::limits(pod).get(DISK).is_some_and(|q| !q.is_zero())
 }
 
-/// Signal and message for the first limit that `used` exceeds, in the kubelet's wording.
-pub fn exceeded(pod: &Pod, used: &PodDisk) -> Option<(&'static str, String)> {
+/// Message for the first limit that `used` exceeds, in the kubelet's wording.
+pub fn exceeded(pod: &Pod, used: &PodDisk) -> Option<String> {
     let s = spec::spec(pod);
     for volume in s.volumes.iter().flatten() {
         let limit = volume.empty_dir.as_ref().and_then(|e| e.size_limit.as_ref());
         let Some(limit) = limit.filter(|l| Quantity::from(*l).value() > 0) else { continue };
         if used.volumes.get(&volume.name).is_some_and(|u| u.used_bytes as i64 > Quantity::from(limit).value())
         {
-            return Some((
-                "emptydirfs.limit",
-                format!("Usage of EmptyDir volume {:?} exceeds the limit {:?}. ", volume.name, limit.0),
+            return Some(format!(
+                "Usage of EmptyDir volume {:?} exceeds the limit {:?}. ",
+                volume.name, limit.0
             ));
         }
     }
     // As in Kubernetes, a pod has a limit as soon as one of its containers has one.
     let of_pod = total::limits(pod).get(DISK).filter(|q| !q.is_zero()).copied();
     if let Some(limit) = of_pod.filter(|limit| used.total().used_bytes as i64 > limit.value()) {
-        return Some((
-            "ephemeralpodfs.limit",
-            format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "),
+        return Some(format!(
+            "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
         ));
     }
     s.containers.iter().find_map(|c| {
@@ -44,9 +43,7 @@ pub fn exceeded(pod: &Pod, used: &PodDisk) -> Option<(&'static str, String)> {
         let text = c.resources.as_ref()?.limits.as_ref()?.get(DISK)?;
         let is_over = i128::from(written) * 1000 > i128::from(limit);
         is_over.then(|| {
-            let message =
-                format!("Container {} exceeded its local ephemeral storage limit {:?}. ", c.name, text.0);
-            ("ephemeralcontainerfs.limit", message)
+            format!("Container {} exceeded its local ephemeral storage limit {:?}. ", c.name, text.0)
         })
     })
 }
@@ -90,7 +87,7 @@ mod tests {
             ),
         ];
         for (used, expected) in cases {
-            assert_eq!(exceeded(&pod, &used).map(|(_, message)| message).as_deref(), expected);
+            assert_eq!(exceeded(&pod, &used).as_deref(), expected);
         }
         assert!(are_set(&pod));
         let free: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "a"}],

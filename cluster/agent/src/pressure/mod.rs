@@ -200,8 +200,8 @@ impl EvictionManager {
                 continue;
             }
             let used = self.disk_usage.usage(&view, self.settings.check_interval).await;
-            if let Some((signal, message)) = limits::exceeded(pod, &used) {
-                self.metrics.evictions.with_label_values(&[signal]).inc();
+            if let Some(message) = limits::exceeded(pod, &used) {
+                self.metrics.evictions.with_label_values(&["ephemeral-storage.limit"]).inc();
                 self.evict(&worker, message, FailureCause::OwnLimit, HARD_GRACE_S);
                 any = true;
             }

@@ -153,7 +153,7 @@ fn purge_result(counts: &Value) -> Result<()> {
             printable(incomplete)
         ),
         _ if has_any("outOfReach") => {
-            bail!("data may remain on machines that have left the cluster: run `trireme reset` on them")
+            bail!("data may remain that you must remove on its machine")
         }
         _ if has_any("remaining") => bail!("the data of some volumes remains"),
         _ if counts["erased"].is_null() => {

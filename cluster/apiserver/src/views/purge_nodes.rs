@@ -30,7 +30,7 @@ pub(super) struct Erasure {
     pub left: BTreeMap<String, String>,
     /// Volumes that need a purge of their own.
     pub remaining: BTreeMap<String, String>,
-    /// Volumes on nodes that have left the cluster.
+    /// Volumes on nodes that have left the cluster, and retained directories without a volume.
     pub out_of_reach: BTreeMap<String, String>,
     /// Keys of the volumes that have no data any more.
     pub gone: BTreeSet<String>,
@@ -70,7 +70,10 @@ pub(super) async fn erase(
                 continue;
             }
             VolumeAction::Erase { node: Some(node), .. } if has_left(view, &node) => {
-                erasure.out_of_reach.insert(name.clone(), format!("its node {node} is not in the cluster"));
+                erasure.out_of_reach.insert(
+                    name.clone(),
+                    format!("its node {node} is not in the cluster: run `trireme reset` on it"),
+                );
             }
             VolumeAction::Erase { node, directory } => {
                 let outcome = ask_nodes(agents, view, Method::DELETE, node.as_deref(), &directory).await;
@@ -79,7 +82,9 @@ pub(super) async fn erase(
                     erasure.erased.push(name.clone());
                 }
                 if answers.iter().any(|answer| flag(answer, "inPlace")) {
-                    erasure.left.insert(name, RETAINED.to_owned());
+                    erasure
+                        .out_of_reach
+                        .insert(name, format!("{RETAINED}: remove local-volumes/{directory} there"));
                     continue;
                 }
             }

@@ -295,6 +295,9 @@ async fn a_silent_node_promises_nothing_and_a_deleted_one_does_not_block_a_purge
     assert_eq!(data(&admin, "db").await["state"], "missing");
     admin.delete(&format!("{CLAIMS}/db")).await.expect(200);
     let outcome = admin.delete(&format!("{SHOP}/history")).await.expect(200);
-    assert_eq!(outcome["outOfReach"], json!({"db": "its node n1 is not in the cluster"}));
+    assert_eq!(
+        outcome["outOfReach"],
+        json!({"db": "its node n1 is not in the cluster: run `trireme reset` on it"})
+    );
     cluster.stop().await;
 }

@@ -30,7 +30,6 @@ pub fn purge(root: &Path, cgroup_parent: &str) -> Result<(), RuntimeError> {
     group
         .destroy(KILL_TIMEOUT)
         .map_err(|source| RuntimeError::Cgroup { path: cgroup_parent.into(), source })?;
-    crate::cgroup::remove_from_unused_hierarchies(Path::new(cgroup_parent));
     unmount_below(root)?;
     remove_dir(&sandboxes)?;
     remove_dir(&root.join(trash::DIR))?;

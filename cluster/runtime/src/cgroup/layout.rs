@@ -6,11 +6,23 @@ use std::path::{Path, PathBuf};
 
 use crate::sys::write_control;
 
-/// Controllers used by this runtime; the others are not touched.
+/// Controllers of cgroup v2 used by this runtime; the others are not touched.
 const USED: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "cpuset", "hugetlb"];
-/// Controllers of cgroup v1 whose new cgroups accept processes at once (cpuset requires CPUs to be assigned
-/// first).
-const USED_V1: [&str; 5] = ["cpu", "cpuacct", "memory", "pids", "hugetlb"];
+/// Controllers of cgroup v1 that enforce limits. A machine without any of them counts as one with cgroup v2.
+const LIMITING_V1: [&str; 5] = ["cpu", "cpuacct", "memory", "pids", "hugetlb"];
+/// The other hierarchies of cgroup v1 that containers join. Java, Docker and systemd look for them.
+const OTHER_V1: [&str; 10] = [
+    "blkio",
+    "cpuset",
+    "devices",
+    "freezer",
+    "misc",
+    "name=systemd",
+    "net_cls",
+    "net_prio",
+    "perf_event",
+    "rdma",
+];
 
 /// Cgroup version of this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +42,7 @@ pub enum Mode {
 pub struct Hierarchy {
     /// Mount point.
     pub mount: PathBuf,
-    /// Its cgroup v1 controllers; empty for cgroup v2.
+    /// Its cgroup v1 controllers, or `name=NAME`; empty for cgroup v2.
     pub controllers: Vec<String>,
 }
 
@@ -73,7 +85,9 @@ impl Layout {
             match kind {
                 "cgroup2" if unified.is_none() => unified = Some(mount),
                 "cgroup" => {
-                    let used: BTreeSet<&str> = options.split(',').filter(|c| USED_V1.contains(c)).collect();
+                    let is_usable = !line.split([' ', ',']).any(|option| matches!(option, "ro" | "noprefix"));
+                    let is_used = |c: &&str| LIMITING_V1.contains(c) || (is_usable && OTHER_V1.contains(c));
+                    let used: BTreeSet<&str> = options.split(',').filter(is_used).collect();
                     let new = used.iter().all(|c| !hierarchies.iter().any(|h| h.has_v1(c)));
                     if !used.is_empty() && new {
                         let controllers = used.into_iter().map(str::to_owned).collect();
@@ -83,7 +97,10 @@ impl Layout {
                 _ => {}
             }
         }
-        let v1 = !hierarchies.is_empty();
+        let v1 = hierarchies.iter().any(|h| LIMITING_V1.iter().any(|c| h.has_v1(c)));
+        if !v1 {
+            hierarchies.clear();
+        }
         let mode = match (v1, unified.is_some()) {
             (true, true) => Mode::Hybrid,
             (true, false) => Mode::V1,
@@ -95,15 +112,20 @@ impl Layout {
     }
 }
 
-/// Returns the mount points of the cgroup v1 hierarchies in which this runtime creates no cgroups.
-pub fn unused_mounts() -> Vec<PathBuf> {
-    let table = base::system_file::read("/proc/thread-self/mountinfo").unwrap_or_default();
-    let unused = |line: &str| {
-        let (left, right) = line.split_once(" - cgroup ")?;
-        let is_used = right.split([' ', ',']).any(|option| USED_V1.contains(&option));
-        left.split(' ').nth(4).filter(|_| !is_used).map(PathBuf::from)
-    };
-    table.lines().filter_map(unused).collect()
+/// Gives the cgroups down to `path` the CPUs and memory nodes of their parents, unless they have some: a new cpuset of
+/// cgroup v1 is empty, and accepts no process.
+pub fn inherit_cpuset(hierarchy: &Hierarchy, path: &Path) -> io::Result<()> {
+    let mut parent = hierarchy.mount.clone();
+    for part in path.components() {
+        let dir = parent.join(part);
+        for file in ["cpuset.cpus", "cpuset.mems"] {
+            if std::fs::read_to_string(dir.join(file))?.trim().is_empty() {
+                write_control(&dir.join(file), &std::fs::read_to_string(parent.join(file))?)?;
+            }
+        }
+        parent = dir;
+    }
+    Ok(())
 }
 
 /// Enables the controllers from the root to the parent of `path`, and creates those directories.
@@ -169,6 +191,7 @@ mod tests {
 32 31 0:29 / /sys/fs/cgroup/cpu,cpuacct rw,relatime - cgroup cgroup rw,cpu,cpuacct
 35 31 0:32 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory
 40 31 0:37 / /sys/fs/cgroup/systemd rw,relatime - cgroup cgroup rw,name=systemd
+39 31 0:36 / /sys/fs/cgroup/rdma ro,relatime - cgroup cgroup rw,rdma
 41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:3 - cgroup2 cgroup2 rw
 ";
 
@@ -176,11 +199,13 @@ mod tests {
     fn the_mode_is_detected_from_the_mount_table() {
         let layout = Layout::from_mountinfo(HYBRID);
         assert_eq!(layout.mode, Mode::Hybrid);
-        assert_eq!(layout.hierarchies.len(), 3);
+        assert_eq!(layout.hierarchies.len(), 4);
         assert!(layout.hierarchies[0].has_v1("cpu") && layout.hierarchies[0].has_v1("cpuacct"));
-        assert!(layout.hierarchies[2].is_v2());
+        assert!(layout.hierarchies[2].has_v1("name=systemd") && layout.hierarchies[3].is_v2());
         let v2 = "30 22 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n";
         assert_eq!(Layout::from_mountinfo(v2).mode, Mode::V2);
+        let with_vpn_client = format!("{v2}50 22 0:40 / /opt/net-cls rw - cgroup net_cls rw,net_cls\n");
+        assert_eq!(Layout::from_mountinfo(&with_vpn_client), Layout::from_mountinfo(v2));
         assert_eq!(Layout::from_mountinfo("").mode, Mode::None);
     }
 }

@@ -68,13 +68,13 @@ impl<'a> Group<'a> {
     /// Creates the cgroup and its parents. In v2, its controllers are those that the parents delegate.
     pub fn create(&self) -> io::Result<()> {
         for (hierarchy, dir) in self.dirs() {
-            if dir.is_dir() {
-                continue;
-            }
-            if hierarchy.is_v2() && self.layout.mode == Mode::V2 {
+            if hierarchy.is_v2() && self.layout.mode == Mode::V2 && !dir.is_dir() {
                 layout::delegate_to(hierarchy, &self.path)?;
             }
             std::fs::create_dir_all(&dir).map_err(|e| annotate(e, &dir))?;
+            if hierarchy.has_v1("cpuset") {
+                layout::inherit_cpuset(hierarchy, &self.path).map_err(|e| annotate(e, &dir))?;
+            }
         }
         Ok(())
     }
@@ -143,6 +143,7 @@ impl<'a> Group<'a> {
                 kill_process(pid);
             }
         }
+        self.dirs().filter(|(h, _)| h.has_v1("freezer")).for_each(|(_, dir)| thaw(&dir));
     }
 
     /// Kills all processes, also those that enter meanwhile, and removes the cgroup with its descendants. Fails
@@ -190,15 +191,11 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Removes a cgroup without processes from the cgroup v1 hierarchies that only runtime handlers use. These create
-/// the parents of a container's cgroup there, and leave them behind. Failures are logged.
-pub fn remove_from_unused_hierarchies(path: &Path) {
-    let relative = path.strip_prefix("/").unwrap_or(path);
-    for dir in layout::unused_mounts().iter().map(|mount| mount.join(relative)).filter(|dir| dir.is_dir()) {
-        if let Err(error) = retry_while_busy(Instant::now() + BUSY_TIMEOUT, || remove_tree(&dir)) {
-            tracing::warn!(path = %dir.display(), %error, "cannot remove the cgroup of a runtime handler");
-        }
-    }
+/// Thaws a cgroup v1 and its descendants, such as paused containers of Docker in Docker. Frozen processes do not exit.
+fn thaw(dir: &Path) {
+    // The cgroup may have been removed.
+    let _gone = write_control(&dir.join("freezer.state"), "THAWED");
+    child_dirs(dir).iter().for_each(|child| thaw(child));
 }
 
 fn is_removed(removed: io::Result<()>) -> bool {

@@ -212,9 +212,17 @@ fn mount_v1_cgroups(rootfs: &OwnedFd, layout: &Layout, attrs: u64) -> io::Result
     attach_at(rootfs, "/sys/fs/cgroup", &top)?;
     for hierarchy in layout.hierarchies.iter().filter(|h| !h.is_v2()) {
         let Some(name) = hierarchy.mount.file_name().and_then(|n| n.to_str()) else { continue };
-        let options: Vec<_> = hierarchy.controllers.iter().map(|c| (c.as_str(), None)).collect();
+        let options = hierarchy
+            .controllers
+            .iter()
+            .map(|c| c.split_once('=').map_or((c.as_str(), None), |(key, name)| (key, Some(name))));
+        let options: Vec<_> = options.collect();
         let mount = new_mount("cgroup", &options, attrs)?;
         attach_at(rootfs, &format!("/sys/fs/cgroup/{name}"), &mount)?;
+        // Programs expect `cpu` and `cpuacct` beside `cpu,cpuacct`.
+        for alias in name.split(',').filter(|alias| *alias != name) {
+            rustix::fs::symlinkat(name, &top, alias)?;
+        }
     }
     sys::mount_setattr(&top, c"", false, MountAttr { set: attrs, ..MountAttr::default() })
 }

@@ -168,9 +168,6 @@ impl SandboxTable {
         let sandbox = entry.clone();
         let cleanup = tokio::task::spawn_blocking(move || {
             let killed = Group::new(&table.layout, sandbox.cgroup()).destroy(KILL_TIMEOUT);
-            if sandbox.spec.sandbox.handler.is_some() {
-                crate::cgroup::remove_from_unused_hierarchies(&sandbox.cgroup());
-            }
             if sandbox.path.exists() { killed.and(sandbox.save()) } else { killed }
         });
         match cleanup.await {

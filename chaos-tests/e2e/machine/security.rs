@@ -57,8 +57,8 @@ pub fn devices_and_cgroups(node: &Node) {
     let read_disk =
         "mknod /dev/root-disk b $(tr : ' ' </sys/block/vda/dev); head -c 512 /dev/root-disk | wc -c";
     assert_eq!(node.exec("privileged", read_disk), "512");
-    // Its mounts have `nodev`.
-    node.refuses("client", &format!("set -o pipefail; {read_disk}"), "Permission denied");
+    node.refuses("client", &format!("set -o pipefail; {read_disk}"), "Operation not permitted");
+    node.exec("client", "mknod /dev/own-zero c 1 5; head -c 1 /dev/own-zero");
 
     node.exec(
         "privileged",

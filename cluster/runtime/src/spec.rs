@@ -204,8 +204,8 @@ pub enum Propagation {
 pub struct Mount {
     /// Absolute path on the machine. If `sub_path` is set, it is resolved below this path.
     pub host_path: PathBuf,
-    /// Id or name of a present image whose files are mounted instead of `host_path`: always read-only,
-    /// without access to devices and without execution of programs. Empty for a path of the machine.
+    /// Id or name of a present image whose files are mounted instead of `host_path`: always read-only.
+    /// Empty for a path of the machine.
     #[serde(default)]
     pub image: String,
     /// Path below `host_path`, which it cannot leave (symbolic links included). Created as a directory if
@@ -228,7 +228,7 @@ pub struct Device {
     pub host_path: PathBuf,
     /// Path in the container.
     pub container_path: PathBuf,
-    /// Any of `r`, `w`, `m`. Without `w` it is mounted read-only.
+    /// Any of `r`, `w`, `m`; empty for all.
     pub permissions: String,
 }
 

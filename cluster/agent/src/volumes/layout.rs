@@ -207,7 +207,7 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 pub fn mount(target: &Path, kind: &str, options: &str) -> io::Result<()> {
     let mount_with = |options: &str| {
         let options = std::ffi::CString::new(options).map_err(io::Error::other)?;
-        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        let flags = MountFlags::empty();
         rustix::mount::mount(kind, target, kind, flags, Some(options.as_c_str())).map_err(io::Error::from)
     };
     if kind == "tmpfs" && mount_with(&format!("noswap,{options}")).is_ok() {

@@ -1,11 +1,11 @@
-//! Device access control for cgroup v2, with an eBPF program of type `BPF_PROG_TYPE_CGROUP_DEVICE`.
-//!
-//! Ordinary containers do not need it, because all their mounts are `nodev`. A container that may mount file
-//! systems itself can circumvent that and needs this second barrier. The program is attached for the lifetime
-//! of the cgroup.
+//! The list of devices that a cgroup may open: the devices controller of cgroup v1, and an eBPF program of type
+//! `BPF_PROG_TYPE_CGROUP_DEVICE` for cgroup v2. Both last as long as the cgroup.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
+
+use crate::sys::write_control;
 
 /// Devices that may be opened, and how.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,8 +22,9 @@ pub struct Rule {
     pub write: bool,
 }
 
-/// Devices that every container may use: null, zero, full, random, urandom, tty, ptmx, and pseudoterminals.
-pub const HARMLESS: [(u32, Option<u32>); 8] = [
+/// Character devices that every container may use, as with runc: null, zero, full, random, urandom, tty, ptmx, tun
+/// and pseudoterminals. Creating a tunnel requires CAP_NET_ADMIN.
+const DEFAULT: [(u32, Option<u32>); 9] = [
     (1, Some(3)),
     (1, Some(5)),
     (1, Some(7)),
@@ -31,8 +32,35 @@ pub const HARMLESS: [(u32, Option<u32>); 8] = [
     (1, Some(9)),
     (5, Some(0)),
     (5, Some(2)),
+    (10, Some(200)),
     (136, None),
 ];
+
+/// Returns the rules for the default devices, followed by `more`.
+pub fn with_defaults(more: &[Rule]) -> Vec<Rule> {
+    let rule = |(major, minor)| Rule { block: false, major, minor, read: true, write: true };
+    [&DEFAULT.map(rule), more].concat()
+}
+
+/// Allows the processes of a new cgroup v1 to open only these devices, and to create nodes of all.
+pub fn allow_v1(dir: &Path, rules: &[Rule]) -> io::Result<()> {
+    write_control(&dir.join("devices.deny"), "a")?;
+    let line = |rule: &Rule| {
+        let kind = if rule.block { 'b' } else { 'c' };
+        let minor = rule.minor.map_or("*".to_owned(), |minor| minor.to_string());
+        let read = if rule.read { "r" } else { "" };
+        let write = if rule.write { "w" } else { "" };
+        format!("{kind} {}:{minor} {read}{write}m", rule.major)
+    };
+    for line in rules.iter().map(line).chain(["b *:* m", "c *:* m"].map(str::to_owned)) {
+        match write_control(&dir.join("devices.allow"), &line) {
+            // The machine is itself a container, and may not use this device.
+            Err(e) if e.raw_os_error() == Some(libc::EPERM) => {}
+            other => other?,
+        }
+    }
+    Ok(())
+}
 
 const PROG_LOAD: libc::c_int = 5;
 const PROG_ATTACH: libc::c_int = 8;
@@ -72,14 +100,13 @@ fn program(rules: &[Rule]) -> Vec<u64> {
         instruction(AND, 2, 0, 0, 0xFFFF),
         instruction(LOAD, 4, 1, 4, 0),
         instruction(LOAD, 5, 1, 8, 0),
-        instruction(UNLESS_EQUAL, 3, 0, 2, ACCESS_MKNOD),
+        instruction(AND, 3, 0, 0, !ACCESS_MKNOD),
+        instruction(UNLESS_EQUAL, 3, 0, 2, 0),
         instruction(SET, 0, 0, 0, 1),
         instruction(EXIT, 0, 0, 0, 0),
     ];
     for rule in rules {
-        let allowed = ACCESS_MKNOD
-            | if rule.read { ACCESS_READ } else { 0 }
-            | if rule.write { ACCESS_WRITE } else { 0 };
+        let allowed = if rule.read { ACCESS_READ } else { 0 } | if rule.write { ACCESS_WRITE } else { 0 };
         let kind = if rule.block { TYPE_BLOCK } else { TYPE_CHARACTER };
         // A test that fails skips the rest of the rule.
         let mut tests = vec![(2, kind), (4, rule.major as i32)];
@@ -132,7 +159,8 @@ fn bpf<T>(command: libc::c_int, arguments: &T) -> io::Result<libc::c_int> {
 }
 
 /// Allows the processes of a cgroup v2 to open only these devices. `dir` is the cgroup's directory.
-pub fn allow(dir: &OwnedFd, rules: &[Rule]) -> io::Result<()> {
+pub fn allow_v2(dir: &Path, rules: &[Rule]) -> io::Result<()> {
+    let dir = std::fs::File::open(dir)?;
     let code = program(rules);
     let arguments = LoadArguments {
         kind: PROG_TYPE_CGROUP_DEVICE,
@@ -201,6 +229,7 @@ mod tests {
             (true, ACCESS_WRITE, 7, 0, 0),
             (true, ACCESS_READ | ACCESS_WRITE, 7, 0, 0),
             (true, ACCESS_MKNOD, 8, 0, 1),
+            (true, 0, 8, 0, 1),
             (true, ACCESS_MKNOD | ACCESS_READ, 8, 0, 0),
         ] {
             assert_eq!(run(&code, block, access, major, minor), expected, "{block} {access} {major}:{minor}");

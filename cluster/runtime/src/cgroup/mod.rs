@@ -17,7 +17,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub use devices::{HARMLESS as HARMLESS_DEVICES, Rule as DeviceRule};
+pub use devices::Rule as DeviceRule;
 pub use layout::{Hierarchy, Layout, Mode};
 
 use crate::status::Stats;
@@ -79,14 +79,18 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
-    /// Allows its processes to open only these devices. Requires a cgroup v2 hierarchy, which may lack
-    /// controllers.
-    pub fn restrict_devices(&self, rules: &[DeviceRule]) -> io::Result<()> {
-        let (_, dir) = self.dirs().find(|(hierarchy, _)| hierarchy.is_v2()).ok_or_else(|| {
-            let reason = "no cgroup2 file system is mounted: mount it at /sys/fs/cgroup/unified";
-            io::Error::new(io::ErrorKind::Unsupported, reason)
-        })?;
-        devices::allow(&std::fs::File::open(dir)?.into(), rules)
+    /// Allows its processes to open only the default devices and these. Uses both cgroup versions where it can, because
+    /// a process with CAP_SYS_ADMIN can edit the list of cgroup v1. Fails if neither enforces the list.
+    pub fn restrict_devices(&self, more: &[DeviceRule]) -> io::Result<()> {
+        let rules = devices::with_defaults(more);
+        let reason = "neither cgroup2 nor the devices controller of cgroup v1 is mounted";
+        let mut result = Err(io::Error::new(io::ErrorKind::Unsupported, reason));
+        for (hierarchy, dir) in self.dirs().filter(|(h, _)| h.is_v2() || h.has_v1("devices")) {
+            let allow = if hierarchy.is_v2() { devices::allow_v2 } else { devices::allow_v1 };
+            let allowed = allow(&dir, &rules).map_err(|e| annotate(e, &dir));
+            result = result.or(allowed);
+        }
+        result
     }
 
     /// Opens the cgroup v2 directory for `CLONE_INTO_CGROUP`; `None` without cgroup v2.

@@ -14,7 +14,7 @@ use rustix::fs::{Dir, Gid, Mode, OFlags, Uid};
 use super::mount::clone_tree;
 use super::volumes::Volume;
 use super::{Failure, Launch, Step};
-use crate::sys::{self, ATTR_NODEV, MountAttr};
+use crate::sys::{self, MountAttr};
 
 /// Directory of the volumes' data, below the container's directory.
 pub const DATA_DIR: &str = "d";
@@ -47,7 +47,7 @@ pub fn collect(rootfs: &OwnedFd, launch: &Launch) -> Result<Vec<Volume>, Failure
             clone_tree(&source, "")
         };
         let tree = tree.step(name())?;
-        let set = if launch.privileged { 0 } else { ATTR_NODEV };
+        let set = launch.bind_attrs();
         let attr = MountAttr { set, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
         sys::mount_setattr(&tree, c"", true, attr).step(name())?;
         Ok(Some(Volume { tree, target: target.clone(), is_dir: true }))

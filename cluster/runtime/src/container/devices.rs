@@ -1,8 +1,7 @@
 //! Devices of a container: the default nodes, the machine's nodes for privileged containers, and terminals.
 //!
-//! Every mount of an unprivileged container is `nodev`, so that a node that it creates itself (it has
-//! CAP_MKNOD) cannot be opened. Only the nodes provided to it are bind-mounted onto themselves without
-//! `nodev`.
+//! The cgroup of an unprivileged container has the list of devices that it may open. On a machine that cannot enforce
+//! one, all its mounts are `nodev`, and the nodes provided to it are bind-mounted onto themselves without `nodev`.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -63,7 +62,8 @@ impl HostDevices {
                 .step(name())?;
             let tree = clone_tree(&node, "").step(name())?;
             let set = if device.permissions.contains('w') { 0 } else { ATTR_RDONLY };
-            let attr = MountAttr { set, clear: ATTR_NODEV, ..MountAttr::default() };
+            let attr =
+                MountAttr { set, clear: ATTR_NODEV, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
             sys::mount_setattr(&tree, c"", false, attr).step(name())?;
             found.extra.push((device.container_path.clone(), tree));
         }
@@ -115,16 +115,19 @@ pub fn list(launch: &Launch) -> Result<Vec<ListedDevice>, Failure> {
     launch.devices.iter().cloned().chain(others).map(describe).collect()
 }
 
-/// Returns the cgroup rule for a device of the specification.
-pub fn cgroup_rule(device: &Device) -> io::Result<DeviceRule> {
-    let meta = std::fs::metadata(&device.host_path)?;
-    Ok(DeviceRule {
-        block: meta.file_type().is_block_device(),
-        major: rustix::fs::major(meta.rdev()),
-        minor: Some(rustix::fs::minor(meta.rdev())),
-        read: device.permissions.contains('r'),
-        write: device.permissions.contains('w'),
-    })
+/// Returns the cgroup rules for the devices of the specification.
+pub fn cgroup_rules(launch: &Launch) -> Result<Vec<DeviceRule>, Failure> {
+    let rule = |device: ListedDevice| {
+        let allows = |access| device.permissions.is_empty() || device.permissions.contains(access);
+        DeviceRule {
+            block: device.kind == 'b',
+            major: device.major,
+            minor: Some(device.minor),
+            read: allows('r'),
+            write: allows('w'),
+        }
+    };
+    Ok(list(launch)?.into_iter().map(rule).collect())
 }
 
 fn collect_nodes(dir: &Path, relative: &Path, into: &mut Vec<Node>) {
@@ -161,7 +164,7 @@ pub struct Dev {
 /// Mounts `/dev` and creates its nodes.
 pub fn populate_dev(rootfs: &OwnedFd, host: &HostDevices, launch: &Launch) -> Result<Dev, Failure> {
     let options = [("mode", Some("0755")), ("size", Some("65536k"))];
-    let tmpfs = new_mount("tmpfs", &options, ATTR_NOSUID | ATTR_NOEXEC).step("create /dev")?;
+    let tmpfs = new_mount("tmpfs", &options, ATTR_NOSUID | sys::ATTR_STRICTATIME).step("create /dev")?;
     let open_dev = || sys::make_dir_in_root(rootfs, Path::new("/dev"), 0o755);
     attach(&tmpfs, open_dev().step("open /dev")?).step("mount /dev")?;
     let dev = open_dev().step("open /dev")?;
@@ -170,21 +173,22 @@ pub fn populate_dev(rootfs: &OwnedFd, host: &HostDevices, launch: &Launch) -> Re
         let mode = Mode::from_raw_mode(0o666);
         rustix::fs::mknodat(&dev, name, FileType::CharacterDevice, mode, rustix::fs::makedev(major, minor))
             .step(format_args!("create /dev/{name}"))?;
-        if !launch.privileged {
+        if launch.needs_nodev() {
             trees.push((name, open_and_clone(&dev, name).step(format_args!("clone /dev/{name}"))?));
         }
     }
     for node in &host.nodes {
         create_node(&dev, node).step(format_args!("create /dev/{}", node.path.display()))?;
     }
-    for (name, target) in LINKS {
+    let core = Some(("core", "/proc/kcore")).filter(|(_, target)| Path::new(target).exists());
+    for (name, target) in LINKS.into_iter().chain(core) {
         rustix::fs::symlinkat(target, &dev, name).step(format_args!("link /dev/{name}"))?;
     }
     let console = match launch.tty {
         true => Some(sys::make_file_in_root(&dev, Path::new("console")).step("create /dev/console")?),
         false => None,
     };
-    if !launch.privileged {
+    if launch.needs_nodev() {
         let attr = MountAttr { set: ATTR_NODEV, ..MountAttr::default() };
         sys::mount_setattr(&tmpfs, c"", false, attr).step("restrict /dev")?;
         for (name, tree) in trees {

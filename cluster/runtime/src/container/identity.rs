@@ -65,7 +65,13 @@ pub fn resolve(image_user: &str, spec: &UserSpec) -> Result<Identity, Failure> {
 
 /// Looks the user up in `/etc/passwd` and `/etc/group` of a root file system.
 pub fn resolve_below(rootfs: &OwnedFd, image_user: &str, spec: &UserSpec) -> Result<Identity, Failure> {
-    let read = |path| read_database(crate::sys::open_in_root(rootfs, Path::new(path), DATABASE_FLAGS).ok());
+    // The caller has no device list, and opening a device of the image could have effects on the machine.
+    let open = |path| {
+        let found = crate::sys::open_in_root(rootfs, Path::new(path), OFlags::PATH).ok()?;
+        let path = Some(crate::sys::fd_path(&found)).filter(|path| path.is_file())?;
+        rustix::fs::open(path, DATABASE_FLAGS, Mode::empty()).ok()
+    };
+    let read = |path| read_database(open(path));
     resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))
 }
 

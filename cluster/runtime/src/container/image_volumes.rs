@@ -15,21 +15,21 @@ use crate::sys;
 
 /// Mount point below the container's directory, created if the container has image volumes.
 pub const MOUNT_POINT: &str = "v";
-const FLAGS: libc::c_ulong = libc::MS_RDONLY | libc::MS_NODEV | libc::MS_NOSUID | libc::MS_NOEXEC;
 
 /// Clones the requested part of every image. The working directory must be that of the layers.
 pub fn collect(launch: &Launch) -> Result<Vec<Volume>, Failure> {
     let mount_point = format!("../../containers/{}/{MOUNT_POINT}", launch.dir);
-    launch.image_mounts.iter().map(|mount| mount_and_clone(mount, &mount_point)).collect()
+    let flags = libc::MS_RDONLY | if launch.needs_nodev() { libc::MS_NODEV } else { 0 };
+    launch.image_mounts.iter().map(|mount| mount_and_clone(mount, &mount_point, flags)).collect()
 }
 
-fn mount_and_clone(mount: &ImageMount, mount_point: &str) -> Result<Volume, Failure> {
+fn mount_and_clone(mount: &ImageMount, mount_point: &str, flags: libc::c_ulong) -> Result<Volume, Failure> {
     let name = || format!("error mounting image volume to rootfs at {:?}", mount.container_path.display());
     let options = format!("lowerdir={}", mount.layers.join(":"));
     if options.len() > MAX_MOUNT_OPTIONS {
         return Err(Failure::new(format!("{}: too many layers ({})", name(), mount.layers.len())));
     }
-    mount_overlay(mount_point, FLAGS, &options).step(name())?;
+    mount_overlay(mount_point, flags, &options).step(name())?;
     let volume = clone_sub_path(mount, mount_point, &name());
     // The cloned mount remains.
     rustix::mount::unmount(mount_point, UnmountFlags::DETACH).step(name())?;

@@ -42,6 +42,7 @@ use serde::{Deserialize, Serialize};
 pub use capability::resolve as resolve_capabilities;
 pub use child::Io;
 pub use declared_volumes::{DATA_DIR as VOLUME_DATA_DIR, data_dirs as volume_data_dirs};
+pub use devices::cgroup_rules as device_rules;
 pub use image_volumes::MOUNT_POINT as IMAGE_MOUNT_POINT;
 pub use mount::{create_shm_namespace, read_only_program};
 pub use pid_namespace::SharedPidNamespace;
@@ -50,9 +51,9 @@ pub use seccomp::{Filter, oci_profile as oci_seccomp_profile};
 pub use spawn::{SpawnedProcess, exec_in_container, is_child, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
-use crate::cgroup::{DeviceRule, HARMLESS_DEVICES, Layout, Mode};
+use crate::cgroup::{Layout, Mode};
 use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, StopRequest, UserSpec};
-use crate::sys::SingleThread;
+use crate::sys::{ATTR_NODEV, SingleThread};
 
 /// Complete plan of a container: the shim needs no other information to start it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -130,6 +131,9 @@ pub struct Launch {
     /// As specified.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stop: StopRequest,
+    /// Its cgroup enforces a list of devices. Only the shim sets this.
+    #[serde(skip)]
+    pub has_device_list: bool,
 }
 
 fn is_default(stop: &StopRequest) -> bool {
@@ -137,22 +141,19 @@ fn is_default(stop: &StopRequest) -> bool {
 }
 
 impl Launch {
-    /// Returns the devices that the container may open, if its mounts alone do not restrict them: a container
-    /// that may mount file systems itself can open any device node on them.
-    pub fn device_rules(
-        &self,
-        user_namespace: Option<&UserNamespace>,
-    ) -> io::Result<Option<Vec<DeviceRule>>> {
-        let can_mount = self.capabilities & (1 << caps::Capability::CAP_SYS_ADMIN.index()) != 0;
-        if self.privileged || user_namespace.is_some() || !can_mount {
-            return Ok(None);
-        }
-        let harmless = |(major, minor)| DeviceRule { block: false, major, minor, read: true, write: true };
-        let mut rules: Vec<DeviceRule> = HARMLESS_DEVICES.map(harmless).into();
-        for device in &self.devices {
-            rules.push(devices::cgroup_rule(device)?);
-        }
-        Ok(Some(rules))
+    /// Returns whether it has the capability to mount file systems.
+    pub fn can_mount(&self) -> bool {
+        self.capabilities & caps::Capability::CAP_SYS_ADMIN.bitmask() != 0
+    }
+
+    /// Returns whether its mounts must keep it from opening devices, because its cgroup does not.
+    fn needs_nodev(&self) -> bool {
+        !self.privileged && !self.has_device_list
+    }
+
+    /// Returns the attributes that its bind mounts get in addition to those of their sources.
+    fn bind_attrs(&self) -> u64 {
+        if self.needs_nodev() { ATTR_NODEV } else { 0 }
     }
 }
 

@@ -9,7 +9,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::mount::{PATH_FLAGS, attach, clone_tree, new_mount};
 use super::{Failure, Launch, Step};
-use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr};
+use crate::sys::{self, ATTR_RDONLY, MountAttr};
 
 /// Paths masked by default, because they reveal information about the machine or its hardware.
 const MASKED: &[&str] = &[
@@ -87,8 +87,7 @@ fn mask(root: &OwnedFd, path: &Path, null: &OwnedFd, empty: &mut Option<OwnedFd>
     if let Some(first) = empty {
         return attach(clone_tree(&*first, "")?, target);
     }
-    let attrs = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
-    let tmpfs = new_mount("tmpfs", &[("nr_inodes", Some("2"))], attrs)?;
+    let tmpfs = new_mount("tmpfs", &[("nr_inodes", Some("2"))], ATTR_RDONLY)?;
     attach(&tmpfs, target)?;
     *empty = Some(tmpfs);
     Ok(())

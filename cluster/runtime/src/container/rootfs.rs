@@ -43,8 +43,15 @@ impl SharedMounts {
     }
 
     /// Returns the pod's `/dev/shm`, or else a copy of the machine's.
-    pub fn into_shm(self) -> Option<OwnedFd> {
-        self.shm.or_else(|| clone_tree(sys::CWD, "/dev/shm").ok())
+    pub fn take_shm(&mut self, launch: &Launch) -> Result<Option<OwnedFd>, Failure> {
+        let Some(tree) = self.shm.take().or_else(|| clone_tree(sys::CWD, "/dev/shm").ok()) else {
+            return Ok(None);
+        };
+        // A copy of a shared mount is its peer: volumes on it would appear on the machine.
+        let attr =
+            MountAttr { set: launch.bind_attrs(), propagation: libc::MS_PRIVATE, ..MountAttr::default() };
+        sys::mount_setattr(&tree, c"", true, attr).step("make /dev/shm private")?;
+        Ok(Some(tree))
     }
 }
 
@@ -64,9 +71,9 @@ impl PreparedMounts {
     ) -> Result<PreparedMounts, Failure> {
         let mut mounts: Vec<&Mount> = launch.mounts.iter().collect();
         mounts.sort_by_key(|m| m.container_path.components().count());
-        let volumes = mounts.into_iter().map(|m| Volume::prepare(m, user_namespace, launch.privileged));
+        let volumes = mounts.into_iter().map(|m| Volume::prepare(m, user_namespace, launch.bind_attrs()));
         let volumes = volumes.collect::<Result<_, _>>()?;
-        shared.shm = shared.shm.or_else(|| clone_tree(sys::CWD, "/dev/shm").ok());
+        shared.shm = shared.take_shm(launch)?;
         Ok(PreparedMounts { shared, volumes, devices: HostDevices::collect(launch)? })
     }
 
@@ -101,7 +108,7 @@ pub fn mount_image(
     if options.len() + ",volatile".len() > MAX_MOUNT_OPTIONS {
         return Err(Failure::new(format!("image has too many layers ({})", launch.layers.len())));
     }
-    let flags = if launch.privileged { 0 } else { libc::MS_NODEV };
+    let flags = if launch.needs_nodev() { libc::MS_NODEV } else { 0 };
     let target = format!("{base}/m");
     // `volatile` omits the sync at the end of a container, because its files are not needed after a power
     // failure.

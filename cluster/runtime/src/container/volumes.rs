@@ -10,7 +10,7 @@ use super::mount::{PATH_FLAGS, attach, clone_tree, is_proc};
 use super::user_namespace::UserNamespace;
 use super::{Failure, Step, error_text};
 use crate::spec::{Mount, Propagation};
-use crate::sys::{self, ATTR_NODEV, ATTR_RDONLY, MountAttr};
+use crate::sys::{self, ATTR_RDONLY, MountAttr};
 
 /// Files of `/proc` that volumes may replace. LXCFS does that to show containers their own limits.
 const REPLACEABLE: [&str; 8] = [
@@ -39,7 +39,7 @@ impl Volume {
     pub fn prepare(
         mount: &Mount,
         user_namespace: Option<&UserNamespace>,
-        privileged: bool,
+        attrs: u64,
     ) -> Result<Volume, Failure> {
         let name = || {
             format!(
@@ -60,7 +60,7 @@ impl Volume {
                 _ => Failure::new(format!("{}: {}", name(), error_text(&e))),
             })?;
         }
-        let mut attr = MountAttr { set: if privileged { 0 } else { ATTR_NODEV }, ..MountAttr::default() };
+        let mut attr = MountAttr { set: attrs, ..MountAttr::default() };
         if mount.recursive_read_only {
             attr.set |= ATTR_RDONLY;
         }

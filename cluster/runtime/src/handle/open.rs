@@ -49,6 +49,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
     let trash = Trash::open(&root);
     let layout = Layout::detect().map_err(OpenError::Cgroup)?;
     Group::new(&layout, &cfg.cgroup_parent).create().map_err(OpenError::Cgroup)?;
+    check_device_list(&layout, &cfg.cgroup_parent).map_err(OpenError::Cgroup)?;
     let shim_spawner = ShimSpawner::start(TemplateCommand {
         program,
         _program_dir: program_dir,
@@ -91,6 +92,16 @@ fn check_kernel() -> Result<(), OpenError> {
         }
         _ => Ok(()),
     }
+}
+
+/// Warns if this machine cannot enforce a list of devices.
+fn check_device_list(layout: &Layout, cgroup_parent: &str) -> io::Result<()> {
+    let trial = Group::new(layout, Path::new(cgroup_parent).join("device-check"));
+    trial.create()?;
+    if let Err(error) = trial.restrict_devices(&[]) {
+        tracing::warn!(%error, "cannot enforce device lists: mounts of unprivileged containers are nodev");
+    }
+    trial.remove()
 }
 
 fn lock(root: &Path) -> Result<File, OpenError> {

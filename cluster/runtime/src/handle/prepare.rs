@@ -167,6 +167,7 @@ pub fn plan_launch(
         log_path: spec.log_path,
         log_limits: spec.log_limits,
         stop: spec.stop,
+        has_device_list: false,
     };
     Ok((launch, status, claims))
 }

@@ -476,8 +476,7 @@ fn apply_by_name(dir: &OwnedFd, name: &OsStr, member: &Member, with_mode: bool) 
     Ok(rustix::fs::utimensat(dir, name, &times(time(member)), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-/// Creates a FIFO or device node. Device nodes in images cannot be opened in a container (its mounts are
-/// `nodev`).
+/// Creates a FIFO or device node. A container can open only the devices of its list.
 fn create_special(dir: &OwnedFd, name: &OsStr, member: &Member) -> io::Result<()> {
     let kind = match member.kind {
         EntryType::Fifo => FileType::Fifo,

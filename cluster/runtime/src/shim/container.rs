@@ -84,19 +84,39 @@ impl Container {
     }
 
     /// Creates its log file, its cgroup and its streams.
-    pub fn prepare(&self, sandbox: &PodSandbox) -> Result<(Io, PendingStreams), Failure> {
+    pub fn prepare(&mut self, sandbox: &PodSandbox) -> Result<(Io, PendingStreams), Failure> {
         let log = LogFile::open(&self.launch.log_path, self.launch.log_limits);
         let log = log.map_err(failed("open the log file"))?;
         let group = self.cgroup(sandbox);
         group.create_with(&self.launch.resources).map_err(failed("create the cgroup"))?;
-        let devices =
-            self.launch.device_rules(sandbox.user_namespace.as_ref()).map_err(failed("look up devices"))?;
-        // Runtime handlers restrict devices themselves.
-        if let Some(rules) = devices.filter(|_| sandbox.handler.is_none()) {
-            group.restrict_devices(&rules).map_err(failed("restrict devices"))?;
-        }
+        self.launch.has_device_list = self.restrict_devices(sandbox)?;
         let (io, ends) = self.create_streams().map_err(failed("create streams"))?;
         Ok((io, PendingStreams { ends, log }))
+    }
+
+    /// Gives its cgroup the list of allowed devices; returns whether a list is enforced.
+    fn restrict_devices(&self, sandbox: &PodSandbox) -> Result<bool, Failure> {
+        if self.launch.privileged || sandbox.gvisor().is_some() {
+            return Ok(false);
+        }
+        if sandbox.handler.is_some() {
+            // The handler gets the list in its configuration.
+            return Ok(true);
+        }
+        match self.cgroup(sandbox).restrict_devices(&container::device_rules(&self.launch)?) {
+            Ok(()) => Ok(true),
+            // It could mount a file system without `nodev`.
+            Err(e) if self.launch.can_mount() && sandbox.user_namespace.is_none() => {
+                Err(failed("restrict devices")(e))
+            }
+            Err(e) => {
+                note!(
+                    "container {}: cannot enforce a device list, so its mounts are nodev: {e}",
+                    self.launch.id
+                );
+                Ok(false)
+            }
+        }
     }
 
     /// Records that its first process was started, and begins to copy its streams.

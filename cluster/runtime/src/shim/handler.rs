@@ -65,10 +65,10 @@ impl Shim {
         if sandbox.gvisor().is_some() && !matches!(self.handler.sandbox, GvisorSandbox::Running(_)) {
             return Err(Failure::new("the sandbox of gVisor is not running"));
         }
-        let (Some(oci), Some(container)) = (&sandbox.handler, self.containers.get(id)) else {
+        let pid_namespace_of = self.target_pid(id)?.or(self.setup.pause_pid);
+        let (Some(oci), Some(container)) = (&sandbox.handler, self.containers.get_mut(id)) else {
             return Err(Failure::new("the container has no runtime handler"));
         };
-        let pid_namespace_of = self.target_pid(id)?.or(self.setup.pause_pid);
         let (io, streams) = container.prepare(sandbox)?;
         let launcher = oci::launch_container(sandbox, oci, &container.launch, pid_namespace_of, io)?;
         self.handler.add(

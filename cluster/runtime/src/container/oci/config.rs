@@ -172,7 +172,7 @@ fn mounts(oci: &OciRuntime, launch: &Launch, binds: &[Bind]) -> Vec<Value> {
     let kernel = ["nosuid", "noexec", "nodev", if launch.privileged { "rw" } else { "ro" }];
     let mut mounts = vec![
         mount("/proc", "proc", &usual),
-        mount("/dev", "tmpfs", &["nosuid", "mode=755", "size=65536k"]),
+        mount("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
         mount(
             "/dev/pts",
             "devpts",

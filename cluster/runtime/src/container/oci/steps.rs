@@ -163,12 +163,12 @@ fn mount_files(
     parent: &ParentChannel,
 ) -> Result<(Identity, Vec<Bind>), Failure> {
     let shared = SharedMounts::clone_from(&sandbox.host_mounts, sandbox.shm.as_ref(), None);
-    let shm = shared.step("clone the pod's shared mounts")?.into_shm();
+    let shm = shared.step("clone the pod's shared mounts")?.take_shm(launch)?;
     leave_host_mounts(sandbox.thread)?;
     let mut volumes: Vec<Volume> =
         shm.into_iter().map(|tree| Volume { tree, target: "/dev/shm".into(), is_dir: true }).collect();
     for mount in &launch.mounts {
-        volumes.push(Volume::prepare(mount, None, launch.privileged)?);
+        volumes.push(Volume::prepare(mount, None, launch.bind_attrs())?);
     }
     let open = |path: &Path| rustix::fs::open(path, PATH_FLAGS | OFlags::DIRECTORY, Mode::empty());
     let root = open(&sandbox.root).step(format_args!("open {}", sandbox.root.display()))?;

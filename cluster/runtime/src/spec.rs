@@ -211,7 +211,7 @@ pub struct Mount {
     /// Path below `host_path`, which it cannot leave (symbolic links included). Created as a directory if
     /// missing; in an image it must exist.
     pub sub_path: Option<PathBuf>,
-    /// Absolute path in the container, created if missing.
+    /// Path in the container, from its root; created if missing.
     pub container_path: PathBuf,
     /// Make this mount read-only.
     pub read_only: bool,

@@ -4,6 +4,7 @@ use std::ffi::{CStr, OsStr};
 use std::io;
 use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
@@ -162,6 +163,19 @@ pub fn make_undumpable() -> io::Result<()> {
     check(unsafe { libc::prctl(libc::PR_SET_DUMPABLE, no, 0, 0, 0) }).map(drop)
 }
 
+/// Joins the session keyring with this name, and creates it if necessary.
+pub fn join_session_keyring(name: &str) -> io::Result<()> {
+    /// All rights for its possessor. Its owner may view, read, link and search it; joining requires the last.
+    const PERMISSIONS: libc::c_ulong = 0x3f1b_0000;
+    let name = std::ffi::CString::new(name)?;
+    // SAFETY: the name lives through the call.
+    let id = check_long(unsafe {
+        libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, name.as_ptr())
+    })?;
+    // SAFETY: no memory is passed.
+    check_long(unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_SETPERM, id, PERMISSIONS) }).map(drop)
+}
+
 /// Exits at once, without destructors and exit handlers.
 pub fn exit_now(code: i32) -> ! {
     // SAFETY: does not return.
@@ -250,40 +264,45 @@ pub fn plain_components(path: &Path) -> Option<Vec<&OsStr>> {
     Some(parts)
 }
 
-/// Opens a directory inside `root`, and creates missing directories.
-pub fn make_dir_in_root(root: impl AsFd, path: &Path, mode: u32) -> io::Result<OwnedFd> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY;
-    match open_in_root(&root, path, flags) {
-        Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {}
-        other => return other,
-    }
-    let parts = plain_components(path).ok_or_else(|| io::Error::from_raw_os_error(libc::EINVAL))?;
-    let mut so_far = PathBuf::from("/");
-    let mut current = open_in_root(&root, &so_far, flags)?;
-    for part in parts {
-        so_far.push(part);
-        current = match open_in_root(&root, &so_far, flags) {
-            Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {
-                rustix::fs::mkdirat(&current, part, Mode::from_raw_mode(mode))?;
-                open_in_root(&root, &so_far, flags)?
-            }
-            other => other?,
-        };
-    }
-    Ok(current)
+/// Maximum number of missing directories and dangling links in a path that is created.
+const MAX_MISSING: usize = 255;
+
+/// Opens a directory inside `root`, and creates missing directories, also as the targets of links.
+pub fn make_dir_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
+    make_in_root(root.as_fd(), path, true, &mut 0)
 }
 
 /// Opens a file inside `root` with `O_PATH`. If missing, it is created empty, with its directories.
 pub fn make_file_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
-    match open_in_root(&root, path, OFlags::PATH) {
-        Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {}
+    make_in_root(root.as_fd(), path, false, &mut 0)
+}
+
+fn make_in_root(root: BorrowedFd<'_>, path: &Path, is_dir: bool, missing: &mut usize) -> io::Result<OwnedFd> {
+    let flags = if is_dir { OFlags::PATH | OFlags::DIRECTORY } else { OFlags::PATH };
+    match open_in_root(root, path, flags) {
+        Err(e) if e.raw_os_error() == Some(libc::ENOENT) => *missing += 1,
         other => return other,
     }
-    let parent = make_dir_in_root(&root, path.parent().unwrap_or(Path::new("/")), 0o755)?;
-    let name = path.file_name().ok_or_else(|| io::Error::from_raw_os_error(libc::EINVAL))?;
-    let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-    drop(rustix::fs::openat(&parent, name, flags, Mode::from_raw_mode(0o644))?);
-    open_in_root(&root, path, OFlags::PATH)
+    if *missing > MAX_MISSING {
+        return Err(io::Error::from_raw_os_error(libc::ELOOP));
+    }
+    let above = path.parent().unwrap_or(Path::new("/"));
+    let parent = make_in_root(root, above, true, missing)?;
+    let Some(name) = path.file_name() else { return open_in_root(root, path, flags) };
+    if let Ok(target) = rustix::fs::readlinkat(&parent, name, Vec::new()) {
+        return make_in_root(root, &above.join(OsStr::from_bytes(target.as_bytes())), is_dir, missing);
+    }
+    let created = if is_dir {
+        rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755))
+    } else {
+        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        rustix::fs::openat(&parent, name, flags, Mode::from_raw_mode(0o644)).map(drop)
+    };
+    match created {
+        // Another container may have created it in a shared volume.
+        Ok(()) | Err(rustix::io::Errno::EXIST) => open_in_root(root, path, flags),
+        Err(e) => Err(e.into()),
+    }
 }
 
 /// Opens a file below `dir` for appending, and creates it with its directories if missing; fails with `ELOOP`
@@ -352,9 +371,18 @@ mod tests {
             let error = open_beneath(&fd, Path::new(path), OFlags::RDONLY).expect_err(path);
             assert_eq!(error.raw_os_error(), Some(libc::EXDEV), "{path}");
         }
-        make_dir_in_root(&fd, Path::new("abs/made/deep"), 0o755).expect("mkdir -p");
+        make_dir_in_root(&fd, Path::new("abs/made/deep")).expect("mkdir -p");
         assert!(root.join("made/deep").is_dir());
         make_file_in_root(&fd, Path::new("/made/deep/file")).expect("touch");
         assert!(root.join("made/deep/file").is_file());
+        for (link, target, created) in
+            [("a", "/x/y", "x/y"), ("made/b", "../../../z", "z"), ("c", "a/../n/../w", "x/w")]
+        {
+            std::os::unix::fs::symlink(target, root.join(link)).expect("symlink");
+            make_file_in_root(&fd, &Path::new(link).join("file")).expect(link);
+            assert!(root.join(created).join("file").is_file(), "{link}");
+        }
+        std::os::unix::fs::symlink("gone/../circle", root.join("circle")).expect("symlink");
+        assert!(make_file_in_root(&fd, Path::new("circle")).is_err());
     }
 }

@@ -33,18 +33,13 @@ fn available() -> u64 {
     held.into_iter().map(bit).fold(0, |all, one| all | one)
 }
 
-/// Returns the capabilities of a specification as a bit set; `Err` names an unknown capability.
-pub fn resolve(privileged: bool, add: &[String], drop: &[String]) -> Result<u64, String> {
-    let named = |names: &[String]| -> Result<u64, String> {
-        names.iter().try_fold(0, |all, name| Ok(all | parse(name)?))
-    };
+/// Returns the capabilities of a specification as a bit set. Unknown names are logged and ignored, as by runc.
+pub fn resolve(privileged: bool, add: &[String], drop: &[String]) -> u64 {
     if privileged {
-        return Ok(available());
+        return available();
     }
     let default = DEFAULT.into_iter().map(bit).fold(0, |all, one| all | one);
     let is_all = |names: &[String]| names.iter().any(|n| n.eq_ignore_ascii_case("ALL"));
-    let added = named(add)?;
-    let dropped = named(drop)?;
     // As in other container runtimes, `ALL` is applied before single names.
     let mut set = default;
     if is_all(add) {
@@ -53,14 +48,13 @@ pub fn resolve(privileged: bool, add: &[String], drop: &[String]) -> Result<u64,
     if is_all(drop) {
         set = 0;
     }
-    let single = |names: &[String], bits: u64| if is_all(names) { singles(names) } else { bits };
-    set |= single(add, added);
-    set &= !single(drop, dropped);
-    Ok(set & available())
+    (set | singles(add)) & !singles(drop) & available()
 }
 
 fn singles(names: &[String]) -> u64 {
-    let parsed = names.iter().filter(|n| !n.eq_ignore_ascii_case("ALL")).filter_map(|n| parse(n).ok());
+    let known =
+        |name: &String| parse(name).inspect_err(|error| tracing::warn!(%error, "capability ignored")).ok();
+    let parsed = names.iter().filter(|n| !n.eq_ignore_ascii_case("ALL")).filter_map(known);
     parsed.fold(0, |all, one| all | one)
 }
 
@@ -96,11 +90,11 @@ pub fn raise_all() -> io::Result<()> {
 }
 
 /// Sets effective and permitted capabilities.
-pub fn set(effective: u64, permitted: u64) -> io::Result<()> {
+pub fn set(bits: u64) -> io::Result<()> {
     let held = caps::read(None, CapSet::Permitted).map_err(io::Error::other)?;
-    let wanted = |bits: u64| -> CapsHashSet { expand(bits).intersection(&held).copied().collect() };
-    caps::set(None, CapSet::Effective, &wanted(effective)).map_err(io::Error::other)?;
-    caps::set(None, CapSet::Permitted, &wanted(permitted)).map_err(io::Error::other)
+    let wanted: CapsHashSet = expand(bits).intersection(&held).copied().collect();
+    caps::set(None, CapSet::Effective, &wanted).map_err(io::Error::other)?;
+    caps::set(None, CapSet::Permitted, &wanted).map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -109,7 +103,7 @@ mod tests {
 
     fn set_of(add: &[&str], drop: &[&str]) -> u64 {
         let owned = |names: &[&str]| names.iter().map(|n| n.to_string()).collect::<Vec<_>>();
-        resolve(false, &owned(add), &owned(drop)).expect("resolve")
+        resolve(false, &owned(add), &owned(drop))
     }
 
     #[test]
@@ -120,6 +114,6 @@ mod tests {
         assert_eq!(set_of(&["cap_net_admin"], &["ALL"]), bit(Capability::CAP_NET_ADMIN) & all);
         assert_eq!(set_of(&["ALL"], &["MKNOD"]), all & !bit(Capability::CAP_MKNOD));
         assert_eq!(set_of(&[], &["ALL"]), 0);
-        assert!(resolve(false, &["FLY".into()], &[]).is_err());
+        assert_eq!(set_of(&["FLY"], &["SWIM", "KILL"]), default & !bit(Capability::CAP_KILL));
     }
 }

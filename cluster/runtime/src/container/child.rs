@@ -48,6 +48,7 @@ pub fn run_container(
     parent: &ParentChannel,
 ) -> Result<Infallible, Failure> {
     reset_process_state(parent, launch.oom_score_adj)?;
+    join_keyring(launch, parent)?;
     let dev = enter_new_root(sandbox, launch, pid_namespace, parent)?;
     let terminal = install_streams(io, || Ok(dev.terminals), parent)?;
     if let (Some(slave), Some(console)) = (&terminal, &dev.console) {
@@ -85,6 +86,7 @@ pub fn run_exec(
     parent: &ParentChannel,
 ) -> Result<Infallible, Failure> {
     reset_process_state(parent, launch.oom_score_adj)?;
+    join_keyring(launch, parent)?;
     apparmor::change_at_exec(launch.apparmor.as_deref())?;
     if let Some(namespace) = &target.cgroup_namespace {
         sys::setns(namespace, libc::CLONE_NEWCGROUP).step("join the cgroup namespace")?;
@@ -128,6 +130,18 @@ pub fn reset_process_state(parent: &ParentChannel, oom_score_adj: i32) -> Result
         }
     }
     Ok(())
+}
+
+/// Replaces the agent's session keyring with that of the container.
+fn join_keyring(launch: &Launch, parent: &ParentChannel) -> Result<(), Failure> {
+    match sys::join_session_keyring(&format!("_ses.{}", launch.id)) {
+        // The kernel has no keyrings, or a sandbox around this machine forbids them, also for the container.
+        Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
+            parent.warn(format!("session keyring: {e}"));
+            Ok(())
+        }
+        other => other.step("join the session keyring"),
+    }
 }
 
 /// Creates the container's mount namespace and enters it.
@@ -254,7 +268,7 @@ fn create_working_dir(cwd: &str) -> Result<(), Failure> {
         return Ok(());
     }
     open_root()
-        .and_then(|root| sys::make_dir_in_root(&root, Path::new(cwd), 0o755))
+        .and_then(|root| sys::make_dir_in_root(&root, Path::new(cwd)))
         .map(drop)
         .step(format_args!("mkdir {cwd:?}"))
 }

@@ -34,11 +34,7 @@ pub fn collect(rootfs: &OwnedFd, launch: &Launch) -> Result<Vec<Volume>, Failure
     let prepare = |(target, dir): (&PathBuf, PathBuf)| {
         let name = || format!("error creating the image's volume {:?}", target.display());
         let data = rustix::fs::open(base.join(dir), DIRECTORY, Mode::empty()).step(name())?;
-        let source = match sys::make_dir_in_root(rootfs, target, 0o755) {
-            // A link to a missing directory, which stays part of the root file system.
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => return Ok(None),
-            source => source.step(name())?,
-        };
+        let source = sys::make_dir_in_root(rootfs, target).step(name())?;
         let source = rustix::fs::openat(&source, ".", DIRECTORY, Mode::empty()).step(name())?;
         let tree = if is_empty(&source).step(name())? {
             copy_attributes(&source, &data).step(name())?;
@@ -50,9 +46,9 @@ pub fn collect(rootfs: &OwnedFd, launch: &Launch) -> Result<Vec<Volume>, Failure
         let set = launch.bind_attrs();
         let attr = MountAttr { set, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
         sys::mount_setattr(&tree, c"", true, attr).step(name())?;
-        Ok(Some(Volume { tree, target: target.clone(), is_dir: true }))
+        Ok(Volume { tree, target: target.clone(), is_dir: true })
     };
-    volumes.filter_map(|volume| prepare(volume).transpose()).collect()
+    volumes.map(prepare).collect()
 }
 
 /// Returns whether a directory has no entries.

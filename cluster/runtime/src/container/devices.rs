@@ -165,7 +165,7 @@ pub struct Dev {
 pub fn populate_dev(rootfs: &OwnedFd, host: &HostDevices, launch: &Launch) -> Result<Dev, Failure> {
     let options = [("mode", Some("0755")), ("size", Some("65536k"))];
     let tmpfs = new_mount("tmpfs", &options, ATTR_NOSUID | sys::ATTR_STRICTATIME).step("create /dev")?;
-    let open_dev = || sys::make_dir_in_root(rootfs, Path::new("/dev"), 0o755);
+    let open_dev = || sys::make_dir_in_root(rootfs, Path::new("/dev"));
     attach(&tmpfs, open_dev().step("open /dev")?).step("mount /dev")?;
     let dev = open_dev().step("open /dev")?;
     let mut trees = Vec::new();
@@ -212,7 +212,7 @@ fn open_and_clone(dev: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
 }
 
 fn create_node(dev: &OwnedFd, node: &Node) -> io::Result<()> {
-    let parent = sys::make_dir_in_root(dev, node.path.parent().unwrap_or(Path::new("")), 0o755)?;
+    let parent = sys::make_dir_in_root(dev, node.path.parent().unwrap_or(Path::new("")))?;
     let Some(name) = node.path.file_name() else { return Ok(()) };
     match rustix::fs::mknodat(&parent, name, node.kind, Mode::from_raw_mode(node.mode), node.device) {
         Err(rustix::io::Errno::EXIST) => return Ok(()),

@@ -176,8 +176,8 @@ pub fn drop_privileges(identity: &Identity, capabilities: u64) -> Result<(), Fai
     }
     // Other users than root lose the permitted set in execve, except for the file capabilities of the program. With
     // no_new_privs, the kernel grants only those that were permitted before.
-    let effective = if identity.uid == 0 { capabilities } else { 0 };
-    capability::set(effective, capabilities).step("set capabilities")
+    // Until then they are effective, so that any user can start a program that only root may execute.
+    capability::set(capabilities).step("set capabilities")
 }
 
 /// Sets process limits. Raising a hard limit requires CAP_SYS_RESOURCE; without it, a warning is reported.

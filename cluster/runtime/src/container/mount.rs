@@ -66,7 +66,7 @@ pub fn attach(mount: impl AsFd, target: impl AsFd) -> io::Result<()> {
 
 /// Attaches a mount to a directory below the root, which is created if missing.
 pub fn attach_at(rootfs: impl AsFd, path: &str, mount: impl AsFd) -> io::Result<()> {
-    let target = sys::make_dir_in_root(rootfs, Path::new(path), 0o755)?;
+    let target = sys::make_dir_in_root(rootfs, Path::new(path))?;
     attach(mount, target)
 }
 

@@ -5,6 +5,9 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, AtFlags};
+use rustix::io::Errno;
+
 use super::identity::Identity;
 use super::{Failure, Launch, error_text};
 
@@ -15,7 +18,7 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 pub fn environment(launch: &Launch, identity: &Identity, more: &[(String, String)]) -> Vec<(String, String)> {
     let mut env: Vec<(String, String)> = Vec::with_capacity(launch.env.expose().len() + more.len() + 3);
     let mut put = |key: &str, value: &str, replace: bool| match env.iter_mut().find(|(k, _)| k == key) {
-        Some(entry) if replace => entry.1 = value.to_owned(),
+        Some(entry) if replace || (key == "HOME" && entry.1.is_empty()) => entry.1 = value.to_owned(),
         Some(_) => {}
         None => env.push((key.to_owned(), value.to_owned())),
     };
@@ -116,7 +119,11 @@ fn check(program: &Path) -> io::Result<()> {
     if meta.permissions().mode() & 0o111 == 0 {
         return Err(io::Error::from_raw_os_error(libc::EACCES));
     }
-    Ok(rustix::fs::access(program, rustix::fs::Access::EXEC_OK)?)
+    match rustix::fs::accessat(rustix::fs::CWD, program, Access::EXEC_OK, AtFlags::EACCESS) {
+        // A seccomp profile may lack `faccessat2`. `execve` then decides.
+        Err(Errno::NOSYS | Errno::PERM) => Ok(()),
+        other => Ok(other?),
+    }
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ impl Volume {
     /// Attaches the mount to its target, which is created if missing.
     pub fn attach(&self, rootfs: &OwnedFd) -> io::Result<()> {
         let target = if self.is_dir {
-            sys::make_dir_in_root(rootfs, &self.target, 0o755)?
+            sys::make_dir_in_root(rootfs, &self.target)?
         } else {
             sys::make_file_in_root(rootfs, &self.target)?
         };

@@ -1,7 +1,7 @@
 //! Turns a container's specification and image into a launch plan that contains everything the shim needs.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::sandbox_entry::SandboxEntry;
 use crate::container::{
@@ -74,16 +74,24 @@ fn check_size(args: &[String], env: &[(String, String)]) -> Result<(), RuntimeEr
     Ok(())
 }
 
-fn check_targets(mounts: &[Mount]) -> Result<(), RuntimeError> {
-    let is_valid = |m: &&Mount| {
-        m.container_path.is_absolute() && crate::sys::plain_components(&m.container_path).is_some()
-    };
-    match mounts.iter().find(|m| !is_valid(m)) {
-        Some(mount) => {
-            let path = mount.container_path.display();
-            Err(invalid("mounts", format!("container path {path} must be absolute, without \"..\"")))
+/// Returns a path of the container as an absolute one without `..`.
+fn absolute(path: &Path) -> PathBuf {
+    let mut clean = PathBuf::from("/");
+    for part in path.components() {
+        if part == Component::ParentDir {
+            clean.pop();
+        } else if let Component::Normal(name) = part {
+            clean.push(name);
         }
-        None => Ok(()),
+    }
+    clean
+}
+
+/// Reduces a value with a NUL byte to that byte. The start fails in either case, and its error quotes the value,
+/// which may be from a Secret.
+fn redact_invalid(value: &mut String) {
+    if value.contains('\0') {
+        *value = "\0".to_owned();
     }
 }
 
@@ -106,23 +114,23 @@ fn check_target_container(entry: &SandboxEntry, id: &str) -> Result<(), RuntimeE
 pub fn plan_launch(
     store: &Store,
     entry: &SandboxEntry,
-    spec: ContainerSpec,
+    mut spec: ContainerSpec,
 ) -> Result<(Launch, ContainerStatus, Vec<Claim>), RuntimeError> {
     let reference = if spec.image_id.is_empty() { &spec.image } else { &spec.image_id };
     let (record, claim) =
         store.find_and_claim(reference).ok_or_else(|| RuntimeError::ImageNotFound(reference.clone()))?;
     let image = &record.info.config;
-    let args = arguments(&spec, image)?;
-    let env = environment(&spec, image, &entry.spec.sandbox.hostname);
+    let mut args = arguments(&spec, image)?;
+    let mut env = environment(&spec, image, &entry.spec.sandbox.hostname);
     check_size(&args, &env)?;
-    check_targets(&spec.mounts)?;
+    args.iter_mut().chain(env.iter_mut().map(|(_, value)| value)).for_each(redact_invalid);
+    spec.mounts.iter_mut().for_each(|mount| mount.container_path = absolute(&mount.container_path));
     let sandbox = &entry.spec.sandbox;
     sandbox.handler.iter().try_for_each(|handler| handler.check_container(sandbox, &spec))?;
     if let Some(id) = &spec.target_container {
         check_target_container(entry, id)?;
     }
-    let capabilities = resolve_capabilities(spec.privileged, &spec.cap_add, &spec.cap_drop)
-        .map_err(|reason| invalid("capabilities", reason))?;
+    let capabilities = resolve_capabilities(spec.privileged, &spec.cap_add, &spec.cap_drop);
     let (filter, oci_seccomp) =
         seccomp(sandbox, &spec, capabilities).map_err(|reason| invalid("seccompProfile", reason))?;
     let apparmor = apparmor::resolve(&spec.apparmor, spec.privileged)

@@ -103,8 +103,8 @@ pub fn process(
     let granted = caps::all().into_iter().filter(|c| launch.capabilities & c.bitmask() != 0).filter(is_known);
     let mut bounding: Vec<String> = granted.map(|c| c.to_string()).collect();
     bounding.sort();
-    // As with the built-in runtime, other users than root have no capabilities.
-    let held = if identity.uid == 0 { bounding.as_slice() } else { &[] };
+    // Linux takes them from other users than root in execve; gVisor may not.
+    let held = if identity.uid == 0 || !oci.is_gvisor() { bounding.as_slice() } else { &[] };
     let rlimits = launch.rlimits.iter().map(|limit| {
         let name = format!("RLIMIT_{}", limit.name.trim_start_matches("RLIMIT_"));
         json!({"type": name, "soft": limit.soft.min(limit.hard), "hard": limit.hard})
@@ -289,7 +289,8 @@ mod tests {
             (
                 &user,
                 "/process/capabilities",
-                json!({"bounding": ["CAP_BPF", "CAP_KILL"], "effective": [], "permitted": []}),
+                json!({"bounding": ["CAP_BPF", "CAP_KILL"], "effective": ["CAP_BPF", "CAP_KILL"],
+                    "permitted": ["CAP_BPF", "CAP_KILL"]}),
             ),
             (&privileged, "/mounts/3/options/3", json!("rw")),
             (&privileged, "/linux/resources/devices", json!([{"allow": true, "access": "rwm"}])),

@@ -191,11 +191,8 @@ fn mount_files(
 
 /// Attaches a volume at `name` below `dir`, and returns its mount flags.
 fn stage(dir: &OwnedFd, name: &Path, volume: &Volume) -> io::Result<StatVfsMountFlags> {
-    let target = if volume.is_dir {
-        sys::make_dir_in_root(dir, name, 0o755)?
-    } else {
-        sys::make_file_in_root(dir, name)?
-    };
+    let target =
+        if volume.is_dir { sys::make_dir_in_root(dir, name)? } else { sys::make_file_in_root(dir, name)? };
     attach(&volume.tree, target)?;
     Ok(rustix::fs::fstatvfs(&volume.tree)?.f_flag)
 }

@@ -156,10 +156,10 @@ impl Runtime {
         repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
-    /// Starts a process in a running container.
+    /// Starts a process in a running container. It continues if the session is dropped.
     pub async fn exec(&self, id: &str, spec: ExecSpec) -> Result<ExecSession, ExecError> {
         let (entry, _) = self.sandboxes.container(id)?;
-        exec(&entry, id, spec).await
+        Ok(exec(&entry, id, spec).await?.outlive_caller(&entry.abandoned))
     }
 
     /// Runs a process and collects its output; kills it after the timeout. `max_output` bytes of each stream
@@ -171,14 +171,15 @@ impl Runtime {
         timeout: Duration,
         max_output: u64,
     ) -> Result<ExecOutput, ExecError> {
+        let (entry, _) = self.sandboxes.container(id)?;
         let mut is_started = false;
         let run = async {
-            let mut session = self.exec(id, ExecSpec { cmd, ..ExecSpec::default() }).await?;
+            let mut session = exec(&entry, id, ExecSpec { cmd, ..ExecSpec::default() }).await?;
             is_started = true;
             let mut out = Vec::new();
             let mut err = Vec::new();
-            let stdout = session.stdout.take();
-            let stderr = session.stderr.take();
+            let stdout = session.stdout.take().map(|reader| entry.abandoned.keep_reading(reader));
+            let stderr = session.stderr.take().map(|reader| entry.abandoned.keep_reading(reader));
             let mut ended = None;
             {
                 let mut wait = std::pin::pin!(session.wait());
@@ -192,7 +193,7 @@ impl Runtime {
                     () = &mut read => {}
                     code = &mut wait => {
                         ended = Some(code);
-                        // Output that comes later is lost: a background process keeps the pipe open.
+                        // Output that comes later is discarded: a background process keeps the pipe open.
                         let _late = tokio::time::timeout(LATE_OUTPUT_TIMEOUT, &mut read).await;
                     }
                 }

@@ -5,8 +5,9 @@
 //! state; `shim_spawner` creates shims, `shim_connection` is the connection to one; `prepare` turns a
 //! specification into a launch plan, `session` has the streams of exec and attach, `machine` capacity and
 //! versions, `user_ids` the user ID ranges of pods; `direct` reaches sandboxes without an agent, and
-//! `stop_all` stops all their containers; `guards` the deadlines of fenced pods.
+//! `stop_all` stops all their containers; `guards` the deadlines of fenced pods; `abandoned` commands without a caller.
 
+mod abandoned;
 mod containers;
 mod direct;
 mod guards;

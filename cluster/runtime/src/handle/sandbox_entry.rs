@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use base::atomic_file::{self, Durability, FileMode};
 use parking_lot::Mutex;
 
+use super::abandoned::Abandoned;
 use super::shim_connection::ShimConnection;
 use crate::error::RuntimeError;
 use crate::status::{ContainerState, ContainerStatus, Sandbox};
@@ -25,6 +26,8 @@ pub struct SandboxEntry {
     pub state: Mutex<SandboxState>,
     /// Locked while its guard is started.
     pub guard_start: tokio::sync::Mutex<()>,
+    /// Commands of `exec` whose caller has left.
+    pub abandoned: Abandoned,
 }
 
 /// Cached state of a sandbox.
@@ -68,7 +71,14 @@ impl SandboxEntry {
     /// Opens a sandbox's directory.
     pub fn open(path: PathBuf, spec: ShimSpec) -> io::Result<SandboxEntry> {
         let dir = std::fs::File::open(&path)?.into();
-        Ok(SandboxEntry { spec, path, dir, state: Mutex::default(), guard_start: Default::default() })
+        Ok(SandboxEntry {
+            abandoned: Abandoned::default(),
+            spec,
+            path,
+            dir,
+            state: Mutex::default(),
+            guard_start: Default::default(),
+        })
     }
 
     /// Returns the sandbox's id.

@@ -9,7 +9,9 @@ use std::task::{Context, Poll, ready};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
+use tokio::sync::oneshot;
 
+use super::abandoned::Abandoned;
 use super::sandbox_table::SandboxTable;
 use super::shim_connection::ShimConnection;
 use crate::error::RuntimeError;
@@ -22,7 +24,7 @@ pub type Writer = Pin<Box<dyn AsyncWrite + Send + Sync>>;
 
 /// A running process in a container, or an attached container.
 ///
-/// Dropping an exec session kills the process; dropping an attach session only detaches.
+/// Dropping it detaches. Only a process of [`crate::DirectSandbox`] is killed.
 pub struct ExecSession {
     /// Standard input, if requested. Drop it to close the stream.
     pub stdin: Option<Writer>,
@@ -38,6 +40,7 @@ pub struct ExecSession {
 enum ExitSource {
     Process { sandbox: String, connection: ShimConnection },
     Container { sandboxes: Arc<SandboxTable>, id: String },
+    Task(oneshot::Receiver<Result<i32, RuntimeError>>),
 }
 
 /// Resizes a session's terminal.
@@ -128,10 +131,26 @@ impl ExecSession {
         self.resizer.clone()
     }
 
+    /// Lets the process continue when the session or its streams are dropped.
+    pub(super) fn outlive_caller(self, abandoned: &Abandoned) -> ExecSession {
+        let keep = |reader: Reader| -> Reader { Box::pin(abandoned.keep_reading(reader)) };
+        let exit = ExitSource::Task(abandoned.keep_waiting(self.exit.wait()));
+        ExecSession { stdout: self.stdout.map(keep), stderr: self.stderr.map(keep), exit, ..self }
+    }
+
     /// Waits for the exit: returns the exit code, or 128 + signal. Take the streams out first.
     pub async fn wait(self) -> Result<i32, RuntimeError> {
         let ExecSession { exit, .. } = self;
-        match exit {
+        exit.wait().await
+    }
+}
+
+impl ExitSource {
+    async fn wait(self) -> Result<i32, RuntimeError> {
+        match self {
+            ExitSource::Task(result) => {
+                result.await.map_err(|e| RuntimeError::SandboxSetup(e.to_string()))?
+            }
             ExitSource::Container { sandboxes, id } => sandboxes.wait_for_exit(&id).await,
             ExitSource::Process { sandbox, mut connection } => match connection.reply().await {
                 Ok(Reply::ExecExited(code)) => Ok(code),

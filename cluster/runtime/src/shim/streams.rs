@@ -1,6 +1,6 @@
 //! Copies a container's output to its log file and attached clients, and their input to the container.
 //!
-//! A client that reads slowly slows down the container, as a terminal does; one that reads nothing for some
+//! A client that reads slowly slows down the container, as a terminal does; one that blocks it for some
 //! time is disconnected.
 
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use super::log::{LogFile, Stream};
 const CHUNK: usize = 64 << 10;
 /// Number of bytes queued for a client or for the container's input at which their source is no longer read.
 const HIGH_WATER: usize = 256 << 10;
-/// Time limit for a client that reads nothing while data is queued for it.
+/// Time limit for a client that reads nothing while its queue is full.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Results of `poll` by descriptor.
@@ -108,8 +108,9 @@ impl OutputQueue {
         self.pending.len() >= HIGH_WATER
     }
 
-    fn has_stalled(&self, now: Instant) -> bool {
-        self.stalled_since.is_some_and(|since| now.duration_since(since) > STALL_TIMEOUT)
+    /// Returns when its client is disconnected for blocking the container.
+    fn deadline(&self) -> Option<Instant> {
+        self.stalled_since.filter(|_| self.is_full()).map(|since| since + STALL_TIMEOUT)
     }
 
     /// Polls even if no data is queued, to detect that the other side was closed.
@@ -205,9 +206,8 @@ impl Streams {
 
     /// Returns when a stalled client must be checked again.
     pub fn deadline(&self) -> Option<Instant> {
-        let since =
-            self.clients.iter().flat_map(|c| [c.out.stalled_since, c.err.stalled_since]).flatten().min();
-        since.map(|at| at + STALL_TIMEOUT)
+        let deadlines = self.clients.iter().flat_map(|c| [c.out.deadline(), c.err.deadline()]);
+        deadlines.flatten().min().filter(|_| !self.ended)
     }
 
     /// Copies all available data.
@@ -225,9 +225,9 @@ impl Streams {
     fn drop_finished_clients(&mut self, now: Instant) {
         let ended = self.ended;
         self.clients.retain(|c| {
-            let stalled = c.out.has_stalled(now) || c.err.has_stalled(now);
+            let stalled = [c.out.deadline(), c.err.deadline()].into_iter().flatten().any(|at| at < now);
             let flushed = c.out.pending.is_empty() && c.err.pending.is_empty();
-            c.out.fd.is_some() && !stalled && !(ended && flushed)
+            c.out.fd.is_some() && if ended { !flushed } else { !stalled }
         });
     }
 

@@ -32,6 +32,8 @@ pub struct Spawn<'a> {
     pub environment: Vec<(&'a str, String)>,
     /// Network namespace of the process; `None` for that of the caller.
     pub namespace: Option<&'a Path>,
+    /// Host name in a new UTS namespace; `None` for the namespace of the caller.
+    pub hostname: Option<&'a str>,
     pub log: &'a Path,
     pub record: &'a Path,
 }
@@ -76,9 +78,10 @@ impl Process {
         command.args(&spawn.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(spawn.environment.iter().map(|(name, value)| (name, value)));
         let namespace = spawn.namespace.map(File::open).transpose().context("open a network namespace")?;
-        // SAFETY: only two system calls are made between fork and exec, and both are safe there.
+        let hostname = spawn.hostname.map(str::to_owned);
+        // SAFETY: only system calls are made between fork and exec, and all are safe there.
         unsafe {
-            command.pre_exec(move || detach(namespace.as_ref()));
+            command.pre_exec(move || detach(namespace.as_ref(), hostname.as_deref()));
         }
         let child = command.spawn().with_context(|| format!("start {}", program.display()))?;
         let process = Process::of(child.id()).context("the process exited immediately")?;
@@ -133,8 +136,13 @@ fn open_log(path: &Path) -> io::Result<File> {
     Ok(log)
 }
 
-fn detach(namespace: Option<&File>) -> io::Result<()> {
+fn detach(namespace: Option<&File>, hostname: Option<&str>) -> io::Result<()> {
     rustix::process::setsid()?;
+    if let Some(hostname) = hostname {
+        // SAFETY: only changes the UTS namespace of this process, which has one thread.
+        unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWUTS) }?;
+        rustix::system::sethostname(hostname.as_bytes())?;
+    }
     match namespace {
         Some(namespace) => super::netns::enter(namespace.as_fd()),
         None => Ok(()),

@@ -494,7 +494,6 @@ impl Agent {
                 layout: layout.clone(),
                 events: events.clone(),
                 metrics: self.metrics.clone(),
-                node_name: self.cfg.node_name.clone(),
                 node_ips: self.cfg.node_ips(),
                 pod_max_pids: self.cfg.pod_max_pids,
                 log_dir: self.cfg.log_dir.clone(),

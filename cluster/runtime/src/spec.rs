@@ -158,7 +158,7 @@ pub struct SandboxSpec {
     pub namespace: String,
     /// Host name of the containers; defaults to the machine's.
     pub hostname: String,
-    /// Use the agent's network namespace.
+    /// Use the agent's network and UTS namespaces; `hostname` then only sets the variable `HOSTNAME`.
     pub host_network: bool,
     /// Use the machine's PID namespace.
     pub host_pid: bool,

@@ -24,6 +24,8 @@ pub struct Sandbox {
     pub ready: bool,
     /// Uses the agent's network namespace.
     pub host_network: bool,
+    /// As specified.
+    pub hostname: String,
     /// As in the specification.
     pub attempt: u32,
     /// Creation time.

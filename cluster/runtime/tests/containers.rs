@@ -275,11 +275,12 @@ async fn namespaces_are_shared_as_specified() {
     (spec.host_network, spec.host_pid, spec.host_ipc) = (true, true, true);
     f.runtime().create_sandbox(spec).await.expect("sandbox");
     let id = f.start("host", f.spec("c", "sleep 1000")).await;
-    let links = f.exec(&id, "for n in net pid ipc mnt; do readlink /proc/self/ns/$n; done").await.out;
+    let links = f.exec(&id, "for n in net pid ipc mnt uts; do readlink /proc/self/ns/$n; done").await.out;
     let links: Vec<&str> = links.lines().collect();
     assert_eq!(links[0], own("net").to_string_lossy());
     assert_eq!(links[1], own("pid").to_string_lossy());
     assert_eq!(links[2], own("ipc").to_string_lossy());
+    assert_eq!(links[4], own("uts").to_string_lossy());
     assert_ne!(links[3], own("mnt").to_string_lossy());
     f.sandbox("own").await;
     let id = f.start("own", f.spec("d", "sleep 1000")).await;

@@ -102,6 +102,7 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
         arguments,
         environment,
         namespace: None,
+        hostname: None,
         log: &files.log(name),
         record: &files.process(name),
     };
@@ -252,6 +253,7 @@ fn launch(
         arguments: [&[subcommand.into(), format!("--config={}", path.display())], &further[..]].concat(),
         environment,
         namespace: Some(&cluster.netns_path(&host.name)),
+        hostname: (host.role == Role::Node).then_some(host.name.as_str()),
         log: &files.log(&host.name),
         record: &files.process(&host.name),
     };

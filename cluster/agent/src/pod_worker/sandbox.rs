@@ -30,7 +30,6 @@ pub struct SandboxManager {
     pub layout: Layout,
     pub events: EventRecorder,
     pub metrics: Metrics,
-    pub node_name: String,
     pub node_ips: Vec<IpAddr>,
     /// Maximum number of processes and threads per pod. A resize leaves it unchanged.
     pub pod_max_pids: Option<u64>,
@@ -53,7 +52,9 @@ impl SandboxManager {
             Some(sandbox) => sandbox.handler.clone(),
             None => self.prepare(pod, existing.as_ref()).await?,
         };
-        let names = network_files::names(pod, &self.node_name, &self.network.dns().domain)?;
+        let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let hostname = current.map_or(&machine, |sandbox| &sandbox.hostname);
+        let names = network_files::names(pod, hostname, &self.network.dns().domain)?;
         let log_dir = logs::files::without_link(container_spec::log_dir(&self.log_dir, pod));
         let mut spec = container_spec::sandbox(pod, names.hostname.clone(), attempt, log_dir, handler);
         spec.cgroup.resources.pids = self.pod_max_pids;

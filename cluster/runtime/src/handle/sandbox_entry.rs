@@ -98,6 +98,7 @@ impl SandboxEntry {
             netns: if pid == 0 { PathBuf::new() } else { format!("/proc/{pid}/ns/net").into() },
             ready: pid != 0,
             host_network: spec.host_network,
+            hostname: spec.hostname.clone(),
             attempt: spec.attempt,
             created_at: self.spec.created_at,
             labels: spec.labels.clone(),

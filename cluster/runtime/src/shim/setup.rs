@@ -137,9 +137,9 @@ pub fn block_signals() -> io::Result<OwnedFd> {
 
 fn create_namespaces(thread: SingleThread, spec: &ShimSpec) -> io::Result<Option<UserNamespace>> {
     let sandbox = &spec.sandbox;
-    let mut kinds = vec![(libc::CLONE_NEWUTS, "uts")];
+    let mut kinds = Vec::new();
     if !sandbox.host_network {
-        kinds.push((libc::CLONE_NEWNET, "net"));
+        kinds.extend([(libc::CLONE_NEWUTS, "uts"), (libc::CLONE_NEWNET, "net")]);
     }
     if !sandbox.host_ipc {
         kinds.push((libc::CLONE_NEWIPC, "ipc"));
@@ -154,7 +154,7 @@ fn create_namespaces(thread: SingleThread, spec: &ShimSpec) -> io::Result<Option
             None
         }
     };
-    if !sandbox.hostname.is_empty() {
+    if !sandbox.host_network && !sandbox.hostname.is_empty() {
         rustix::system::sethostname(sandbox.hostname.as_bytes())
             .map_err(|e| step("set the host name")(e.into()))?;
     }

@@ -50,6 +50,8 @@ pub fn runtime_root(data_dir: &Path) -> PathBuf {
 /// Runs the node until a signal stops it. Its containers continue to run.
 pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     crate::host::privilege::check()?;
+    // Users of containers must be able to read the root directories, layers and files that the agent creates.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let settings = options.resolve()?;
     validate_for_start(&settings)?;
     // The allocator keeps a part of the heap per thread. A limit keeps memory use low on large machines, and after

@@ -1,32 +1,11 @@
 //! Machines with only cgroup v2, as in current distributions. Other hierarchies of this machine are hidden from the
 //! tests.
 
-use std::future::Future;
 use std::path::Path;
 
+use crate::support::mounts::{CGROUPS, with_only_cgroup_v2};
 use crate::support::*;
 use runtime::*;
-use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
-
-const CGROUPS: &str = "/sys/fs/cgroup";
-
-/// Runs `test` on threads with their own mount namespace, in which only cgroup v2 is mounted.
-fn with_only_cgroup_v2<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
-    let work = move || {
-        // SAFETY: no memory is passed; only this thread and its future child threads change their namespace.
-        assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS) }, 0, "{}", std::io::Error::last_os_error());
-        let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-        rustix::mount::mount_change("/", private).expect("private mounts");
-        // Unmounts the directory itself, and everything mounted on it.
-        while rustix::mount::unmount(CGROUPS, UnmountFlags::DETACH).is_ok() {}
-        rustix::mount::mount("cgroup2", CGROUPS, "cgroup2", MountFlags::empty(), None).expect("mount");
-        let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        threads.expect("threads").block_on(test());
-    };
-    if let Err(panic) = std::thread::spawn(work).join() {
-        std::panic::resume_unwind(panic);
-    }
-}
 
 #[test]
 fn containers_run_in_their_cgroups() {

@@ -1,7 +1,9 @@
 //! Real containers, images and shims.
 
 mod cgroup_v2;
+mod compatibility;
 mod containers;
+mod devices;
 mod escapes;
 mod hostile;
 mod images;

@@ -80,13 +80,9 @@ async fn cve_2025_52881_fake_proc() {
     for target in ["/proc", "/proc/self/attr", "/proc/sys", "/proc/1", "/proc/../proc/self"] {
         let mut spec = f.spec("c", "true");
         spec.mounts = vec![mount(&dir, target)];
-        match f.runtime().create_container("p", spec).await {
-            Err(error) => assert!(error.to_string().contains("without \"..\""), "{error}"),
-            Ok(id) => {
-                let error = f.runtime().start_container(&id).await.expect_err(target).to_string();
-                assert!(error.contains("nothing can be mounted inside /proc"), "{error}");
-            }
-        }
+        let id = f.runtime().create_container("p", spec).await.expect("create");
+        let error = f.runtime().start_container(&id).await.expect_err(target).to_string();
+        assert!(error.contains("nothing can be mounted inside /proc"), "{error}");
     }
     assert_eq!(bytes(PATTERN), before);
 }

@@ -1,5 +1,6 @@
 //! A runtime in a temporary root, with a busybox image made from Debian's busybox-static.
 
+pub mod mounts;
 pub mod registry;
 
 use std::collections::BTreeMap;

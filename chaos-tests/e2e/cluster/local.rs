@@ -1,5 +1,6 @@
 //! Cluster under test, started by `trireme local up` and removed at the end, also after a failure.
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
@@ -62,7 +63,17 @@ impl Cluster {
         let port = format!("--port={}", self.port);
         let [open, private] = [REGISTRY_PORT, PRIVATE_REGISTRY_PORT]
             .map(|port| format!("--insecure-registry=127.0.0.1:{port}"));
-        self.trireme(&[&["up", &port, &open, &private], options].concat())
+        let mut command = self.command(&[&["up", &port, &open, &private], options].concat());
+        if self.program == cluster_program() {
+            // Pods must not depend on the umask, which is strict on hardened machines.
+            let harden = || {
+                rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+                Ok(())
+            };
+            // SAFETY: makes one system call.
+            unsafe { command.pre_exec(harden) };
+        }
+        command.output().expect("the program runs")
     }
 
     /// Runs `trireme` with this cluster's data directory.

@@ -95,12 +95,13 @@ async fn check_exec(f: &Fixture, id: &str) {
     session.stdout.take().expect("stdout").read_to_string(&mut output).await.expect("read");
     assert!(output.contains("30 90") && output.contains("got input"), "{output}");
     assert_eq!(session.wait().await.expect("wait"), 0);
-    // Dropping a session kills its process.
-    let spec = ExecSpec { cmd: vec!["sleep".into(), "4321".into()], ..ExecSpec::default() };
-    let session = f.runtime().exec(id, spec).await.expect("exec");
+    // Cancelling a probe kills its process.
+    let probe = f.runtime().exec_sync(id, vec!["sleep".into(), "4321".into()], Duration::from_secs(600), 0);
     let is_running = || async { f.exec(id, "ps").await.out.contains("sleep 4321") };
-    wait_for_async(is_running).await;
-    drop(session);
+    tokio::select! {
+        ended = probe => panic!("{ended:?}"),
+        () = wait_for_async(is_running) => {}
+    }
     wait_for_async(|| async { !is_running().await }).await;
 }
 

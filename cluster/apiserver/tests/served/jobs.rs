@@ -1,4 +1,4 @@
-//! Jobs, budgets and taint eviction, with pods that have ended or have no owner.
+//! Workload controllers, budgets and taint eviction, with objects that have ended, are deleted or have no owner.
 
 use crate::support::{Client, Cluster, until};
 use serde_json::{Value, json};
@@ -78,5 +78,22 @@ async fn budgets_and_taints_apply_to_ended_and_terminating_pods() {
     admin.merge("/api/v1/nodes/n", &tainted).await.expect(200);
     admin.until_code(&format!("{PODS}/done"), 404).await;
     until(|| admin.get(&runs), |answer| answer.text.contains("DeletionByTaintManager")).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_set_recreates_its_revision() {
+    const APPS: &str = "/apis/apps/v1/namespaces/default";
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let mut template = pod("t");
+    template["spec"]["restartPolicy"] = "Always".into();
+    let set = json!({"metadata": {"name": "d"}, "spec": {"selector": {"matchLabels": {"app": "a"}}, "template": template}});
+    admin.post(&format!("{APPS}/daemonsets"), &set).await.expect(201);
+    until_field(&admin, &format!("{APPS}/daemonsets/d"), "/status/observedGeneration", json!(1)).await;
+    let revisions = format!("{APPS}/controllerrevisions");
+    admin.delete(&revisions).await.expect(200);
+    until_field(&admin, &revisions, "/items/0/revision", json!(1)).await;
     cluster.stop().await;
 }

@@ -54,8 +54,11 @@ pub(crate) async fn run(context: ControllerContext) {
         let sets = if same { Vec::new() } else { all.list() };
         sets.iter().map(|set| ObjectKey::from_object(&**set)).collect::<Vec<_>>()
     });
+    let deleted_revisions = mapped_keys(&caches.revisions, |change| {
+        controller_key(change.old.as_deref().filter(|_| change.new.is_none())?, "DaemonSet")
+    });
     let recorder = context.recorder("daemonset-controller");
-    let sources = vec![changed_keys(&caches.daemon_sets), pods, nodes];
+    let sources = vec![changed_keys(&caches.daemon_sets), pods, nodes, deleted_revisions];
     run_controller(
         context.clone(),
         DaemonSetController { context, recorder, memories: Mutex::default() },

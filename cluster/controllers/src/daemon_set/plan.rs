@@ -4,8 +4,8 @@ use super::memory::Memory;
 use crate::{
     history::HASH_LABEL,
     objects::{
-        ClaimedObjects, claim_objects, creation_time, labels, name, namespace, owner_reference, scaled_value,
-        selector,
+        ClaimedObjects, annotation, claim_objects, creation_time, labels, name, namespace, owner_reference,
+        scaled_value, selector,
     },
     pods::{
         self, is_active, is_available, is_deleting, is_ready, is_terminal, next_available, node_name, phase,
@@ -28,6 +28,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+
+/// Annotation of a DaemonSet that counts the changes of its template, and the label of its pods with that count.
+const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+const GENERATION_LABEL: &str = "pod-template-generation";
 
 /// Tolerations that all daemon pods have, in addition to their template: key, effect, and whether only for pods in
 /// the host network.
@@ -170,8 +174,13 @@ impl<'a> Rollout<'a> {
         }
     }
 
+    /// Returns whether the pod has the current template. The hash alone changes if a revision is lost, copied or relabelled.
     fn is_new(&self, pod: &Pod) -> bool {
-        labels(&pod.metadata).get(HASH_LABEL).is_some_and(|hash| hash == self.hash)
+        let has = |key: &str, value: &str| labels(&pod.metadata).get(key).is_some_and(|own| own == value);
+        // An older pod has the generation of another DaemonSet.
+        let generation = annotation(&self.set.metadata, TEMPLATE_GENERATION)
+            .filter(|_| creation_time(&pod.metadata) >= creation_time(&self.set.metadata));
+        has(HASH_LABEL, self.hash) || generation.is_some_and(|generation| has(GENERATION_LABEL, generation))
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
@@ -366,10 +375,8 @@ fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> Pod {
         pods::from_template(&template, name(&set.metadata), namespace(&set.metadata), owner_reference(set));
     let own = pod.metadata.labels.get_or_insert_default();
     own.insert(HASH_LABEL.into(), hash.into());
-    let generation =
-        set.metadata.annotations.as_ref().and_then(|a| a.get("deprecated.daemonset.template.generation"));
-    if let Some(generation) = generation {
-        own.insert("pod-template-generation".into(), generation.clone());
+    if let Some(generation) = annotation(&set.metadata, TEMPLATE_GENERATION) {
+        own.insert(GENERATION_LABEL.into(), generation.to_owned());
     }
     let mut spec = daemon_pod_spec(set);
     let field = NodeSelectorRequirement {
@@ -582,5 +589,18 @@ mod tests {
         let nodes = [node("n1", json!([])), node("n2", json!([{ "key": "k", "effect": "NoExecute" }]))];
         let pods = [daemon("a", "n1", "old", true), daemon("b", "n2", "old", true)];
         assert_eq!(deleted(&decide(&set(json!({})), &nodes, &pods)), ["b"]);
+    }
+
+    #[test]
+    fn another_hash_of_the_same_template_replaces_no_pod() {
+        let own = json!({ "app": "web", "controller-revision-hash": "lost", "pod-template-generation": "1" });
+        let pods = [pod("a", json!({ "owner": "ds-uid", "node": "n1", "labels": own }))];
+        for (generation, created_s, replaced) in [("1", 0, 0), ("2", 0, 1), ("1", 5, 1)] {
+            let mut set = set(json!({}));
+            set.metadata.annotations = Some([(TEMPLATE_GENERATION.to_owned(), generation.to_owned())].into());
+            set.metadata.creation_timestamp = crate::objects::time(at(created_s));
+            let plan = decide(&set, &[node("n1", json!([]))], &pods);
+            assert_eq!(plan.delete.len(), replaced, "{generation} {created_s}");
+        }
     }
 }

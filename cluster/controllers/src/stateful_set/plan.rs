@@ -4,8 +4,8 @@ use super::claims::{RetentionPolicy, cancels_deletion, claim_name, new_claim};
 use crate::{
     history::HASH_LABEL,
     objects::{
-        ClaimedObjects, Labels, claim_objects, labels, name, namespace, owner_reference, scaled_value,
-        selector,
+        ClaimedObjects, Labels, claim_objects, controller_of, labels, name, namespace, owner_reference,
+        scaled_value, selector,
     },
     pods::{self, is_available, is_deleting, is_ready, is_terminal, next_available, phase},
 };
@@ -66,6 +66,11 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let spec = set.spec.as_ref()?;
     let selector = selector(&spec.selector).filter(|s| !s.is_empty())?;
     let mut claimed = claim_objects(&set.metadata, &selector, snapshot.pods);
+    if set.metadata.deletion_timestamp.is_none() {
+        let is_misnamed =
+            |pod: &&Arc<Pod>| ordinal(set, pod).is_none() && controller_of(&pod.metadata).is_some();
+        claimed.release.extend(claimed.owned.iter().filter(is_misnamed).cloned());
+    }
     claimed.owned.retain(|pod| ordinal(set, pod).is_some());
     claimed.adopt.retain(|pod| ordinal(set, pod).is_some());
     let by_ordinal: BTreeMap<i32, Arc<Pod>> =
@@ -785,5 +790,12 @@ mod tests {
             let claim = object(json!({ "metadata": { "name": "data", "ownerReferences": owners } }));
             assert_eq!(full_with(&one, members, Some(claim)).0.updated_volumes.len(), expected, "{members}");
         }
+    }
+
+    #[test]
+    fn a_pod_without_an_ordinal_is_released() {
+        let (plan, status) = full(&set(1, json!({})), "0:new copy:new");
+        let released: Vec<_> = plan.claimed.release.iter().map(|pod| name(&pod.metadata)).collect();
+        assert_eq!((released, status.replicas, plan.delete.len()), (vec!["db-copy"], 1, 0));
     }
 }

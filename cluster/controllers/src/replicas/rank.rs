@@ -56,7 +56,18 @@ fn phase_rank(pod: &Pod) -> u8 {
     }
 }
 
-/// Binary logarithm of the age in seconds.
+/// Binary logarithm of the age in nanoseconds, which gives the classes of Kubernetes.
 fn age_class(since: Timestamp, now: Timestamp) -> u32 {
-    now.duration_since(since).as_secs().max(0).checked_ilog2().map_or(0, |log| log + 1)
+    now.duration_since(since).as_nanos().checked_ilog2().map_or(0, |log| log + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::at;
+
+    #[test]
+    fn ages_have_the_classes_of_kubernetes() {
+        let classes = [-1, 0, 35, 68, 69].map(|age_s| super::age_class(at(0), at(age_s)));
+        assert_eq!(classes, [0, 0, 36, 36, 37]);
+    }
 }

@@ -183,7 +183,8 @@ impl PodGcController {
         }
         if !is_terminal(pod) {
             let api: Api<Pod> = api_in(&self.context.client, namespace(&pod.metadata));
-            let failed = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "phase": "Failed" } });
+            let failed = json!({ "metadata": { "uid": pod.metadata.uid },
+                "status": { "phase": "Failed", "observedGeneration": pod.metadata.generation } });
             let patch = Patch::Strategic(failed);
             ignore_not_found(api.patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await)?;
         }

@@ -97,3 +97,19 @@ async fn a_daemon_set_recreates_its_revision() {
     until_field(&admin, &revisions, "/items/0/revision", json!(1)).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_collected_pod_has_its_observed_generation() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let held = json!({"metadata": {"name": "held", "finalizers": ["example.com/hold"]},
+        "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    admin.post(PODS, &held).await.expect(201);
+    let path = format!("{PODS}/held");
+    admin.delete(&path).await;
+    until_field(&admin, &path, "/status/phase", json!("Failed")).await;
+    let failed = admin.get(&path).await.expect(200);
+    assert!(failed["status"]["observedGeneration"].is_number(), "{failed}");
+    cluster.stop().await;
+}

@@ -3,7 +3,7 @@
 use super::{
     behavior::{History, tolerance},
     calculate::{Calculator, Replicas},
-    proposal::{Failure, Proposal, propose},
+    proposal::{Failure, Proposal, error_prefix, propose},
     report::{ABLE_TO_SCALE, Report, SCALING_ACTIVE, SCALING_LIMITED},
     sample::Measurement,
 };
@@ -116,18 +116,18 @@ fn highest_proposal(snapshot: Snapshot<'_>, report: &mut Report, now: Timestamp)
                 // Clients match statuses and metrics by position.
                 statuses.push(MetricStatus::default());
                 report.warn(failure.reason, failure.message.clone());
-                failures.push(failure);
+                failures.push((failure, error_prefix(metric)));
             }
         }
     }
     let count = statuses.len();
     report.status.current_metrics = Some(statuses);
     let highest = highest.filter(|highest| failures.is_empty() || highest.replicas >= replicas.spec);
-    if let (None, Some(Failure { reason, message, subject })) = (&highest, failures.first()) {
+    if let (None, Some((Failure { reason, message, subject }, prefix))) = (&highest, failures.first()) {
         let text = format!("the HPA was unable to compute the replica count: {message}");
         report.condition(SCALING_ACTIVE, false, reason, text);
         let text = format!(
-            "invalid metrics ({} invalid out of {count}), first error is: failed to get {subject} metric value: {message}",
+            "invalid metrics ({} invalid out of {count}), first error is: failed to get {subject} metric value: {prefix}{message}",
             failures.len()
         );
         report.warn("FailedComputeMetricsReplicas", text);
@@ -204,7 +204,8 @@ mod tests {
     fn failures_are_events_and_an_unchanged_status_is_not_written() {
         let mut autoscaler = autoscaler();
         let (status, events) = decide(&autoscaler, [Some(1), None], 0).1.finish();
-        let summary = "invalid metrics (1 invalid out of 2), first error is: failed to get b external metric value: down";
+        let summary = "invalid metrics (1 invalid out of 2), first error is: failed to get b external metric value: \
+            failed to get b external metric: down";
         let events: Vec<_> = events.iter().map(|(_, reason, message)| (*reason, message.as_str())).collect();
         assert_eq!(events, [("FailedGetExternalMetric", "down"), ("FailedComputeMetricsReplicas", summary)]);
         autoscaler.status = Some(status.unwrap());

@@ -89,6 +89,20 @@ pub(super) fn propose(
     Ok(Proposal { replicas, status, description })
 }
 
+/// Returns the text before the metric's error in the message about all metrics.
+pub(super) fn error_prefix(metric: &MetricSpec) -> String {
+    match (&metric.external, &metric.object) {
+        (Some(source), _) if source.target.average_value.is_some() => {
+            format!("failed to get {} external metric: ", source.metric.name)
+        }
+        (Some(source), _) => format!("failed to get external metric {}: ", source.metric.name),
+        (_, Some(source)) if source.target.type_ == "AverageValue" => {
+            format!("failed to get {} object metric: ", source.metric.name)
+        }
+        _ => String::new(),
+    }
+}
+
 /// Formats the selector of a metric like Kubernetes' events.
 pub(super) fn selector_text(metric: &MetricIdentifier) -> String {
     metric.selector.as_ref().map_or_else(|| "nil".into(), crate::objects::selector_text)

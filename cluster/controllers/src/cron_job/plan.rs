@@ -99,6 +99,14 @@ fn start_next_job(
     if cron.spec.suspend.unwrap_or(false) {
         return;
     }
+    if cron.spec.schedule.contains("TZ") {
+        let message = format!(
+            "CRON_TZ or TZ used in schedule {:?} is not officially supported, \
+             see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
+            cron.spec.schedule
+        );
+        plan.events.push((EventType::Warning, "UnsupportedSchedule", message));
+    }
     let times = match scheduled_times(cron, now) {
         Ok(times) => times,
         Err((reason, message)) => return plan.events.push((EventType::Warning, reason, message)),
@@ -336,5 +344,11 @@ mod tests {
             let annotations = plan(&cron, &[], at(90_000)).create.unwrap().metadata.annotations.unwrap();
             assert_eq!(annotations[SCHEDULED_TIMESTAMP], expected);
         }
+    }
+
+    #[test]
+    fn a_time_zone_in_the_schedule_works_with_a_warning() {
+        let plan = plan(&cron(json!({ "schedule": "TZ=UTC */5 * * * *" }), None), &[], at(300));
+        assert_eq!((plan.events[0].1, plan.create.is_some()), ("UnsupportedSchedule", true));
     }
 }

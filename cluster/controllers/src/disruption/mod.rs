@@ -14,7 +14,7 @@ use client::{Cache, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::Api;
-use plan::{depends_on_replicas, failed_status, plan, selected_pods};
+use plan::{depends_on_replicas, failed_status, is_deletion_overdue, plan, selected_pods};
 use replicas::{ExpectedReplicas, ScaleError, expected_replicas, unmanaged_pods_message};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -82,6 +82,10 @@ impl Controller for DisruptionController {
             Ok(ExpectedReplicas { number, has_unmanaged_pods }) => {
                 if has_unmanaged_pods {
                     event(EventType::Warning, "UnmanagedPods", unmanaged_pods_message(&budget));
+                }
+                for pod in selected.iter().filter(|pod| is_deletion_overdue(&budget, pod, now)) {
+                    let message = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
+                    self.recorder.event_for(&**pod, EventType::Warning, "NotDeleted", message);
                 }
                 plan(&budget, &selected, number, now)
             }

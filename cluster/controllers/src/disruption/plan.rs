@@ -75,6 +75,15 @@ pub(super) fn plan(
     (budget.status.as_ref() != Some(&status)).then_some(status)
 }
 
+/// Returns whether the budget has granted an eviction of the pod, and no deletion has followed in time.
+pub(super) fn is_deletion_overdue(budget: &PodDisruptionBudget, pod: &Pod, now: Timestamp) -> bool {
+    let granted = budget
+        .status
+        .as_ref()
+        .and_then(|status| status.disrupted_pods.as_ref()?.get(pod.metadata.name.as_ref()?));
+    !is_deleting(pod) && granted.is_some_and(|at| remaining(at.0, GRANTED_LIMIT, now).is_none())
+}
+
 /// Returns the status after the number of replicas could not be determined: no pod may be evicted.
 pub(super) fn failed_status(
     budget: &PodDisruptionBudget,
@@ -159,6 +168,24 @@ mod tests {
             assert_eq!(condition.last_transition_time.0, at(since));
             let failed = PodDisruptionBudget { status: Some(failed), ..budget(reason, status) };
             assert_eq!(failed_status(&failed, "why", at(10)), None, "written once");
+        }
+    }
+
+    #[test]
+    fn a_deletion_is_overdue_after_two_minutes() {
+        let budget: PodDisruptionBudget =
+            object(json!({ "status": { "disruptedPods": { "a": crate::testing::START } } }));
+        for (name, has, second, expected) in [
+            ("a", json!({}), 119, false),
+            ("a", json!({}), 120, true),
+            ("a", json!({ "deleting": true }), 120, false),
+            ("b", json!({}), 120, false),
+        ] {
+            assert_eq!(
+                is_deletion_overdue(&budget, &pod(name, has), at(second)),
+                expected,
+                "{name} {second}"
+            );
         }
     }
 }

@@ -240,6 +240,7 @@ pub(crate) async fn add_disruption_target(
     let mut patch = serde_json::json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "conditions": [condition] } });
     if let Some(phase) = phase {
         patch["status"]["phase"] = phase.into();
+        patch["status"]["observedGeneration"] = pod.metadata.generation.into();
     }
     ignore_not_found(
         api.patch_status(name(&pod.metadata), &PatchParams::default(), &Patch::Strategic(patch)).await,

@@ -113,3 +113,42 @@ async fn a_collected_pod_has_its_observed_generation() {
     assert!(failed["status"]["observedGeneration"].is_number(), "{failed}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cron_job_cleans_up_while_its_next_job_is_refused() {
+    const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
+    const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
+    const LAST_RUN: &str = "2020-01-01T00:00:00Z";
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let spec = json!({"completions": 0, "template": pod("t")});
+    let cron = json!({"metadata": {"name": "c"}, "spec": {"schedule": "0 0 1 1 *", "suspend": true, "jobTemplate": {"spec": spec}}});
+    let cron = admin.post(CRON_JOBS, &cron).await.expect(201);
+    let owner = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "c", "uid": cron["metadata"]["uid"], "controller": true});
+    let old = json!({"metadata": {"name": "old", "ownerReferences": [owner]}, "spec": spec});
+    admin.post(JOBS, &old).await.expect(201);
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/jobs.batch": "0"}}});
+    admin.post(QUOTAS, &quota).await.expect(201);
+    let dry_run = format!("{JOBS}?dryRun=All");
+    let next = json!({"metadata": {"name": "next"}, "spec": spec});
+    until(|| admin.post(&dry_run, &next), |answer| answer.code == 403).await;
+
+    let path = format!("{CRON_JOBS}/c");
+    admin
+        .merge(&format!("{path}/status"), &json!({"status": {"lastScheduleTime": LAST_RUN}}))
+        .await
+        .expect(200);
+    admin
+        .merge(&path, &json!({"spec": {"suspend": false, "successfulJobsHistoryLimit": 0}}))
+        .await
+        .expect(200);
+    admin.until_code(&format!("{JOBS}/old"), 404).await;
+    let cron = admin.get(&path).await.expect(200);
+    assert_eq!(cron["status"]["lastScheduleTime"], LAST_RUN);
+    assert!(cron["status"]["lastSuccessfulTime"].is_string(), "{cron}");
+
+    admin.delete(&format!("{QUOTAS}/q")).await.expect(200);
+    until(|| admin.get(&path), |answer| answer.code == 200 && !answer.text.contains(LAST_RUN)).await;
+    cluster.stop().await;
+}

@@ -167,7 +167,9 @@ impl Workload {
                         json!({"backoffLimit": FAILING_RUNS - 1, "template": template("failing", "job,2,1")})
                     }
                     _ => {
-                        json!({"completions": 3, "parallelism": 2, "completionMode": "Indexed", "template": template("job", "job,4,0")})
+                        // The backoff after a sixth failed or evicted pod would exceed the time for healing.
+                        json!({"completions": 3, "parallelism": 2, "completionMode": "Indexed", "backoffLimit": 5,
+                            "template": template("job", "job,4,0")})
                     }
                 };
                 // Faults make requests fail.

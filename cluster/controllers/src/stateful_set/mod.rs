@@ -1,6 +1,7 @@
 //! StatefulSets: pods with stable names and volumes, created and deleted in order.
 
 mod claims;
+mod identity;
 mod plan;
 
 use crate::{
@@ -18,6 +19,7 @@ use crate::{
     sabotage::{self, Sabotage},
 };
 use client::{EventType, ObjectKey, Recorder};
+use identity::has_claim;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
@@ -27,7 +29,7 @@ use kube::{
     Api,
     api::{Patch, PatchParams, PostParams},
 };
-use plan::{Plan, Revisions, Snapshot, has_claim, plan};
+use plan::{Plan, Revisions, Snapshot, plan};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {

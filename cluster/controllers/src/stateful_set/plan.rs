@@ -1,6 +1,9 @@
 //! Next pod to create, replace or delete, by ordinal.
 
-use super::claims::{RetentionPolicy, cancels_deletion, claim_name, new_claim};
+use super::{
+    claims::{RetentionPolicy, cancels_deletion, claim_name, new_claim},
+    identity::{POD_NAME_LABEL, claim_templates, identity_labels, ordinal},
+};
 use crate::{
     history::HASH_LABEL,
     objects::{
@@ -21,9 +24,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-
-const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
-const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// Names of the two revisions of a rollout (equal if there is none), and the older template.
 pub(crate) struct Revisions {
@@ -107,35 +107,6 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
 fn revisions_in_use(pods: &[Arc<Pod>], revisions: &Revisions) -> BTreeSet<String> {
     let of_pods = pods.iter().filter_map(|pod| labels(&pod.metadata).get(HASH_LABEL).cloned());
     of_pods.chain([revisions.current.clone(), revisions.update.clone()]).collect()
-}
-
-/// Returns the ordinal in the pod's name.
-fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
-    parse_ordinal(set, name(&pod.metadata))
-}
-
-fn parse_ordinal(set: &StatefulSet, pod_name: &str) -> Option<i32> {
-    let rest = pod_name.strip_prefix(name(&set.metadata))?.strip_prefix('-')?;
-    rest.parse().ok().filter(|n: &i32| *n >= 0 && n.to_string() == rest)
-}
-
-fn claim_templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
-    set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten())
-}
-
-/// Returns whether the claim of this name belongs to a pod of `set`.
-pub(crate) fn has_claim(set: &StatefulSet, claim: &str) -> bool {
-    claim_templates(set).any(|template| {
-        let pod = claim.strip_prefix(name(&template.metadata)).and_then(|rest| rest.strip_prefix('-'));
-        pod.is_some_and(|pod| parse_ordinal(set, pod).is_some())
-    })
-}
-
-/// Returns the labels by which a Service can select one pod.
-fn identity_labels(pod_name: &str, number: i32) -> Labels {
-    [(POD_NAME_LABEL, pod_name.to_owned()), (INDEX_LABEL, number.to_string())]
-        .map(|(key, value)| (key.to_owned(), value))
-        .into()
 }
 
 fn revision_of(pod: &Pod) -> &str {
@@ -479,6 +450,7 @@ impl<'a> Step<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stateful_set::identity::has_claim;
     use crate::testing::{at, object, pod};
     use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     indexes::selectable,
-    objects::{api_in, labels, name, namespace, uid, uid_precondition},
+    objects::{api_in, labels, name, namespace, uid, uid_precondition, version_precondition},
     slices::selected_by,
 };
 use client::ObjectKey;
@@ -37,7 +37,10 @@ pub(crate) async fn run(context: ControllerContext) {
     let recorded = orphans.clone();
     let endpoints = caches.endpoints.clone();
     let services = mapped_keys(&caches.services, move |change| {
+        // The servers create their Service again at once, and pods need its endpoints to reach them.
+        let is_of_servers = &*change.key.namespace == "default" && &*change.key.name == "kubernetes";
         if change.new.is_none()
+            && !is_of_servers
             && let Some(found) = endpoints.get(&change.key.namespace, &change.key.name)
         {
             recorded.lock().insert(change.key.clone(), found);
@@ -96,14 +99,14 @@ impl Controller for EndpointsController {
 }
 
 impl EndpointsController {
-    /// Deletes Endpoints that no controller would create again, unless they are protected or their Service is back.
+    /// Deletes Endpoints that no controller would create again, unless they are protected or have changed, or their Service is back.
     async fn delete_manual(&self, key: &ObjectKey, endpoints: &Endpoints) -> Result<(), kube::Error> {
         let services: Api<Service> = api_in(&self.context.client, &key.namespace);
         if services.get_opt(&key.name).await?.is_some() {
             return Ok(());
         }
         let api: Api<Endpoints> = api_in(&self.context.client, &key.namespace);
-        match api.delete(&key.name, &uid_precondition(&endpoints.metadata)).await {
+        match api.delete(&key.name, &version_precondition(&endpoints.metadata)).await {
             Err(error) if has_status_code(&error, 409) || is_delete_protected(&error) => Ok(()),
             result => ignore_not_found(result).map(drop),
         }

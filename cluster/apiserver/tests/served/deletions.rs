@@ -4,6 +4,7 @@ use crate::controllers::wait_for;
 use crate::support::Cluster;
 use serde_json::json;
 
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
@@ -71,7 +72,6 @@ async fn the_endpoints_of_a_service_are_updated_while_it_waits_for_a_finalizer()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn foreground_deletion_takes_dependents_that_do_not_block_it() {
-    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
     let owner = json!({"metadata": {"name": "owner", "finalizers": ["example.com/hold"]}});
@@ -85,5 +85,23 @@ async fn foreground_deletion_takes_dependents_that_do_not_block_it() {
     admin.delete(&format!("{MAPS}/owner?propagationPolicy=Foreground")).await.expect(200);
     let _controllers = cluster.start_controllers();
     admin.until_code(&format!("{MAPS}/dependent"), 404).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn foreground_deletion_leaves_a_dependent_while_it_is_protected() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let owner = admin.post(MAPS, &json!({"metadata": {"name": "owner"}})).await.expect(201);
+    let owner =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner["metadata"]["uid"]});
+    admin.post(MAPS, &json!({"metadata": {"name": "kept", "ownerReferences": [owner]}})).await.expect(201);
+    admin.delete(&format!("{MAPS}/owner?propagationPolicy=Foreground")).await.expect(200);
+    let kept = format!("{MAPS}/kept");
+    let protection = json!({"metadata": {"annotations": {"trireme.io/delete-protection": "true"}}});
+    admin.merge(&kept, &protection).await.expect(200);
+    let _controllers = cluster.start_controllers();
+    admin.until_code(&format!("{MAPS}/owner"), 404).await;
+    admin.get(&kept).await.expect(200);
     cluster.stop().await;
 }

@@ -10,7 +10,7 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::{annotation, labels, name, namespace, owner_reference, uid},
 };
-use client::ObjectKey;
+use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{EndpointAddress, EndpointSubset, Endpoints},
     discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
@@ -40,11 +40,13 @@ pub(crate) async fn run(context: ControllerContext) {
         changed_keys(&caches.services),
         from_slices(&caches.slices, MANAGER),
     ];
-    run_controller(context.clone(), EndpointSliceMirroringController { context }, sources).await;
+    let recorder = context.recorder("endpoint-slice-mirroring-controller");
+    run_controller(context.clone(), EndpointSliceMirroringController { context, recorder }, sources).await;
 }
 
 struct EndpointSliceMirroringController {
     context: ControllerContext,
+    recorder: Recorder,
 }
 
 impl Controller for EndpointSliceMirroringController {
@@ -60,6 +62,11 @@ impl Controller for EndpointSliceMirroringController {
         });
         let endpoints =
             caches.endpoints.get(&key.namespace, &key.name).filter(|e| has_no_selector && is_mirrored(e));
+        if let Some(endpoints) = endpoints.as_deref()
+            && let Some(message) = truncation(endpoints)
+        {
+            self.recorder.event_for(endpoints, EventType::Warning, "TooManyAddressesToMirror", message);
+        }
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
         slices.retain(|slice| labels(&slice.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
         apply(&self.context, &key.namespace, plan(endpoints.as_deref(), &slices)).await?;
@@ -70,6 +77,20 @@ impl Controller for EndpointSliceMirroringController {
 fn is_mirrored(endpoints: &Endpoints) -> bool {
     labels(&endpoints.metadata).get(SKIP_LABEL).is_none_or(|skip| skip != "true")
         && annotation(&endpoints.metadata, LEADER_ANNOTATION).is_none()
+}
+
+/// Returns the message about addresses beyond [`MAX_ADDRESSES`], if there are any.
+fn truncation(endpoints: &Endpoints) -> Option<String> {
+    let excess = |subset: &EndpointSubset| {
+        subset.addresses.iter().chain(&subset.not_ready_addresses).flatten().skip(MAX_ADDRESSES).count()
+    };
+    let skipped: usize = endpoints.subsets.iter().flatten().map(excess).sum();
+    (skipped > 0).then(|| {
+        format!(
+            "A max of {MAX_ADDRESSES} addresses can be mirrored to EndpointSlices per Endpoints subset. \
+             {skipped} addresses were skipped"
+        )
+    })
 }
 
 /// Plans one slice for each subset and address family; existing slices are reused in order.
@@ -208,5 +229,16 @@ mod tests {
         let [Edit::Update(slice)] = edits.as_slice() else { panic!("{edits:?}") };
         assert_eq!(json!(slice.metadata.annotations), json!({ "note": "a" }));
         assert_eq!(slice.metadata.owner_references, Some(vec![owner_reference(&new)]));
+    }
+
+    #[test]
+    fn skipped_addresses_are_reported() {
+        let message = |count: usize| {
+            let all = vec![json!({ "ip": "192.0.2.1" }); count];
+            let subset = json!({ "addresses": all, "notReadyAddresses": all });
+            truncation(&object::<Endpoints>(json!({ "metadata": {}, "subsets": [subset] })))
+        };
+        assert_eq!(message(500), None);
+        assert!(message(501).unwrap().ends_with(" 2 addresses were skipped"));
     }
 }

@@ -196,7 +196,15 @@ impl PersistentVolumeController {
             None => None,
         };
         match plan::plan_volume(volume, claim.as_ref()) {
-            VolumeStep::Wait => Ok(()),
+            VolumeStep::Wait => {
+                if let Some(claim) = &claim
+                    && let Some([of_volume, of_claim]) = plan::mode_mismatch(volume, claim)
+                {
+                    self.recorder.event_for(volume, of_volume.kind, of_volume.reason, of_volume.message);
+                    self.recorder.event_for(claim, of_claim.kind, of_claim.reason, of_claim.message);
+                }
+                Ok(())
+            }
             VolumeStep::Phase(phase) => self.update_volume_phase(volume, phase, "").await,
             VolumeStep::Unbind => {
                 let free = self.update_volume(plan::unbind_volume(volume)).await?;

@@ -267,6 +267,24 @@ pub(super) fn plan_volume(volume: &PersistentVolume, claim: Option<&PersistentVo
     }
 }
 
+/// Returns the events for a reserved volume and for its claim, if their volume modes differ.
+pub(super) fn mode_mismatch(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Option<[EventDetails; 2]> {
+    let offered = volume.spec.as_ref()?.volume_mode.as_deref().unwrap_or("Filesystem");
+    let claimed = claim.spec.as_ref()?.volume_mode.as_deref().unwrap_or("Filesystem");
+    let subjects = [
+        format!("to requested PersistentVolumeClaim \"{}\"", name(&claim.metadata)),
+        format!("\"{}\" to requested PersistentVolumeClaim", name(&volume.metadata)),
+    ];
+    let event = |subject: String| {
+        let message = format!("Cannot bind PersistentVolume {subject} due to incompatible volumeMode.");
+        EventDetails::warning("VolumeMismatch", message)
+    };
+    (offered != claimed).then(|| subjects.map(event))
+}
+
 /// Returns an event if the reclaim policy of a released volume cannot be applied. A volume is deleted by its
 /// provisioner or its CSI driver.
 fn reclaim_failure(volume: &PersistentVolume) -> Option<EventDetails> {

@@ -236,3 +236,11 @@ fn claims_for_the_local_provisioners_of_other_distributions_get_advice() {
         );
     }
 }
+
+#[test]
+fn a_reserved_volume_with_another_mode_is_reported() {
+    for (mode, expected) in [("Block", true), ("Filesystem", false)] {
+        let volume = a_volume(json!({}), json!({ "volumeMode": mode }));
+        assert_eq!(mode_mismatch(&volume, &a_claim(json!({}), json!({}))).is_some(), expected);
+    }
+}

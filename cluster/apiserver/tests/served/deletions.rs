@@ -1,9 +1,10 @@
 //! Reactions of the controllers to deleted objects, and to objects that wait for a finalizer.
 
 use crate::controllers::wait_for;
-use crate::support::Cluster;
-use serde_json::json;
+use crate::support::{Cluster, until};
+use serde_json::{Value, json};
 
+const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
@@ -11,7 +12,6 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_claim_is_bound_when_its_volume_is_created_again() {
-    const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
     let admin = cluster.admin();
@@ -103,5 +103,34 @@ async fn foreground_deletion_leaves_a_dependent_while_it_is_protected() {
     let _controllers = cluster.start_controllers();
     admin.until_code(&format!("{MAPS}/owner"), 404).await;
     admin.get(&kept).await.expect(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_is_attached_after_another_one_with_its_handle_is_detached() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    admin.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    let is_for =
+        |event: &Value, name: &str| event["object"]["spec"]["source"]["persistentVolumeName"] == name;
+    for name in ["a", "b"] {
+        let volume = json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteMany"],
+            "capacity": {"storage": "1Gi"}, "csi": {"driver": "example.com", "volumeHandle": "shared"}}});
+        admin.post("/api/v1/persistentvolumes", &volume).await.expect(201);
+        let claim = json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteMany"],
+            "storageClassName": "", "volumeName": name, "resources": {"requests": {"storage": "1Gi"}}}});
+        admin.post(CLAIMS, &claim).await.expect(201);
+        let claim = format!("{CLAIMS}/{name}");
+        until(|| admin.get(&claim), |claim| claim.body["status"]["phase"] == "Bound").await;
+        let pod = json!({"metadata": {"name": name}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "c"}],
+            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]}});
+        until(|| admin.post(PODS, &pod), |created| created.body["kind"] == "Pod").await;
+        wait_for(&admin, ATTACHMENTS, |event| is_for(event, "a")).await;
+    }
+    admin.delete(&format!("{PODS}/a?gracePeriodSeconds=0")).await.expect(200);
+    assert!(!wait_for(&admin, ATTACHMENTS, |event| is_for(event, "b")).await.is_null());
     cluster.stop().await;
 }

@@ -37,9 +37,6 @@ pub(crate) async fn run(context: ControllerContext) {
     let drivers = mapped_keys(&context.caches.drivers, move |_| {
         drivers.list().iter().map(|volume| ObjectKey::from_object(&**volume)).collect::<Vec<_>>()
     });
-    let attachments = mapped_keys(&context.caches.attachments, |change| {
-        change.latest().spec.source.persistent_volume_name.as_deref().map(|name| ObjectKey::new("", name))
-    });
     let claims = mapped_keys(&context.caches.claims, |change| {
         let names = change.both().map(|claim| volume_name(claim).to_owned());
         names.filter(|name| !name.is_empty()).map(|name| ObjectKey::new("", name)).collect::<Vec<_>>()
@@ -51,7 +48,7 @@ pub(crate) async fn run(context: ControllerContext) {
         on_pods(&context),
         on_nodes(&context),
         on_new_nodes(&context),
-        attachments,
+        on_attachments(&context),
         drivers,
     ];
     let recorder = context.recorder("attachdetach-controller");
@@ -61,6 +58,29 @@ pub(crate) async fn run(context: ControllerContext) {
         sources,
     )
     .await;
+}
+
+/// Returns the volume of a changed attachment. Volumes with the same handle share the attachment, so its deletion affects them all.
+fn on_attachments(context: &ControllerContext) -> Keys {
+    let volumes = context.caches.volumes.clone();
+    mapped_keys(&context.caches.attachments, move |change| {
+        let Some(name) = change.latest().spec.source.persistent_volume_name.as_deref() else {
+            return Vec::new();
+        };
+        let mut keys = vec![ObjectKey::new("", name)];
+        if change.new.is_none()
+            && let Some(volume) = volumes.get("", name)
+            && let Some(shared) = handle(&volume)
+        {
+            let others = volumes.list().into_iter().filter(|other| handle(other) == Some(shared));
+            keys.extend(others.map(|other| ObjectKey::from_object(&*other)));
+        }
+        keys
+    })
+}
+
+fn handle(volume: &PersistentVolume) -> Option<&str> {
+    Some(volume.spec.as_ref()?.csi.as_ref()?.volume_handle.as_str())
 }
 
 /// Returns the volumes of a pod that is assigned to a node, terminates or is deleted. They are found through their

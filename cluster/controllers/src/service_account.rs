@@ -22,8 +22,9 @@ const DEFAULT: &str = "default";
 /// Time for a cache to receive an object that it lacks.
 const CACHE_DELAY: Duration = Duration::from_secs(1);
 const DESCRIPTION_KEY: &str = "kubernetes.io/description";
-const DESCRIPTION: &str = "The certificate authority that signs the serving certificates of the API servers, as \
-    seen from inside the cluster. It is not meant for anything else.";
+const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
+    endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
+    distributions of Kubernetes clusters.";
 /// Annotation in `kube-system` with the ID of the key that signs tokens. Nodes renew the tokens of their pods when it changes.
 const SIGNING_KEY: &str = "trireme.io/token-signing-key";
 
@@ -135,7 +136,9 @@ impl Controller for RootCaPublisher {
                 return record_creation(&caches.root_ca, created);
             }
             Some(found)
-                if found.data != desired.data || (&*key.name == "kube-system" && !has_key(&found)) =>
+                if found.data != desired.data
+                    || annotation(&found.metadata, DESCRIPTION_KEY).is_none_or(str::is_empty)
+                    || (&*key.name == "kube-system" && !has_key(&found)) =>
             {
                 let mut repaired = (*found).clone();
                 repaired.data = desired.data;

@@ -115,7 +115,9 @@ fn completed(secret: &Secret, account: &ServiceAccount, ca_pem: &str) -> Option<
     let data = next.data.get_or_insert_default();
     data.insert("ca.crt".to_owned(), ByteString(ca_pem.as_bytes().to_vec()));
     let namespace = account.metadata.namespace.as_deref().unwrap_or_default();
-    data.insert("namespace".to_owned(), ByteString(namespace.as_bytes().to_vec()));
+    if data.get("namespace").is_none_or(|given| given.0.is_empty()) {
+        data.insert("namespace".to_owned(), ByteString(namespace.as_bytes().to_vec()));
+    }
     (next != *secret || !has_token(secret)).then_some(next)
 }
 
@@ -147,6 +149,8 @@ mod tests {
         assert!(completed(&secret, &account, "CA").is_some(), "it has no token");
         secret.data.get_or_insert_default().insert("token".to_owned(), ByteString(b"x".to_vec()));
         assert_eq!(completed(&secret, &account, "CA"), None);
+        secret.data.get_or_insert_default().insert("namespace".to_owned(), ByteString(b"other".to_vec()));
+        assert_eq!(completed(&secret, &account, "CA"), None, "a given namespace stays");
         let rotated = completed(&secret, &account, "CA2").expect("another CA");
         assert_eq!(rotated.data.unwrap()["ca.crt"].0, b"CA2");
         let recreated = object(json!({"metadata": {"name": "builder", "namespace": "ns", "uid": "u2"}}));

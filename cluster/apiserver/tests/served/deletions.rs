@@ -134,3 +134,15 @@ async fn a_volume_is_attached_after_another_one_with_its_handle_is_detached() {
     assert!(!wait_for(&admin, ATTACHMENTS, |event| is_for(event, "b")).await.is_null());
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_description_of_the_ca_bundle_is_restored() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let path = format!("{MAPS}/kube-root-ca.crt");
+    admin.until_code(&path, 200).await;
+    admin.merge(&path, &json!({"metadata": {"annotations": null}})).await.expect(200);
+    until(|| admin.get(&path), |map| map.body["metadata"]["annotations"].is_object()).await;
+    cluster.stop().await;
+}

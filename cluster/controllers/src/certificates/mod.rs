@@ -27,8 +27,8 @@ use pki::{CertificateRequest, CsrError, Pki, Signer};
 use serving::{NodeNames, OwnNames};
 use std::time::Duration;
 
-/// Interval at which a request for a serving certificate is checked again that was not approved: a change of the
-/// store's members, whose addresses nodes cannot have, causes no event.
+/// Interval at which a request for a node's certificate is checked again that was not approved. A change of the
+/// requester's permissions causes no event, nor does one of the store's members, whose addresses nodes cannot have.
 const CHECK_AGAIN: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(
@@ -98,9 +98,7 @@ impl Controller for CertificateController {
         } else if approve::is_undecided(&request) && self.selection.has("certificatesigningrequest-approving")
         {
             let Some(message) = self.approval(&request).await? else {
-                let checked_again =
-                    Some(CHECK_AGAIN).filter(|_| signer(&request) == Some(Signer::NodeServing));
-                return Ok(left.into_iter().chain(checked_again).min());
+                return Ok(left.into_iter().chain(next_check(signer(&request))).min());
             };
             let approved = approve::approved(&request, message);
             let parameters = PostParams::default();
@@ -136,6 +134,10 @@ impl CertificateController {
             }
         }
     }
+}
+
+fn next_check(signer: Option<Signer>) -> Option<Duration> {
+    matches!(signer, Some(Signer::NodeServing | Signer::NodeClient)).then_some(CHECK_AGAIN)
 }
 
 fn time_until(at: Timestamp, now: Timestamp) -> Duration {
@@ -183,4 +185,17 @@ fn add_condition(request: &mut CertificateSigningRequest, kind: &str, reason: &s
             last_update_time: None,
         },
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_lacks_the_permission_is_checked_again() {
+        assert_eq!(
+            [Some(Signer::NodeClient), Some(Signer::Client), None].map(next_check),
+            [Some(CHECK_AGAIN), None, None]
+        );
+    }
 }

@@ -95,14 +95,18 @@ fn set_entry_group(entry: &Entry<'_>, group: u32) -> io::Result<()> {
         _ => FILES,
     };
     let mode = entry.stat.st_mode & 0o7777;
-    if mode & wanted == wanted {
+    // A change of the group clears setuid and setgid.
+    let has_lost_bits = entry.stat.st_gid != group && mode & (libc::S_ISUID | libc::S_ISGID) != 0;
+    if mode & wanted == wanted && !has_lost_bits {
         return Ok(());
     }
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Some(file) = if_exists(rustix::fs::openat(entry.dir, entry.name, flags, Mode::empty()))? else {
         return Ok(());
     };
-    if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode) == FileType::Symlink {
+    // A file that has replaced this one must not get its mode.
+    let opened = rustix::fs::fstat(&file)?;
+    if opened.st_ino != entry.stat.st_ino || FileType::from_raw_mode(opened.st_mode) == FileType::Symlink {
         return Ok(());
     }
     // The only way to change the mode of exactly the file that was opened.
@@ -158,5 +162,17 @@ mod tests {
         let result = set_group(&serde_json::from_value(pod).unwrap(), dir.path());
         unmount_below(dir.path()).unwrap();
         result.unwrap();
+    }
+
+    #[test]
+    fn programs_keep_setuid_and_setgid() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("program");
+        fs::write(&file, "").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o6770)).unwrap();
+        let pod = json!({"spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
+        set_group(&serde_json::from_value(pod).unwrap(), dir.path()).unwrap();
+        let found = fs::metadata(file).unwrap();
+        assert_eq!((found.gid(), found.mode() & 0o7777), (7, 0o6770));
     }
 }

@@ -126,7 +126,13 @@ async fn copy_output<R: AsyncRead + Unpin>(
 ) {
     let Some(mut reader) = reader else { return };
     let mut block = vec![0u8; BLOCK];
-    while let Some(read) = ended.run_until_cancelled(reader.read(&mut block)).await {
+    loop {
+        let read = tokio::select! {
+            biased;
+            () = ended.cancelled() => break,
+            () = out.closed() => return,
+            read = reader.read(&mut block) => read,
+        };
         let Ok(count @ 1..) = read else { return };
         if out.send(wrap(Bytes::copy_from_slice(&block[..count]))).await.is_err() {
             return;
@@ -205,5 +211,14 @@ mod tests {
         still_open.write_all(&vec![0; 8 * BLOCK]).await.unwrap();
         assert_eq!(received_slowly(output).await, 8 * BLOCK);
         assert_eq!(received_slowly(tokio::io::repeat(0)).await, MAX_BUFFERED);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_stream_is_released_when_its_client_leaves() {
+        let (_still_open, output) = tokio::io::duplex(1);
+        let (out, _) = mpsc::channel(1);
+        timeout(DRAIN, copy_output(Some(output), out, Output::Stdout, CancellationToken::new()))
+            .await
+            .unwrap();
     }
 }

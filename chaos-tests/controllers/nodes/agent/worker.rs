@@ -164,5 +164,6 @@ fn killed(attempt: u32) -> Terminated {
         message: String::new(),
         started_at: now,
         finished_at: now,
+        user: None,
     }
 }

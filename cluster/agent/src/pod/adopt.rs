@@ -151,6 +151,7 @@ fn restore_status(c: &mut ContainerState, known: &ContainerStatus, now: Timestam
             message: t.message.clone().unwrap_or_default(),
             started_at: t.started_at.as_ref().map(|t| t.0),
             finished_at: t.finished_at.as_ref().map(|t| t.0),
+            user: None,
         })
     };
     let last = ended(&known.last_state);
@@ -173,6 +174,7 @@ fn restore_status(c: &mut ContainerState, known: &ContainerStatus, now: Timestam
         message: "The container could not be located when the pod was terminated".to_owned(),
         started_at: r.started_at.as_ref().map(|t| t.0),
         finished_at: Some(now),
+        user: None,
     });
     if let Some(t) = lost.or_else(|| ended(&known.state)) {
         c.run = Run::Terminated(t);

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::restart;
 use super::spec::Role;
-use super::state::{ContainerState, Instance, PodState, Run, Stage, Terminated, WaitReason};
+use super::state::{ContainerState, PodState, Run, Stage, Terminated, WaitReason};
 
 /// Prefix of container ids in the API: the runtime's name.
 pub const ID_PREFIX: &str = "trireme://";
@@ -37,6 +37,10 @@ pub fn generate(pod: &PodState, c: &ContainerState) -> ContainerStatus {
     let allocated = c.spec.resources.clone().unwrap_or_default();
     // A container that was never created has no resources in its status.
     let created = c.created || c.run.is_active();
+    let newest_user = match c.run.instance() {
+        Some(instance) => instance.user.as_ref(),
+        None => shown.state.or(shown.last).and_then(|ended| ended.user.as_ref()),
+    };
     ContainerStatus {
         name: c.name().to_owned(),
         image: c.spec.image.clone().unwrap_or_default(),
@@ -53,19 +57,19 @@ pub fn generate(pod: &PodState, c: &ContainerState) -> ContainerStatus {
         allocated_resources: allocated.requests.clone().filter(|r| created && !r.is_empty()),
         resources: created.then(|| if c.run.instance().is_some() { c.enacted.clone() } else { allocated }),
         volume_mounts: mounts(c),
-        user: c.run.instance().and_then(user),
+        user: newest_user.map(user),
         ..ContainerStatus::default()
     }
 }
 
-fn user(instance: &Instance) -> Option<ContainerUser> {
-    let runtime::ContainerUser { uid, gid, groups } = instance.user.as_ref()?;
+fn user(of_process: &runtime::ContainerUser) -> ContainerUser {
+    let runtime::ContainerUser { uid, gid, groups } = of_process;
     let linux = LinuxContainerUser {
         uid: i64::from(*uid),
         gid: i64::from(*gid),
         supplemental_groups: Some(groups.iter().copied().map(i64::from).collect()),
     };
-    Some(ContainerUser { linux: Some(linux) })
+    ContainerUser { linux: Some(linux) }
 }
 
 /// Ended instances to report as `state` and `lastState`.

@@ -401,6 +401,7 @@ fn lost(instance: Instance, now: Timestamp) -> Terminated {
         message: "The container could not be located when the pod was terminated".to_owned(),
         started_at: Some(instance.started_at),
         finished_at: Some(now),
+        user: instance.user,
     }
 }
 

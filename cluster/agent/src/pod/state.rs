@@ -221,6 +221,8 @@ pub struct Terminated {
     pub message: String,
     pub started_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
+    /// User of its first process, if the runtime still has the container.
+    pub user: Option<ContainerUser>,
 }
 
 impl Run {

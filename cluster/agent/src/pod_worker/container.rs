@@ -233,5 +233,6 @@ fn not_started(id: &str, error: &RuntimeError) -> Terminated {
         message: error.to_string(),
         started_at: Some(Timestamp::UNIX_EPOCH),
         finished_at: Some(Timestamp::now()),
+        user: None,
     }
 }

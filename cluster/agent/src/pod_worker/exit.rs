@@ -38,6 +38,7 @@ pub async fn collect(
         message: "The container could not be located when the pod was terminated".to_owned(),
         started_at: None,
         finished_at: Some(Timestamp::now()),
+        user: None,
     };
     let Some(status) = runtime.container(id) else { return lost };
     let layout = layout.clone();
@@ -69,6 +70,7 @@ fn terminated(layout: &Layout, container: Option<&Container>, status: &Container
         message,
         started_at: status.started_at,
         finished_at: status.finished_at,
+        user: status.user.clone(),
     }
 }
 

@@ -50,6 +50,7 @@ fn ended(id: &str, exit_code: i32, t: i64) -> Terminated {
         message: String::new(),
         started_at: Some(at(t)),
         finished_at: Some(at(t)),
+        user: None,
     }
 }
 

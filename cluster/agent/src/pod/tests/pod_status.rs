@@ -94,3 +94,12 @@ fn a_container_that_is_being_created_has_the_status_of_a_kubelet() {
     assert_eq!(status.image_id, "");
     assert_eq!(status.volume_mounts.unwrap()[0].recursive_read_only.as_deref(), Some("Enabled"));
 }
+
+#[test]
+fn an_ended_container_keeps_its_user() {
+    let mut w = TestPod::new(one("Never"));
+    let user = Some(runtime::ContainerUser { uid: 7, ..Default::default() });
+    w.input(Input::Exited(Terminated { user, ..ended("a0", 0, 0) }));
+    let status = w.status().container_statuses.unwrap().remove(0);
+    assert_eq!(status.user.unwrap().linux.unwrap().uid, 7);
+}

@@ -46,9 +46,12 @@ pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Po
         }
         ref all => all.first().map_or("", |(_, document)| *document),
     };
-    let decoded =
-        api::codec::decode(document.as_bytes(), "application/yaml", resource, FieldValidation::Ignore)?;
-    let mut object = decoded.object;
+    let decode = |text: &str| {
+        api::codec::decode(text.as_bytes(), "application/yaml", resource, FieldValidation::Ignore)
+            .map_err(ManifestError::from)
+    };
+    let repaired = || decode(&base::config_file::to_strict_yaml(document)?).ok();
+    let mut object = decode(document).or_else(|error| repaired().ok_or(error))?.object;
     let name = object["metadata"]["name"].as_str().filter(|n| !n.is_empty()).ok_or(ManifestError::NoName)?;
     let name = format!("{name}-{}", node.to_lowercase());
     let given = object["metadata"]["uid"].as_str().filter(|uid| !uid.is_empty()).map(str::to_owned);
@@ -190,5 +193,11 @@ mod tests {
             let error = read(&text, "/m/x.yaml").unwrap_err();
             assert!(error.contains(expected), "{text}\n{error}");
         }
+    }
+
+    #[test]
+    fn yaml_that_only_kubectl_accepts_gives_the_same_pod() {
+        let lenient = FILE.replace("{name: web}", "\n  name: 'web'# comment");
+        assert_eq!(read(&lenient, "/m/web.yaml").unwrap(), read(FILE, "/m/web.yaml").unwrap());
     }
 }

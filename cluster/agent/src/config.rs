@@ -62,6 +62,8 @@ pub struct AgentConfig {
     pub reserved_cpu_millis: u64,
     pub reserved_memory_bytes: u64,
     pub reserved_disk_bytes: u64,
+    /// The runtime's exceptions from limits, for `/configz`.
+    pub enforcement: runtime::Enforcement,
     /// Eviction thresholds and related settings.
     pub eviction: Eviction,
     /// Directories of CDI specifications; later ones override earlier ones.

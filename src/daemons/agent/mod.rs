@@ -299,6 +299,7 @@ fn agent_config(
         cloud: agent::CloudProvider::default(),
         max_pods: settings.max_pods,
         pod_max_pids: None,
+        enforcement: settings.machine.enforcement(),
         reserved_cpu_millis: 0,
         reserved_memory_bytes: 0,
         reserved_disk_bytes: 0,

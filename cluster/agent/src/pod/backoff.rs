@@ -5,8 +5,10 @@ use std::time::Duration;
 use base::Backoff;
 use jiff::{SignedDuration, Timestamp};
 
+/// Longest delay, unless the node sets a shorter one.
+pub const MAX_DELAY_S: u32 = 300;
 /// The kubelet's delays. They appear in the status of pods.
-const BACKOFF: Backoff = Backoff::exact(Duration::from_secs(10), Duration::from_secs(300));
+const BACKOFF: Backoff = Backoff::exact(Duration::from_secs(10), Duration::from_secs(MAX_DELAY_S as u64));
 /// Time without an attempt after which earlier ones no longer count.
 const QUIET_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 

@@ -4,6 +4,7 @@ use network::DnsSettings;
 use serde_json::{Value, json};
 
 use crate::config::AgentConfig;
+use crate::pod::backoff::{MAX_DELAY_S, go_seconds};
 use crate::pressure::Amount;
 
 /// The agent's settings, under the kubelet's names.
@@ -19,6 +20,7 @@ pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {
     };
     let reserved = json!({"cpu": format!("{}m", cfg.reserved_cpu_millis),
         "memory": cfg.reserved_memory_bytes.to_string(), "ephemeral-storage": cfg.reserved_disk_bytes.to_string()});
+    let restart_delay = go_seconds(cfg.timings.max_restart_delay_s.unwrap_or(MAX_DELAY_S));
     json!({"kubeletconfig": {
         "kind": "KubeletConfiguration", "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "address": cfg.listen.ip(), "port": cfg.listen.port(), "enableServer": true, "enableDebuggingHandlers": true,
@@ -29,6 +31,10 @@ pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {
         "providerID": cfg.cloud.provider_id.as_deref().unwrap_or_default(),
         "maxPods": cfg.max_pods, "cgroupDriver": "cgroupfs", "failSwapOn": false,
         "podPidsLimit": cfg.pod_max_pids.map_or(json!(-1), Value::from),
+        "serializeImagePulls": cfg.images.max_parallel_pulls == Some(1),
+        "maxParallelImagePulls": cfg.images.max_parallel_pulls,
+        "crashLoopBackOff": {"maxContainerRestartPeriod": restart_delay},
+        "cpuCFSQuota": !cfg.enforcement.no_cpu_quota, "singleProcessOOMKill": cfg.enforcement.single_process_oom_kill,
         "staticPodPath": cfg.static_pod_dir, "podLogsDir": cfg.log_dir,
         "containerLogMaxSize": cfg.log_limits.max_bytes.to_string(),
         "containerLogMaxFiles": cfg.log_limits.max_files,

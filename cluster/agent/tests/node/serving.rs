@@ -179,7 +179,10 @@ async fn numbers(node: &Node) {
     let names: Vec<&Value> =
         running["items"].as_array().unwrap().iter().map(|p| &p["metadata"]["name"]).collect();
     assert!(names.contains(&&json!("p")), "{names:?}");
-    assert!(get(node, "/configz", true).await.1.contains("\"maxPods\":110"));
+    let config = get(node, "/configz", true).await.1;
+    for setting in [r#""maxPods":110"#, r#""cpuCFSQuota":true"#, r#""maxContainerRestartPeriod":"5m0s""#] {
+        assert!(config.contains(setting), "{config}");
+    }
     assert_eq!(get(node, "/metrics/nothing", true).await.0, 404);
 }
 

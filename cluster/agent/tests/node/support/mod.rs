@@ -187,6 +187,7 @@ impl Node {
             cloud: Default::default(),
             max_pods: 110,
             pod_max_pids: None,
+            enforcement: runtime::Enforcement::default(),
             reserved_cpu_millis: 0,
             reserved_memory_bytes: 0,
             reserved_disk_bytes: 0,

@@ -49,7 +49,9 @@ fn only_comments_may_be_in_another_encoding() {
     let sample = |bytes: &[u8]| read::<Sample>(&decode(bytes.to_vec()).unwrap());
     let mixed = sample(b"\xef\xbb\xbf# B\xfcro\rschedule: \xc3\xbc # \xc2\x93\x90\xdd\x92\xe8\r\n");
     assert_eq!(mixed.unwrap().schedule, "ü");
-    assert!(sample(b"schedule: 'a #\xfc'").unwrap_err().reason.starts_with("invalid UTF-8"));
+    for value in [&b"a: 'b #\xfc'"[..], b"a: 1\n---\nb: |\n  # \xfc\n", b"{\"a\": \"b #\xfc\"}"] {
+        assert!(decode(value.to_vec()).unwrap_err().to_string().contains("invalid UTF-8"), "{value:?}");
+    }
 }
 
 #[test]

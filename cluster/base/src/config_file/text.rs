@@ -2,6 +2,8 @@
 
 use std::io;
 
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
 use super::Unusable;
 
 /// Returns the text of a file, as [`normalize`] does. Use it as `fs::read(path).and_then(decode)`.
@@ -9,13 +11,14 @@ use super::Unusable;
 /// # Errors
 /// The file is neither UTF-16 nor, apart from its comments, UTF-8. The message has the line.
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid = |valid: &str, encoding: &str| {
-        let line = normalize(valid).matches('\n').count() + 1;
+    let invalid_at = |line: usize, encoding: &str| {
         io::Error::new(
             io::ErrorKind::InvalidData,
             format!("line {line}: invalid {encoding}: save the file as UTF-8"),
         )
     };
+    let invalid =
+        |valid: &str, encoding: &str| invalid_at(normalize(valid).matches('\n').count() + 1, encoding);
     // Without a byte order mark, the first character shows the order: it is ASCII in all our formats.
     let unit: fn([u8; 2]) -> u16 = match bytes[..] {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err(invalid("", "UTF-16")),
@@ -27,7 +30,12 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
                 let line = decode_line(line).ok_or_else(|| invalid(&text, "UTF-8"))?;
                 text.push_str(&line);
             }
-            return Ok(normalize(&text));
+            let has_replacements = text.as_bytes() != bytes;
+            let text = normalize(&text);
+            return match has_replacements.then(|| line_of_damaged_value(&text)).flatten() {
+                Some(line) => Err(invalid_at(line, "UTF-8")),
+                None => Ok(text),
+            };
         }
     };
     let (units, rest) = bytes.as_chunks();
@@ -48,6 +56,18 @@ fn decode_line(line: &[u8]) -> Option<String> {
     let code = before_signs.find(|code| code.is_empty() || code.ends_with([' ', '\t', '\u{feff}']))?;
     let letter = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { char::REPLACEMENT_CHARACTER };
     Some(code.chars().chain(line[code.len()..].iter().map(letter)).collect())
+}
+
+/// Finds a quoted or block value of YAML or JSON in which [`decode_line`] has taken a `#` for the start of a comment.
+fn line_of_damaged_value(text: &str) -> Option<usize> {
+    documents(text).into_iter().find_map(|(first_line, document)| {
+        let strict = super::to_strict_yaml(document);
+        let mut events = Parser::new_from_str(strict.as_deref().unwrap_or(document)).map_while(Result::ok);
+        let (_, span) = events.find(|(event, _)| {
+            matches!(event, Event::Scalar(value, style, ..) if *style != ScalarStyle::Plain && value.contains(char::REPLACEMENT_CHARACTER))
+        })?;
+        Some(first_line + span.start.line() - 1)
+    })
 }
 
 /// Returns the error for the first no-break space outside of a comment. Text from web pages has such spaces, and parsers

@@ -114,12 +114,6 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Builder<I> {
                 Event::MappingStart(_, anchor, _) => {
                     (line, anchor, Content::Map(entries(self.children(depth)?)?))
                 }
-                // The decoder takes a `#` between quotation marks for the start of a comment.
-                Event::Scalar(text, ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted, ..)
-                    if text.contains('#') && text.contains(char::REPLACEMENT_CHARACTER) =>
-                {
-                    return Err(Unusable::at(line, "invalid UTF-8: save the file as UTF-8"));
-                }
                 Event::Scalar(text, style, anchor, tag) => {
                     self.size.bytes += text.len();
                     let is_plain = style == ScalarStyle::Plain

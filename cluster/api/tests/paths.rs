@@ -49,15 +49,47 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("local/chaos/probes.rs", &["spec.parentRefs"]),
     ("proxy_wait/gateways.rs", &["spec.from"]),
     // Status, and the metadata of lists.
-    ("undo/src/restore.rs", &["details.causes", "details.name", "field"]),
     ("why/src/reader.rs", &["metadata.continue"]),
-    // Entries of the history.
-    ("registry/src/history/mod.rs", &["after", "before", "contents", "unreadable"]),
-    ("undo/src/lib.rs", &["after.apiVersion", "contents", "unreadable", "withheld"]),
-    ("history/list.rs", &["client"]),
+    // VolumeSnapshots.
+    ("undo/src/restore/prepare.rs", &["status.boundVolumeSnapshotContentName"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),
 ];
+
+/// Parts of the paths of the files that read or write the history and the state of kept data.
+const HISTORY_FILES: [&str; 3] = ["/history", "apiserver/src/views/", "undo/src/"];
+/// Members of those documents. Below `before` and `after`, they have objects.
+const HISTORY_MEMBERS: &[&str] = &[
+    "after",
+    "before",
+    "client",
+    "contents",
+    "contents.persistentvolumeclaims",
+    "copyProblem",
+    "earlierNamespace",
+    "erased",
+    "expires",
+    "gapAfter",
+    "inPlace",
+    "incomplete",
+    "keepsData",
+    "keptAfterDeletion",
+    "managers",
+    "namespaceUid",
+    "reach.since",
+    "reach.trimmed",
+    "remaining",
+    "replaced",
+    "trimmed",
+    "unreadable",
+    "withheld",
+];
+
+fn is_of_history(file: &str, path: &str) -> bool {
+    let in_object = path.strip_prefix("before.").or(path.strip_prefix("after."));
+    HISTORY_FILES.iter().any(|part| file.contains(part))
+        && (HISTORY_MEMBERS.contains(&path) || in_object.is_some_and(exists))
+}
 
 struct Schemas {
     kinds: Vec<Arc<Schema>>,
@@ -145,7 +177,9 @@ fn string_paths_exist_in_the_schemas() {
             "{file} has an unused exception"
         );
         checked += paths.len();
-        let wrong = paths.iter().filter(|path| !exists(path) && !allowed.contains(&path.as_str()));
+        let wrong = paths
+            .iter()
+            .filter(|path| !exists(path) && !is_of_history(file, path) && !allowed.contains(&path.as_str()));
         unknown.extend(wrong.map(|path| format!("{file}: {path}")));
     }
     assert!(checked > 1500, "only {checked} paths were found");

@@ -19,6 +19,7 @@ const RENAMES: &[(&str, &str)] = &[
     ("cluster/agent/src/volumes/by_claim.rs", "hides a symbolic link"),
     ("cluster/agent/src/volumes/empty_dir.rs", "publishes a directory"),
     ("cluster/agent/src/volumes/kept.rs", "moves the data of volumes"),
+    ("cluster/agent/src/volumes/kept_copy.rs", "publishes a directory"),
     ("cluster/agent/src/volumes/local.rs", "moves the data of volumes"),
     ("cluster/agent/src/volumes/removal.rs", "moves files to lost+found"),
     ("cluster/apiserver/src/audit/file.rs", "rotates a log"),

@@ -32,7 +32,7 @@
 //! | `volumes`, `container_spec`, `network_files` | volumes, container configuration, `/etc/hosts` and such |
 //! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
-//! | `env`, `env_files`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
+//! | `env`, `env_files`, `downward_text`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
 //! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
 //! | `metrics`, `events` | `kubelet_*` metrics, events |
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
@@ -51,6 +51,7 @@ mod cri;
 mod devices;
 mod directories;
 mod disk_usage;
+mod downward_text;
 mod env;
 mod env_files;
 mod events;

@@ -247,11 +247,22 @@ impl History {
             value = to_vec(&contents);
         }
         let key = new_key(object, verb, Timestamp::now().saturating_add(ttl).unwrap_or(Timestamp::MAX));
-        self.count_bytes((key.len() + value.len() + trim::ENTRY_OVERHEAD) as u64);
         Put { key, value: value.into(), ttl: Some(ttl), ..Put::default() }
     }
 
-    fn count_bytes(&self, bytes: u64) {
+    /// Returns the size of the entries in a transaction.
+    pub(crate) fn bytes_in(txn: &Txn) -> u64 {
+        let size = |op: &Op| match op {
+            Op::Put(put) if put.key.starts_with(PREFIX) => {
+                put.key.len() + put.value.len() + trim::ENTRY_OVERHEAD
+            }
+            _ => 0,
+        };
+        txn.ops.iter().map(size).sum::<usize>() as u64
+    }
+
+    /// Counts entries after their commit. An earlier trim would not see them.
+    pub(crate) fn count_bytes(&self, bytes: u64) {
         if self.new_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limits.max_bytes / TRIM_DIVISOR {
             self.trim_due.notify_one();
         }

@@ -205,6 +205,7 @@ async fn propose(
     let mut ops = vec![op];
     ops.extend(additions.ops);
     let mut txn = Txn { guards, ops };
+    let entry_bytes = History::bytes_in(&txn);
     let outcome = loop {
         let fallback = History::fallback(&txn);
         let outcome = writer.propose(txn, priority).await;
@@ -214,6 +215,9 @@ async fn propose(
             _ => break outcome,
         }
     };
+    if entry_bytes > 0 {
+        writer.history.count_bytes(entry_bytes);
+    }
     outcome.map_err(|error| match error {
         WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
         WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),

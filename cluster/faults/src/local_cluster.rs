@@ -180,8 +180,18 @@ impl LocalCluster {
                 .envs([("NO_PROXY", ""), ("no_proxy", "")]),
         };
         command.envs(program.environment).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // SAFETY: one system call, which is safe between fork and exec.
-        unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+        // Pods with the host's network share the UTS namespace of their node, which must not be that of this machine.
+        let hostname = (!is_server(host)).then(|| host.to_owned());
+        // SAFETY: these system calls are safe between fork and exec, where the process has one thread.
+        unsafe {
+            command.pre_exec(move || {
+                if let Some(hostname) = &hostname {
+                    rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWUTS)?;
+                    rustix::system::sethostname(hostname.as_bytes())?;
+                }
+                Ok(rustix::process::setsid().map(drop)?)
+            })
+        };
         let mut child = command.spawn().with_context(|| format!("start {host}"))?;
         let process = Process::of(child.id() as i32).with_context(|| format!("{host} has exited at once"))?;
         std::thread::spawn(move || child.wait());

@@ -28,6 +28,8 @@ pub struct SandboxEntry {
     pub guard_start: tokio::sync::Mutex<()>,
     /// Commands of `exec` whose caller has left.
     pub abandoned: Abandoned,
+    /// Locked while the cgroup is destroyed. Afterwards its path may belong to the next sandbox of the pod.
+    pub is_cgroup_destroyed: Mutex<bool>,
 }
 
 /// Cached state of a sandbox.
@@ -72,6 +74,7 @@ impl SandboxEntry {
     pub fn open(path: PathBuf, spec: ShimSpec) -> io::Result<SandboxEntry> {
         let dir = std::fs::File::open(&path)?.into();
         Ok(SandboxEntry {
+            is_cgroup_destroyed: Mutex::new(false),
             abandoned: Abandoned::default(),
             spec,
             path,

@@ -146,6 +146,16 @@ impl SandboxTable {
         });
     }
 
+    /// Destroys the cgroup of a sandbox once, or waits for the call that does. Blocking.
+    pub fn destroy_cgroup(&self, entry: &SandboxEntry) -> std::io::Result<()> {
+        let mut is_destroyed = entry.is_cgroup_destroyed.lock();
+        if !*is_destroyed {
+            Group::new(&self.layout, entry.cgroup()).destroy(KILL_TIMEOUT)?;
+            *is_destroyed = true;
+        }
+        Ok(())
+    }
+
     /// Handles the exit of a shim: its containers have exited, too, and their remains are removed.
     pub async fn handle_shim_exit(self: &Arc<Self>, entry: &Arc<SandboxEntry>) {
         let (exited, expected) = {
@@ -167,7 +177,7 @@ impl SandboxTable {
         let table = self.clone();
         let sandbox = entry.clone();
         let cleanup = tokio::task::spawn_blocking(move || {
-            let killed = Group::new(&table.layout, sandbox.cgroup()).destroy(KILL_TIMEOUT);
+            let killed = table.destroy_cgroup(&sandbox);
             if sandbox.path.exists() { killed.and(sandbox.save()) } else { killed }
         });
         match cleanup.await {

@@ -135,6 +135,12 @@ impl Runtime {
     pub async fn remove_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
         let Ok(entry) = self.sandboxes.get(id) else { return Ok(()) };
         self.stop_sandbox(id).await?;
+        // The cleanup after the exit of the shim may still be running, and must not reach the next sandbox.
+        let (table, sandbox) = (self.sandboxes.clone(), entry.clone());
+        let destroyed = tokio::task::spawn_blocking(move || table.destroy_cgroup(&sandbox)).await;
+        if let Err(error) = destroyed.map_err(|e| RuntimeError::SandboxSetup(e.to_string()))? {
+            tracing::warn!(sandbox = id, %error, "cgroup of the sandbox not removed");
+        }
         let containers: Vec<String> = entry.state.lock().containers.keys().cloned().collect();
         for container in &containers {
             self.trash.add(&self.container_dir(container))?;

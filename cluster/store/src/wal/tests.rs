@@ -132,7 +132,7 @@ async fn the_committed_index_is_written_with_the_next_entries() {
     assert_eq!(all(&mut copied).await.len(), 2);
 }
 
-/// The inodes of the segments.
+/// Returns the inodes of the segments. The writer must be idle: it removes files after `purge` has returned.
 fn inodes(dir: &Path) -> std::collections::BTreeSet<u64> {
     use std::os::unix::fs::MetadataExt;
     let files = std::fs::read_dir(dir).expect("a directory").map(|file| file.expect("a file"));
@@ -156,11 +156,10 @@ async fn files_of_purged_segments_are_recycled() {
     let reused = async {
         for index in 60.. {
             append(&mut wal, vec![entry(1, index, 200)]).await.expect("written");
-            let now = inodes(dir.path());
             let last = wal.index.lock().current;
             let path = dir.path().join(format!("{last:016}.wal"));
             let inode = std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(path).expect("file metadata"));
-            if last > 5 && old.contains(&inode) && now.contains(&inode) && index > 100 {
+            if last > 5 && old.contains(&inode) && index > 100 {
                 return;
             }
         }

@@ -66,6 +66,7 @@ pub async fn run(args: Args) -> Result<()> {
     let config = StoreConfig {
         release: env!("CARGO_PKG_VERSION").to_owned(),
         id: args.id,
+        is_passive: false,
         data_dir: args.data,
         peer_listen: args.peer,
         peer_advertise: args.peer.to_string(),

@@ -2,6 +2,7 @@
 //!
 //! - `cluster/`: local clusters, their features, and faults
 //! - `restore/`: backups of a deleted cluster
+//! - `passive.rs`: two active servers and a passive one
 //! - `envtest.rs`: single servers without root: for envtest, and with the options that it uses
 //! - `simulators.rs`: a short run of each simulator
 //! - `install/`: release files on Debian machines with systemd
@@ -14,6 +15,7 @@ mod cluster;
 mod envtest;
 mod install;
 mod machine;
+mod passive;
 mod restore;
 mod simulators;
 mod steps;
@@ -38,6 +40,7 @@ fn main() -> std::process::ExitCode {
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     let mut tests = cluster::tests();
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));
+    tests.push(steps::test("passive::either_active_server_may_be_killed", passive::run));
     tests.extend(envtest::tests());
     tests.extend(simulators::tests());
     tests.extend(install::tests());

@@ -142,6 +142,7 @@ impl SimCluster {
         StoreConfig {
             id: member,
             release: self.release_of(member).to_owned(),
+            is_passive: false,
             data_dir: PathBuf::from(DATA_DIR),
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 1)),
             peer_advertise: addr_of(member),

@@ -2,7 +2,7 @@
 
 mod objects;
 mod s3;
-mod server;
+pub mod server;
 
 use std::collections::BTreeMap;
 use std::path::Path;

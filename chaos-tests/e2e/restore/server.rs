@@ -11,6 +11,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Files and addresses of a running or stopped server.
 pub struct Host {
+    pub name: &'static str,
     pub dir: PathBuf,
     api: u16,
     peer: u16,
@@ -22,11 +23,28 @@ pub struct Server(Child);
 
 impl Host {
     pub fn new(dir: &Path, environment: Vec<(&'static str, String)>) -> Host {
-        Host { dir: dir.to_owned(), api: free_address().port(), peer: free_address().port(), environment }
+        Host {
+            name: "s1",
+            dir: dir.to_owned(),
+            api: free_address().port(),
+            peer: free_address().port(),
+            environment,
+        }
     }
 
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
+    }
+
+    pub fn url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.api)
+    }
+
+    /// Runs a command with the data directory of the server. Returns its standard output, or its error message.
+    pub fn command(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let output = self.program().args(arguments).arg("--data-dir").arg(self.data_dir()).output()?;
+        anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
     }
 
     fn program(&self) -> Command {
@@ -57,7 +75,7 @@ impl Host {
         let notify = UnixDatagram::bind(&path).expect("a socket");
         notify.set_read_timeout(Some(START_TIMEOUT)).expect("a timeout");
         let mut command = self.program();
-        command.args(["server", "--name", "s1", "--advertise-address", "127.0.0.1"]);
+        command.args(["server", "--name", self.name, "--advertise-address", "127.0.0.1"]);
         command.args(["--listen", &format!("127.0.0.1:{}", self.api)]);
         command.args(["--peer-listen", &format!("127.0.0.1:{}", self.peer)]);
         command.arg("--data-dir").arg(self.data_dir()).args(options).env("NOTIFY_SOCKET", &path);

@@ -8,7 +8,7 @@ import {notice, poll, update} from './poll.js';
 import {count, plural, timeAndAge} from './units.js';
 
 /**
- * @typedef {{id: number, addr: string, voter: boolean, leader: boolean, behind: number | null, silentMs: number | null, release: string | null}} Member
+ * @typedef {{id: number, addr: string, voter: boolean, passive?: boolean, leader: boolean, behind: number | null, silentMs: number | null, release: string | null}} Member
  * @typedef {{id: number, leader: number | null, term: number, problem: string | null, members: Member[],
  *   clusterVersion: string, revision: number, bytes: number, objects: number}} Store
  * @typedef {{name: string, address: string, disk?: {freeBytes: number, totalBytes: number} | null}} Server
@@ -59,7 +59,7 @@ export function verdict(store, nameOf) {
 function serverCells(member, store, name, server) {
   const {behind, silentMs, release} = member;
   const [disk, isLost] = [server?.disk, isSilent(member, store)];
-  const role = member.leader ? h('strong', null, 'leader') : member.voter ? 'follower' : 'learner';
+  const role = member.leader ? h('strong', null, 'leader') : !member.voter ? 'learner' : member.passive ? 'passive' : 'follower';
   const contact = isLost ? h('span.bad', null, silentMs ? `silent for ${count(Math.round(silentMs / 1000))} s` : 'no response') :
     !store.problem || member.id === store.id ? h('span.good', null, 'responds') : h('span.muted', null, 'unknown');
   return [name, role, contact, behind === null || store.problem ? '–' : `${count(behind)} ${behind === 1 ? 'entry' : 'entries'}`,

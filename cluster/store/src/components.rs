@@ -135,7 +135,7 @@ pub(crate) fn start(
     components.start_heartbeats(server.raft_timer.clone(), timer);
     components.start_known_peers(disk.clone());
     components.start_monitors(&server, publisher, disk, timer);
-    components.start_disk_monitors(timer);
+    components.start_transfers(timer);
     components.start_maintenance(clock, snapshots, timer);
     components.start_comparison(core.selected_states);
     (components, server)
@@ -364,8 +364,8 @@ impl Components {
         self.spawn(async move { membership.keep_address_current(&advertise).await });
     }
 
-    /// Starts the tasks that transfer leadership away from a bad disk.
-    fn start_disk_monitors(&self, timer: AlignedTimer) {
+    /// Starts the tasks that transfer leadership away from a bad disk or a passive member.
+    fn start_transfers(&self, timer: AlignedTimer) {
         let slow_disk = SlowDiskMonitor {
             member: self.cfg.id,
             raft: self.raft.clone(),
@@ -382,6 +382,10 @@ impl Components {
             membership: self.membership.clone(),
         };
         self.spawn(low_disk.run(timer));
+        if self.cfg.is_passive {
+            let membership = self.membership.clone();
+            self.spawn(async move { membership.keep_handing_over().await });
+        }
     }
 
     /// Starts the tasks that dispatch events, delete expired objects and compact the log.

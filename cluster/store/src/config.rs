@@ -16,6 +16,8 @@ pub struct StoreConfig {
     /// Release of this program, such as `0.2.0+3f2c1a9`: shown to users, and it limits the [`crate::Version`] of the
     /// cluster.
     pub release: String,
+    /// A passive member votes and stores, but leads only until an active one has its log.
+    pub is_passive: bool,
     /// Directory for the log and the snapshots; created if missing.
     pub data_dir: PathBuf,
     /// Address on which to listen for peers.

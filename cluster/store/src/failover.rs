@@ -114,7 +114,9 @@ impl Failover {
             self.leadership_changed(old, RANK_DELAY * 8).await;
             return;
         }
-        let rank = voters.iter().filter(|id| **id != leader && **id < me).count() as u32;
+        // Passive members come last, so they usually start an election only if no other member has the newest log.
+        let order = |id: MemberId| (self.peers.is_passive(id), id);
+        let rank = voters.iter().filter(|id| **id != leader && order(**id) < order(me)).count() as u32;
         if rank > 0 && self.leadership_changed(old, RANK_DELAY * rank).await {
             return;
         }

@@ -388,7 +388,10 @@ impl LeaderHealth {
         self.has_stepped_down.store(true, Ordering::Relaxed);
         self.lost_quorum.send_replace(true);
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let next = self.voters().into_iter().min_by_key(|id| behind(&metrics, *id).unwrap_or(u64::MAX));
+        let next = self
+            .voters()
+            .into_iter()
+            .min_by_key(|id| (behind(&metrics, *id).unwrap_or(u64::MAX), self.peers.is_passive(*id)));
         if let Some(next) = next
             && let Err(error) = self.raft.trigger().transfer_leader(next).await
         {

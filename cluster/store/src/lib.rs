@@ -57,6 +57,7 @@
 //!   neither reads nor writes. A cluster restored from one continues at a revision higher than any that clients
 //!   can have seen.
 //! - **Slow members** cost themselves, not the cluster: the log is kept for them up to a limit, then they get a snapshot.
+//! - **Passive members** vote and store. One that wins an election transfers its leadership when an active voter has its log.
 //! - **Limits** ([`Limits`]): exceeding one gives an error that names it. At the size limit, writes that grow the
 //!   store are refused, deletes work, and objects with a TTL are removed early.
 //! - **Disk space**: a member whose disk is nearly full compacts its log, and transfers its leadership if a quorum has

@@ -1,6 +1,6 @@
 //! Status and health of a replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -29,6 +29,8 @@ pub struct Status {
     pub revision: Revision,
     /// All members, voters and learners.
     pub members: Vec<Member>,
+    /// Passive members, among this one and those that have been connected to it since its start.
+    pub passive: BTreeSet<MemberId>,
     /// Cluster version.
     pub cluster_version: Version,
     /// Releases of this member and of those that report theirs to it.
@@ -39,6 +41,14 @@ pub struct Status {
     pub objects: u64,
     /// `Ok` if reads and writes can be expected to work, otherwise the reason.
     pub healthy: Result<(), String>,
+}
+
+impl Status {
+    /// Returns whether this member is passive.
+    #[must_use]
+    pub fn is_passive(&self) -> bool {
+        self.passive.contains(&self.id)
+    }
 }
 
 impl Store {
@@ -53,6 +63,8 @@ impl Store {
         let releases =
             members.iter().filter_map(|member| Some((member.id, inner.peers.release_of(member.id)?)));
         let releases = releases.collect();
+        let ids = members.iter().map(|member| member.id).chain([inner.cfg.id]);
+        let passive = ids.filter(|id| inner.peers.is_passive(*id)).collect();
         let healthy = if let Some(stop) = &*inner.stop.borrow() {
             Err(stop.to_string())
         } else if members.is_empty() {
@@ -74,6 +86,7 @@ impl Store {
             last_log: inner.wal.last_index(),
             revision: root.revision,
             members,
+            passive,
             cluster_version: root.cluster_version(),
             releases,
             bytes: root.bytes,

@@ -77,6 +77,8 @@ struct Member {
     addr: String,
     voter: bool,
     leader: bool,
+    #[serde(default)]
+    passive: bool,
     behind: Option<u64>,
     silent_ms: Option<u64>,
     release: Option<String>,
@@ -172,6 +174,9 @@ fn print(common: &Common, list: &Value) -> Result<()> {
 
 fn row(member: &Member) -> [String; 6] {
     let role = match (member.leader, member.voter) {
+        (true, _) if member.passive => "leader,passive",
+        (false, true) if member.passive => "passive",
+        (false, false) if member.passive => "learner,passive",
         (true, _) => "leader",
         (false, true) => "voter",
         (false, false) => "learner",
@@ -197,6 +202,7 @@ mod tests {
             addr: addr.into(),
             voter: true,
             leader: false,
+            passive: false,
             behind: Some(0),
             silent_ms: Some(9),
             release: Some("0.2.0".to_owned()),
@@ -228,6 +234,7 @@ mod tests {
         let healthy = member(7, "a:1");
         let cases = [
             (Member { leader: true, ..healthy.clone() }, ["7", "a:1", "leader", "0", "", "0.2.0"]),
+            (Member { passive: true, ..healthy.clone() }, ["7", "a:1", "passive", "0", "now", "0.2.0"]),
             (healthy.clone(), ["7", "a:1", "voter", "0", "now", "0.2.0"]),
             (
                 Member { voter: false, behind: Some(9), silent_ms: Some(12_345), ..healthy.clone() },

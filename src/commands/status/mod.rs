@@ -91,6 +91,8 @@ struct Member {
     voter: bool,
     #[serde(default)]
     leader: bool,
+    #[serde(default)]
+    passive: bool,
     release: Option<String>,
 }
 
@@ -181,6 +183,9 @@ impl State {
 
 fn role(member: &Member) -> &'static str {
     match (member.leader, member.voter) {
+        (true, _) if member.passive => "leader,passive",
+        (false, true) if member.passive => "passive",
+        (false, false) if member.passive => "learner,passive",
         (true, _) => "leader",
         (false, true) => "follower",
         (false, false) => "learner",

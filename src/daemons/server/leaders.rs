@@ -17,7 +17,8 @@ pub(super) fn lost_leaders(
             if let Some(old) = last.filter(|old| now.leader.is_some_and(|new| new != *old)) {
                 sender.send_replace(old.to_string());
             }
-            last = now.leader.or(last);
+            // A passive member holds no leases. Its short term must not replace the report of the leader that failed.
+last = now.leader.filter(|id| !store.status().passive.contains(id)).or(last);
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
                 follower = store.next_disconnected(), if now.is_self => drop(sender.send_replace(follower.to_string())),

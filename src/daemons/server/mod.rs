@@ -115,8 +115,8 @@ async fn serve(
     stop: &CancellationToken,
     check: OptionsCheck<'_>,
 ) -> Result<()> {
-    let mut virtual_ip =
-        OptionFuture::from(settings.virtual_ip.map(virtual_ip::Holder::open)).await.transpose()?;
+    let address = settings.virtual_ip.filter(|_| !settings.passive);
+    let mut virtual_ip = OptionFuture::from(address.map(virtual_ip::Holder::open)).await.transpose()?;
     crate::support::private_files::create_dir(&settings.data_dir)?;
     let mut member = member::load(&settings.data_dir)?;
     if settings.join.is_empty() && !member.joined && settings.standalone.is_none() {
@@ -312,17 +312,16 @@ async fn start_api(
 fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
     let Serving { settings, pki, api, .. } = serving;
     let _runtime = serving.controllers.enter();
-    let mut tasks = run_controllers(serving, stop);
+    let mut tasks = if settings.passive { Vec::new() } else { run_controllers(serving, stop) };
     match &settings.standalone {
         None => {
             let path = settings.data_dir.join(KUBECONFIG_FILE);
             let kubeconfig =
                 admin_kubeconfig::keep(path, settings.public_url(), (*pki).clone(), stop.clone());
-            tasks.extend([
-                kubeconfig.boxed(),
-                run_backups(serving, stop),
-                apply_manifests(serving, stop.clone()).boxed(),
-            ]);
+            tasks.extend([kubeconfig.boxed(), apply_manifests(serving, stop.clone()).boxed()]);
+            if !settings.passive {
+                tasks.push(run_backups(serving, stop));
+            }
         }
         Some(standalone) => tasks.extend(standalone.simulated_nodes.map(|count| {
             let client =

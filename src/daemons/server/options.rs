@@ -52,6 +52,11 @@ pub struct Options {
     #[arg(long, help_heading = STORE)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) learner: bool,
+    /// Vote and store, but leave leadership, the virtual IP, controllers, backups and clients to the other servers: for a
+    /// small third machine. It still holds all data and keys. Needs --join.
+    #[arg(long, help_heading = STORE)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) passive: bool,
     /// Join token, needed only for joining. Create one with `trireme admin token create --role server`.
     #[arg(long, help_heading = STORE, value_name = "TOKEN", env = "TRIREME_TOKEN", hide_env_values = true)]
     #[serde(skip_serializing)]

@@ -33,6 +33,7 @@ pub struct Settings {
     pub peer_listen: SocketAddr,
     pub join: Vec<String>,
     pub learner: bool,
+    pub passive: bool,
     pub token: Option<Secret>,
     pub with_agent: bool,
     pub(super) switches: Switches,
@@ -79,6 +80,7 @@ impl Settings {
         let file: Options = config::read(flags.config.as_deref())?;
         let options = set_options(flags, &file)?;
         let identity = Identity::resolve(flags, &file)?;
+        let passive = is_passive(flags, &file)?;
         let switches = Switches::resolve(flags, &file)?;
         let audit = audit::config(flags, &file)?;
         let max_requests = max_requests(flags, &file);
@@ -139,6 +141,7 @@ impl Settings {
             peer_listen: flags.peer_listen.or(file.peer_listen).unwrap_or_else(|| any_address(2380)),
             join: merge(&flags.join, &file.join),
             learner: flags.learner || file.learner,
+            passive,
             token: config::token(token, token_file.as_deref())?,
             tls_san,
             member_record_dir: member_record_dir.unwrap_or(member_record::DEFAULT_DIR.into()),
@@ -163,9 +166,14 @@ impl Settings {
         urls
     }
 
-    /// Returns the URL for kubeconfigs.
+    /// Returns the URL for kubeconfigs. Without a virtual IP, a passive server names another server of `--join`.
     pub fn public_url(&self) -> String {
-        format!("https://{}", self.public_address())
+        let own = self.urls();
+        let other =
+            self.join.iter().map(|url| url.trim_end_matches('/').to_owned()).find(|url| !own.contains(url));
+        other
+            .filter(|_| self.passive && self.virtual_ip.is_none())
+            .unwrap_or_else(|| format!("https://{}", self.public_address()))
     }
 
     /// Returns the address for clients that know only one: the virtual IP, if there is one.
@@ -186,6 +194,16 @@ impl Settings {
 
 fn merge(flags: &[String], file: &[String]) -> Vec<String> {
     if flags.is_empty() { file } else { flags }.to_vec()
+}
+
+fn is_passive(flags: &Options, file: &Options) -> Result<bool> {
+    let is_passive = flags.passive || file.passive;
+    if is_passive && merge(&flags.join, &file.join).is_empty() {
+        anyhow::bail!(
+            "a passive server cannot run a cluster alone: add --join https://SERVER:6443 with an active server, or remove --passive"
+        );
+    }
+    Ok(is_passive)
 }
 
 /// Returns the virtual IP, and the additional names of the serving certificate.
@@ -320,5 +338,17 @@ mod tests {
         ] {
             assert_eq!(node_ports(text).ok(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_passive_server_needs_another_one_and_names_it_in_kubeconfigs() {
+        let mut options =
+            Options { passive: true, advertise_address: "192.0.2.3".parse().ok(), ..Options::default() };
+        let url = |options: &Options| Settings::resolve(options).map(|settings| settings.public_url());
+        assert!(url(&options).unwrap_err().to_string().contains("--join"));
+        options.join = vec!["https://192.0.2.3:6443".into(), "https://192.0.2.1:6443".into()];
+        assert_eq!(url(&options).unwrap(), "https://192.0.2.1:6443");
+        options.virtual_ip = "192.0.2.9".parse().ok();
+        assert_eq!(url(&options).unwrap(), "https://192.0.2.9:6443");
     }
 }

@@ -49,6 +49,7 @@ fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<s
     Ok(store::StoreConfig {
         id,
         release: RELEASE.to_owned(),
+        is_passive: settings.passive,
         data_dir: settings.data_dir.join(STORE_DIR),
         peer_listen: settings.peer_listen,
         peer_advertise: settings.peer_address(),

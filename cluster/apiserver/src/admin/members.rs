@@ -119,13 +119,11 @@ fn member_id(name: &str) -> Result<u64, Status> {
 /// replica's state.
 async fn status_reply(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     let status = store.status();
-    let releases = status.releases;
     let (members, members_error) = match store.members().await {
         Ok(members) => (members, None),
-        Err(error) => (status.members, Some(error.to_string())),
+        Err(error) => (status.members.clone(), Some(error.to_string())),
     };
-    let list: Vec<Value> =
-        members.iter().map(|member| member_json(member, status.leader, releases.get(&member.id))).collect();
+    let list: Vec<Value> = members.iter().map(|member| member_json(member, &status)).collect();
     // A leader remains the leader when all other members have stopped.
     let healthy = status.healthy.and(store.check_contact().map_err(|error| error.to_string()));
     let body = json!({
@@ -136,10 +134,11 @@ async fn status_reply(store: &Store, permitted: &AuthorizedRequest) -> Result<Re
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &body, permitted.request.pretty()))
 }
 
-fn member_json(member: &Member, leader: Option<u64>, release: Option<&String>) -> Value {
+fn member_json(member: &Member, status: &store::Status) -> Value {
     json!({
-        "id": member.id, "addr": member.addr, "voter": member.voter, "leader": leader == Some(member.id),
-        "matched": member.matched, "behind": member.behind, "silentMs": member.silent_ms, "release": release,
+        "id": member.id, "addr": member.addr, "voter": member.voter, "leader": status.leader == Some(member.id),
+        "matched": member.matched, "behind": member.behind, "silentMs": member.silent_ms,
+        "release": status.releases.get(&member.id), "passive": status.passive.contains(&member.id),
     })
 }
 

@@ -29,17 +29,18 @@ struct BackendTask {
     _task: AbortOnDrop,
 }
 
-/// Runs `work` for each backend, on every server or only on the store's leader.
+/// Runs `work` for each backend, on every server or only on the store's leader, unless that is passive.
 pub(super) async fn run<W, F>(aggregator: Arc<Aggregator>, leader_only: bool, work: W)
 where
     W: Fn(Arc<Aggregator>, Arc<Backend>, Arc<Notify>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
     let mut leadership = aggregator.writer.store.leadership();
+    let is_passive = aggregator.writer.store.status().is_passive();
     let mut changes = aggregator.table_changes();
     let mut tasks: BTreeMap<String, BackendTask> = BTreeMap::new();
     loop {
-        let runs_here = leadership.borrow_and_update().is_self || !leader_only;
+        let runs_here = (leadership.borrow_and_update().is_self && !is_passive) || !leader_only;
         changes.borrow_and_update();
         let table = aggregator.table();
         let wanted: BTreeMap<&str, &Arc<Backend>> =

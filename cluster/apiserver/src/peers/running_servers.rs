@@ -1,5 +1,7 @@
 //! Registrations of the running API servers: one key of the store per server, with a TTL.
 
+use std::net::SocketAddr;
+
 use api::json::Value;
 use api::reserved_addresses::ReservedAddresses;
 use registry::storage::View;
@@ -19,12 +21,20 @@ fn name_in(key: &str) -> Option<&str> {
     Some(name.rsplit_once('/').map_or(name, |(name, _)| name))
 }
 
+/// Returns the field of a registration that has the server's address. A passive server has its own field, because servers of
+/// release 0.3 publish every `address` as an endpoint.
+pub(crate) fn address_field(is_passive: bool) -> &'static str {
+    if is_passive { "passiveAddress" } else { "address" }
+}
+
 /// A running server.
 #[derive(Debug, Serialize)]
 pub(crate) struct RunningServer {
     pub name: String,
     /// `HOST:PORT`
     pub address: String,
+    /// A passive server is not an endpoint of the `kubernetes` Service.
+    pub passive: bool,
     /// The machine's ID (machine-id(5)); empty: unknown.
     pub machine: String,
     /// Disk of its data directory; none in earlier releases.
@@ -42,17 +52,31 @@ pub(crate) struct Disk {
     pub total_bytes: u64,
 }
 
-pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer> {
-    view.range(KEY_PREFIX, None).filter_map(|object| {
-        let value: Value = object.parse_value().ok()?;
+impl RunningServer {
+    fn parse(key: &str, value: &Value) -> Option<RunningServer> {
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
+        let passive = !text(address_field(true)).is_empty();
         Some(RunningServer {
-            name: name_in(&object.key)?.to_owned(),
-            address: text("address"),
+            name: name_in(key)?.to_owned(),
+            address: text(address_field(passive)),
+            passive,
             machine: text("machine"),
             disk: api::json::from_value(value["disk"].clone()).ok(),
             reserved: api::json::from_value(value["reserved"].clone()).unwrap_or_default(),
         })
+    }
+
+    /// Returns the address that is published to clients. A server on loopback cannot be reached from other machines.
+    pub(crate) fn endpoint(&self) -> Option<SocketAddr> {
+        let address: SocketAddr = self.address.parse().ok()?;
+        (!self.passive && !address.ip().is_loopback()).then_some(address)
+    }
+}
+
+pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer> {
+    view.range(KEY_PREFIX, None).filter_map(|object| {
+        let value: Value = object.parse_value().ok()?;
+        RunningServer::parse(&object.key, &value)
     })
 }
 
@@ -70,6 +94,19 @@ mod tests {
             ("/core/nodes/s1".to_owned(), None),
         ] {
             assert_eq!(name_in(&key), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_passive_server_runs_but_is_no_endpoint() {
+        let address = "192.0.2.1:6443";
+        for (value, is_endpoint) in [
+            (api::json::json!({"address": address}), true),
+            (api::json::json!({"passiveAddress": address}), false),
+        ] {
+            let server = RunningServer::parse(&key_of("s1", 1), &value).unwrap();
+            assert_eq!(server.address, address);
+            assert_eq!(server.endpoint().is_some(), is_endpoint);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! addresses are reserved.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,9 @@ use parking_lot::Mutex;
 use store::{AlignedTimer, Guard, Op, Put, Rejection, Txn};
 use tokio_util::sync::CancellationToken;
 
-use crate::bootstrap::host_of;
 use crate::config::Config;
 use crate::health::{Startup, Step};
-use crate::peers::running_servers::{Disk, KEY_PREFIX, key_of, running_servers};
+use crate::peers::running_servers::{Disk, KEY_PREFIX, address_field, key_of, running_servers};
 use api::User;
 use registry::pipeline::{Writer, server_write};
 use registry::storage::{Object, Revision, STORE_BACKOFF, Store, View, WatchItem, WatchRequest, WriteError};
@@ -77,15 +76,17 @@ async fn renew_registration(
     disk: &Mutex<Option<Disk>>,
 ) {
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    let is_passive = store.status().is_passive();
+    // The address of an active server is reserved as an endpoint.
+    let unpublished = cfg.advertise.parse::<SocketAddr>().ok().filter(|_| is_passive);
     let reserved = ReservedAddresses {
-        servers: cfg.virtual_address.into_iter().collect(),
+        servers: cfg.virtual_address.into_iter().chain(unpublished).collect(),
         pool: cfg.load_balancer_pool.iter().copied().collect(),
     };
     let value = || {
-        let address = &cfg.advertise;
         let disk = *disk.lock();
-        let value =
-            json!({"address": address, "machine": machine.trim(), "reserved": reserved, "disk": disk});
+        let mut value = json!({"machine": machine.trim(), "reserved": reserved, "disk": disk});
+        value[address_field(is_passive)] = Value::from(cfg.advertise.as_str());
         Bytes::from(value.to_string())
     };
     let timer = AlignedTimer::from_host_clock();
@@ -158,15 +159,11 @@ async fn reconcile_loop(writer: &Writer, service_ip: IpAddr) {
     }
 }
 
-/// Returns the addresses of the registered servers.
+/// Returns the addresses of the registered servers that are not passive.
 fn registered_addresses(view: &View) -> BTreeSet<(IpAddr, u16)> {
     running_servers(view)
-        .filter_map(|server| {
-            let (_, port) = server.address.rsplit_once(':')?;
-            Some((host_of(&server.address).parse().ok()?, port.parse().ok()?))
-        })
-        // A server on loopback (in tests) cannot be reached from other machines.
-        .filter(|(ip, _): &(IpAddr, u16)| !ip.is_loopback())
+        .filter_map(|server| server.endpoint())
+        .map(|address| (address.ip(), address.port()))
         .collect()
 }
 

@@ -1,9 +1,10 @@
 //! Membership of the cluster. The leader changes it in steps, each of which is safe on its own, so that repeating
 //! the request completes an interrupted change.
 //!
-//! `joint.rs` writes a step, and `transfer.rs` transfers leadership.
+//! `joint.rs` writes a step, `transfer.rs` transfers leadership, and `passive.rs` does so for a passive member.
 
 mod joint;
+mod passive;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};

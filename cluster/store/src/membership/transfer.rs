@@ -1,4 +1,4 @@
-//! Leadership transfers.
+//! Leadership transfers. None of them goes to a passive member, which would hand the leadership back.
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -27,21 +27,28 @@ impl MembershipManager {
         if !metrics.state.is_leader() || to == Some(self.peers.me()) {
             return Ok(());
         }
+        if let Some(id) = to.filter(|id| self.peers.is_passive(*id)) {
+            let reason = format!("member {id} is passive: restart it without --passive to let it lead");
+            return Err(MembershipError::Unsafe { reason });
+        }
         self.quiescence.wake("leadership is transferred");
         let me = self.peers.me();
+        let (passive, active): (Vec<MemberId>, Vec<MemberId>) =
+            self.voters().into_iter().filter(|id| *id != me).partition(|id| self.peers.is_passive(*id));
         let recent = self.timings.response();
         // A new leader has not received responses of all members yet.
-        let is_unavailable = |id: MemberId| !may_lead(id) || self.peers.is_unavailable(id);
+        let is_unavailable =
+            |id: MemberId| !may_lead(id) || self.peers.is_passive(id) || self.peers.is_unavailable(id);
         let mut newest = self.raft.metrics();
         let found = newest.wait_until(|now| select_next_leader(now, me, to, recent, is_unavailable).is_ok());
-        let all_unavailable =
-            self.until_unavailable(self.voters().into_iter().filter(|id| *id != me).collect());
+        let all_unavailable = self.until_unavailable(active);
         tokio::select! {
             _ = tokio::time::timeout(recent, found) => {}
             () = all_unavailable => {}
         }
+        let note = if passive.is_empty() || to.is_some() { "" } else { ", apart from passive ones" };
         let next = select_next_leader(&self.metrics(), me, to, recent, is_unavailable)
-            .map_err(|reason| MembershipError::Unsafe { reason })?;
+            .map_err(|reason| MembershipError::Unsafe { reason: format!("{reason}{note}") })?;
         tracing::info!(to = next, "transferring leadership");
         let failed = |error: &dyn std::fmt::Display| MembershipError::Unknown { reason: error.to_string() };
         let term = self.metrics().current_term;

@@ -163,6 +163,14 @@ impl Peers {
         Some(if release.is_empty() { Version::FIRST.to_string() } else { release })
     }
 
+    /// Returns whether a member was passive in its last introduction.
+    pub(crate) fn is_passive(&self, member: MemberId) -> bool {
+        if member == self.me() {
+            return self.own.introduction.is_passive;
+        }
+        self.address_book.introduction(member).is_some_and(|own| own.is_passive)
+    }
+
     /// Returns the version of a member's release; `None` if it is not connected.
     pub(crate) fn version_of(&self, member: MemberId) -> Option<Version> {
         if member == self.me() {

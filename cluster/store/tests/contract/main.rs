@@ -8,6 +8,7 @@ mod membership;
 mod metrics;
 mod offline;
 mod partitions;
+mod passive;
 mod releases;
 mod watching;
 

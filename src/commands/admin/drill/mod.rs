@@ -202,6 +202,7 @@ impl Drill<'_> {
             "a drill needs {VOTERS_MIN} voting servers, and this cluster has {}",
             voters.len()
         );
+        voters.retain(|member| member["passive"] != true);
         voters.sort_by_key(|member| member["leader"] == true);
         let hand_over =
             |member: &&Value| Some(Step::HandOver(member["id"].as_u64()?, text(member, "/addr").to_owned()));

@@ -156,6 +156,7 @@ fn store_config(
     let tls = pki.peer_tls(&format!("s{id}")).unwrap();
     let peer = free_address();
     StoreConfig {
+        is_passive: false,
         release: env!("CARGO_PKG_VERSION").to_owned(),
         id,
         data_dir: dir.to_owned(),

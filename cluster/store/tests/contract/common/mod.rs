@@ -87,6 +87,8 @@ pub struct Cluster {
     pub quotas: Vec<Arc<disk::Quota>>,
     /// Release of a member; by default the first, for which no cluster version is stored.
     pub releases: Vec<&'static str>,
+    /// Indexes of the passive members.
+    pub passive: Vec<usize>,
     /// Clock offset of a member into the future. Optional, and only with [`Cluster::net`].
     pub ahead: Vec<Duration>,
 }
@@ -114,6 +116,7 @@ impl Cluster {
             quotas: Vec::new(),
             ahead: Vec::new(),
             releases: Vec::new(),
+            passive: Vec::new(),
         }
     }
 
@@ -141,6 +144,7 @@ impl Cluster {
         StoreConfig {
             release: self.releases.get(index).copied().unwrap_or("0.1.0").to_owned(),
             id: index as MemberId + 1,
+            is_passive: self.passive.contains(&index),
             data_dir: self.data_dir(index),
             peer_listen: self.addrs[index],
             peer_advertise: self.addrs[index].to_string(),

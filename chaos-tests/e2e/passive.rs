@@ -1,0 +1,84 @@
+//! Two active servers and a passive one, on the loopback address. Dropping a server kills it with SIGKILL.
+
+use faults::Api;
+use faults::api::status_code;
+use serde_json::json;
+use test_support::wait::{check, until};
+
+use crate::restore::server::Host;
+
+const ACCOUNT: &str = "/api/v1/namespaces/shop/serviceaccounts/default";
+
+pub fn run() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [first, second, passive] = ["s1", "s2", "s3"].map(|name| {
+        let mut host = Host::new(&dir.path().join(name), Vec::new());
+        std::fs::create_dir(&host.dir).expect("a directory");
+        host.name = name;
+        host
+    });
+    let first_process = first.start(&[]);
+    let token =
+        until("a token", || first.command(&["admin", "token", "create", "--role=server", "--reusable"]));
+    let url = first.url();
+    let second_process = second.start(&["--join", &url, "--token", token.trim()]);
+    let _passive_process = passive.start(&["--join", &url, "--token", token.trim(), "--passive"]);
+    wait_for_state(&passive, "passive");
+    assert_eq!(access(&passive).server, url);
+    until("the passive server is registered", || {
+        let servers = connect(&second).get("/trireme/v1/servers").unwrap_or_default();
+        check(servers, |servers| servers[1]["passive"] == false && servers[2]["passive"] == true)
+    });
+
+    drop(first_process);
+    wait_for_state(&second, "leader");
+    let api = connect(&second);
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
+    until("a write", || match api.create("/api/v1/namespaces", &namespace) {
+        Err(error) if status_code(&error) == Some(409) => Ok(()),
+        result => result,
+    });
+    let account = until("the controllers run", || api.get(ACCOUNT));
+    for name in ["kube-controller-manager", "kube-scheduler"] {
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+        until("the second server has the lease", || {
+            check(api.get(&path).unwrap_or_default(), |lease| {
+                faults::api::text(lease, "/spec/holderIdentity").starts_with("s2_")
+            })
+        });
+    }
+
+    // Only the passive server has the account, so it must win the election.
+    drop(second_process);
+    let _first_process = first.start(&[]);
+    wait_for_state(&first, "leader");
+    wait_for_state(&passive, "passive");
+    let found = until("the account is read", || connect(&first).get(ACCOUNT));
+    assert_eq!(found["metadata"]["uid"], account["metadata"]["uid"]);
+}
+
+fn wait_for_state(host: &Host, state: &str) {
+    until(&format!("{} has the state {state}", host.name), || {
+        let table = host.command(&["status"]).unwrap_or_else(|error| error.to_string());
+        check(table, |table| {
+            table.lines().any(|row| {
+                row.trim_start().starts_with(host.name) && row.split_whitespace().any(|cell| cell == state)
+            })
+        })
+    });
+}
+
+fn access(host: &Host) -> pki::Access {
+    pki::Access::read(&host.data_dir().join("admin.kubeconfig")).expect("a kubeconfig")
+}
+
+fn connect(host: &Host) -> Api {
+    let access = access(host);
+    let endpoints = client::Endpoints {
+        urls: vec![host.url()],
+        ca_pem: access.ca_pem.expect("a CA"),
+        identity: access.client,
+        ..Default::default()
+    };
+    Api::new(None, move || Ok(endpoints.clone())).expect("a client")
+}

@@ -63,6 +63,10 @@ pub async fn run() {
     std::fs::remove_dir_all(host.data_dir()).expect("deleted");
     // From here on, the credentials are those of the machine's role.
     host.environment.retain(|(name, _)| !name.contains("ACCESS_KEY"));
+    // The metadata service is the mock on loopback, with or without this refusal.
+    let refused = host.snapshot(&["list", "s3://bucket/a b"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("endpoints of AWS"), "{refused:?}");
+    host.environment.push(("AWS_EC2_METADATA_DISABLED", "false".to_owned()));
     let listed = host.snapshot_ok(&["list", "s3://bucket/a b", "-o", "json"]);
     let listed: Value = serde_json::from_str(&listed).expect("JSON");
     assert!(!listed.to_string().contains("other"), "{listed}");

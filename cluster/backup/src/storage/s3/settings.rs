@@ -1,7 +1,8 @@
 //! Credentials and settings for S3, from the environment variables and files that all S3 clients use.
 //!
 //! Without keys, the credentials are those of a role: from a web identity token, a container's endpoint, or the cloud's
-//! metadata service.
+//! metadata service. A source of credentials that is configured but cannot be used is an error: the next source would sign as
+//! another identity. This module makes no requests.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -22,6 +23,14 @@ const ROLE_VARIABLES: [(&str, Key); 8] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
 ];
+/// Unsupported settings of a profile that select an identity, even beside keys.
+const OTHER_IDENTITIES: [&str; 5] =
+    ["role_arn", "web_identity_token_file", "sso_session", "sso_start_url", "sso_role_name"];
+/// Unsupported settings of a profile that count only without keys.
+const OTHER_SOURCES: [&str; 4] =
+    ["credential_process", "credential_source", "source_profile", "login_session"];
+const AWS_DOMAINS: [&str; 4] = [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu", ".api.aws"];
+const USE_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 pub(super) struct Settings {
     /// `None`: those of a role.
@@ -45,8 +54,8 @@ impl Settings {
         };
         let credentials = read(&file("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials"), &[&profile])?;
         let config = file("AWS_CONFIG_FILE", ".aws/config");
-        let mut config = read(&config, &[&format!("profile {profile}"), &profile])?;
-        let mut credential = |name: &str| credentials.get(name).cloned().or_else(|| config.remove(name));
+        let config = read(&config, &[&format!("profile {profile}"), &profile])?;
+        let credential = |name: &str| credentials.get(name).or_else(|| config.get(name)).cloned();
         // A key from the environment never goes with a secret from a file.
         let keys = match variable("AWS_ACCESS_KEY_ID") {
             Some(key) => (Some(key), variable("AWS_SECRET_ACCESS_KEY"), variable("AWS_SESSION_TOKEN")),
@@ -60,29 +69,92 @@ impl Settings {
             .iter()
             .filter_map(|(name, key)| Some((*key, variable(name)?.trim_end_matches('/').to_owned())));
         let role: HashMap<Key, String> = role.collect();
-        let has = |keys: &[Key]| keys.iter().all(|key| role.contains_key(key));
-        let has_role = has(&[Key::WebIdentityTokenFile, Key::RoleArn])
-            || has(&[Key::ContainerCredentialsRelativeUri])
-            || has(&[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile])
-            || !variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let has_web_identity = keys.0.is_none() && role.contains_key(&Key::WebIdentityTokenFile);
+        if variable("AWS_ACCESS_KEY_ID").is_none() && !has_web_identity {
+            let mut unsupported =
+                OTHER_IDENTITIES.into_iter().chain(OTHER_SOURCES.into_iter().filter(|_| keys.0.is_none()));
+            if let Some(name) = unsupported.find(|name| credential(name).is_some()) {
+                return Err(refusal(
+                    &format!("{name} in the AWS profile {profile}"),
+                    "it is not supported. Select another AWS_PROFILE",
+                ));
+            }
+        }
+        let setting = |variables: &[&str], key: &str| {
+            variables.iter().find_map(|name| variable(name)).or_else(|| config.get(key).cloned())
+        };
+        let endpoint = setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url");
+        // A misspelt profile or variable must not select the role.
+        let wants_role =
+            (profile == "default" || !config.is_empty()) && variable("AWS_SECRET_ACCESS_KEY").is_none();
         let keys = match keys {
             (Some(key_id), Some(secret_key), token) => Some(AwsCredential { key_id, secret_key, token }),
-            // A misspelt profile must not select the role.
-            (None, None, _) if has_role && (profile == "default" || !config.is_empty()) => None,
+            (None, None, _) if wants_role => {
+                let disabled = variable("AWS_EC2_METADATA_DISABLED")
+                    .and_then(|text| text.to_lowercase().parse::<bool>().ok());
+                check_role(&role, endpoint.as_deref(), disabled)?;
+                None
+            }
             _ => return Err(StorageError::NoCredentials),
-        };
-        let mut setting = |variables: &[&str], key: &str| {
-            variables.iter().find_map(|name| variable(name)).or_else(|| config.remove(key))
         };
         Ok(Settings {
             keys,
             role,
             region: setting(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
                 .unwrap_or_else(|| DEFAULT_REGION.to_owned()),
-            endpoint: setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url"),
+            endpoint,
             ca_file: setting(&["AWS_CA_BUNDLE"], "ca_bundle").map(PathBuf::from),
         })
     }
+}
+
+/// Checks the source of a role's credentials, in the order in which `object_store` selects it.
+fn check_role(
+    role: &HashMap<Key, String>,
+    endpoint: Option<&str>,
+    is_metadata_disabled: Option<bool>,
+) -> Result<(), StorageError> {
+    let has = |key: Key| role.contains_key(&key);
+    match (has(Key::WebIdentityTokenFile), has(Key::RoleArn)) {
+        (true, true) => return Ok(()),
+        (true, false) => return Err(refusal("AWS_WEB_IDENTITY_TOKEN_FILE", "also set AWS_ROLE_ARN")),
+        (false, true) => return Err(refusal("AWS_ROLE_ARN", "also set AWS_WEB_IDENTITY_TOKEN_FILE")),
+        (false, false) => {}
+    }
+    if !has(Key::ContainerCredentialsRelativeUri) {
+        match (has(Key::ContainerCredentialsFullUri), has(Key::ContainerAuthorizationTokenFile)) {
+            (true, true) => return Ok(()),
+            (true, false) => {
+                return Err(refusal(
+                    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+                    "also set AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+                ));
+            }
+            (false, _) if is_metadata_disabled == Some(true) => return Err(StorageError::NoCredentials),
+            (false, _) => {}
+        }
+    }
+    if endpoint.is_none_or(is_s3_of_aws) || is_metadata_disabled == Some(false) {
+        return Ok(());
+    }
+    let problem = "no credentials for S3: this machine's role is used only with the endpoints of AWS. Allow it with \
+                   AWS_EC2_METADATA_DISABLED=false";
+    Err(refusal("AWS_ENDPOINT_URL", problem))
+}
+
+/// Customers' machines and load balancers have names in the same domains, and do not count.
+fn is_s3_of_aws(endpoint: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(endpoint) else { return false };
+    let host = url.domain().unwrap_or_default().trim_end_matches('.');
+    AWS_DOMAINS.into_iter().any(|domain| host.ends_with(domain))
+        && host
+            .split('.')
+            .any(|label| label == "s3" || label.starts_with("s3-") || label.starts_with("s3express-"))
+        && !host.contains(".elb.")
+}
+
+fn refusal(setting: &str, problem: &str) -> StorageError {
+    StorageError::Setting { setting: setting.to_owned(), problem: format!("{problem}, or {USE_KEYS}") }
 }
 
 /// Returns the keys of the first of these sections that the file has. A missing file has none.
@@ -143,5 +215,60 @@ mod tests {
         for no_role in [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_PROFILE", "misspelt")] {
             assert!(matches!(load(&[none[0], no_role]), Err(StorageError::NoCredentials)));
         }
+    }
+
+    /// Returns `keys`, `role` or the error. No client is created, so a wrong decision cannot cause a request.
+    fn source(profile: &str, variables: &[(&str, &str)]) -> String {
+        let home = tempfile::tempdir().unwrap();
+        std::fs::create_dir(home.path().join(".aws")).unwrap();
+        std::fs::write(home.path().join(".aws/config"), format!("[default]\n{profile}")).unwrap();
+        let loaded = Settings::load(|name| match name {
+            "HOME" => Some(home.path().display().to_string()),
+            _ => variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned()),
+        });
+        match loaded {
+            Ok(Settings { keys: Some(_), .. }) => "keys".to_owned(),
+            Ok(_) => "role".to_owned(),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn the_role_of_the_machine_is_only_for_aws() {
+        for (url, is_aws) in [
+            ("https://s3.eu-west-1.amazonaws.com", true),
+            ("https://bucket.vpce-1.s3.cn-north-1.vpce.amazonaws.com.cn", true),
+            ("http://127.0.0.1:9000", false),
+            ("https://s3.amazonaws.com.example", false),
+            ("https://s3-1.eu-west-1.elb.amazonaws.com", false),
+            ("invalid", false),
+        ] {
+            let endpoint = ("AWS_ENDPOINT_URL", url);
+            let container = ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/x");
+            for found in [
+                source("", &[endpoint]),
+                source("", &[endpoint, container]),
+                source(&format!("endpoint_url={url}"), &[]),
+            ] {
+                assert_eq!(found == "role", is_aws, "{url}: {found}");
+            }
+            assert_eq!(source("", &[endpoint, ("AWS_EC2_METADATA_DISABLED", "false")]), "role");
+        }
+    }
+
+    #[test]
+    fn unusable_credentials_are_refused_by_name() {
+        for name in OTHER_IDENTITIES.into_iter().chain(OTHER_SOURCES) {
+            let profile = format!("{name} = x");
+            assert!(source(&profile, &[]).starts_with(name), "{name}");
+            assert_eq!(
+                source(&profile, &[("AWS_ACCESS_KEY_ID", "A"), ("AWS_SECRET_ACCESS_KEY", "S")]),
+                "keys"
+            );
+        }
+        for name in ["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI"] {
+            assert!(source("", &[(name, "x")]).starts_with(name), "{name}");
+        }
+        assert_eq!(source("", &[("AWS_ROLE_ARN", "x"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "x")]), "role");
     }
 }

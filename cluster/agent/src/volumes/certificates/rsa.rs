@@ -1,5 +1,8 @@
-//! Generation of RSA keys (FIPS 186-5, A.1.3), which ring lacks. The primes come from `crypto-primes`, and the arithmetic is that
-//! of `crypto-bigint`. ring checks the key before it signs the request.
+//! Generation of RSA keys, which ring lacks. The primes come from `crypto-primes`, and the arithmetic is that of `crypto-bigint`.
+//! ring checks the key before it signs the request.
+//!
+//! This is not the procedure of FIPS 186-5. It has another primality test, and checks neither the distance of the primes nor the
+//! size of the private exponent: random primes fail those checks with negligible probability. Secrets are not wiped from memory.
 
 use crypto_primes::hazmat::{SetBits, SmallFactorsSieveFactory};
 use crypto_primes::{Flavor, is_prime, sieve_and_find};

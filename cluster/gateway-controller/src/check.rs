@@ -137,6 +137,7 @@ impl Objects {
                 cluster,
                 owners,
                 lookup: self,
+                now: jiff::Timestamp::now(),
             });
             for (ingress, outcome) in ingresses.iter().zip(outcomes) {
                 let (_, namespace, name) = precedence(&ingress.metadata);
@@ -178,6 +179,7 @@ fn report(
     warnings.dedup();
     for (event, reason) in warnings {
         let effect = match event {
+            "RevocationListExpired" => Effect::Closes,
             // Services and certificates may be in other files, and fail in the same way with any controller.
             "BackendNotFound" | "InvalidCertificate"
                 if reason.contains("does not exist") || reason.contains("names no") =>

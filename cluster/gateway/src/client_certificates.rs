@@ -5,8 +5,12 @@ use crate::{
     certificates::{certificates, parse},
     text::Parse,
 };
+use jiff::Timestamp;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject};
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 use x509_parser::{
     objects::{oid_registry, oid2abbrev},
     parse_x509_crl,
@@ -20,24 +24,34 @@ pub struct Authorities {
     intermediates: Vec<CertificateDer<'static>>,
     /// Issuers and serial numbers.
     revoked: HashSet<(Vec<u8>, Vec<u8>)>,
+    /// Subjects of all CAs, each with its issuer.
+    issuers: Vec<[Vec<u8>; 2]>,
+    /// End of the newest revocation list of each issuer.
+    list_ends: HashMap<Vec<u8>, Timestamp>,
 }
 
 impl Parse for Arc<Authorities> {
     fn parse(text: &str) -> Result<Self, String> {
         let all = certificates(text)?;
         let mut revoked = HashSet::new();
+        let mut list_ends: HashMap<Vec<u8>, Timestamp> = HashMap::new();
         for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
             let der = der.map_err(|error| format!("invalid revocation list: {error}"))?;
             let (_, list) =
                 parse_x509_crl(&der).map_err(|error| format!("invalid revocation list: {error}"))?;
+            let end = list.next_update().and_then(|time| Timestamp::from_second(time.timestamp()).ok());
+            let newest = list_ends.entry(issuer_digest(list.issuer())).or_insert(Timestamp::MIN);
+            *newest = end.unwrap_or(Timestamp::MAX).max(*newest);
             let serials = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
             revoked.extend(serials.map(|serial| (issuer_digest(list.issuer()), serial)));
         }
         let mut trusted = Vec::new();
         let mut distrusted = Vec::new();
+        let mut issuers = Vec::new();
         for der in &all {
             let ca = parse(der)?;
             let [issuer, subject] = [ca.issuer(), ca.subject()].map(issuer_digest);
+            issuers.push([subject.clone(), issuer.clone()]);
             if revoked.contains(&(issuer.clone(), ca.raw_serial().to_vec())) {
                 distrusted.push(subject);
             } else {
@@ -54,7 +68,7 @@ impl Parse for Arc<Authorities> {
             }
         }
         let roots = https::Roots::default().with(trusted.into_iter().map(|(.., der)| der));
-        Ok(Arc::new(Authorities { roots, intermediates, revoked }))
+        Ok(Arc::new(Authorities { roots, intermediates, revoked, issuers, list_ends }))
     }
 }
 
@@ -68,8 +82,10 @@ impl Authorities {
         let (leaf, intermediates) = chain.split_first().ok_or("no certificate")?;
         let intermediates =
             [&intermediates[..depth.min(intermediates.len())], &self.intermediates[..]].concat();
+        let mut issuers = Vec::new();
         for der in chain {
             let certificate = parse(der)?;
+            issuers.push(issuer_digest(certificate.issuer()));
             if self
                 .revoked
                 .contains(&(issuer_digest(certificate.issuer()), certificate.raw_serial().to_vec()))
@@ -78,7 +94,33 @@ impl Authorities {
             }
         }
         let verified = self.roots.verify(leaf, &intermediates, https::Usage::Client, UnixTime::now());
-        verified.map_err(|error| error.to_string())
+        verified.map_err(|error| error.to_string())?;
+        if self.has_expired_list(issuers, Timestamp::now()) {
+            return Err("CRL has expired".into());
+        }
+        Ok(())
+    }
+
+    /// Returns the time at which the first CA is left without a valid revocation list.
+    pub fn first_list_end(&self) -> Option<Timestamp> {
+        self.list_ends.values().copied().min()
+    }
+
+    /// Checks the lists of these CAs and of all above them. An expired list may lack revocations.
+    fn has_expired_list(&self, mut names: Vec<Vec<u8>>, now: Timestamp) -> bool {
+        if self.first_list_end().is_none_or(|end| end >= now) {
+            return false;
+        }
+        let mut unvisited: Vec<&[Vec<u8>; 2]> = self.issuers.iter().collect();
+        while let Some(name) = names.pop() {
+            if self.list_ends.get(&name).is_some_and(|end| *end < now) {
+                return true;
+            }
+            names.extend(
+                unvisited.extract_if(.., |[subject, _]| *subject == name).map(|[_, issuer]| issuer.clone()),
+            );
+        }
+        false
     }
 }
 

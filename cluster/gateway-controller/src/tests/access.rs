@@ -321,6 +321,8 @@ sign lost ca "-extfile authority"; sign below lost "-extfile authority"; sign ch
 cat ca.crt lost.crt below.crt >all.crt
 printf '[ca]\ndefault_ca=a\n[a]\ndatabase=index\ndefault_md=sha256\n' >conf; touch index
 ca="openssl ca -config conf -keyfile ca.key -cert ca.crt"; $ca -revoke revoked.crt; $ca -revoke lost.crt
+sign team ca "-extfile authority"; sign member team; cat team.crt >>all.crt
+$ca -gencrl -crl_lastupdate 20200101000000Z -crl_nextupdate 20200102000000Z -out old.crl
 $ca -gencrl -crldays 1 -out ca.crl"#;
 
 #[tokio::test]
@@ -389,4 +391,36 @@ async fn client_certificates_protect_all_paths_of_the_host() {
         assert_parts(&format!("{url} {client:?}"), &send(stream, &format!("GET {url}"), "").await, parts);
     }
     proxy.check(&[("GET on.test/other", &["400"])]).await;
+}
+
+#[tokio::test]
+async fn an_expired_revocation_list_refuses_the_clients_below_its_ca() {
+    test_support::debian::program("openssl", "openssl");
+    let directory = tempfile::tempdir().unwrap();
+    test_support::run(Command::new("sh").args(["-ec", OPENSSL]).current_dir(&directory));
+    let file = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();
+    let a = Backend::start("a", None).await;
+    for (lists, warnings, response) in
+        [(file("old.crl"), 1, "400"), ([file("ca.crl"), file("old.crl")].concat(), 0, "a HTTP")]
+    {
+        let objects = Objects::new("")
+            .secret("ca", &[("ca.crt", &file("all.crt")), ("ca.crl", &lists)])
+            .secret("tls", &[("tls.crt", &file("server.crt")), ("tls.key", &file("server.key"))])
+            .and([with(
+                site("on", &[("auth-tls-secret", "app/ca")]),
+                "/spec/tls",
+                json!([{"secretName": "tls"}]),
+            )])
+            .service("a", "TCP", &[a.address]);
+        assert_eq!(objects.warnings().concat().matches("RevocationListExpired").count(), warnings);
+        let proxy = Proxy::start(&objects).await;
+        for client in ["plain", "member"] {
+            let pair = KeyPair {
+                chain: file(&format!("{client}.crt")).into(),
+                key: file(&format!("{client}.key")).into(),
+            };
+            let stream = proxy.tls("on.test", None, Some(pair), false).await.unwrap();
+            assert_parts(client, &send(stream, "GET on.test/", "").await, &[response]);
+        }
+    }
 }

@@ -68,6 +68,17 @@ impl<'a> Access<'a> {
             is_any: a.read("satisfy", one_of(&[("any", true), ("all", false)])).unwrap_or(false),
         }
     }
+
+    /// Returns the reason and the message of an event. The proxies refuse the clients by their own clocks.
+    pub fn expired_list_warning(&self, now: jiff::Timestamp) -> Option<(&'static str, String)> {
+        let Some(Filter::ClientCertificate(wanted)) = &self.certificate else { return None };
+        let end = wanted.authorities.first_list_end().filter(|end| *end < now)?;
+        let message = format!(
+            "A revocation list expired at {end}, so all client certificates below its CA are invalid. Renew \
+             {REVOCATIONS_KEY} in the Secret of auth-tls-secret"
+        );
+        Some(("RevocationListExpired", message))
+    }
 }
 
 fn limit(a: &mut Annotations<'_>, class: &Class) -> Option<Limit> {

@@ -49,6 +49,7 @@ pub struct Preparer<'a, 'o> {
     pub backends: &'o Backends<'a>,
     pub owners: &'o Owners<'a>,
     pub regex_hosts: HashSet<&'a str>,
+    pub now: jiff::Timestamp,
     /// Secrets and upstreams that count for a namespace already, and those that the current Ingress adds.
     pub counted: HashSet<(&'a str, String)>,
     pub new: HashSet<(&'a str, String)>,
@@ -88,6 +89,7 @@ impl<'a> Preparer<'a, '_> {
             certificates: BTreeMap::new(),
             warnings: Vec::new(),
         };
+        prepared.warnings.extend(prepared.settings.access.expired_list_warning(self.now));
         let mut patterns = Patterns::default();
         for (host, rule) in owners::rules(ingress).filter(|(host, _)| self.owners.may_route(host, namespace))
         {

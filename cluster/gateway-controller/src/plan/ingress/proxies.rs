@@ -131,6 +131,7 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
             cluster: &snapshot.cluster,
             owners: snapshot.owners.get(&proxy).unwrap_or(&none),
             lookup,
+            now: snapshot.now,
         });
         plan.owners.insert(proxy.clone(), config.owners.clone().into());
         let outcomes = || ingresses.iter().zip(&outcomes);

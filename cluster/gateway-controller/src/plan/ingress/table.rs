@@ -34,6 +34,7 @@ pub struct Input<'a> {
     /// Those of the previous table.
     pub owners: &'a BTreeMap<String, String>,
     pub lookup: &'a dyn Lookup,
+    pub now: jiff::Timestamp,
 }
 
 /// Result of converting one Ingress.
@@ -59,6 +60,7 @@ pub fn convert(input: &Input<'_>) -> (Config, Vec<Outcome>) {
         backends: &backends,
         owners: &owners,
         regex_hosts,
+        now: input.now,
         counted: HashSet::new(),
         new: HashSet::new(),
     };

@@ -1,7 +1,7 @@
 //! Join tokens. A token pins the cluster's CA and contains a bootstrap token, which is stored as a Secret of type
 //! `bootstrap.kubernetes.io/token` in kube-system.
 //!
-//! There is no default token. Each one is created for joining, always expires, and is valid for one role. A server
+//! There is no default token. Each one is created for joining, and is valid for one role. A server
 //! that joins consumes its token, unless it was created for repeated use.
 
 use std::str::FromStr;
@@ -47,12 +47,17 @@ pub const SINGLE_USE: &str = "trireme.io/single-use";
 pub struct TokenOptions {
     /// Role that it permits.
     pub role: JoinRole,
-    /// Lifetime.
+    /// Lifetime, or [`TokenOptions::NO_EXPIRY`].
     pub ttl: Duration,
     /// The first server that joins with it consumes it.
     pub single_use: bool,
     /// Description for administrators.
     pub description: String,
+}
+
+impl TokenOptions {
+    /// Lifetime of a token that is valid until it is deleted.
+    pub const NO_EXPIRY: Duration = Duration::MAX;
 }
 
 /// Returns the SHA-256 of the DER of a PEM text's first certificate, which tokens pin.
@@ -124,11 +129,13 @@ impl JoinToken {
             "data": {
                 "token-id": encode(&self.id),
                 "token-secret": encode(self.secret.expose()),
-                "expiration": encode(&end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
                 "usage-bootstrap-authentication": encode("true"),
                 "auth-extra-groups": encode(terms.role.group()),
             },
         });
+        if terms.ttl != TokenOptions::NO_EXPIRY {
+            object["data"]["expiration"] = encode(&end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()).into();
+        }
         if terms.role == JoinRole::Node {
             // It also signs the ConfigMap `cluster-info`, like kubeadm's tokens.
             object["data"]["usage-bootstrap-signing"] = encode("true").into();

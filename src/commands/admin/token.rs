@@ -18,8 +18,8 @@ use crate::support::requests::{SECRETS, api_error, create_token, request};
 const BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
 const SINGLE_USE_ANNOTATION: &str = "trireme.io/single-use";
 const MIN_TTL: Duration = Duration::from_secs(60);
-/// Tokens with a longer lifetime are more likely to leak.
-const MAX_TTL: Duration = Duration::from_secs(7 * 86_400);
+/// A server's token gives access to all keys of the cluster, and a longer lifetime makes a leak more likely.
+const MAX_SERVER_TTL: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
@@ -28,7 +28,7 @@ pub enum Action {
         /// Role of the joining machine: server or node.
         #[arg(long, value_enum)]
         role: Role,
-        /// Lifetime of the token (90s, 15m, 24h, 7d).
+        /// Lifetime of the token (15m, 24h, 365d), at most 7d for servers. With 0, a token for nodes does not expire.
         #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration::parse)]
         ttl: Duration,
         /// Allow several servers to join with the token until it expires. Node tokens always allow this.
@@ -74,14 +74,16 @@ pub fn run(action: &Action) -> Result<()> {
 async fn execute(action: &Action) -> Result<()> {
     match action {
         Action::Create { role, ttl, reusable, description, target } => {
-            if !(MIN_TTL..=MAX_TTL).contains(ttl) {
-                bail!("--ttl must be between 1m and 7d");
-            }
             let (role, single_use) = match role {
                 Role::Node => (JoinRole::Node, false),
                 Role::Server => (JoinRole::Server, !reusable),
             };
-            let terms = TokenOptions { role, ttl: *ttl, single_use, description: description.clone() };
+            let terms = TokenOptions {
+                role,
+                ttl: lifetime(role, *ttl)?,
+                single_use,
+                description: description.clone(),
+            };
             let endpoints = target.endpoints()?;
             if endpoints.trust != client::Trust::Ca {
                 bail!("a join token pins the cluster's CA: use a kubeconfig with certificate-authority-data");
@@ -111,6 +113,18 @@ async fn execute(action: &Action) -> Result<()> {
     }
 }
 
+/// Returns the lifetime for a value of `--ttl`. As in kubeadm, 0 means no expiry.
+fn lifetime(role: JoinRole, ttl: Duration) -> Result<Duration> {
+    match role {
+        JoinRole::Node if ttl.is_zero() => Ok(TokenOptions::NO_EXPIRY),
+        JoinRole::Node if ttl < MIN_TTL => bail!("--ttl must be at least 1m, or 0 for no expiry"),
+        JoinRole::Server if !(MIN_TTL..=MAX_SERVER_TTL).contains(&ttl) => {
+            bail!("--ttl must be between 1m and 7d for servers, which receive all keys of the cluster")
+        }
+        JoinRole::Node | JoinRole::Server => Ok(ttl),
+    }
+}
+
 /// Prints how to use the token to standard error.
 fn print_instructions(terms: &TokenOptions, server: &str, key_hash: [u8; 32]) {
     let (command, what) = match terms.role {
@@ -118,10 +132,14 @@ fn print_instructions(terms: &TokenOptions, server: &str, key_hash: [u8; 32]) {
         JoinRole::Server if terms.single_use => ("server", "one server"),
         JoinRole::Server => ("server", "servers"),
     };
+    let period = if terms.ttl == TokenOptions::NO_EXPIRY {
+        "until you delete it or rotate the CA".to_owned()
+    } else {
+        format!("within {}", duration::format(terms.ttl))
+    };
     eprintln!(
-        "\nThe token allows {what} to join within {}. Copy it to a file on the joining machine, and run there:\n\n    \
-         trireme {command} --join {server} --token-file FILE\n",
-        duration::format(terms.ttl)
+        "\nThe token allows {what} to join {period}. Copy it to a file on the joining machine, and run there:\n\n    \
+         trireme {command} --join {server} --token-file FILE\n"
     );
     if terms.role == JoinRole::Node {
         eprintln!(
@@ -190,10 +208,13 @@ fn describe(secret: &Value, now: Timestamp) -> Value {
         (false, false) => "other",
     };
     let expiry = data("expiration").parse::<Timestamp>().ok();
+    // Only a joining server consumes a token.
+    let single_use =
+        is(JoinRole::Server) && secret["metadata"]["annotations"][SINGLE_USE_ANNOTATION] == "true";
     json!({
         "id": data("token-id"), "role": role, "description": data("description"), "expires": expiry,
         "secondsLeft": expiry.map(|expiry| expiry.as_second() - now.as_second()),
-        "singleUse": secret["metadata"]["annotations"][SINGLE_USE_ANNOTATION] == "true",
+        "singleUse": single_use,
     })
 }
 
@@ -222,5 +243,20 @@ mod tests {
         assert_eq!(listed["singleUse"], true);
         assert!((3590..=3600).contains(&listed["secondsLeft"].as_i64().unwrap()));
         assert!(!listed.to_string().contains(token.secret.expose()));
+    }
+
+    #[test]
+    fn only_tokens_for_nodes_outlive_a_week() {
+        for (text, expires) in [("0", false), ("365d", true)] {
+            let ttl = duration::parse(text).unwrap();
+            assert!(lifetime(JoinRole::Server, ttl).is_err());
+            let ttl = lifetime(JoinRole::Node, ttl).unwrap();
+            let terms =
+                TokenOptions { role: JoinRole::Node, ttl, single_use: true, description: String::new() };
+            let secret = JoinToken::generate([1; 32]).secret_object(&terms);
+            assert_eq!(secret["data"].get("expiration").is_some(), expires);
+            assert_eq!(describe(&secret, Timestamp::now())["singleUse"], false, "nodes consume no token");
+        }
+        assert!(lifetime(JoinRole::Node, Duration::from_secs(59)).is_err());
     }
 }

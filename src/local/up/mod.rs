@@ -3,10 +3,11 @@
 //! It only combines `trireme server`, `trireme agent` and `trireme balancer`. Running it again starts or creates
 //! missing parts and keeps the others.
 //!
-//! - `start`: starts the processes; `ready`: waits until the nodes are ready
+//! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
 
 mod ready;
 mod start;
+mod tokens;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -82,6 +83,9 @@ pub fn run(options: &Options) -> Result<()> {
     start::all(&files, &cluster)?;
     let kubeconfig = start::write_kubeconfig(&files, &cluster)?;
     progress::step("nodes ready", || ready::wait(&files, &cluster))?;
+    if let Err(error) = tokens::delete_used(&files, &cluster) {
+        eprintln!("Cannot delete the used join tokens, which expire by themselves: {error:#}");
+    }
     println!("\nThe cluster is ready after {:.1} s. Use it:\n", begun.elapsed().as_secs_f64());
     println!("    export KUBECONFIG={}", kubeconfig.display());
     println!("    kubectl get nodes\n");

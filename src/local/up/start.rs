@@ -7,26 +7,25 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use pki::{JoinRole, TokenOptions};
+use pki::JoinRole;
 
+use super::tokens::create_token;
 use crate::daemons::{agent, server};
 use crate::host::notify::Listener;
 use crate::host::process::{Process, Spawn};
 use crate::local::local_cluster::layout::{
     API_PORT, Cluster, Files, GATEWAY_PORT, Host, IpFamily, LOAD_BALANCER_ADDRESSES, Role, switch_address,
 };
-use crate::local::local_cluster::{connect, load_pki};
+use crate::local::local_cluster::load_pki;
 use crate::support::data_dir::Defaults;
 use crate::support::families::{CLUSTER_CIDRS, PerFamily};
-use crate::support::{config, private_files, progress, requests};
+use crate::support::{config, private_files, progress};
 
 /// Timeout for the servers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The nodes share a disk with the user's other data, which may be almost full permanently. Therefore pressure begins
 /// only when little space is left in bytes.
 const EVICTION_HARD: [&str; 3] = ["memory.available<100Mi", "nodefs.available<1Gi", "nodefs.inodesFree<1%"];
-/// Lifetime of join tokens, which the started hosts use immediately.
-const TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// Starts all processes that do not run, and waits until the servers are ready.
 pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
@@ -262,23 +261,6 @@ fn launch(
 
 fn join_urls(cluster: &Cluster) -> Vec<String> {
     cluster.api_addresses().iter().map(|address| format!("https://{address}")).collect()
-}
-
-/// Creates a join token for one host.
-fn create_token(files: &Files, cluster: &Cluster, role: JoinRole, host: &str) -> Result<String> {
-    let terms = TokenOptions {
-        role,
-        ttl: TOKEN_TTL,
-        single_use: true,
-        description: format!("trireme local up: {host}"),
-    };
-    let ca_hash = load_pki(files, cluster)?.ca_hash();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let created = runtime.block_on(async {
-        let client = connect(files, cluster)?;
-        requests::create_token(&client, ca_hash, &terms).await
-    });
-    Ok(created.with_context(|| format!("create a join token for {host}"))?.expose())
 }
 
 /// Returns the last lines of a log file.

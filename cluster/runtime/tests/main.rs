@@ -7,6 +7,7 @@ mod devices;
 mod escapes;
 mod hostile;
 mod images;
+mod machines;
 mod security;
 mod sessions;
 mod shims;

@@ -70,8 +70,7 @@ fn cgroups() -> Finding {
         Ok(missing) => Finding::error(
             "cgroups",
             format!("missing controllers: {}", missing.join(", ")),
-            "Mount /sys/fs/cgroup. Remove `cgroup_disable=` from the kernel's command line; on a Raspberry Pi, add \
-             `cgroup_enable=memory`",
+            requirements::CONTROLLERS_ADVICE,
         ),
         Err(error) => Finding::error(
             "cgroups",
@@ -103,11 +102,19 @@ fn disk(check: &str, data_dir: &Path, has_containers: bool) -> Finding {
         Ok(_) => return Finding::error(check, format!("{name} is read-only"), other_disk),
         Err(error) => return Finding::error(check, format!("{name}: {error}"), other_disk),
     };
-    if has_containers && let Ok(Some(kind)) = requirements::unsuitable_file_system(dir) {
-        return Finding::error(
+    if has_containers
+        && let Err(error) = requirements::try_overlay(&crate::daemons::agent::runtime_root(data_dir))
+    {
+        let message = format!("{name} cannot hold the files of containers: {error}");
+        return Finding::error(check, message, requirements::OVERLAY_ADVICE);
+    }
+    if has_containers && stats.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC) {
+        return Finding::warning(
             check,
-            format!("{name} is on {kind}, which cannot hold the files of containers"),
-            other_disk,
+            format!("{name} is mounted with noexec: pods cannot run programs from their volumes"),
+            format!(
+                "Run `mkdir -p {name} && mount --rbind {name} {name} && mount -o remount,bind,exec {name}`, also at each boot"
+            ),
         );
     }
     let free = stats.f_bavail * stats.f_frsize;

@@ -44,7 +44,7 @@ pub use child::Io;
 pub use declared_volumes::{DATA_DIR as VOLUME_DATA_DIR, data_dirs as volume_data_dirs};
 pub use devices::cgroup_rules as device_rules;
 pub use image_volumes::MOUNT_POINT as IMAGE_MOUNT_POINT;
-pub use mount::{create_shm_namespace, read_only_program};
+pub use mount::{create_shm_namespace, new_mount, read_only_program};
 pub use pid_namespace::SharedPidNamespace;
 pub use restrict::{default_masked, default_readonly};
 pub use seccomp::{Filter, oci_profile as oci_seccomp_profile};

@@ -46,6 +46,9 @@ pub struct MachineOptions {
     /// Kill one process of a container that is out of memory, instead of all. Cgroup v1 always does [default: false].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     single_process_oom_kill: Option<bool>,
+    /// Start a new node without the cgroup controllers cpu, memory or pids. Their limits have no effect then [default: false].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allow_missing_cgroups: Option<bool>,
     /// Longest back-off before the restart of a container, from 1s to 5m [default: 5m].
     #[arg(long, value_name = "DURATION")]
     max_container_restart_period: Option<String>,
@@ -108,6 +111,7 @@ impl MachineOptions {
             kube_reserved: list(|o| &o.kube_reserved),
             cpu_cfs_quota: self.cpu_cfs_quota.or(file.cpu_cfs_quota),
             single_process_oom_kill: self.single_process_oom_kill.or(file.single_process_oom_kill),
+            allow_missing_cgroups: self.allow_missing_cgroups.or(file.allow_missing_cgroups),
             max_container_restart_period: text(|o| &o.max_container_restart_period),
             pod_max_pids: self.pod_max_pids.or(file.pod_max_pids),
             eviction_hard: list(|o| &o.eviction_hard),
@@ -154,6 +158,11 @@ impl MachineOptions {
             no_cpu_quota: self.cpu_cfs_quota == Some(false),
             single_process_oom_kill: self.single_process_oom_kill == Some(true),
         }
+    }
+
+    /// Returns whether the user accepts a node that does not enforce all limits.
+    pub fn allows_missing_cgroups(&self) -> bool {
+        self.allow_missing_cgroups == Some(true)
     }
 
     fn max_restart_delay_s(&self) -> Result<Option<u32>> {

@@ -2,6 +2,7 @@
 //!
 //! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
 //! - `join`: credentials of the node; `member`: its connection; `registration`: checks that it can register; `dns`: the process of the cluster DNS
+//! - `prerequisites`: cgroups and file system of a new node
 //! - `kubelet_dir`: the link from the kubelet's directory; `cni_plugin`: the plugin for the pods of a kubelet
 
 mod add_ons;
@@ -15,6 +16,7 @@ mod logs;
 mod machine;
 mod member;
 mod options;
+mod prerequisites;
 mod registration;
 mod registries;
 
@@ -188,12 +190,13 @@ pub fn validate(settings: &Settings) -> Result<()> {
 }
 
 /// Like [`validate`], but a node that has joined only logs the problem: its pods need their agent more than a mirror or a label.
+/// Also checks the machine of a new node.
 pub fn validate_for_start(settings: &Settings) -> Result<()> {
     match validate(settings) {
         Err(error) if has_joined(&settings.data_dir) => tracing::warn!("invalid configuration: {error:#}"),
         other => other?,
     }
-    Ok(())
+    prerequisites::check(settings, &runtime_root(&settings.data_dir))
 }
 
 async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {

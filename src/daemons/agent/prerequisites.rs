@@ -1,0 +1,44 @@
+//! Refuses a new node on a machine that cannot limit containers, or hold their files.
+//!
+//! Invariant: a node that has joined or run is never refused, so that an upgrade cannot take the agent from its pods.
+
+use anyhow::{Context, Result, anyhow, ensure};
+use runtime::requirements::{self, CONTROLLERS_ADVICE, OVERLAY_ADVICE};
+
+use super::join::has_joined;
+use super::options::Settings;
+
+/// Checks the machine before the node joins. `runtime_root` is the directory of the container runtime.
+pub fn check(settings: &Settings, runtime_root: &std::path::Path) -> Result<()> {
+    if settings.add_ons.is_network_only {
+        return Ok(());
+    }
+    // The directory also identifies a node whose certificate has expired.
+    let is_new = !has_joined(&settings.data_dir) && !settings.data_dir.join("pods").exists();
+    if let Err(error) = check_controllers() {
+        ensure!(
+            !is_new || settings.machine.allows_missing_cgroups(),
+            "{error:#}. To run without these limits, set `allowMissingCgroups: true` in agent.yaml, or for a local \
+             cluster --agent-arg=--allow-missing-cgroups"
+        );
+        tracing::warn!("{error:#}");
+    }
+    if !is_new {
+        return Ok(());
+    }
+    requirements::check_overlayfs()
+        .map_err(|error| anyhow!("cannot use overlayfs: {error}. Run `modprobe overlay`"))?;
+    requirements::try_overlay(runtime_root).map_err(|error| {
+        anyhow!("{} cannot hold the files of containers: {error}. {OVERLAY_ADVICE}", runtime_root.display())
+    })
+}
+
+fn check_controllers() -> Result<()> {
+    let missing = requirements::missing_controllers().context("read the cgroup controllers")?;
+    ensure!(
+        missing.is_empty(),
+        "limits of containers have no effect: missing cgroup controllers: {}. {CONTROLLERS_ADVICE}",
+        missing.join(", ")
+    );
+    Ok(())
+}

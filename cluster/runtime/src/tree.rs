@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, DirEntry, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Stat};
+use rustix::fs::{AtFlags, Dir, DirEntry, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use crate::status::FsUsage;
@@ -33,15 +33,26 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         Err(Errno::NOTDIR | Errno::LOOP) => return std::fs::remove_file(path),
         other => other?,
     };
-    let mut moved = 0;
-    while clear(&root, &mut |name| {
-        // Deeper mount points cannot be moved up.
-        let dir = rustix::fs::openat2(&root, name, OPEN, Mode::empty(), ResolveFlags::NO_XDEV);
-        let Some(dir) = ignore_missing(dir)? else { return Ok(()) };
-        while clear(&dir, &mut |inner| move_up(&dir, inner, &root, &mut moved))? {}
-        ignore_missing(rustix::fs::unlinkat(&root, name, AtFlags::REMOVEDIR)).map(drop)
-    })? {}
+    remove_content(&root, 0)?;
     ignore_missing(rustix::fs::rmdir(path)).map(drop)
+}
+
+/// Empties `root`, which is inside `subvolumes` nested subvolumes of the tree.
+fn remove_content(root: &OwnedFd, subvolumes: usize) -> io::Result<()> {
+    while clear(root, &mut |name| {
+        // Deeper mount points cannot be moved up.
+        let dir = rustix::fs::openat2(root, name, OPEN, Mode::empty(), ResolveFlags::NO_XDEV);
+        let Some(dir) = ignore_missing(dir)? else { return Ok(()) };
+        match flatten(&dir, root) {
+            // A directory cannot leave its Btrfs subvolume, or its project of XFS quotas.
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices && subvolumes < MAX_OPEN_DIRS => {
+                remove_content(&dir, subvolumes + 1)?;
+            }
+            other => other?,
+        }
+        ignore_missing(rustix::fs::unlinkat(root, name, AtFlags::REMOVEDIR)).map(drop)
+    })? {}
+    Ok(())
 }
 
 /// Converts `ENOENT` to `None`.
@@ -68,16 +79,14 @@ fn clear(dir: &OwnedFd, directory: &mut dyn FnMut(&CString) -> io::Result<()>) -
     Ok(!names.is_empty())
 }
 
-fn move_up(from: &OwnedFd, name: &CString, to: &OwnedFd, moved: &mut u64) -> io::Result<()> {
-    loop {
-        let free = format!(".removed-{moved}");
-        *moved += 1;
-        // The name may exist because of a concurrent or interrupted removal.
-        match rustix::fs::renameat_with(from, name, to, free, RenameFlags::NOREPLACE) {
-            Err(Errno::EXIST) => {}
-            other => return ignore_missing(other).map(drop),
-        }
-    }
+/// Removes the files of `from`, and moves its subdirectories to `to`.
+fn flatten(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+    while clear(from, &mut |name| {
+        // A random name is free. NFS and ZFS before 2.2 lack `RENAME_NOREPLACE`.
+        let free = format!(".removed-{:x}", rand::random::<u128>());
+        ignore_missing(rustix::fs::renameat(from, name, to, free)).map(drop)
+    })? {}
+    Ok(())
 }
 
 /// Returns whether the entry is `.` or `..`.

@@ -42,6 +42,7 @@ pub fn apparmor(node: &Node) {
     ]);
     let both = node.exec("client", &format!("{PROFILE} /proc/1/attr/current"));
     assert_eq!(both, "trireme-default (enforce)\ntrireme-default (enforce)");
+    node.machine.sh("aa-exec -p 'trireme-default//&unconfined' -- sh -c 'sleep 60 & kill -9 $!'");
     node.refuses("default", "mount -t tmpfs none /tmp", "ermission denied");
     assert_eq!(node.exec("unconfined", &format!("mount -t tmpfs none /tmp; {PROFILE}")), "unconfined");
     node.exec("own", "touch /tmp/allowed");

@@ -35,6 +35,8 @@ fn main() -> ExitCode {
     if daemons::agent::cni_plugin::is_called() {
         return daemons::agent::cni_plugin::run();
     }
+    // SAFETY: no other thread exists yet.
+    unsafe { host::inherited::reset_signals_and_path() };
     abort_on_panic();
     #[cfg(target_feature = "crt-static")]
     use_built_in_resolver();
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
 fn run() -> Result<()> {
     if let Some(program) = daemons::envtest::called_program() {
         disable_huge_pages();
+        host::inherited::raise_limits();
         return program();
     }
     let words: Vec<_> = std::env::args_os().collect();
@@ -58,6 +61,9 @@ fn run() -> Result<()> {
         disable_huge_pages();
     }
     arguments.log.start();
+    if arguments.is_daemon() {
+        host::inherited::raise_limits();
+    }
     arguments.run()
 }
 

@@ -1,5 +1,6 @@
-//! Interfaces to the host: network namespaces, processes, capabilities, readiness notification.
+//! Interfaces to the host: network namespaces, processes and their inherited state, capabilities, readiness notification.
 
+pub mod inherited;
 pub mod mounts;
 pub mod netns;
 pub mod notify;

@@ -218,3 +218,12 @@ fn config_map_update_reaches_the_volume(cluster: &Cluster) {
     cluster.k("-n box patch configmap settings --type merge -p {\"data\":{\"colour\":\"green\"}}");
     cluster.k_until("-n box exec features -c main -- cat /settings/colour", |shown| shown.trim() == "green");
 }
+
+/// The cluster was started with a soft limit of 1,024 files. Containers inherit that of their agent.
+pub fn open_files(cluster: &Cluster) {
+    for part in ["server-1", "node-1", "balancer"] {
+        let limits = std::fs::read_to_string(format!("/proc/{}/limits", cluster.pid(part))).expect("limits");
+        let line = limits.lines().find_map(|line| line.strip_prefix("Max open files")).expect("a limit");
+        assert_ne!(line.split_whitespace().next(), Some("1024"), "{part}");
+    }
+}

@@ -68,9 +68,14 @@ impl Cluster {
             // Pods must not depend on the umask, which is strict on hardened machines.
             let harden = || {
                 rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+                // Nor on the limit of open files, which is low in a shell.
+                let files = rustix::process::Resource::Nofile;
+                let low =
+                    rustix::process::Rlimit { current: Some(1024), ..rustix::process::getrlimit(files) };
+                rustix::process::setrlimit(files, low)?;
                 Ok(())
             };
-            // SAFETY: makes one system call.
+            // SAFETY: makes only system calls.
             unsafe { command.pre_exec(harden) };
         }
         command.output().expect("the program runs")

@@ -69,6 +69,7 @@ const STEPS: &[(&str, Step)] = &[
     ("configuration_changes", configuration_changes::roll_once),
     ("rollouts_fail_no_request", rollouts::fail_no_request),
     ("exec_logs_and_port_forward", containers::streams),
+    ("open_files", containers::open_files),
     ("container_restarts", containers::restarts),
     ("pod_features", containers::features),
     ("volumes", storage::keeps_data),

@@ -22,10 +22,11 @@
 //! and metrics, [`image`] names, store, registries, archives and the built-in images, [`sysctl`] kernel
 //! parameters, `purge` removal of everything, `trash` deferred removal of directories, `tree` removal and size
 //! of directory trees, `sys` system calls, [`handler`] external OCI runtimes, [`requirements`] kernel features,
-//! `guard_order` the deadline of a fenced pod.
+//! `guard_order` the deadline of a fenced pod, `cpus` the CPUs of the machine.
 
 mod cgroup;
 mod container;
+mod cpus;
 pub mod error;
 mod guard_order;
 pub mod handle;

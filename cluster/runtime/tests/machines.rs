@@ -2,7 +2,9 @@
 
 use runtime::requirements;
 use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
+use crate::support::Fixture;
 use crate::support::mounts::{hide_cgroups, with_own_mounts};
 
 #[test]
@@ -31,4 +33,21 @@ fn an_overlay_is_tried_and_leaves_nothing() {
             assert!(on_ramfs.is_err());
         },
     );
+}
+
+#[test]
+fn the_affinity_of_the_agent_limits_neither_the_node_nor_its_containers() {
+    let pin = || {
+        let mut one = CpuSet::new();
+        one.set(sched_getcpu());
+        sched_setaffinity(None, &one).expect("affinity");
+    };
+    let usable = std::thread::available_parallelism().expect("CPUs").get() as u64;
+    with_own_mounts(pin, move || async move {
+        let f = Fixture::with_busybox("affinity").await;
+        assert!(f.runtime().capacity().cpus >= usable);
+        f.sandbox("p").await;
+        let (allowed, _) = f.run("p", f.spec("c", "grep Cpus_allowed_list /proc/self/status")).await;
+        assert!(usable == 1 || allowed.contains(['-', ',']), "{allowed}");
+    });
 }

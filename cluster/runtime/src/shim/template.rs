@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::memory;
 use crate::cgroup::{Group, Layout};
+use crate::cpus;
 use crate::scm_rights;
 use crate::sys::{self, Fork, SingleThread};
 use crate::wire;
@@ -39,6 +40,7 @@ pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> 
     let thread = unsafe { SingleThread::verify() }?;
     let requests = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
     let layout = leave_agent(c"trireme-shims", cgroup_parent)?;
+    cpus::reset_affinity().unwrap_or_else(|e| note!("containers keep the CPU affinity of the agent: {e}"));
     // SAFETY: plain call. If SIGCHLD is ignored, the kernel reaps the shims.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
     while let Some((name, agent)) = next_request(&requests)? {
@@ -60,6 +62,8 @@ pub fn leave_agent(name: &CStr, cgroup_parent: &Path) -> io::Result<Layout> {
     rustix::thread::set_name(name)?;
     memory::share_constants().unwrap_or_else(|e| note!("cannot share constants between shims: {e}"));
     let layout = Layout::detect()?;
+    // First, because a cgroup may refuse a real-time process.
+    cpus::reset_priority().unwrap_or_else(|e| note!("cannot reset the priority of the agent: {e}"));
     // Not in the agent's cgroup, so that stopping the agent's service does not kill the shims.
     Group::new(&layout, cgroup_parent.join(wire::SHIMS)).enter(false)?;
     // Protects the shims from the OOM killer; requires a capability that may be missing.

@@ -103,7 +103,7 @@ async fn machine_shutdown_waits_for_pods_and_stops_critical_ones_last() {
     let bus = dir.path().join("bus");
     let logind_dir = dir.path().join("logind.conf.d");
     let listener = UnixListener::bind(&bus).unwrap();
-    let settings = logind_dir.join("99-trireme.conf");
+    let settings = logind_dir.join("zz-trireme.conf");
     let (orders, to_do) = mpsc::channel::<bool>();
     let (released, mut locks) = tokio::sync::mpsc::unbounded_channel();
     let manager = std::thread::spawn(move || run_logind(&listener, settings, to_do, released));

@@ -141,8 +141,11 @@ impl ContainerManager {
         spec.log_limits = self.log_limits;
         spec.target_container = debug_target(state, i).map_err(|failure| *failure)?;
         let termination_log = self.layout.termination_log(state.uid(), c.name(), attempt);
+        let layout = self.layout.clone();
+        let mounts = spec.mounts.clone();
         blocking::run(move || {
             use std::os::unix::fs::PermissionsExt;
+            mounts.iter().try_for_each(|mount| layout.check_propagation(mount))?;
             if let Some(dir) = termination_log.parent() {
                 std::fs::create_dir_all(dir)?;
             }

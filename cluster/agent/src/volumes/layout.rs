@@ -8,10 +8,15 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Volume;
 use parking_lot::Mutex;
+use runtime::{Mount, Propagation};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 /// Directory of the kubelet in most clusters.
 const KUBELET_DIR: &str = "/var/lib/kubelet";
+
+/// Optional fields in the mount table: of a shared mount, and of one that only receives mounts.
+const SHARED: &str = "shared:";
+const SLAVE: &str = "master:";
 
 /// Starts with a dot, unlike any uid beside it.
 const OBJECT_COPIES: &str = ".objects";
@@ -65,6 +70,31 @@ impl Layout {
     /// Returns whether `path` is among the agent's files.
     pub fn contains(&self, path: &Path) -> bool {
         path.starts_with(&self.data_dir) || path.starts_with(self.kubelet_dir())
+    }
+
+    /// Refuses a mount whose propagation would have no effect. The agent's own directories pass: CSI drivers mount them
+    /// for the sake of `pods` and `plugins`, which are shared. Blocking.
+    pub fn check_propagation(&self, mount: &Mount) -> io::Result<()> {
+        let (name, accepted): (&str, &[&str]) = match mount.propagation {
+            Propagation::Private => return Ok(()),
+            Propagation::HostToContainer => ("HostToContainer", &[SHARED, SLAVE]),
+            Propagation::Bidirectional => ("Bidirectional", &[SHARED]),
+        };
+        let is_own = self.contains(&mount.host_path) && !mount.host_path.starts_with(self.local_volumes());
+        if is_own || !mount.image.is_empty() {
+            return Ok(());
+        }
+        let source = real(&mount.host_path)?.join(mount.sub_path.clone().unwrap_or_default());
+        match nearest_mount(&base::system_file::read("/proc/self/mountinfo")?, &source, accepted) {
+            Some((point, false)) => Err(io::Error::other(format!(
+                "mountPropagation: {name} needs a shared mount, and {path} is on {point}, which is not one: run \
+                 `mount --make-rshared {point}` on the node, also at each boot",
+                path = mount.host_path.display(),
+                point = point.display()
+            ))),
+            // In a chroot, the table lacks the mount of the root directory.
+            Some((_, true)) | None => Ok(()),
+        }
     }
 
     pub fn pods(&self) -> PathBuf {
@@ -242,17 +272,22 @@ fn share(dir: &Path) -> io::Result<()> {
     Ok(rustix::mount::mount_change(dir, MountPropagationFlags::SHARED | MountPropagationFlags::REC)?)
 }
 
-/// Returns whether the mount that contains `path` is shared: it has `shared:N` among the optional fields before the
-/// dash.
+/// Returns whether the mount that contains `path` is shared.
 fn is_shared(mountinfo: &str, path: &Path) -> bool {
+    nearest_mount(mountinfo, path, &[SHARED]).is_some_and(|(_, shared)| shared)
+}
+
+/// Returns the mount point above `path`, and whether one of `tags` is among its optional fields before the dash.
+fn nearest_mount(mountinfo: &str, path: &Path, tags: &[&str]) -> Option<(PathBuf, bool)> {
     let on = mountinfo.lines().filter_map(|line| {
         let mut words = line.split(' ');
         let point = unescaped(words.nth(4)?);
-        let shared = words.skip(1).take_while(|word| *word != "-").any(|word| word.starts_with("shared:"));
-        path.starts_with(&point).then_some((point, shared))
+        let mut fields = words.skip(1).take_while(|word| *word != "-");
+        let has_tag = fields.any(|field| tags.iter().any(|tag| field.starts_with(tag)));
+        path.starts_with(&point).then_some((point, has_tag))
     });
     // Of several mounts on the same mount point, the last one is visible.
-    on.max_by_key(|(point, _)| point.components().count()).is_some_and(|(_, shared)| shared)
+    on.max_by_key(|(point, _)| point.components().count())
 }
 
 /// Returns the mount points at or below `dir`, deepest first.

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use serde_json::{Value, json};
 
 use crate::serving::ask;
@@ -189,4 +189,26 @@ async fn a_hung_server_blocks_only_its_own_pods() {
         node.api.wait(path, |pod| pod.is_none()).await;
     }
     eventually("no mount runs", || mounts().lines().all(|pid| !Path::new("/proc").join(pid).exists())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn propagation_needs_a_shared_mount_outside_of_the_data_directory() {
+    let node = Node::start("propagation").await;
+    let dir = tempfile::tempdir().unwrap();
+    rustix::mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), None).unwrap();
+    rustix::mount::mount_change(dir.path(), MountPropagationFlags::PRIVATE).unwrap();
+    let pod = |path: &Path| {
+        let mut container = shell("main", "sleep 1000");
+        container["volumeMounts"] =
+            json!([{"name": "v", "mountPath": "/v", "mountPropagation": "HostToContainer"}]);
+        json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": path}}]})
+    };
+    let refused = node.bind("private", pod(dir.path()));
+    node.api
+        .wait(&refused, |p| p.is_some_and(|p| p["status"].to_string().contains("mount --make-rshared /")))
+        .await;
+    node.ready(&node.bind("driver", pod(&node.dir.join("agent")))).await;
+    rustix::mount::mount_change(dir.path(), MountPropagationFlags::SHARED).unwrap();
+    node.ready(&node.bind("shared", pod(dir.path()))).await;
+    rustix::mount::unmount(dir.path(), UnmountFlags::DETACH).unwrap();
 }

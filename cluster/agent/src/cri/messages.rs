@@ -266,10 +266,64 @@ pub struct ContainerStatus {
     pub labels: Labels,
     #[prost(btree_map = "string, string", tag = "13")]
     pub annotations: Labels,
+    #[prost(message, repeated, tag = "14")]
+    pub mounts: Vec<Mount>,
     #[prost(string, tag = "15")]
     pub log_path: String,
+    #[prost(message, optional, tag = "16")]
+    pub resources: Option<Resources>,
     #[prost(string, tag = "17")]
     pub image_id: String,
+    #[prost(message, optional, tag = "18")]
+    pub user: Option<User>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Mount {
+    #[prost(string, tag = "1")]
+    pub container_path: String,
+    #[prost(string, tag = "2")]
+    pub host_path: String,
+    #[prost(bool, tag = "3")]
+    pub read_only: bool,
+    #[prost(uint64, tag = "5")]
+    pub propagation: u64,
+    #[prost(bool, tag = "8")]
+    pub recursive_read_only: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Resources {
+    #[prost(message, optional, tag = "1")]
+    pub linux: Option<LinuxResources>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct LinuxResources {
+    #[prost(uint64, tag = "1")]
+    pub cpu_period: u64,
+    #[prost(int64, tag = "2")]
+    pub cpu_quota: i64,
+    #[prost(uint64, tag = "3")]
+    pub cpu_shares: u64,
+    #[prost(uint64, tag = "4")]
+    pub memory_limit: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct User {
+    #[prost(message, optional, tag = "1")]
+    pub linux: Option<LinuxUser>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct LinuxUser {
+    #[prost(uint32, tag = "1")]
+    pub uid: u32,
+    #[prost(uint32, tag = "2")]
+    pub gid: u32,
+    #[prost(uint32, repeated, tag = "3")]
+    pub groups: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -80,7 +80,12 @@ impl Methods {
             "ListContainers" => respond(
                 &objects.containers(&decode::<m::ContainersRequest>(request)?.filter.unwrap_or_default()),
             ),
-            "ContainerStatus" => respond(&objects.container_status(&decode(request)?)?),
+            "ContainerStatus" => {
+                let request: m::ById = decode(request)?;
+                let status =
+                    objects.clone().container_status(objects.find_container(&request.id)?, request.verbose);
+                status.map(|status| status.map(|message| message.encode_to_vec())).into_stream().boxed()
+            }
             "ListImages" => {
                 respond(&objects.images(&decode::<m::ImagesRequest>(request)?.filter.unwrap_or_default()))
             }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use grpc::{Code, RpcError};
 use jiff::Timestamp;
 use kube::ResourceExt;
-use runtime::{ContainerState, ImageInfo, Runtime};
+use runtime::{ContainerState, ContainerUser, ImageInfo, Propagation, Runtime};
 use serde_json::json;
 
 use super::messages::{self as m, Labels};
+use crate::container_spec;
 use crate::pod::spec;
 use crate::pod::workers::PodWorkers;
 
@@ -166,8 +167,15 @@ impl Objects {
         }
     }
 
-    pub fn container_status(&self, request: &m::ById) -> Result<m::ContainerStatusResponse, RpcError> {
-        let own = self.find_container(&request.id)?;
+    pub async fn container_status(
+        self,
+        own: runtime::ContainerStatus,
+        is_verbose: bool,
+    ) -> Result<m::ContainerStatusResponse, RpcError> {
+        let mounts = self.runtime.container_mounts(&own.id).await;
+        let mounts = mounts.map_err(|error| RpcError { code: Code::Internal, message: error.to_string() })?;
+        let pod = self.workers.get(&own.sandbox_id).map(|worker| worker.pod()).unwrap_or_default();
+        let declared = spec::all_containers(&pod).into_iter().map(|(_, c)| c).find(|c| c.name == own.name);
         let m::Container {
             id,
             sandbox_id,
@@ -202,8 +210,16 @@ impl Objects {
             annotations,
             log_path: own.log_path.display().to_string(),
             image_id,
+            mounts: mounts.into_iter().map(mount).collect(),
+            resources: declared.as_ref().map(|c| resources(&container_spec::resources(&pod, c))),
+            user: own.user.map(|ContainerUser { uid, gid, groups }| m::User {
+                linux: Some(m::LinuxUser { uid, gid, groups }),
+            }),
         };
-        let info = info(request.verbose, json!({"pid": own.pid, "sandboxID": sandbox_id}));
+        let privileged =
+            declared.map(|c| c.security_context.and_then(|context| context.privileged) == Some(true));
+        let info =
+            info(is_verbose, json!({"pid": own.pid, "sandboxID": sandbox_id, "privileged": privileged}));
         Ok(m::ContainerStatusResponse { status: Some(status), info })
     }
 
@@ -220,6 +236,32 @@ impl Objects {
         let found = request.image.as_ref().and_then(|name| self.runtime.image(&name.value));
         m::Images { items: found.into_iter().map(image).collect() }
     }
+}
+
+fn mount(own: runtime::Mount) -> m::Mount {
+    let mut source = own.host_path;
+    source.extend(own.sub_path);
+    m::Mount {
+        container_path: own.container_path.display().to_string(),
+        host_path: source.display().to_string(),
+        read_only: own.read_only,
+        propagation: match own.propagation {
+            Propagation::Private => 0,
+            Propagation::HostToContainer => 1,
+            Propagation::Bidirectional => 2,
+        },
+        recursive_read_only: own.recursive_read_only,
+    }
+}
+
+fn resources(own: &runtime::Resources) -> m::Resources {
+    let linux = m::LinuxResources {
+        cpu_period: own.cpu_period.unwrap_or(0),
+        cpu_quota: own.cpu_quota.unwrap_or(0),
+        cpu_shares: own.cpu_shares.unwrap_or(0),
+        memory_limit: own.memory_limit.unwrap_or(0),
+    };
+    m::Resources { linux: Some(linux) }
 }
 
 fn image(own: ImageInfo) -> m::Image {

@@ -32,6 +32,50 @@ struct Status {
     reason: String,
     #[prost(btree_map = "string, string", tag = "12")]
     labels: BTreeMap<String, String>,
+    #[prost(message, repeated, tag = "14")]
+    mounts: Vec<Mount>,
+    #[prost(message, optional, tag = "16")]
+    resources: Option<Items>,
+    #[prost(message, optional, tag = "18")]
+    user: Option<Items>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Mount {
+    #[prost(string, tag = "1")]
+    container_path: String,
+    #[prost(string, tag = "2")]
+    host_path: String,
+    #[prost(bool, tag = "3")]
+    readonly: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct User {
+    #[prost(int64, tag = "1")]
+    uid: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Resources {
+    #[prost(int64, tag = "4")]
+    memory_limit_in_bytes: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StatusRequest {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(bool, tag = "2")]
+    verbose: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    status: Option<Status>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    info: BTreeMap<String, String>,
 }
 
 async fn call<M: Message + Default>(
@@ -79,4 +123,32 @@ async fn containers_are_listed_and_cannot_be_changed() {
     );
     let stopped = call::<Id>(&client, "/runtime.v1.RuntimeService/StopContainer", &running).await;
     assert_eq!(stopped.unwrap_err().code, Code::Unimplemented);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn security_agents_see_privileges_mounts_users_and_limits() {
+    let node = Node::start("cri-status").await;
+    let mut container = shell("main", "sleep 1000");
+    container["securityContext"] = json!({"privileged": true, "runAsUser": 33});
+    container["resources"] = json!({"limits": {"memory": "64Mi"}});
+    container["volumeMounts"] =
+        json!([{"name": "v", "mountPath": "/v", "subPath": "share", "readOnly": true}]);
+    let spec = json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": "/usr"}}]});
+    let pod = node.ready(&node.bind("p", spec)).await;
+    let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().replace("trireme://", "");
+    let client = Client::new(&node.dir.join("agent/cri/cri.sock"));
+    let request = StatusRequest { id, verbose: true };
+    let response: StatusResponse =
+        client.call("/runtime.v1.RuntimeService/ContainerStatus", request, TIMEOUT).await.unwrap();
+    assert!(response.info["info"].contains(r#""privileged":true"#), "{response:?}");
+    let status = response.status.unwrap();
+    assert_eq!(
+        status.mounts[0],
+        Mount { container_path: "/v".into(), host_path: "/usr/share".into(), readonly: true }
+    );
+    assert_eq!(User::decode(&status.user.unwrap().items[0][..]).unwrap().uid, 33);
+    assert_eq!(
+        Resources::decode(&status.resources.unwrap().items[0][..]).unwrap().memory_limit_in_bytes,
+        64 << 20
+    );
 }

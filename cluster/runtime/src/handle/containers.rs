@@ -11,7 +11,7 @@ use super::{Runtime, prepare};
 use crate::cgroup::Group;
 use crate::container::{VOLUME_DATA_DIR, apparmor};
 use crate::error::{ExecError, RuntimeError};
-use crate::spec::{ContainerSpec, ExecSpec, Resources};
+use crate::spec::{ContainerSpec, ExecSpec, Mount, Resources};
 use crate::status::{ContainerState, ContainerStatus, Counters, FsUsage, Stats};
 use crate::tree::{remove_tree, tree_usage};
 use crate::wire::{Reply, Request};
@@ -138,6 +138,19 @@ impl Runtime {
     /// Returns a container.
     pub fn container(&self, id: &str) -> Option<ContainerStatus> {
         self.sandboxes.container(id).ok().map(|(_, status)| status)
+    }
+
+    /// Returns the files and directories of the machine that a container mounts. Releases up to 0.3 recorded none.
+    pub async fn container_mounts(&self, id: &str) -> Result<Vec<Mount>, RuntimeError> {
+        let path = self.container_dir(id).join(prepare::MOUNTS);
+        let mounts = match tokio::fs::read(&path).await {
+            // A power failure can leave an empty file.
+            Ok(bytes) if bytes.is_empty() => Ok(Vec::new()),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(std::io::Error::from),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(error),
+        };
+        mounts.map_err(RuntimeError::io(&path))
     }
 
     /// Changes the limits of a running container.

@@ -17,6 +17,8 @@ use crate::sysctl::{self, Namespace};
 /// Number of digits of a container's id that form its directory name: short, because the mount options
 /// contain it three times.
 const DIR_NAME: usize = 16;
+/// File in the directory of a container with its mounts of the machine.
+pub const MOUNTS: &str = "mounts.json";
 /// Maximum size of environment and arguments together, in bytes; the kernel's limit is similar.
 const MAX_ARGUMENT_BYTES: usize = 4 << 20;
 
@@ -306,8 +308,8 @@ fn paths_or_default(
     if privileged { Vec::new() } else { specified.unwrap_or_else(default) }
 }
 
-/// Creates the container's directory: upper layer, work directory, mount point, and the list of its layers
-/// for the garbage collector.
+/// Creates the container's directory: upper layer, work directory, mount point, the list of its mounts, and that of
+/// its layers for the garbage collector.
 pub fn create_dirs(root: &Path, launch: &Launch) -> Result<(), RuntimeError> {
     let dir = root.join("containers").join(&launch.dir);
     for path in [dir.join("u"), dir.join("w"), dir.join("m")] {
@@ -326,6 +328,9 @@ pub fn create_dirs(root: &Path, launch: &Launch) -> Result<(), RuntimeError> {
         let path = root.join("images/layers").join(empty);
         std::fs::create_dir_all(&path).map_err(RuntimeError::io(&path))?;
     }
+    let path = dir.join(MOUNTS);
+    let mounts = serde_json::to_vec(&launch.mounts).map_err(std::io::Error::from);
+    mounts.and_then(|mounts| std::fs::write(&path, mounts)).map_err(RuntimeError::io(&path))?;
     let path = dir.join("layers");
     let list: Vec<&str> = layers.into_iter().collect();
     std::fs::write(&path, list.join("\n")).map_err(RuntimeError::io(&path))

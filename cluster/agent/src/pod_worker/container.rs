@@ -138,14 +138,12 @@ impl ContainerManager {
             .configure(state.uid(), &self.layout.pod(state.uid()), &c.spec, &mut spec)
             .await
             .map_err(create_error)?;
+        self.check_propagation(&spec.mounts).await.map_err(|e| create_error(e.to_string()))?;
         spec.log_limits = self.log_limits;
         spec.target_container = debug_target(state, i).map_err(|failure| *failure)?;
         let termination_log = self.layout.termination_log(state.uid(), c.name(), attempt);
-        let layout = self.layout.clone();
-        let mounts = spec.mounts.clone();
         blocking::run(move || {
             use std::os::unix::fs::PermissionsExt;
-            mounts.iter().try_for_each(|mount| layout.check_propagation(mount))?;
             if let Some(dir) = termination_log.parent() {
                 std::fs::create_dir_all(dir)?;
             }
@@ -158,6 +156,18 @@ impl ContainerManager {
         context.volumes.check(&state.pod, &c.spec).await.map_err(StartFailure::VolumeLost)?;
         let created = self.runtime.create_container(state.uid(), spec);
         self.metrics.operation("create_container", created).await.map_err(|e| create_error(e.to_string()))
+    }
+
+    /// Checks the mounts that propagate on separate threads, because a hostPath may be on an unreachable server.
+    async fn check_propagation(&self, mounts: &[runtime::Mount]) -> std::io::Result<()> {
+        for mount in mounts {
+            if mount.propagation != runtime::Propagation::Private {
+                let layout = self.layout.clone();
+                let mount = mount.clone();
+                blocking::run_apart(move || layout.check_propagation(&mount)).await??;
+            }
+        }
+        Ok(())
     }
 
     /// Environment variables of a container.

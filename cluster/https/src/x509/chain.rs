@@ -150,6 +150,9 @@ fn check_extension(extension: &X509Extension<'_>) -> Result<(), CertificateError
         Parsed::PolicyConstraints(constraints) if constraints.require_explicit_policy.is_some() => {
             Err(refusal("CAs that require an explicit certificate policy are not supported"))
         }
+        Parsed::NameConstraints(constraints) if !names::are_complete(constraints, extension.value) => {
+            Err(refusal("invalid NameConstraints extension"))
+        }
         Parsed::NameConstraints(constraints) if extension.critical && !names::are_known(constraints) => {
             Err(CertificateError::UnhandledCriticalExtension)
         }

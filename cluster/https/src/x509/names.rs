@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use rustls::CertificateError;
 use rustls_pki_types::{CertificateDer, ServerName};
+use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
@@ -71,6 +72,14 @@ fn is_known(name: &GeneralName<'_>) -> bool {
 /// Returns whether [`check_constraints`] enforces all of these constraints.
 pub(super) fn are_known(constraints: &NameConstraints<'_>) -> bool {
     bases(&constraints.permitted_subtrees).chain(bases(&constraints.excluded_subtrees)).all(is_known)
+}
+
+/// Returns whether the parsed lists account for all bytes of the extension. The parser drops a list that it cannot read.
+pub(super) fn are_complete(constraints: &NameConstraints<'_>, extension: &[u8]) -> bool {
+    let Ok(([], sequence)) = Any::from_der(extension) else { return false };
+    let mut lists = constraints.permitted_subtrees.iter().chain(&constraints.excluded_subtrees);
+    let rest = lists.try_fold(sequence.data, |bytes, _| Any::from_der(bytes).ok().map(|(rest, _)| rest));
+    rest.is_some_and(<[u8]>::is_empty)
 }
 
 /// Checks the names of a certificate against the constraints of a CA above it (RFC 5280, 4.2.1.10).

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use rustls::DistinguishedName;
@@ -10,6 +11,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::chain::{self, Trusted, Usage};
 use super::{names, parse};
+
+/// Returns the directories that Go reads and `rustls_native_certs` does not, with these variables of the environment.
+fn further_directories(is_set: impl Fn(&str) -> bool) -> &'static [&'static str] {
+    if is_set("SSL_CERT_FILE") && !is_set("SSL_CERT_DIR") {
+        &["/etc/ssl/certs", "/etc/pki/tls/certs"]
+    } else {
+        &[]
+    }
+}
 
 /// Trusted certificates. Cheap to clone.
 #[derive(Clone, Default)]
@@ -20,11 +30,18 @@ pub struct Roots {
 }
 
 impl Roots {
-    /// Returns the machine's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`; without any, as in a container, Mozilla's list.
+    /// Returns the machine's CAs, or those of `SSL_CERT_DIR`, and those of `SSL_CERT_FILE`; without any, as in a container, Mozilla's list.
     /// They are read once.
     pub fn machine() -> Roots {
         static ROOTS: LazyLock<Roots> = LazyLock::new(|| {
-            let found = rustls_native_certs::load_native_certs();
+            let mut found = rustls_native_certs::load_native_certs();
+            let further =
+                further_directories(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
+            for dir in further.iter().map(Path::new).filter(|dir| dir.is_dir()) {
+                let more = rustls_native_certs::load_certs_from_paths(None, Some(dir));
+                found.certs.extend(more.certs);
+                found.errors.extend(more.errors);
+            }
             for error in &found.errors {
                 tracing::warn!(%error, "cannot read CA certificates of this machine");
             }
@@ -113,5 +130,16 @@ impl Roots {
 impl fmt::Debug for Roots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Roots({} subjects)", self.by_subject.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_file_adds_to_the_directories_of_the_machine() {
+        assert!(further_directories(|name| name == "SSL_CERT_FILE").contains(&"/etc/ssl/certs"));
+        assert!(further_directories(|_| true).is_empty());
     }
 }

@@ -137,6 +137,21 @@ fn malformed_constraints_and_mailboxes_are_refused() {
     ]);
 }
 
+#[test]
+fn name_constraints_are_parsed_completely_or_refused() {
+    // The subtree `svc`. `A0` begins the permitted ones, `A1` the excluded ones.
+    let svc = "30:05:82:03:73:76:63";
+    for (bytes, expected) in [
+        (format!("30:09:A0:07:{svc}"), "valid"),
+        (format!("30:14:A0:07:{svc}:A1:09:{svc}:05:00"), "invalid NameConstraints"),
+        (format!("30:0B:A0:00:A1:07:{svc}"), "invalid NameConstraints"),
+        (format!("30:09:A0:07:{svc}:A1:07:{svc}"), "invalid NameConstraints"),
+    ] {
+        let extensions = format!("basicConstraints=CA:TRUE\n2.5.29.30=DER:{bytes}");
+        assert_verdicts(&[(&[ca(&extensions), LEAF], expected)]);
+    }
+}
+
 /// Go has no such limit.
 #[test]
 fn the_work_for_name_constraints_is_limited() {

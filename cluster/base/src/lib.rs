@@ -3,7 +3,7 @@
 //! Every crate may import this one, so a change here compiles all of them again. It uses no async runtime.
 //!
 //! - [`atomic_file`]: replaces a file in one step, with a stated durability
-//! - [`Backoff`]: growing delays between attempts
+//! - [`Backoff`]: growing delays between attempts; [`LogLimit`]: limits repeated log lines
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
@@ -12,9 +12,11 @@ pub mod atomic_file;
 mod backoff;
 pub mod config_file;
 pub mod deadline;
+mod log_limit;
 pub mod panics;
 mod secret;
 pub mod system_file;
 
 pub use backoff::Backoff;
+pub use log_limit::LogLimit;
 pub use secret::Secret;

@@ -175,7 +175,7 @@ pub(crate) async fn handshake(
     // another server replaces it; otherwise it ends with its last stream.
     tokio::spawn(async move {
         if let Err(error) = driver.await {
-            tracing::debug!(server = %name, %error, "connection failed");
+            https::log_failure(&name, &error);
         }
     });
     Ok(Connection { sender, server: server.clone(), is_detour, unavailable_since: Mutex::new(None), close })

@@ -43,7 +43,7 @@ const ATTEMPTS: u32 = 3;
 pub(crate) enum TransportError {
     #[error("cannot reach any API server: {0}")]
     Unreachable(String),
-    #[error("connection to {server} failed: {source}")]
+    #[error("connection to {server} failed: {}", https::explain(.source))]
     Broken { server: String, source: hyper::Error },
     #[error("invalid request URL: {0}")]
     Uri(#[from] http::Error),
@@ -343,7 +343,7 @@ impl Inner {
         let Some(detour) = &self.detour else { return Err(Vec::new()) };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect_through(&**detour, target)).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        connected.map_err(|error| vec![format!("through other nodes: {error}")])
+        connected.map_err(|error| vec![format!("through other nodes: {}", https::explain(&error))])
     }
 
     /// Returns whether the server of this connection is ready. One without a quorum can be reached but cannot
@@ -372,7 +372,7 @@ impl Inner {
             });
             match connected.await {
                 Ok(Ok(connection)) => Ok(connection),
-                Ok(Err(error)) => Err(format!("{}: {error}", server.authority)),
+                Ok(Err(error)) => Err(format!("{}: {}", server.authority, https::explain(&error))),
                 Err(_) => Err(format!("{}: timeout", server.authority)),
             }
         };

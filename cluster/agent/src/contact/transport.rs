@@ -106,12 +106,14 @@ impl MutualTls {
         let address = tcp.peer_addr()?;
         tcp.set_nodelay(true)?;
         let name = ServerName::IpAddress(address.ip().into());
-        let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?;
+        let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).await;
+        let stream = stream.inspect_err(|error| https::log_failure(&address, error))?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         // Ends with its request, or with the upgraded connection.
         tokio::spawn(connection.with_upgrades());
         let request = request.header(HOST, address.to_string()).body(Empty::<Bytes>::new());
-        sender.send_request(request.map_err(io::Error::other)?).await.map_err(io::Error::other)
+        let response = sender.send_request(request.map_err(io::Error::other)?).await;
+        response.inspect_err(|error| https::log_failure(&address, error)).map_err(io::Error::other)
     }
 }

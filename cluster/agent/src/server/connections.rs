@@ -128,10 +128,12 @@ impl Gate {
         };
         // Avoids delays of small terminal frames. A connection without the option still works.
         let _ = tcp.set_nodelay(true);
+        let Ok(peer) = tcp.peer_addr() else { return };
         let replaced = slot.replaced.clone();
         let handshake =
             replaced.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)));
-        let Some(Ok(Ok(stream))) = handshake.await else { return };
+        let Some(Ok(accepted)) = handshake.await else { return };
+        let Ok(stream) = accepted.inspect_err(|error| https::log_failure(&peer, error)) else { return };
         let session = stream.get_ref().1;
         let certificate = ClientCertificate::new(tls, session.peer_certificates().unwrap_or_default());
         let caller = certificate.der().map_or(Caller::Unknown, |der| auth::of_certificate(der));

@@ -122,7 +122,7 @@ async fn serve_connection(
     let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
     let stream = match handshake.await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return tracing::debug!(parent: &span, %error, "TLS handshake failed"),
+        Ok(Err(error)) => return https::log_failure(&address, &error),
         Err(_) => return tracing::debug!(parent: &span, "TLS handshake timed out"),
     };
     let peer =

@@ -245,8 +245,13 @@ impl Runner {
                     attempts += 1;
                     let reason = error.to_string();
                     let kind = error.kind();
-                    if matches!(kind, io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported)
-                        && last_logged != reason
+                    // Errors of TLS are `InvalidData`.
+                    if matches!(
+                        kind,
+                        io::ErrorKind::PermissionDenied
+                            | io::ErrorKind::Unsupported
+                            | io::ErrorKind::InvalidData
+                    ) && last_logged != reason
                     {
                         tracing::warn!(peer = self.config.peer, reason, "peer refused connection");
                         last_logged.clone_from(&reason);

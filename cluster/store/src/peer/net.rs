@@ -94,17 +94,27 @@ struct TlsListener {
 impl Listener for TlsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async move {
-            let (socket, _) = self.listener.accept().await?;
+            let (socket, peer) = self.listener.accept().await?;
             let acceptor = self.acceptor.clone();
             let connections = self.connections.clone();
             Ok(Box::pin(async move {
                 set_options(&socket)?;
-                let stream = with_timeout(acceptor.accept(socket)).await?;
+                let stream = with_timeout(acceptor.accept(socket))
+                    .await
+                    .inspect_err(|error| log_refusal(peer, error))?;
                 let tracked =
                     connections.add(stream, |s| s.get_ref().0, |s| s.get_ref().1.peer_certificates())?;
                 Ok(Box::new(tracked) as Box<dyn Socket>)
             }) as Incoming)
         })
+    }
+}
+
+/// Logs a handshake that TLS has ended, but not a connection that was only closed.
+fn log_refusal(peer: SocketAddr, error: &io::Error) {
+    static LIMIT: base::LogLimit = base::LogLimit::new();
+    if error.kind() == io::ErrorKind::InvalidData && LIMIT.allows() {
+        tracing::warn!(%peer, %error, "TLS connection of a peer failed");
     }
 }
 

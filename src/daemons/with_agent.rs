@@ -153,7 +153,7 @@ impl Supervisor {
             .stdin(Stdio::null())
             .env_remove("NOTIFY_SOCKET")
             .env_remove("TRIREME_TOKEN");
-        if !agent::has_joined(&self.agent_dir) {
+        if agent::may_need_token(&self.agent_dir) {
             command.env("TRIREME_TOKEN", self.token().await);
         }
         let mut child = command.spawn().with_context(|| format!("start {}", self.program.display()))?;

@@ -34,7 +34,7 @@
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
 //! | `env`, `env_files`, `downward_text`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
 //! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
-//! | `metrics`, `events` | `kubelet_*` metrics, events |
+//! | `metrics`, `events`, `clock_steps` | `kubelet_*` metrics, events; steps of the wall clock |
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
 //! | `blocking`, `inotify`, `keyed_lock` | file system work on its own threads, file change notifications, locks by name |
 
@@ -43,6 +43,7 @@ mod allocation;
 mod blocking;
 mod caches;
 mod cgroups;
+mod clock_steps;
 mod config;
 pub mod contact;
 mod container_spec;
@@ -95,6 +96,7 @@ test_support::sandbox!(
 );
 
 pub use blocking::may_wait_for_disk;
+pub use clock_steps::ClockSteps;
 pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;
 pub use contact::servers::{follow as follow_servers, slow_down_pings};

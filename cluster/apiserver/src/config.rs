@@ -109,6 +109,8 @@ pub struct Config {
     pub pki: Pki,
     /// Refuses kubelets that have signed their own serving certificate.
     pub verifies_kubelets: bool,
+    /// Accepts the expired certificate of a node while its Node lists it.
+    pub renews_expired_node_certificates: bool,
     /// Starts the replacement of a Deployment's pod before its eviction, unless an annotation disables that.
     pub replaces_before_eviction: bool,
     /// Creates the IngressClass of the built-in controller.
@@ -213,6 +215,7 @@ impl Config {
             history: HistoryLimits::default(),
             undo: None,
             verifies_kubelets: false,
+            renews_expired_node_certificates: true,
             replaces_before_eviction: false,
             has_gateway_controller: true,
             has_default_storage_class: true,

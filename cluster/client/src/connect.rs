@@ -40,6 +40,8 @@ pub enum Trust {
     /// Those of [`Endpoints::ca_pem`].
     #[default]
     Ca,
+    /// The same, whatever their dates. Nodes use it, whose clocks may differ from those of their servers by years.
+    CaAtAnyTime,
     MachineCas,
     /// `insecure-skip-tls-verify` of a kubeconfig.
     Anyone,
@@ -237,10 +239,14 @@ fn server(url: &str) -> Result<Server, ConnectError> {
 /// Returns the TLS settings of a client with these credentials, for HTTP/2.
 pub fn tls_config(endpoints: &Endpoints) -> Result<ClientConfig, ConnectError> {
     let builder = match endpoints.trust {
-        Trust::Ca => {
+        Trust::Ca | Trust::CaAtAnyTime => {
             let roots = https::Roots::from_pem(endpoints.ca_pem.as_bytes());
             let roots = roots.map_err(|_| ConnectError::BadCa("it contains no PEM certificate".into()))?;
-            https::config_with_roots(roots.valid_early())
+            https::config_with_roots(if endpoints.trust == Trust::Ca {
+                roots.valid_early()
+            } else {
+                roots.at_any_time()
+            })
         }
         Trust::MachineCas => https::config_with_roots(https::Roots::machine()),
         Trust::Anyone => https::config_without_verification(),

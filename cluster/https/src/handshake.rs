@@ -135,6 +135,21 @@ impl ClientVerifier {
         ClientVerifier { subjects, ..verifier }
     }
 
+    /// Also accepts the certificates for which `is_accepted` returns true. It must verify their chain.
+    #[must_use]
+    pub fn or(
+        self,
+        is_accepted: impl Fn(&CertificateDer<'_>, &Chain<'_>, UnixTime) -> bool + Send + Sync + 'static,
+    ) -> ClientVerifier {
+        let ClientVerifier { check, subjects, is_required } = self;
+        let either =
+            ClientVerifier::new(move |leaf, intermediates, now| match check(leaf, intermediates, now) {
+                Err(_) if is_accepted(leaf, intermediates, now) => Ok(()),
+                verdict => verdict,
+            });
+        ClientVerifier { subjects, is_required, ..either }
+    }
+
     /// Also accepts clients without a certificate.
     #[must_use]
     pub fn optional(self) -> ClientVerifier {

@@ -25,4 +25,4 @@ pub use handshake::{
 pub use identity::{certified_key, parse_certificates, parse_identity, with_identity};
 pub use proxy::Proxies;
 pub use url::{authority, host_and_port, redact_password};
-pub use x509::{Roots, Usage, verify_name, verify_signature};
+pub use x509::{Roots, Usage, verify_dates, verify_name, verify_signature};

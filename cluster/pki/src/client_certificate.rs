@@ -4,12 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::CertificateError;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
+use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::keys::Pki;
+use super::subject::node_of_certificate;
+
+/// Lifetime of a connection whose certificate is [`OutOfDate`]. It ends the watches of a node whose Node was deleted.
+const OUT_OF_DATE_CONNECTION: Duration = Duration::from_secs(600);
 
 /// Verifies client certificates at any time, with the rules of the TLS handshake.
 #[derive(Clone)]
@@ -38,7 +44,31 @@ impl ClientTrust {
         let chain: Vec<_> = chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
         let end = X509Certificate::from_der(chain.first()?).map(|(_, c)| c.validity().not_after.timestamp());
         let expires = end.ok().and_then(|end| u64::try_from(end).ok()).unwrap_or_default();
-        Some(Arc::new(ClientCertificate { trust: self, chain, at: UnixTime::now(), expires }))
+        let at = UnixTime::now();
+        let out_of_date = OutOfDate::from_certificate(&chain[0], at);
+        Some(Arc::new(ClientCertificate { trust: self, chain, at, expires, out_of_date }))
+    }
+}
+
+/// A node's certificate that has expired or is not yet valid by this server's clock. It alone authenticates no request.
+pub struct OutOfDate {
+    pub node: String,
+    /// SHA-256 of the certificate, hex.
+    pub fingerprint: String,
+    pub is_expired: bool,
+    /// Description with the time of the handshake and the date of the certificate.
+    pub problem: String,
+}
+
+impl OutOfDate {
+    fn from_certificate(certificate: &CertificateDer<'_>, at: UnixTime) -> Option<OutOfDate> {
+        let problem = https::verify_dates(certificate, at).err()?;
+        Some(OutOfDate {
+            node: node_of_certificate(certificate)?,
+            fingerprint: hex::encode(Sha256::digest(certificate)),
+            is_expired: matches!(problem, CertificateError::ExpiredContext { .. }),
+            problem: https::certificate_problem(&problem),
+        })
     }
 }
 
@@ -49,13 +79,16 @@ pub struct ClientCertificate {
     at: UnixTime,
     /// In seconds since the Unix epoch.
     expires: u64,
+    pub out_of_date: Option<OutOfDate>,
 }
 
 impl ClientCertificate {
     /// Returns when the certificate has expired or its CA is no longer trusted.
     pub async fn until_untrusted(&self) {
+        let lifetime =
+            if self.out_of_date.is_some() { OUT_OF_DATE_CONNECTION } else { self.remaining_validity() };
         tokio::select! {
-            () = tokio::time::sleep(self.remaining_validity()) => {}
+            () = tokio::time::sleep(lifetime) => {}
             () = self.until_ca_removed() => {}
         }
     }

@@ -15,6 +15,7 @@ use super::identity::IssuedCertificate;
 use super::issue::sign;
 use super::keys::Pki;
 use super::renew::AutoRenewedCertificate;
+use super::subject::node_of_certificate;
 use super::templates::leaf;
 use super::verify::{CaPurpose, CurrentRoots, roots};
 
@@ -58,6 +59,7 @@ impl Pki {
     }
 
     /// Verifier for optional client certificates, issued by the cluster CA, the front-proxy CA or an external CA.
+    /// It leaves the dates of a node's certificate to the authentication of each request.
     pub(super) fn clients_and_front_proxies(&self) -> Arc<dyn ClientCertVerifier> {
         let [clients, proxies] =
             [CaPurpose::Cluster, CaPurpose::FrontProxies].map(|purpose| CurrentRoots::new(self, purpose));
@@ -74,6 +76,12 @@ impl Pki {
             verify(&clients).or_else(|refusal| {
                 if verify(&proxies).is_ok() || is_external() { Ok(()) } else { Err(refusal) }
             })
+        });
+        let nodes = CurrentRoots::new(self, CaPurpose::Nodes);
+        let verifier = verifier.or(move |leaf, between, now| {
+            node_of_certificate(leaf).is_some()
+                && https::verify_dates(leaf, now).is_err()
+                && nodes.get().verify(leaf, between, Usage::Client, now).is_ok()
         });
         Arc::new(verifier.optional())
     }

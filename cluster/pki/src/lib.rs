@@ -9,6 +9,9 @@
 //! Invariants:
 //! - Private keys leave a server only encrypted for another member of the cluster, or to a server that joins with a token.
 //! - Every step of a rotation keeps all certificates in use trusted by all parties.
+//! - No clock separates the members of a cluster, and no time is remembered. Servers are verified without dates: they have the
+//!   CA's key, so only a rotation excludes one. So are nodes, but outside of its dates the API accepts only the certificate
+//!   that an existing Node lists. The dates of all other certificates are compared with the verifier's clock.
 //!
 //! - `keys`: the keys of the cluster; `files`, `private_file`: their files; `authority`, `signer`: CAs and signing keys
 //! - `templates`, `issue`, `request`, `subject`, `der`: certificates; `identity`: a certificate with its key; `inspect`:
@@ -55,7 +58,7 @@ mod verify;
 
 pub use certificate_token::CERTIFICATE_TOKEN;
 pub use change::{KeyUpdate, NewKeys};
-pub use client_certificate::{ClientCertificate, ClientTrust};
+pub use client_certificate::{ClientCertificate, ClientTrust, OutOfDate};
 pub use error::PkiError;
 pub use files::KeyFiles;
 pub use front_proxy::ALLOWED_NAME as FRONT_PROXY;

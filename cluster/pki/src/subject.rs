@@ -60,6 +60,14 @@ fn uid_of(name: &X509Name<'_>) -> Result<String, Ambiguous> {
     }
 }
 
+/// Returns the name of the node that a certificate identifies, if it has no other group than that of nodes. Verifies nothing.
+pub(super) fn node_of_certificate(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let subject =
+        Subject::of(parsed.subject()).ok().filter(|subject| subject.organizations == ["system:nodes"])?;
+    subject.common_name.strip_prefix("system:node:").map(str::to_owned)
+}
+
 /// Returns the user of a client certificate whose chain was verified; none if it has no common name or an ambiguous
 /// subject.
 pub fn user_of_certificate(certificate: &CertificateDer<'_>) -> Option<User> {

@@ -11,6 +11,8 @@ use rcgen::{
 use super::error::PkiError;
 
 const CA_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
+/// The start of 2026, since the Unix epoch. A clock that shows an earlier time is wrong.
+const EARLIEST_TIME: Duration = Duration::from_secs(1_767_225_600);
 /// Long enough for client certificates that are not renewed, as with kubeadm.
 pub(super) const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 /// Start of validity before the time of issue, because hosts' clocks differ.
@@ -43,6 +45,9 @@ pub(super) fn cross_certificate(
 
 fn ca_params(common_name: &str) -> CertificateParams {
     let mut params = base(common_name, &[], CA_LIFETIME);
+    // A CA that was created with a wrong clock must be valid when the clock is corrected.
+    params.not_before = SystemTime::UNIX_EPOCH.into();
+    params.not_after = (SystemTime::now().max(SystemTime::UNIX_EPOCH + EARLIEST_TIME) + CA_LIFETIME).into();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.use_authority_key_identifier_extension = true;
     params.key_usages =

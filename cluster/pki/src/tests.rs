@@ -158,3 +158,25 @@ fn client_certificate_has_the_requested_lifetime() {
         assert!((expected.as_secs() as i64 - left.as_secs()).abs() < 10, "{asked:?}: {left:?}");
     }
 }
+
+#[test]
+fn only_members_pass_a_handshake_with_a_wrong_clock() {
+    let ((_a, pki), (_b, other)) = (pki(), pki());
+    let client = |pki: &Pki, name, group| der(&pki.issue_client(name, &[group]).unwrap().cert_pem);
+    let peer = |pki: &Pki| [der(&pki.issue_peer("p", "p").unwrap().cert_pem)];
+    let now = rustls_pki_types::UnixTime::now().as_secs();
+    let year = 365 * 86_400;
+    for seconds in [0, now - year, now + 2 * year, now + 30 * year] {
+        let at = rustls_pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
+        assert!(pki.peer_trust()(&peer(&pki), at) && !pki.peer_trust()(&peer(&other), at));
+        for (certificate, expected) in [
+            (client(&pki, "system:node:n1", "system:nodes"), true),
+            (client(&other, "system:node:n1", "system:nodes"), false),
+            (client(&pki, "system:node:n1", "system:masters"), false),
+            (client(&pki, "jane", "system:nodes"), false),
+        ] {
+            let verdict = pki.clients_and_front_proxies().verify_client_cert(&certificate, &[], at);
+            assert_eq!(verdict.is_ok(), expected, "at {seconds}: {verdict:?}");
+        }
+    }
+}

@@ -72,13 +72,13 @@ impl Pki {
     /// TLS configuration of connections to the agents, with the identity that they expect of an API server.
     pub fn agent_tls(&self) -> Result<ClientConfig, PkiError> {
         let identity = ("kube-apiserver-kubelet-client", "kubeadm:cluster-admins");
-        self.node_tls(identity, CurrentRoots::new(self, CaPurpose::Cluster).for_servers())
+        self.node_tls(identity, CurrentRoots::new(self, CaPurpose::Nodes).for_servers())
     }
 
     /// Like [`Pki::agent_tls`], but verifies only certificates that name the cluster's CA: kubelets sign their own by default.
     /// A node can direct these connections to any server, so their identity may only use the API of kubelets.
     pub fn kubelet_tls(&self) -> Result<ClientConfig, PkiError> {
-        let current = CurrentRoots::new(self, CaPurpose::Cluster);
+        let current = CurrentRoots::new(self, CaPurpose::Nodes);
         let identity = ("trireme:kubelet-client", "trireme:kubelet-clients");
         self.node_tls(
             identity,

@@ -13,17 +13,20 @@ use super::keys::{Keys, Pki};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CaPurpose {
     Cluster,
+    /// The cluster CAs, for the certificates of nodes.
+    Nodes,
     Peers,
     FrontProxies,
 }
 
 impl CaPurpose {
     fn roots(self, keys: &Keys) -> Roots {
-        roots(match self {
-            CaPurpose::Cluster => &keys.cluster,
-            CaPurpose::Peers => &keys.peers,
-            CaPurpose::FrontProxies => &keys.front_proxies,
-        })
+        match self {
+            CaPurpose::Cluster => roots(&keys.cluster),
+            CaPurpose::Nodes => roots(&keys.cluster).at_any_time(),
+            CaPurpose::Peers => roots(&keys.peers).at_any_time(),
+            CaPurpose::FrontProxies => roots(&keys.front_proxies),
+        }
     }
 }
 

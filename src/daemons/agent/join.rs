@@ -11,6 +11,9 @@ use super::options::Settings;
 
 /// Time for which a restarted agent waits for a server to check its CA. The deadlines of fenced pods are running meanwhile.
 const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which an agent without running pods waits for a server to accept or refuse its expired certificate.
+const EXPIRY_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const EXPIRY_CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// Remedy for a node without valid credentials.
 const NEW_TOKEN: &str = "create a token with `trireme admin token create --role node`";
 
@@ -19,13 +22,15 @@ pub fn credentials_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("pki")
 }
 
-/// Returns whether the data directory has node credentials that have not expired.
+/// Returns whether the data directory has node credentials. If they are damaged, the agent reports that when it starts.
 pub fn has_joined(data_dir: &Path) -> bool {
-    match credentials::load(&credentials_dir(data_dir)) {
-        Ok(stored) => stored.is_some_and(|stored| expired_at(&stored, SystemTime::now()).is_none()),
-        // The agent reports the error when it starts.
-        Err(_) => true,
-    }
+    !matches!(credentials::load(&credentials_dir(data_dir)), Ok(None))
+}
+
+/// Returns whether the node has no credentials, or expired ones, which the servers may refuse.
+pub fn may_need_token(data_dir: &Path) -> bool {
+    credentials::load(&credentials_dir(data_dir))
+        .is_ok_and(|stored| stored.is_none_or(|stored| expired_at(&stored, SystemTime::now()).is_some()))
 }
 
 /// Returns a client with the credentials of the node in `data_dir`, which may read its own Node and Lease.
@@ -36,6 +41,7 @@ pub fn node_client(data_dir: &Path, urls: Vec<String>) -> Result<kube::Client> {
     Ok(client::connect(client::Endpoints {
         urls,
         ca_pem: stored.ca_pem,
+        trust: client::Trust::CaAtAnyTime,
         identity,
         token: None,
         ..Default::default()
@@ -62,6 +68,7 @@ pub async fn load_or_join(settings: &Settings, has_running_pods: bool) -> Result
     let client = client::connect(client::Endpoints {
         urls: settings.join.clone(),
         ca_pem: ca_pem.clone(),
+        trust: client::Trust::CaAtAnyTime,
         identity: None,
         token: Some(token.bearer().into()),
         ..Default::default()
@@ -73,7 +80,15 @@ pub async fn load_or_join(settings: &Settings, has_running_pods: bool) -> Result
 /// Returns the reason why the servers reject these credentials, if it can be determined.
 async fn rejection(settings: &Settings, stored: &Credentials, has_running_pods: bool) -> Option<String> {
     if let Some(expiry) = expired_at(stored, SystemTime::now()) {
-        return Some(format!("the client certificate of this node expired at {expiry}"));
+        // This machine's clock may be wrong, and servers renew expired certificates: only their refusal counts.
+        let limit = if has_running_pods || settings.token.is_none() {
+            RESTART_CHECK_TIMEOUT
+        } else {
+            EXPIRY_CHECK_TIMEOUT
+        };
+        if tokio::time::timeout(limit, is_refused(settings)).await.unwrap_or(false) {
+            return Some(format!("the client certificate of this node expired at {expiry}"));
+        }
     }
     let token: JoinToken = settings.token.as_ref()?.expose().parse().ok()?;
     if contains_pinned_ca(&stored.ca_pem, &token) {
@@ -83,6 +98,20 @@ async fn rejection(settings: &Settings, stored: &Credentials, has_running_pods: 
     let limit = if has_running_pods { RESTART_CHECK_TIMEOUT } else { Duration::MAX };
     tokio::time::timeout(limit, pki::pinned_ca(&settings.join, &token)).await.ok()?.ok()?;
     Some("this node does not have the current CA of the servers".to_owned())
+}
+
+/// Waits for a server, and returns whether it refuses the stored certificate.
+async fn is_refused(settings: &Settings) -> bool {
+    let Ok(client) = node_client(&settings.data_dir, settings.join.clone()) else { return true };
+    loop {
+        match client.apiserver_version().await {
+            Ok(_) => return false,
+            Err(kube::Error::Api(status)) if status.code < 500 => return status.code == 401,
+            // Servers of release 0.3 end the handshake with this alert.
+            Err(error) if error.to_string().contains("CertificateExpired") => return true,
+            Err(_) => tokio::time::sleep(EXPIRY_CHECK_PAUSE).await,
+        }
+    }
 }
 
 /// Returns when the client certificate expired; `None` if it is valid.

@@ -39,6 +39,7 @@ impl Member {
         let (endpoints, follow) = watch::channel(client::Endpoints {
             urls: settings.join.clone(),
             ca_pem: credentials.ca_pem.clone(),
+            trust: client::Trust::CaAtAnyTime,
             identity: Some((credentials.client.cert_pem.clone(), credentials.client.key_pem.clone())),
             ..Default::default()
         });

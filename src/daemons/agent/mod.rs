@@ -33,7 +33,7 @@ use crate::support::config;
 use crate::support::data_dir::AGENT_SOCKET;
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
-pub use join::{has_joined, node_client};
+pub use join::{has_joined, may_need_token, node_client};
 use kubelet_dir::KUBELET_DIR;
 use member::Member;
 use options::log_dirs;

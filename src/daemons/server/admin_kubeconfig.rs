@@ -28,12 +28,14 @@ pub(super) fn keep(
             RETRY_INTERVAL
         })
     };
+    let mut clock_steps = agent::ClockSteps::from_now();
     let mut wait = write();
     async move {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(wait.min(CHECK_INTERVAL)) => {}
+                () = clock_steps.wait() => {}
                 Ok(()) = changes.changed() => {}
             }
             wait = write();

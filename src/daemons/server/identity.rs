@@ -21,6 +21,7 @@ pub(super) struct Identity {
     /// Accepted signing algorithms for its tokens; empty accepts all that are supported.
     algorithms: Vec<String>,
     anonymous_auth: Option<bool>,
+    renew_expired_node_certificates: Option<bool>,
     token_webhook: Option<TokenWebhookConfig>,
     authorization_config: Option<PathBuf>,
     issuers: Vec<String>,
@@ -93,6 +94,10 @@ impl Identity {
             algorithms: oidc.iter().flat_map(|_| oidc::algorithms(flags, file)).collect(),
             oidc,
             anonymous_auth: either(&flags.anonymous_auth, &file.anonymous_auth),
+            renew_expired_node_certificates: either(
+                &flags.renew_expired_node_certificates,
+                &file.renew_expired_node_certificates,
+            ),
             token_webhook: kubeconfig.map(|kubeconfig| TokenWebhookConfig {
                 kubeconfig,
                 version,
@@ -119,6 +124,7 @@ impl Identity {
         config.authentication_text = self.oidc.clone();
         config.token_algorithms = self.algorithms.clone();
         config.anonymous_auth = self.anonymous_auth;
+        config.renews_expired_node_certificates = self.renew_expired_node_certificates.unwrap_or(true);
         config.token_webhook = self.token_webhook.clone();
         config.authorization_config = self.authorization_config.clone();
         config.service_account_issuers = self.issuers.clone();

@@ -103,6 +103,9 @@ pub struct Options {
     #[arg(long, help_heading = ACCESS)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) verify_kubelet_certificates: bool,
+    /// Accept the last certificate of a node after its expiry while the Node exists, so that the node can renew it [default: true].
+    #[arg(long, help_heading = ACCESS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(super) renew_expired_node_certificates: Option<bool>,
     /// Directory of manifests to apply, and to keep applied [default: `manifests` in the data directory].
     #[arg(long, value_name = "DIR")]
     pub(super) manifests_dir: Option<PathBuf>,

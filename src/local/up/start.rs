@@ -195,7 +195,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
     // A node has its own network namespace: a resolver of this machine on a loopback address is not there.
     let resolv_conf = config::resolv_conf();
     for node in cluster.node_hosts() {
-        let joins = !agent::has_joined(&files.host(&node.name));
+        let joins = agent::may_need_token(&files.host(&node.name));
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {
             continue;
         }

@@ -5,7 +5,7 @@
 //! never leave the node. A certificate is renewed after a third of its lifetime, and at once when the cluster's CA is
 //! replaced. The trusted CAs come from `kube-system/kube-root-ca.crt`. Open connections and the listener switch to new
 //! credentials without interruption. An annotation of the Node lists the trusted CAs and the certificates in use; the
-//! rotation of the CAs waits for it.
+//! rotation of the CAs waits for it, and the servers accept a certificate outside of its dates only if it is listed there.
 //!
 //! - `files`: storage; `request`: certificate signing requests; `metrics`; this file: renewal
 
@@ -29,6 +29,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock_steps::ClockSteps;
 use files::CertificateInfo;
 pub use files::{Credentials, FilesError, Identity, load};
 pub use metrics::CertificateMetrics;
@@ -45,6 +46,8 @@ const BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(2), Duration::fro
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest interval between two checks of the certificates' expiry, because the clock may be set.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// Interval of renewals while new certificates are due at once, because this clock and that of the signer differ.
+const WRONG_CLOCK_INTERVAL: Duration = Duration::from_secs(600);
 const METRICS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Error of obtaining a node's credentials.
@@ -149,6 +152,7 @@ impl CertificateManager {
         let root_ca = Cache::builder(maps).fields(&format!("metadata.name={ROOT_CA}")).consistent().start();
         let mut changes = root_ca.changes();
         let mut backoff = BACKOFF;
+        let mut clock_steps = ClockSteps::from_now();
         loop {
             let sleep = match self.renew_due().await {
                 Ok(next) => {
@@ -169,6 +173,7 @@ impl CertificateManager {
             let bundle = tokio::select! {
                 bundle = next_bundle(&mut changes) => bundle,
                 () = update_metrics => continue,
+                () = clock_steps.wait() => continue,
                 () = tokio::time::sleep(sleep) => continue,
             };
             if let Err(error) = self.set_ca(bundle) {
@@ -203,13 +208,19 @@ impl CertificateManager {
     /// Renews certificates that are due. Returns the time until the next check.
     async fn renew_due(&mut self) -> Result<Duration, CredentialsError> {
         // The current credentials already count for the CA rotation, even if a renewal fails.
-        self.annotate_node().await?;
+        self.annotate_node(None).await?;
         let now = Timestamp::now();
         let issuing = files::describe_all(&self.credentials.ca_pem)?.swap_remove(0).subject;
         if is_due(&self.credentials.client.info()?, &issuing, now) {
             let identity = obtain(&self.client, &self.node_name, &CLIENT, &[]).await;
-            self.credentials.client = identity.inspect_err(|_| self.metrics.renew_errors[0].inc())?;
-            self.publish()?;
+            let identity = identity.inspect_err(|_| self.metrics.renew_errors[0].inc())?;
+            // The certificate on the disk is listed at every moment, so a power cut cannot lock the node out.
+            self.annotate_node(Some(&identity)).await?;
+            let previous = std::mem::replace(&mut self.credentials.client, identity);
+            if let Err(error) = self.publish() {
+                self.credentials.client = previous;
+                return Err(error);
+            }
             tracing::info!("the node has a new client certificate");
         }
         let serving = self.credentials.serving.as_ref().map(Identity::info).transpose()?;
@@ -221,9 +232,15 @@ impl CertificateManager {
             self.publish()?;
             tracing::info!("the node has a new serving certificate");
         }
-        self.annotate_node().await?;
+        self.annotate_node(None).await?;
         let client = self.credentials.client.info()?;
         let serving = self.credentials.serving.as_ref().map(Identity::info).transpose()?;
+        let now = Timestamp::now();
+        let mut both = [Some(&client), serving.as_ref()].into_iter().flatten();
+        if let Some(new) = both.find(|new| new.issuer == issuing && is_due(new, &issuing, now)) {
+            tracing::warn!(%now, valid_from = %new.not_before, "the clocks of this node and of a server differ");
+            return Ok(WRONG_CLOCK_INTERVAL);
+        }
         let mut next = renewal(&client);
         for certificate in [Some(&client), serving.as_ref()].into_iter().flatten() {
             // The signing server may have learned of the new CA later than this node.
@@ -234,11 +251,14 @@ impl CertificateManager {
         Ok(left.clamp(PAUSE, MAX_CHECK_INTERVAL))
     }
 
-    /// Lists the trusted CAs and the certificates in use in the Node's annotation.
-    async fn annotate_node(&self) -> Result<(), CredentialsError> {
+    /// Lists the trusted CAs and the certificates in use in the Node's annotation, and the `next` client certificate.
+    async fn annotate_node(&self, next: Option<&Identity>) -> Result<(), CredentialsError> {
         let trusts: Vec<String> =
             files::describe_all(&self.credentials.ca_pem)?.into_iter().map(|c| c.fingerprint).collect();
         let mut certificates = vec![self.credentials.client.info()?.with_usage("client of the servers")];
+        if let Some(next) = next {
+            certificates.push(next.info()?.with_usage("next client of the servers"));
+        }
         if let Some(serving) = &self.credentials.serving {
             certificates.push(serving.info()?.with_usage("node's API"));
         }

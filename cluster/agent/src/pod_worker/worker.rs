@@ -17,6 +17,7 @@ use super::effects::EffectExecutor;
 use super::prober::Prober;
 use super::resize;
 use crate::allocation::AllocationRequest;
+use crate::clock_steps::ClockSteps;
 use crate::devices::DeviceManager;
 use crate::env::{self, NodeValues, SourceRef};
 use crate::events::EventRecorder;
@@ -137,6 +138,7 @@ impl Worker {
         let mut changes = self.context.sources.changes();
         let mut signing_key = self.shared.volumes.signing_key.clone();
         let mut certificates = self.context.volumes.certificates.changes();
+        let mut clock_steps = ClockSteps::from_now();
         let mut refresh = std::pin::pin!(tokio::time::sleep(NEVER));
         let (refreshed_tx, mut refreshed) = mpsc::unbounded_channel::<Option<Timestamp>>();
         self.step(Input::Wake);
@@ -178,6 +180,7 @@ impl Worker {
                     self.refresh_volumes(refreshed_tx.clone());
                 }
                 Ok(()) = signing_key.changed() => self.refresh_volumes(refreshed_tx.clone()),
+                () = clock_steps.wait() => self.refresh_volumes(refreshed_tx.clone()),
                 Some(next) = refreshed.recv() => {
                     let wait = next.map_or(NEVER, until).max(MIN_REFRESH_INTERVAL);
                     refresh.set(tokio::time::sleep(wait));

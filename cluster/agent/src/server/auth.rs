@@ -57,6 +57,13 @@ pub fn of_certificate(der: &[u8]) -> Caller {
     Caller::Certificate { user: user.to_owned(), groups }
 }
 
+/// Returns whether a certificate names an API server or a node, and no further group. Verifies nothing.
+pub(super) fn names_member(der: &[u8]) -> bool {
+    let Caller::Certificate { user, groups } = of_certificate(der) else { return false };
+    (user == API_SERVER.0 && groups == [API_SERVER.1])
+        || (user.starts_with("system:node:") && groups == ["system:nodes"])
+}
+
 pub(super) fn first(path: &str) -> &str {
     path.trim_start_matches('/').split('/').next().unwrap_or_default()
 }

@@ -1,5 +1,6 @@
 //! TLS configuration of the server, and validity of client certificates. When a certificate expires, or its CA is
-//! removed, its connection is closed with everything that runs over it.
+//! removed, its connection is closed with everything that runs over it. The certificates of servers and nodes are verified
+//! without their dates, because this machine's clock may be wrong.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::auth::names_member;
 use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
 
@@ -32,7 +34,12 @@ impl Tls {
             https::Roots::from_pem(identity.client_ca_pem.as_bytes()).map_err(AgentError::Certificate)?;
         let own = https::parse_identity(identity.cert_pem.as_bytes(), identity.key_pem.expose().as_bytes());
         let own = SingleCertAndKey::from(own.map_err(AgentError::Certificate)?);
-        let verifier = Arc::new(https::ClientVerifier::with_roots(roots.valid_early()).optional());
+        let members = roots.clone().at_any_time();
+        let verifier =
+            https::ClientVerifier::with_roots(roots.valid_early()).or(move |leaf, between, now| {
+                names_member(leaf) && members.verify(leaf, between, https::Usage::Client, now).is_ok()
+            });
+        let verifier = Arc::new(verifier.optional());
         let mut config = https::server_config()
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(own));
@@ -88,6 +95,9 @@ impl ClientCertificate {
 
 /// Remaining validity of a certificate.
 fn remaining(certificate: &CertificateDer<'_>) -> Duration {
+    if names_member(certificate) {
+        return Duration::MAX;
+    }
     let parsed = X509Certificate::from_der(certificate);
     let end = parsed.map_or(0, |(_, certificate)| certificate.validity().not_after.timestamp());
     Duration::from_secs(u64::try_from(end.saturating_sub(Timestamp::now().as_second())).unwrap_or(0))

@@ -16,6 +16,9 @@ use crate::service_account_token::{TokenError, TokenOptions, request};
 const DEFAULT_EXPIRATION_S: i64 = 3600;
 /// Longest use of a token, in seconds. Longer-lived tokens are renewed then, too.
 const MAX_USE_S: i64 = 24 * 3600;
+/// Tolerated difference between clocks, in seconds. Beyond it, tokens are renewed at this interval, so that a pod has a valid
+/// one soon after the clocks are corrected.
+const CLOCK_SKEW_S: i64 = 60;
 
 #[derive(Clone)]
 struct CachedToken {
@@ -68,13 +71,16 @@ impl Tokens {
         options: TokenOptions<'_>,
         now: Timestamp,
     ) -> Result<TokenRequestStatus, TokenError> {
-        if let Some(cached) = self.tokens.get(&key).filter(|token| self.due_at(token) > now) {
+        let is_current = |token: &&CachedToken| {
+            self.due_at(token) > now && token.requested_at.as_second() < now.as_second() + CLOCK_SKEW_S
+        };
+        if let Some(cached) = self.tokens.get(&key).filter(is_current) {
             return Ok(cached.status.clone());
         }
         match request(client, pod, options).await {
             Ok(status) => {
                 let cached = CachedToken {
-                    renew_at: renew_at(&status, now),
+                    renew_at: renew_at(&status, options.expiration_s.unwrap_or(DEFAULT_EXPIRATION_S), now),
                     requested_at: now,
                     status: status.clone(),
                 };
@@ -115,9 +121,12 @@ impl Tokens {
     }
 }
 
-fn renew_at(status: &TokenRequestStatus, now: Timestamp) -> Timestamp {
+fn renew_at(status: &TokenRequestStatus, requested_s: i64, now: Timestamp) -> Timestamp {
     let end = status.expiration_timestamp.as_ref().map(|t| t.0.as_second() - now.as_second());
-    let use_s = (end.unwrap_or(DEFAULT_EXPIRATION_S).max(0) * 4 / 5).min(MAX_USE_S);
+    let use_s = match end {
+        Some(end) if end < 0 || end > requested_s.saturating_add(CLOCK_SKEW_S) => CLOCK_SKEW_S,
+        _ => (end.unwrap_or(DEFAULT_EXPIRATION_S) * 4 / 5).min(MAX_USE_S),
+    };
     now + SignedDuration::from_secs(use_s)
 }
 
@@ -131,9 +140,10 @@ mod tests {
         let after = |life_s: Option<i64>| {
             let end = life_s.map(|s| serde_json::json!(now + SignedDuration::from_secs(s)));
             let status = serde_json::json!({ "token": "t", "expirationTimestamp": end });
-            renew_at(&serde_json::from_value(status).unwrap(), now).as_second() - now.as_second()
+            renew_at(&serde_json::from_value(status).unwrap(), 1_000_000, now).as_second() - now.as_second()
         };
-        assert_eq!((after(Some(600)), after(None), after(Some(-5))), (480, 2880, 0));
+        assert_eq!((after(Some(600)), after(None), after(Some(-5))), (480, 2880, CLOCK_SKEW_S));
+        assert_eq!(after(Some(90_000_000)), CLOCK_SKEW_S, "the server's clock is ahead");
         assert_eq!(after(Some(1_000_000)), MAX_USE_S);
     }
 }

@@ -2,7 +2,7 @@
 //! issuer, webhook), otherwise anonymous if allowed; then impersonation.
 //!
 //! - `request_header`: users sent by a front proxy; `token`: bearer tokens; `websocket`:
-//!   bearer tokens of clients that cannot set headers
+//!   bearer tokens of clients that cannot set headers; `node_certificate`: certificates of nodes outside of their dates
 //! - `static_tokens`, `service_account`, `bootstrap`, `jwt`, `webhook`: token authenticators
 //! - `settings`: configuration and its reload; `impersonate`, `impersonated`, `constrained`: user impersonation; `last_used`: dates of
 //!   use of legacy tokens; `metrics`
@@ -15,6 +15,7 @@ mod impersonated;
 mod jwt;
 mod last_used;
 mod metrics;
+mod node_certificate;
 pub(crate) mod request_header;
 mod service_account;
 mod settings;
@@ -99,6 +100,10 @@ pub(crate) async fn authenticate(
 async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Result<Arc<User>, Status> {
     if let Some(certificate) = &request.peer.client_certificate {
         authn.metrics.client_certificate(certificate.remaining_validity());
+        if let Some(out_of_date) = &certificate.out_of_date {
+            // Boxed, so that this rare case does not enlarge the future of every request.
+            Box::pin(node_certificate::check(authn, out_of_date)).await?;
+        }
     }
     match &request.peer.user {
         Some(user) => Ok(user.clone()),

@@ -77,6 +77,8 @@ pub(crate) struct Settings {
     pub issuers: Vec<String>,
     /// Accepts the tokens with which the console signs in for a kubeconfig.
     pub accepts_certificate_tokens: bool,
+    /// Accepts the expired certificate of a node while its Node lists it.
+    pub renews_expired_node_certificates: bool,
 }
 
 /// Authenticators and their state, used by every request.

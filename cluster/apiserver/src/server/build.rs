@@ -343,6 +343,7 @@ fn authentication_settings(cfg: &Config) -> Settings {
         webhook: cfg.token_webhook.clone(),
         token_file: cfg.token_auth_file.clone(),
         issuers: cfg.issuers(),
+        renews_expired_node_certificates: cfg.renews_expired_node_certificates,
         accepts_certificate_tokens: !cfg.console.is_empty(),
     }
 }

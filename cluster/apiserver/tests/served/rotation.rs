@@ -206,7 +206,8 @@ fn issued_by(ca: &str, key: &str, common_name: &str, days: std::ops::Range<i64>)
     let issuer = rcgen::Issuer::from_ca_cert_pem(ca, &key).unwrap();
     let mut params = rcgen::CertificateParams::new(vec![PEER.to_owned()]).unwrap();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:masters");
+    let group = if common_name.starts_with("system:node:") { "system:nodes" } else { "system:masters" };
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, group);
     params.distinguished_name.push(rcgen::DnType::CommonName, common_name);
     params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
     let day = |n: i64| {
@@ -324,17 +325,15 @@ async fn ports_reject_invalid_certificates() {
     let other = tempfile::tempdir().unwrap();
     let other = Pki::create(other.path()).unwrap();
 
-    // The peer port accepts only currently valid certificates of the peer CA.
+    // The peer port accepts only certificates of the peer CA.
     let node = server.pki.issue_client("system:node:n1", &["system:nodes"]).unwrap();
     let root = server.pki.issue_client("kubernetes-admin", &["system:masters"]).unwrap();
     let posing = issued_by(&ca, &ca_key, "trireme:peer:s1", -1..300);
-    let expired = issued_by(&peer_ca, &peer_key, "trireme:peer:s1", -9..-1);
     let cases = [
         ("none", None, AlertDescription::CertificateRequired),
         ("a node's", Some(&node), AlertDescription::UnknownCA),
         ("an administrator's", Some(&root), AlertDescription::UnknownCA),
         ("a peer's by the cluster's CA", Some(&posing), AlertDescription::UnknownCA),
-        ("an expired one", Some(&expired), AlertDescription::CertificateExpired),
     ];
     for (what, identity, alert) in cases {
         assert_eq!(tls_alert(server.peer, PEER, &peer_ca, identity).await, Some(alert), "{what}");
@@ -363,6 +362,35 @@ async fn ports_reject_invalid_certificates() {
     }
     server.api.shutdown().await;
     server.store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_certificate_outlives_its_dates_only_while_its_node_lists_it() {
+    for (renews, days, is_accepted) in
+        [(true, -400..-35, true), (false, -400..-35, false), (false, 700..900, true)]
+    {
+        let cluster =
+            Cluster::start_with(move |config| config.renews_expired_node_certificates = renews).await;
+        let admin = cluster.admin();
+        let keys = cluster.pki.keys();
+        let ca = keys.cluster.issuing();
+        let [last, replaced] =
+            [(); 2].map(|()| issued_by(ca.pem(), ca.key_pem(), "system:node:n1", days.clone()));
+        let report = json!({"certificates": [pki::describe("client", &last.cert_pem).unwrap()]}).to_string();
+        let metadata = json!({"name": "n1", "annotations": {"trireme.io/certificates": report}});
+        admin
+            .post("/api/v1/nodes", &json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}))
+            .await
+            .expect(201);
+        let send = |identity: &IssuedCertificate| {
+            send_once(tls(ca.pem(), Some(identity)), cluster.api.local_addr(), get("/version", None))
+        };
+        assert_eq!(send(&last).await.is_ok(), is_accepted, "{renews} {days:?}");
+        let refusal = send(&replaced).await.unwrap_err();
+        assert!(refusal.starts_with("401") && refusal.contains("current time"), "{refusal}");
+        admin.delete("/api/v1/nodes/n1").await.expect(200);
+        assert!(send(&last).await.unwrap_err().starts_with("401"));
+    }
 }
 
 /// Fails after one minute.

@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -24,10 +25,20 @@ pub enum Usage {
     Client,
 }
 
+/// Limits of a certificate's validity that are compared with the clock.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Dates {
+    #[default]
+    Both,
+    End,
+    Neither,
+}
+
 /// Trusted certificates.
 pub(super) struct Trusted<'t> {
     pub by_subject: &'t BTreeMap<Vec<u8>, Vec<CertificateDer<'static>>>,
-    pub are_valid_early: bool,
+    pub root_dates: Dates,
+    pub issued_dates: Dates,
 }
 
 impl<'t> Trusted<'t> {
@@ -44,7 +55,7 @@ pub(super) fn verify<'t>(
     now: UnixTime,
 ) -> Result<(), CertificateError> {
     let parsed = parse(leaf)?;
-    check_alone(&parsed, usage, now, false)?;
+    check_alone(&parsed, usage, now, trusted.issued_dates)?;
     if trusted.with_subject(parsed.subject().as_raw()).iter().any(|root| **root == **leaf) {
         return Ok(());
     }
@@ -80,11 +91,10 @@ impl<'t> Search<'t> {
                     "signature check attempts limit reached while verifying certificate chain",
                 ));
             }
+            let dates = if is_root { self.trusted.root_dates } else { self.trusted.issued_dates };
             let verified = (if is_root { Ok(()) } else { self.extend(&[path, &[issuer]].concat()) })
                 .and_then(|()| check_signature(last, issuer))
-                .and_then(|()| {
-                    check_alone(issuer, self.usage, self.now, is_root && self.trusted.are_valid_early)
-                })
+                .and_then(|()| check_alone(issuer, self.usage, self.now, dates))
                 .and_then(|()| check_issuer(issuer, is_root, path));
             match verified {
                 Ok(()) => return Ok(()),
@@ -121,7 +131,7 @@ fn check_alone(
     certificate: &X509Certificate<'_>,
     usage: Usage,
     now: UnixTime,
-    is_valid_early: bool,
+    dates: Dates,
 ) -> Result<(), CertificateError> {
     let is_well_formed = certificate.signature_algorithm == certificate.tbs_certificate.signature
         && certificate.extensions_map().is_ok()
@@ -130,18 +140,33 @@ fn check_alone(
         return Err(CertificateError::BadEncoding);
     }
     certificate.extensions().iter().try_for_each(check_extension)?;
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    if now < certificate.validity.not_before.timestamp() && !is_valid_early {
-        return Err(CertificateError::NotValidYet);
-    }
-    if now > certificate.validity.not_after.timestamp() {
-        return Err(CertificateError::Expired);
-    }
+    check_dates(certificate, now, dates)?;
     let allowed = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
     let is_allowed = allowed.map(|extension| extension.value).is_none_or(|allowed| {
         allowed.any || if usage == Usage::Server { allowed.server_auth } else { allowed.client_auth }
     });
     is_allowed.then_some(()).ok_or(CertificateError::InvalidPurpose)
+}
+
+/// Checks only that `time` is within the validity of a certificate.
+pub fn verify_dates(certificate: &CertificateDer<'_>, time: UnixTime) -> Result<(), CertificateError> {
+    check_dates(&parse(certificate)?, time, Dates::Both)
+}
+
+fn check_dates(
+    certificate: &X509Certificate<'_>,
+    time: UnixTime,
+    dates: Dates,
+) -> Result<(), CertificateError> {
+    let [not_before, not_after] = [certificate.validity.not_before, certificate.validity.not_after]
+        .map(|date| UnixTime::since_unix_epoch(Duration::from_secs(date.timestamp().max(0).unsigned_abs())));
+    if dates == Dates::Both && time < not_before {
+        return Err(CertificateError::NotValidYetContext { time, not_before });
+    }
+    if dates != Dates::Neither && time > not_after {
+        return Err(CertificateError::ExpiredContext { time, not_after });
+    }
+    Ok(())
 }
 
 fn check_extension(extension: &X509Extension<'_>) -> Result<(), CertificateError> {

@@ -14,7 +14,7 @@ mod signature;
 #[cfg(test)]
 mod tests;
 
-pub use chain::Usage;
+pub use chain::{Usage, verify_dates};
 pub use names::verify_name;
 pub use roots::Roots;
 pub use signature::verify_signature;

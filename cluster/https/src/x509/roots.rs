@@ -9,7 +9,7 @@ use rustls::DistinguishedName;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use super::chain::{self, Trusted, Usage};
+use super::chain::{self, Dates, Trusted, Usage};
 use super::{names, parse};
 
 /// Returns the directories that Go reads and `rustls_native_certs` does not, with these variables of the environment.
@@ -25,8 +25,8 @@ fn further_directories(is_set: impl Fn(&str) -> bool) -> &'static [&'static str]
 #[derive(Clone, Default)]
 pub struct Roots {
     by_subject: Arc<BTreeMap<Vec<u8>, Vec<CertificateDer<'static>>>>,
-    /// They are trusted before their validity begins.
-    are_valid_early: bool,
+    root_dates: Dates,
+    issued_dates: Dates,
 }
 
 impl Roots {
@@ -89,7 +89,14 @@ impl Roots {
     /// are set back, as on machines without a real-time clock.
     #[must_use]
     pub fn valid_early(self) -> Roots {
-        Roots { are_valid_early: true, ..self }
+        Roots { root_dates: Dates::End, ..self }
+    }
+
+    /// Ignores the dates of the whole chain. This is only for the certificates of a cluster's own servers and nodes, whose
+    /// clocks may be wrong by years. The credentials of users and the certificates of other services must expire.
+    #[must_use]
+    pub fn at_any_time(self) -> Roots {
+        Roots { root_dates: Dates::Neither, issued_dates: Dates::Neither, ..self }
     }
 
     /// Returns the subjects, by which clients choose their certificate.
@@ -110,7 +117,11 @@ impl Roots {
         usage: Usage,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let trusted = Trusted { by_subject: &self.by_subject, are_valid_early: self.are_valid_early };
+        let trusted = Trusted {
+            by_subject: &self.by_subject,
+            root_dates: self.root_dates,
+            issued_dates: self.issued_dates,
+        };
         Ok(chain::verify(leaf, intermediates, trusted, usage, now)?)
     }
 

@@ -224,7 +224,7 @@ fn only_own_cas_are_trusted_before_their_time() {
     let late = Issued { certificate: late.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
     let issued = der(&LEAF.issue(Some(&late), tempfile::tempdir().unwrap().path()));
     let verify = |roots: Roots| reason(roots.verify(&issued, &[], Usage::Server, UnixTime::now()));
-    assert_eq!(verify(roots(&late)), "certificate has expired or is not yet valid");
+    assert!(verify(roots(&late)).ends_with("is before 3000-01-01T00:00:00Z"));
     assert_eq!(verify(roots(&late).valid_early()), "valid");
 }
 

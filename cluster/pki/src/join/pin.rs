@@ -15,7 +15,7 @@ pub(super) fn pinned_client(hash: [u8; 32]) -> ClientConfig {
         // This error is the only way to report to the caller which check failed.
         let ca =
             intermediates.iter().find(is_pinned).ok_or(CertificateError::ApplicationVerificationFailure)?;
-        https::Roots::default().with([ca.clone().into_owned()]).valid_early().verify_server(
+        https::Roots::default().with([ca.clone().into_owned()]).at_any_time().verify_server(
             leaf,
             intermediates,
             name,

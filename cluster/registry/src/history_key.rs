@@ -1,7 +1,5 @@
 //! Keys of history entries: `/trireme/history` + the object's key + `/VERB-EXPIRY-RANDOM`.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 
 /// Prefix of all entries.
@@ -20,8 +18,6 @@ pub struct HistoryKey<'k> {
     pub name: &'k str,
     /// `create`, `update`, `delete` or `purge`.
     pub verb: &'k str,
-    /// End of the retention, in seconds since the Unix epoch.
-    expiry: i64,
 }
 
 /// Returns the prefix of the entries of the objects whose keys begin with `objects`.
@@ -29,7 +25,7 @@ pub(crate) fn prefix_for(objects: &str) -> String {
     [PREFIX, objects.trim_start_matches('/')].concat()
 }
 
-/// Returns the key of a new entry.
+/// Returns the key of a new entry. Release 0.3 reads `expiry`.
 pub(crate) fn new_key(object: &str, verb: &str, expiry: Timestamp) -> String {
     format!("{}/{verb}-{}-{:x}", prefix_for(object), expiry.as_second(), rand::random::<u64>())
 }
@@ -39,8 +35,8 @@ impl<'k> HistoryKey<'k> {
     pub fn parse(key: &'k str) -> Option<Self> {
         let (object, id) = key.strip_prefix(PREFIX.trim_end_matches('/'))?.rsplit_once('/')?;
         let (verb, rest) = id.split_once('-')?;
-        let expiry = rest.split_once('-')?.0.parse().ok()?;
-        Some(Self { verb, expiry, ..Self::for_object(object)? })
+        rest.split_once('-')?.0.parse::<i64>().ok()?;
+        Some(Self { verb, ..Self::for_object(object)? })
     }
 
     /// Returns the parts of an object's key, without a verb.
@@ -49,7 +45,7 @@ impl<'k> HistoryKey<'k> {
         let (resource, rest) = rest.split_once('/')?;
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
         let group = if group == "core" { "" } else { group };
-        Some(Self { object, group, resource, namespace, name, verb: "", expiry: 0 })
+        Some(Self { object, group, resource, namespace, name, verb: "" })
     }
 
     /// Returns whether the object is a namespace or a CustomResourceDefinition.
@@ -71,11 +67,6 @@ impl<'k> HistoryKey<'k> {
     pub fn tenant(&self) -> &'k str {
         if self.is_for_namespace() { self.name } else { self.namespace }
     }
-
-    /// Returns the TTL of an entry that is written again.
-    pub(crate) fn remaining(&self, now: Timestamp) -> Duration {
-        Duration::from_secs(self.expiry.saturating_sub(now.as_second()).max(1).unsigned_abs())
-    }
 }
 
 #[cfg(test)]
@@ -94,7 +85,6 @@ mod tests {
             let k = HistoryKey::parse(&key).unwrap();
             assert_eq!([k.group, k.resource, k.namespace, k.name, k.tenant()], expected);
             assert_eq!((k.object, k.verb), (object, "delete"));
-            assert_eq!([40, 200].map(|now| k.remaining(at(now)).as_secs()), [60, 1]);
         }
         assert_eq!(HistoryKey::parse("/core/secrets/a/b-1-c"), None);
     }

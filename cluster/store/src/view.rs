@@ -20,6 +20,7 @@ pub enum Consistency {
 #[derive(Debug, Clone)]
 pub struct View {
     pub(crate) revision: Revision,
+    pub(crate) clock_ms: u64,
     pub(crate) objects: OrdMap<Arc<str>, Arc<Object>>,
 }
 
@@ -28,6 +29,12 @@ impl View {
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns the time of the log when the view was taken, in milliseconds. Objects expire by it.
+    #[must_use]
+    pub fn clock_ms(&self) -> u64 {
+        self.clock_ms
     }
 
     /// Returns the object at a key.
@@ -104,6 +111,7 @@ mod tests {
             Object { head, value: b"".as_slice().into(), labels: pairs.clone(), fields: pairs, splice: None }
         };
         View {
+            clock_ms: 0,
             revision: 1,
             objects: keys.into_iter().map(|key| (Arc::from(key), Arc::new(object(key)))).collect(),
         }

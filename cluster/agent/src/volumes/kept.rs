@@ -1,7 +1,7 @@
 //! Data of deleted local volumes: kept for a time, unless the disk needs the space, and moved back on request.
 //!
 //! The data is in `local-volumes/.kept`, on the disk of the volumes. Only root can enter that directory, and no volume can
-//! have its name, also in release 0.2. Each change of state is one synced rename, and there is no other state.
+//! have its name, also in release 0.2. Each change of state is one synced rename.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -9,13 +9,14 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prometheus::{IntGauge, Registry};
 use runtime::remove_tree;
 use serde::Serialize;
 use tokio::sync::{Mutex, Notify};
 
+use super::kept_age::Ages;
 use super::kept_entry::{self, Directory, Entry, Location, State};
 use super::layout::Layout;
 use super::local;
@@ -23,7 +24,7 @@ use crate::blocking;
 
 /// Default time for which the data of a deleted volume is kept.
 pub const VOLUME_RETENTION: Duration = Duration::from_secs(24 * 3600);
-/// Interval at which the clock and the free space are checked while there is data.
+/// Interval at which the ages and the free space are checked while there is data.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Free share of a disk to which the agent's eviction thresholds do not apply. A kubelet starts to free space at 15 %.
 const FREE_PERCENT: u64 = 20;
@@ -57,6 +58,7 @@ pub struct Purged {
 pub struct KeptVolumes {
     pub(super) layout: Layout,
     retention: Duration,
+    ages: Arc<parking_lot::Mutex<Ages>>,
     /// Held while data is removed, so that no more is removed for space that is about to be free.
     removal: Arc<Mutex<()>>,
     changed: Arc<Notify>,
@@ -74,9 +76,11 @@ impl KeptVolumes {
         let count =
             IntGauge::new("trireme_kept_volumes", "Deleted local volumes whose data the node keeps.")?;
         registry.register(Box::new(count.clone()))?;
+        let ages = Ages::load(layout.local_volumes().join(".kept/ages.json"), Instant::now());
         Ok(Self {
             layout: layout.clone(),
             retention,
+            ages: Arc::new(parking_lot::Mutex::new(ages)),
             removal: Arc::default(),
             changed: Arc::default(),
             count,
@@ -137,7 +141,11 @@ impl KeptVolumes {
         self.on_volume(volume, |kept, volume| {
             let _guard = kept.layout.local.lock();
             let (state, reason, expires) = match kept.locate(volume)? {
-                Location::Kept(entry) => ("kept", None, Some(api::meta::time(entry.expiry(kept.retention)))),
+                Location::Kept(entry) => (
+                    "kept",
+                    None,
+                    Some(api::meta::time(entry.expiry(kept.retention, kept.time_left(&entry), now_ms()))),
+                ),
                 Location::InPlace => ("inPlace", None, None),
                 Location::Missing(reason) => ("missing", Some(reason), None),
             };
@@ -360,10 +368,15 @@ impl KeptVolumes {
             && (disk.f_files == 0 || disk.f_favail >= free_inodes.saturating_add(inodes)))
     }
 
+    fn time_left(&self, entry: &Entry) -> Duration {
+        self.retention.saturating_sub(self.ages.lock().get(entry, Instant::now()))
+    }
+
     /// Removes data that is due, also after an interrupted removal. Returns the time until the next check; `None` without data.
     fn clean(&self) -> io::Result<Option<Duration>> {
-        let time_left = |entry: &Entry| entry.time_left(self.retention, now_ms());
-        for entry in self.entries()?.iter().filter(|entry| entry.is_kept() && time_left(entry).is_zero()) {
+        self.ages.lock().update(&self.entries()?, Instant::now());
+        for entry in self.entries()?.iter().filter(|entry| entry.is_kept() && self.time_left(entry).is_zero())
+        {
             self.give_up(entry, State::Expired)?;
         }
         let entries = self.entries()?;
@@ -376,7 +389,7 @@ impl KeptVolumes {
         }
         let entries = self.entries()?;
         self.count.set(entries.iter().filter(|entry| entry.is_kept()).count() as i64);
-        let pause = |entry: &Entry| if entry.is_kept() { time_left(entry) } else { CHECK_INTERVAL };
+        let pause = |entry: &Entry| if entry.is_kept() { self.time_left(entry) } else { CHECK_INTERVAL };
         Ok(entries.iter().filter(|entry| entry.has_data).map(|entry| pause(entry).min(CHECK_INTERVAL)).min())
     }
 }
@@ -451,6 +464,16 @@ mod tests {
             assert_eq!(kept.purge("a").await.unwrap().erased, expected);
             assert_eq!(fs::read_dir(kept.dir()).unwrap().count(), 0);
         }
+    }
+
+    #[test]
+    fn data_outlives_a_step_of_the_clock() {
+        let root = tempfile::tempdir().unwrap();
+        let kept = open(root.path(), VOLUME_RETENTION);
+        let deleted_in_1970 = kept.dir().join("kept-5-a");
+        fs::create_dir_all(&deleted_in_1970).unwrap();
+        kept.clean().unwrap();
+        assert!(deleted_in_1970.is_dir());
     }
 
     #[test]

@@ -8,6 +8,8 @@ use jiff::Timestamp;
 
 /// Number of removed volumes for which the reason of the removal is remembered.
 const MAX_RECORDS: usize = 1000;
+/// Precision of the reported time of expiry.
+const EXPIRY_PRECISION: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum State {
@@ -63,15 +65,13 @@ impl Entry {
         self.state == State::Kept
     }
 
-    /// Returns the time at which the data expires.
-    pub fn expiry(&self, retention: Duration) -> Timestamp {
-        let since_epoch = Duration::from_millis(self.deleted_ms).saturating_add(retention);
+    /// Returns the time at which data with `left` of its retention expires. It is constant while the agent runs and the clock
+    /// is not set.
+    pub fn expiry(&self, retention: Duration, left: Duration, now_ms: u64) -> Timestamp {
+        let planned = Duration::from_millis(self.deleted_ms).saturating_add(retention);
+        let actual = Duration::from_millis(now_ms).saturating_add(left);
+        let since_epoch = if planned.abs_diff(actual) < EXPIRY_PRECISION { planned } else { actual };
         Timestamp::UNIX_EPOCH.saturating_add(since_epoch).unwrap_or(Timestamp::MAX)
-    }
-
-    /// Returns the time until the data expires.
-    pub fn time_left(&self, retention: Duration, now_ms: u64) -> Duration {
-        retention.saturating_sub(Duration::from_millis(now_ms.saturating_sub(self.deleted_ms)))
     }
 }
 
@@ -158,9 +158,12 @@ mod tests {
     #[test]
     fn data_expires_after_the_retention() {
         let entry = &entries(&["kept-10000-a"])[0];
-        // The clock was set back in the first and the last row.
-        for (retention_s, now_ms, left_s) in [(60, 0, 60), (60, 30_000, 40), (60, 70_000, 0), (0, 0, 0)] {
-            assert_eq!(entry.time_left(Duration::from_secs(retention_s), now_ms).as_secs(), left_s);
+        // The clock was set forward in the last row.
+        for (now_ms, expiry_s) in [(30_000, 70), (31_000, 70), (9_000_000, 9040)] {
+            assert_eq!(
+                entry.expiry(Duration::from_secs(60), Duration::from_secs(40), now_ms).as_second(),
+                expiry_s
+            );
         }
     }
 

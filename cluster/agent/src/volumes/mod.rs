@@ -10,7 +10,7 @@
 //!   volumes in use, as reported to the cluster
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
-//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_copy`: copies of it; `copy_tree`:
+//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it; `copy_tree`:
 //!   copies files
 //! - `by_claim`: persistent volumes under their own names, for backup programs
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
@@ -34,6 +34,7 @@ mod host_path;
 mod in_use;
 pub mod iscsi;
 mod kept;
+mod kept_age;
 mod kept_copy;
 mod kept_entry;
 mod large;

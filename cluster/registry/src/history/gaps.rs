@@ -105,7 +105,10 @@ pub(super) fn advance(
     let mut contents = last.parse_value()?;
     if text(&contents, DIGEST_AFTER) == digest(&old) {
         set(&mut contents, DIGEST_AFTER, digest(&new));
-        additions.ops.push(Op::Put(Put { value: json_value::to_vec(&contents).into(), ..last.to_put()? }));
+        additions.ops.push(Op::Put(Put {
+            value: json_value::to_vec(&contents).into(),
+            ..last.to_put(view.clock_ms())?
+        }));
         // A purged entry must not come back.
         additions.guards.push(Guard::AtRevision { key: last.key.to_string(), revision: last.revision });
     }

@@ -201,7 +201,7 @@ impl History {
         let deletion = Deletion::new(write, old, view, served).filter(|deletion| !deletion.is_needless())?;
         let (value, ttl) = match is_recording.then(|| deletion.encode()) {
             Some(Ok(value)) => (value, self.limits.retention),
-            _ => (PLACEHOLDER.as_bytes().to_vec(), deletion.owner_entry()?.key().remaining(Timestamp::now())),
+            _ => (PLACEHOLDER.as_bytes().to_vec(), deletion.owner_entry()?.0.remaining_ttl(view.clock_ms())),
         };
         let mut fields = deletion.fields();
         fields.extend(client_field(write));

@@ -140,7 +140,7 @@ impl KeyManager {
                 .transpose()
             {
                 Ok(Some(Some(put))) => Ok(put),
-                _ if object.is_stale(vault) => object.to_put().map_err(Status::from),
+                _ if object.is_stale(vault) => object.to_put(view.clock_ms()).map_err(Status::from),
                 Err(status) => Err(status),
                 Ok(_) => continue,
             };

@@ -295,6 +295,11 @@ impl View {
         self.raw.revision()
     }
 
+    /// Returns the time by which objects expire, in milliseconds. Steps of wall clocks do not move it.
+    pub fn clock_ms(&self) -> u64 {
+        self.raw.clock_ms()
+    }
+
     /// Returns the object at a key.
     pub fn get(&self, key: &str) -> Option<Object> {
         match self.raw.get(key) {

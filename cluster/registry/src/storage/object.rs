@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
@@ -132,8 +133,13 @@ impl Object {
         vault.is_stale(&self.stored.head, self.dek_id())
     }
 
-    /// Returns an unencrypted put that writes the same object.
-    pub fn to_put(&self) -> Result<Put, DecryptError> {
+    /// Returns the rest of the object's TTL at the time of a view, at least a second.
+    pub(crate) fn remaining_ttl(&self, clock_ms: u64) -> Duration {
+        Duration::from_millis(self.expires_ms.map_or(0, u64::from).saturating_sub(clock_ms).max(1000))
+    }
+
+    /// Returns an unencrypted put that writes the same object. `clock_ms` is the time of its view.
+    pub fn to_put(&self, clock_ms: u64) -> Result<Put, DecryptError> {
         let (value, splice_at) = match (&self.vault, self.stored.splice) {
             (Some(vault), _) => {
                 let opened = vault.opened(&self.stored)?;
@@ -149,7 +155,7 @@ impl Object {
             }
         };
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-        let ttl = HistoryKey::parse(&self.key).map(|entry| entry.remaining(jiff::Timestamp::now()));
+        let ttl = HistoryKey::parse(&self.key).map(|_| self.remaining_ttl(clock_ms));
         let mut put = Put { key: self.key.to_string(), value, splice_at, ttl, ..Put::default() };
         put.labels.extend(self.stored.labels.iter().map(owned));
         put.fields.extend(self.stored.fields.iter().map(owned));

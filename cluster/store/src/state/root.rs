@@ -121,7 +121,7 @@ impl Root {
     }
 
     pub(crate) fn view(&self) -> View {
-        View { revision: self.revision, objects: self.objects.clone() }
+        View { revision: self.revision, clock_ms: self.clock_ms, objects: self.objects.clone() }
     }
 
     pub(crate) fn compacted(&self, requested: Revision) -> Compacted {
@@ -148,7 +148,7 @@ impl Root {
                 None => objects.remove(&change.object.key),
             };
         }
-        Ok(View { revision, objects })
+        Ok(View { revision, clock_ms: self.clock_ms, objects })
     }
 
     /// Returns the index in the history of the first change after `revision`.

@@ -40,17 +40,18 @@ pub(super) async fn trim(store: &Store, max_bytes: u64) -> Result<(), Status> {
         let plan = plan::plan(&relations, &weights, max_bytes);
         (all, plan)
     });
+    let clock_ms = view.clock_ms();
     drop(view);
     if let Some(at) = plan.newest_lost {
         let now = Timestamp::now();
         let time = meta::parse_time(text(&all[at].contents(), "time")).unwrap_or(now);
-        record_loss(store, time, all[at].key().remaining(now)).await?;
+        record_loss(store, time, all[at].0.remaining_ttl(clock_ms)).await?;
     }
     for at in plan.superseded {
         let Entry(object) = &all[at];
         // An unreadable entry cannot be restored by mistake.
         if object.index(entries::SUPERSEDED).is_none()
-            && let Ok(mut put) = object.to_put()
+            && let Ok(mut put) = object.to_put(clock_ms)
         {
             put.fields.push((entries::SUPERSEDED.to_owned(), "true".to_owned()));
             replace(store, Some(object), put).await?;

@@ -7,6 +7,7 @@
 //! heals machines and links, `pods.rs` compares the pods before and after. `mistakes.rs` has the scenarios of an
 //! operator's mistakes and their repair, `drills.rs` those of the commands with which users try faults.
 //! `disks.rs` gives hosts their own disks, and `hung_disk.rs` freezes that of a node. `fencing/` has the scenarios of fenced pods.
+//! `power_cut.rs` restarts all machines with wrong clocks.
 
 mod disks;
 mod drills;
@@ -15,6 +16,7 @@ mod fencing;
 mod hung_disk;
 mod mistakes;
 mod pods;
+mod power_cut;
 mod traffic;
 mod workload;
 
@@ -70,6 +72,7 @@ pub fn tests() -> Vec<Trial> {
     steps
         .chain([group.end("down_leaves_no_trace", |(_, cluster)| cluster.down_leaves_no_trace()), hung_disk])
         .chain(fencing::tests())
+        .chain(power_cut::tests())
         .collect()
 }
 

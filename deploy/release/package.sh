@@ -31,6 +31,9 @@ archive() {
     install -m 644 -t "$root" LICENSE
     install -m 644 "$out/$name.cdx.json" "$root/sbom.cdx.json"
     install -D -m 644 -t "$root/systemd" deploy/systemd/*.service
+    install -D -m 755 -t "$root/openrc" deploy/openrc/trireme
+    install -m 644 -t "$root/openrc" deploy/openrc/logrotate
+    install -D -m 644 -t "$root/network-manager" deploy/network-manager/trireme.conf
     install -D -m 644 -t "$root/examples" deploy/examples/*
     for role in server agent; do "$runnable" config example $role >"$root/examples/$role.yaml"; done
     pack "$work" "$name" | gzip -n "-$((level > 0 ? level : 1))" >"$out/$name.tar.gz"
@@ -43,6 +46,7 @@ debian_package() {
     for unit in deploy/systemd/*.service; do
         sed 's|/usr/local/bin/|/usr/bin/|' "$unit" >"$root/lib/systemd/system/${unit##*/}"
     done
+    install -D -m 644 -t "$root/usr/lib/NetworkManager/conf.d" deploy/network-manager/trireme.conf
     for completion in bash:bash-completion/completions/trireme zsh:zsh/vendor-completions/_trireme \
         fish:fish/vendor_completions.d/trireme.fish; do
         "$runnable" completion "${completion%:*}" | install -D -m 644 /dev/stdin "$root/usr/share/${completion#*:}"

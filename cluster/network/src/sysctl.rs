@@ -56,13 +56,32 @@ impl Sysctls {
         Ok(())
     }
 
-    /// Describes the first one that has another value.
+    /// Makes a loose reverse path filter strict again. udev applies systemd's defaults to each new link, which is no damage.
+    /// The filter must not stay loose: without NetworkPolicies, nothing else checks the IPv4 source address of a pod.
+    pub fn override_udev(&self) -> Result<(), KernelError> {
+        let loose = self.0.iter().filter(|(path, _)| {
+            path.ends_with("rp_filter") && read(path).is_some_and(|found| is_udev_default(path, &found))
+        });
+        match Self(loose.cloned().collect()).write() {
+            // The link was deleted meanwhile.
+            Err(KernelError::Sysctl { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Describes the first one that has another value, except for the default of udev.
     pub fn drift(&self) -> Option<String> {
         self.0.iter().find_map(|(path, value)| {
-            let found = read(path).filter(|found| found != value)?;
+            let found = read(path).filter(|found| found != value && !is_udev_default(path, found))?;
             Some(format!("{} is {found} instead of {value}", path.display()))
         })
     }
+}
+
+fn is_udev_default(path: &Path, value: &str) -> bool {
+    path.ends_with("rp_filter") && value == "2"
 }
 
 fn read(path: &Path) -> Option<String> {

@@ -61,7 +61,7 @@ impl PodLinkConfig {
         })
     }
 
-    fn sysctls(&self) -> Sysctls {
+    pub(super) fn sysctls(&self) -> Sysctls {
         Sysctls::pod_link(&self.node_interface(), self.lease.address_in(Family::V6).is_some())
     }
 }

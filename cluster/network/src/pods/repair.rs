@@ -68,10 +68,10 @@ impl AttachedPods {
     }
 
     async fn repair_all(&self, kernel: &Kernel, guard: &mut Guard) -> Result<(), KernelError> {
-        let pods = self.0.lock().values().cloned().collect();
+        let pods: Vec<_> = self.0.lock().values().cloned().collect();
+        let mut result = pods.iter().try_for_each(|pod| pod.config.sysctls().override_udev());
         // A list of the kernel may lack an entry if others change while it is read.
         let suspects = damaged(kernel, pods).await?.into_iter().map(|damage| damage.pod).collect();
-        let mut result = Ok(());
         for Damage { pod, has_link, drift } in damaged(kernel, suspects).await? {
             let config = &pod.config;
             let _repair = pod.repair.lock().await;

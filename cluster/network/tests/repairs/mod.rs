@@ -43,6 +43,12 @@ fn rules_links_routes_addresses_and_sysctls_are_repaired() {
     works("the start");
     node.detach(&node.pod("short", &[]));
     node.namespace.nft("add table ip other; add chain ip other own; delete table ip other");
+    // udev does this to each new link.
+    let filter = "/proc/sys/net/ipv4/conf/trp0af40101/rp_filter";
+    node.namespace.sh(&format!("echo 2 > {filter}"));
+    eventually("the filter is strict again", || {
+        node.namespace.run(|| std::fs::read_to_string(filter)).ok().filter(|value| value.trim() == "1")
+    });
     for part in ["services", "service-routes", "overlay", "pods", "dns", "policies"] {
         assert_eq!(repairs(node, part), 0, "{part} was not damaged");
     }

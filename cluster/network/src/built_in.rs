@@ -70,10 +70,11 @@ pub async fn start(
         nodes_without_key: register_nodes_without_key(&cfg.registry)?,
     };
     tokio::spawn(controller.run(overlay, overlay_guard, shutdown.clone()));
-    for stack in &cfg.stacks {
-        let firewall = host_firewall::run(stack.cluster_cidr, monitor.clone());
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(firewall));
-    }
+    let cluster_cidrs = cfg.stacks.iter().map(|stack| stack.cluster_cidr).collect();
+    let traffic =
+        host_firewall::PodTraffic { cluster_cidrs, dns: services.dns_socket, api_ports: Vec::new() };
+    let firewall = host_firewall::run(traffic, caches.slices.clone(), monitor.clone());
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(firewall));
     let network = BuiltInNetwork {
         kernel,
         proxy: services.proxy,

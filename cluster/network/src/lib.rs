@@ -32,7 +32,7 @@
 //! - `health/` health checks for external load balancers
 //! - `drift/` notices changes that other programs make in the kernel
 //! - `kernel.rs` links, addresses, routes; `sysctl.rs` sysctls; `netns.rs` work in other network namespaces
-//! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall.rs` rules in the machine's firewall
+//! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall/` rules in the machine's firewall
 //! - `requirements.rs` trials of kernel features before the first start
 //! - `nat.rs` source NAT for traffic that leaves a local cluster
 //! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses

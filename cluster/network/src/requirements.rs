@@ -1,16 +1,17 @@
 //! Kernel features and firewall settings that the network of a node needs.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
 use rtnetlink::{LinkVeth, LinkVxlan};
 
-use crate::kernel::{Kernel, KernelError};
-use crate::netlink::{RequestError, Socket};
-use crate::nft::{dump_base_chains, hook};
+pub use crate::host_firewall::{ClosedChain, Opener, closed_chains};
+use crate::kernel::{Kernel, KernelError, link_name};
+use crate::netns;
+pub use crate::nft::{BaseChain, hook};
+pub use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
 use crate::proxy::{self, RulesetConfig};
-use crate::{host_firewall, netns};
 
 /// Result of a trial of one kernel feature.
 #[derive(Debug)]
@@ -45,17 +46,8 @@ pub async fn subnets() -> Result<Vec<IpNet>, KernelError> {
     Ok(Kernel::open()?.ethernet_interfaces().await?.into_iter().map(|interface| interface.address).collect())
 }
 
-/// Returns the nftables chains that drop incoming packets by default, such as `inet filter input`.
-pub fn closed_input_chains() -> Result<Vec<String>, RequestError> {
-    let mut chains = dump_base_chains(&Socket::open()?)?;
-    chains.retain(|chain| {
-        chain.hook == hook::INPUT && (chain.drops || chain.table == host_firewall::FIREWALLD)
-    });
-    Ok(chains.iter().map(|chain| format!("{} {} {}", chain.family, chain.table, chain.name)).collect())
-}
-
-/// Returns a warning with its remedy for each firewall that may drop forwarded packets of pods.
-pub fn forwarding_warnings(cluster_cidr: IpNet) -> Result<Vec<String>, RequestError> {
-    let chains = host_firewall::chains(&Socket::open()?, cluster_cidr)?;
-    Ok(chains.iter().filter_map(|chain| host_firewall::warning(chain, cluster_cidr)).collect())
+/// Returns the name of the interface that has this address.
+pub async fn interface_with(address: IpAddr) -> Result<String, KernelError> {
+    let link = Kernel::open()?.link_with_address(address).await?;
+    Ok(link_name(&link).unwrap_or_default().to_owned())
 }

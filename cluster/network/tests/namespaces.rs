@@ -6,6 +6,7 @@ mod dns_process;
 mod encryption;
 mod endpoint_changes;
 mod external_ips;
+mod firewalls;
 mod ipv6;
 mod lab;
 mod load_balancers;

@@ -1,4 +1,4 @@
-//! Checks of ports, addresses, firewalls, and the cluster to join.
+//! Checks of ports, addresses, and the cluster to join.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use base::Secret;
 use ipnet::IpNet;
 use jiff::Timestamp;
-use network::requirements;
+use network::requirements::{self, VXLAN_PORT};
 
 use super::finding::Finding;
 use crate::daemons::installation::Installation;
@@ -19,36 +19,22 @@ use crate::support::errors::with_causes;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-const VXLAN_PORT: u16 = 8472;
 /// Difference from the cluster's clock above which new certificates and tokens may not be valid yet.
 const MAX_CLOCK_OFFSET_SECONDS: u64 = 30;
 
 pub async fn check(installation: &Installation) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut ports = Vec::new();
     if let Some(server) = &installation.server {
-        ports.extend([server.listen, server.peer_listen].map(|address| format!("{}/tcp", address.port())));
         findings.extend(check_server(server).await);
     }
     if let Some(agent) = &installation.agent {
-        ports.extend([format!("{}/tcp", agent.port), format!("{VXLAN_PORT}/udp")]);
         findings.extend(check_agent(agent).await);
         let has_own_server = installation.server.as_ref().is_some_and(|server| server.with_agent);
         if !has_own_server && !agent::has_joined(&agent.data_dir) {
             findings.push(cluster(&agent.join, agent.token.as_ref(), "node").await);
         }
     }
-    findings.push(match requirements::closed_input_chains() {
-        Ok(chains) if chains.is_empty() => {
-            Finding::ok("firewall", "no nftables chain drops incoming packets by default")
-        }
-        Ok(chains) => Finding::warning(
-            "firewall",
-            format!("incoming packets are dropped by default: {}", chains.join(", ")),
-            format!("Allow {} from the machines of the cluster and from its pods", ports.join(", ")),
-        ),
-        Err(error) => Finding::warning("firewall", format!("cannot read nftables: {error}"), ""),
-    });
+    findings.extend(super::firewall::check(installation).await);
     findings
 }
 
@@ -109,11 +95,6 @@ async fn check_agent(agent: &agent::Settings) -> Vec<Finding> {
             Ok(subnets) => overlap(ranges, &subnets),
             Err(error) => Finding::warning("address ranges", error.to_string(), ""),
         });
-    }
-    for stack in &agent.stacks {
-        // The check of incoming packets reports a failure to read the chains.
-        let warnings = requirements::forwarding_warnings(stack.cluster_cidr).unwrap_or_default();
-        findings.extend(warnings.into_iter().map(|warning| Finding::warning("firewall", warning, "")));
     }
     findings
 }

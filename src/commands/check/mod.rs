@@ -1,10 +1,11 @@
 //! `trireme check`: reports what this machine lacks for its server or agent, and the remedy for each.
 //!
-//! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, firewalls, the cluster to join
-//! - `finding`: the result of one check; `ingress`: the subcommand for Ingresses
+//! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, the cluster to join
+//! - `finding`: the result of one check; `ingress`: the subcommand for Ingresses; `firewall`: firewalls and their commands
 
 mod connectivity;
 mod finding;
+mod firewall;
 mod ingress;
 mod machine;
 
@@ -33,10 +34,16 @@ pub struct Options {
 enum Subject {
     /// Report for each annotation of the Ingresses in any cluster or in files whether it works, is ignored or closes its Ingress.
     Ingress(ingress::Options),
+    /// Print the commands that open ufw or firewalld for this machine's server and agent; nothing if none is needed.
+    Firewall(ConfigFiles),
 }
 
 /// Prints all findings. Fails if the server or agent would not work.
 pub fn run(options: &Options) -> Result<()> {
+    if let Some(Subject::Firewall(files)) = &options.subject {
+        crate::host::privilege::check()?;
+        return firewall::print_commands(&settings(files)?.0);
+    }
     if let Some(Subject::Ingress(options)) = &options.subject {
         return ingress::run(options);
     }

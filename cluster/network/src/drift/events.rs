@@ -83,9 +83,12 @@ impl Events {
     }
 }
 
-/// Returns the table of an event, if it has the family `ip` or `ip6`.
+/// Returns the table of an event, if it has the family `ip`, `ip6` or `inet`.
 fn changed_table(header: Header, body: &[u8]) -> Option<String> {
-    let is_ip = matches!(libc::c_int::from(*body.first()?), libc::NFPROTO_IPV4 | libc::NFPROTO_IPV6);
+    let is_ip = matches!(
+        libc::c_int::from(*body.first()?),
+        libc::NFPROTO_IPV4 | libc::NFPROTO_IPV6 | libc::NFPROTO_INET
+    );
     let name = Attributes(body.get(4..)?).find(TABLE_ATTRIBUTE)?;
     let is_change = is_ip && header.kind & 0xff != NEW_GENERATION;
     is_change.then(|| String::from_utf8_lossy(name).trim_end_matches('\0').to_owned())

@@ -104,6 +104,8 @@ pub struct Element {
 pub struct Batch {
     /// Family of the table that changes apply to.
     pub family: Family,
+    /// `NFPROTO_*` of a table whose family is fixed. `family` then applies only to expressions.
+    table_family: Option<u8>,
     table: Arc<str>,
     message: Message,
     sequence: u32,
@@ -112,10 +114,21 @@ pub struct Batch {
 
 impl Batch {
     pub fn new(family: Family, table: &str) -> Self {
-        let mut batch =
-            Self { family, table: table.into(), message: Message::default(), sequence: 0, sets: 0 };
+        let mut batch = Self {
+            family,
+            table_family: None,
+            table: table.into(),
+            message: Message::default(),
+            sequence: 0,
+            sets: 0,
+        };
         batch.frame(n::BATCH_BEGIN);
         batch
+    }
+
+    /// Starts a transaction for a table of any family (`NFPROTO_*`), such as `inet`.
+    pub fn for_table(table_family: u8, table: &str) -> Self {
+        Self { table_family: Some(table_family), ..Self::new(Family::V4, table) }
     }
 
     /// Returns whether it has no changes. The kernel does not respond to such a batch.
@@ -186,9 +199,24 @@ impl Batch {
 
     /// Appends a rule with a comment to a chain.
     pub fn append_rule(&mut self, chain: &str, expressions: &[Expression], comment: &str) {
+        self.insert_rule(chain, None, expressions, comment);
+    }
+
+    /// Inserts a rule with a comment before the rule with this handle, or else at the end.
+    pub fn insert_rule(
+        &mut self,
+        chain: &str,
+        before: Option<u64>,
+        expressions: &[Expression],
+        comment: &str,
+    ) {
         let table = &self.table.clone();
         let family = self.family;
-        self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
+        let flags = if before.is_some() { NLM_F_CREATE } else { NLM_F_CREATE | NLM_F_APPEND };
+        self.push(n::message::NEW_RULE, flags, |m| {
+            if let Some(handle) = before {
+                m.be64(n::rule::POSITION, handle);
+            }
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
             m.nested(n::rule::EXPRESSIONS, |m| expressions.iter().for_each(|e| e.encode(m, family)));
@@ -324,7 +352,7 @@ impl Batch {
         let acknowledge = if self.sequence == 1 { NLM_F_ACK } else { 0 };
         let flags = NLM_F_REQUEST | acknowledge | flags;
         self.message.push(n::SUBSYSTEM << 8 | kind, flags, self.sequence, |m| {
-            m.raw(&[self.family.number(), 0, 0, 0]);
+            m.raw(&[self.table_family.unwrap_or(self.family.number()), 0, 0, 0]);
             body(m);
         });
         self.sequence += 1;

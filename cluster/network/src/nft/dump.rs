@@ -1,6 +1,7 @@
-//! Reads chains and rules, also those of other programs.
+//! Reads base chains, also those of other programs.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use super::batch::Batch;
 use super::numbers as n;
@@ -23,12 +24,24 @@ pub struct BaseChain {
     pub drops: bool,
 }
 
-/// A rule, as far as it identifies its creator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rule {
-    pub handle: u64,
-    /// Empty without a comment.
-    pub comment: String,
+impl BaseChain {
+    /// Returns whether packets of this family pass the chain.
+    pub(crate) fn filters(&self, family: Family) -> bool {
+        self.family == "inet" || self.family == family.nft_name()
+    }
+
+    /// Returns the `NFPROTO_*` of its table.
+    pub(crate) fn family_number(&self) -> u8 {
+        let family = [Family::V4, Family::V6].into_iter().find(|family| family.nft_name() == self.family);
+        family.map_or(libc::NFPROTO_INET as u8, Family::number)
+    }
+}
+
+/// Names the chain as `nft` does.
+impl fmt::Display for BaseChain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.family, self.table, self.name)
+    }
 }
 
 /// Returns the base chains of all tables that IP packets pass.
@@ -59,23 +72,7 @@ pub fn remove_tables(
     Ok(())
 }
 
-/// Returns the rules of a chain.
-pub fn dump_rules(
-    socket: &Socket,
-    family: Family,
-    table: &str,
-    chain: &str,
-) -> Result<Vec<Rule>, RequestError> {
-    let request = request(n::message::GET_RULE, family.number().into(), |m| {
-        m.string(n::rule::TABLE, table);
-        m.string(n::rule::CHAIN, chain);
-    });
-    let mut rules = Vec::new();
-    socket.dump(&request, |body| rules.extend(decode_rule(body)))?;
-    Ok(rules)
-}
-
-fn request(kind: u16, family: libc::c_int, body: impl FnOnce(&mut Message)) -> Message {
+pub(super) fn request(kind: u16, family: libc::c_int, body: impl FnOnce(&mut Message)) -> Message {
     let mut message = Message::default();
     message.push(n::SUBSYSTEM << 8 | kind, NLM_F_REQUEST | NLM_F_DUMP, 1, |m| {
         m.raw(&[family as u8, 0, 0, 0]);
@@ -84,11 +81,11 @@ fn request(kind: u16, family: libc::c_int, body: impl FnOnce(&mut Message)) -> M
     message
 }
 
-fn text(bytes: &[u8]) -> String {
+pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned()
 }
 
-fn number(bytes: &[u8]) -> Option<u32> {
+pub(super) fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.try_into().ok()?))
 }
 
@@ -110,13 +107,7 @@ fn decode_chain(body: &[u8]) -> Option<BaseChain> {
     })
 }
 
-fn decode_rule(body: &[u8]) -> Option<Rule> {
-    let attributes = Attributes(body.get(4..)?);
-    let handle = u64::from_be_bytes(attributes.find(n::rule::HANDLE)?.try_into().ok()?);
-    Some(Rule { handle, comment: attributes.find(n::rule::USER_DATA).and_then(comment).unwrap_or_default() })
-}
-
-fn comment(data: &[u8]) -> Option<String> {
+pub(super) fn comment(data: &[u8]) -> Option<String> {
     let [kind, length, rest @ ..] = data else { return None };
     let (own, others) = rest.split_at_checked(usize::from(*length))?;
     if *kind == n::rule::USER_DATA_COMMENT { Some(text(own)) } else { comment(others) }

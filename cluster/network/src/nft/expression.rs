@@ -65,6 +65,9 @@ pub enum Expression {
         field: Field,
         into: Register,
     },
+    L3Protocol {
+        into: Register,
+    },
     L4Protocol {
         into: Register,
     },
@@ -184,7 +187,8 @@ impl Expression {
         use Expression::*;
         match self {
             Payload { .. } => "payload",
-            L4Protocol { .. }
+            L3Protocol { .. }
+            | L4Protocol { .. }
             | InputInterface { .. }
             | OutputInterface { .. }
             | Mark { .. }
@@ -217,6 +221,7 @@ impl Expression {
         };
         match self {
             Payload { field, into } => encode_payload(m, family, *field, *into),
+            L3Protocol { into } => encode_meta(m, n::meta::NFPROTO, *into),
             L4Protocol { into } => encode_meta(m, n::meta::L4PROTO, *into),
             InputInterface { into } => encode_meta(m, n::meta::IIFNAME, *into),
             OutputInterface { into } => encode_meta(m, n::meta::OIFNAME, *into),

@@ -39,6 +39,7 @@ pub mod chain {
     pub const NAME: u16 = 3;
     pub const HOOK: u16 = 4;
     pub const POLICY: u16 = 5;
+    pub const USE: u16 = 6;
     pub const TYPE: u16 = 7;
     pub const HOOK_NUMBER: u16 = 1;
     pub const HOOK_PRIORITY: u16 = 2;
@@ -49,11 +50,18 @@ pub mod rule {
     pub const CHAIN: u16 = 2;
     pub const HANDLE: u16 = 3;
     pub const EXPRESSIONS: u16 = 4;
+    pub const POSITION: u16 = 6;
     pub const USER_DATA: u16 = 7;
     pub const USER_DATA_COMMENT: u8 = 0;
     pub const LIST_ELEMENT: u16 = 1;
     pub const EXPRESSION_NAME: u16 = 1;
     pub const EXPRESSION_DATA: u16 = 2;
+}
+
+/// A match or target of iptables (`nf_tables_compat.h`).
+pub mod extension {
+    pub const NAME: u16 = 1;
+    pub const INFO: u16 = 3;
 }
 
 pub mod set {
@@ -128,6 +136,7 @@ pub mod meta {
     pub const MARK: u32 = 3;
     pub const IIFNAME: u32 = 6;
     pub const OIFNAME: u32 = 7;
+    pub const NFPROTO: u32 = 15;
     pub const L4PROTO: u32 = 16;
 }
 

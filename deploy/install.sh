@@ -139,7 +139,11 @@ start_with_openrc() {
     [ -e $logrotate ] || install -D -m 644 "$archive/openrc/logrotate" $logrotate
     rc-update --quiet add "trireme-$role" default
     rc-service --ifnotstarted "trireme-$role" start
-    [ "$role" = agent ] || timeout 300 sh -c "until $program admin token list >/dev/null 2>&1; do sleep 1; done" ||
+    [ "$role" = server ] || return 0
+    data=$(sed -n 's/ #.*//; s/^dataDir: *//p' $etc/server.yaml | xargs)
+    # shellcheck disable=SC2016
+    timeout 300 sh -c 'until "$@" >/dev/null 2>&1; do sleep 1; done' sh \
+        $program admin token list --data-dir "${data:-/var/lib/trireme/server}" ||
         fail "the server is not ready: see /var/log/trireme-server.log"
 }
 

@@ -8,4 +8,4 @@ pub mod privilege;
 pub mod process;
 pub mod process_record;
 pub mod server_access;
-pub mod systemd;
+pub mod services;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use crate::daemons::agent::Directories;
 use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
 use crate::host::mounts;
-use crate::host::systemd::Unit;
+use crate::host::services::Unit;
 use crate::support::data_dir::{AGENT_SOCKET, Defaults, KUBECONFIG_FILE, MEMBER_FILE};
 
 /// Entries of a server's data directory. Those that identify it come last.
@@ -70,12 +70,16 @@ pub fn remove_agent(dir: &Path, agent: &Directories, purge: bool) -> Result<Vec<
 }
 
 /// Removes the parent of the default data directories, and the cgroups of the units, if they are empty. With cgroup v1,
-/// systemd may not notice that the containers have left those.
+/// systemd may not notice that the containers have left those. OpenRC keeps a cgroup that is in use when its service stops.
 pub fn remove_empty_directories() {
     Defaults::default().server().parent().into_iter().for_each(remove_if_empty);
-    for hierarchy in entries(Path::new("/sys/fs/cgroup")).unwrap_or_default() {
-        for unit in Unit::ALL {
-            remove_if_empty(&hierarchy.join(format!("system.slice/{}.service", unit.name())));
+    let root = Path::new("/sys/fs/cgroup");
+    for hierarchy in entries(root).unwrap_or_default().into_iter().chain([root.to_owned()]) {
+        for name in Unit::ALL.map(Unit::name) {
+            for cgroup in [format!("system.slice/{name}.service"), format!("openrc.{name}"), name.to_owned()]
+            {
+                remove_if_empty(&hierarchy.join(cgroup));
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use crate::daemons::installation::ConfigFiles;
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
-use crate::host::systemd::{self, Unit};
+use crate::host::services::{self, Unit};
 use crate::host::{mounts, privilege};
 use crate::support::data_dir::{self, Defaults, Kind};
 use crate::support::{confirm, progress};
@@ -66,7 +66,7 @@ pub fn run(options: &Options) -> Result<()> {
 /// Refuses to continue if a unit has directories that the configuration files do not name.
 fn check_units(files: &ConfigFiles) -> Result<()> {
     let units = [(Unit::Server, files.server(), "server"), (Unit::Agent, files.agent(), "agent")];
-    for (unit, file, role) in units.into_iter().filter(|_| systemd::is_running()) {
+    for (unit, file, role) in units.into_iter().filter(|_| services::has_manager()) {
         let state = unit.state()?;
         let words: Vec<&str> = state.arguments.iter().flat_map(|word| word.split('=')).collect();
         let config = words.windows(2).find(|pair| pair[0] == "--config").map(|pair| PathBuf::from(pair[1]));
@@ -119,9 +119,9 @@ fn plan(server: Option<&Path>, agent: Option<&Path>, purge: bool) -> String {
 
 /// Stops the units, and processes that were started without them.
 fn stop<'d>(data_dirs: impl Iterator<Item = &'d PathBuf>) -> Result<()> {
-    for unit in Unit::ALL.into_iter().filter(|_| systemd::is_running()) {
+    for unit in Unit::ALL.into_iter().filter(|_| services::has_manager()) {
         if unit.state()?.is_installed {
-            unit.systemctl(&["disable", "--now"])?;
+            unit.disable()?;
         }
     }
     for dir in data_dirs {

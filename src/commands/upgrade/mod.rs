@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base::atomic_file::{Durability, FileMode, StagedFile};
 
 use crate::host::privilege;
-use crate::host::systemd::{self, Unit};
+use crate::host::services::{Unit, has_manager};
 use crate::support::release::RELEASE;
 use crate::support::{duration, errors, progress};
 use service::{Service, digest};
@@ -50,8 +50,8 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     privilege::check()?;
     ensure!(
-        systemd::is_running(),
-        "systemd does not run: replace the program, and restart the server or agent yourself"
+        has_manager(),
+        "neither systemd nor OpenRC runs: replace the program, and restart the server or agent yourself"
     );
     let mut services = Vec::new();
     for unit in Unit::ALL.into_iter().filter(|unit| options.only.is_none_or(|only| only == *unit)) {
@@ -163,5 +163,11 @@ fn install(from: &Path, to: &Path) -> Result<()> {
         std::io::copy(&mut File::open(from)?, &mut staged.file())?;
         staged.commit(Durability::Durable)
     };
-    copy().with_context(|| format!("write {}", to.display()))
+    copy().map_err(|error: std::io::Error| {
+        let hint = match error.kind() {
+            std::io::ErrorKind::ReadOnlyFilesystem => " (remount its file system with `mount -o remount,rw`)",
+            _ => "",
+        };
+        anyhow::Error::new(error).context(format!("write {}{hint}", to.display()))
+    })
 }

@@ -12,7 +12,7 @@ use ring::digest::SHA256;
 use super::health;
 use crate::daemons::installation::{self, Installation};
 use crate::daemons::{agent, server};
-use crate::host::systemd::Unit;
+use crate::host::services::Unit;
 use crate::support::{duration, errors, progress};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,7 +25,7 @@ const RECENT_HEARTBEAT: Duration = Duration::from_secs(15);
 
 pub struct Service {
     unit: Unit,
-    /// File that systemd starts.
+    /// File that the service manager starts.
     pub program: PathBuf,
     pub settings: Installation,
 }
@@ -96,8 +96,7 @@ impl Service {
         progress::step(self.unit.name(), || {
             let start = Instant::now();
             let before = self.pid();
-            // systemctl would wait without a limit for a server that does not become ready.
-            self.unit.systemctl(&["restart", "--no-block"])?;
+            self.unit.restart()?;
             let mut process = (before, Timestamp::now());
             let mut healthy_since = None;
             loop {
@@ -119,7 +118,10 @@ impl Service {
                         let name = self.unit.name();
                         let time = duration::format(timeout);
                         let reason = errors::with_causes(&error);
-                        bail!("{name} is not healthy after {time}: {reason}. See `journalctl -u {name}`");
+                        bail!(
+                            "{name} is not healthy after {time}: {reason}. See `{}`",
+                            self.unit.log_command(100)
+                        );
                     }
                     Err(_) => healthy_since = None,
                 }

@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::connect::Target;
 use crate::daemons::installation::ConfigFiles;
+use crate::host::services::Unit;
 use crate::support::errors::with_causes;
 use crate::support::requests::{api_error, request};
 
@@ -24,9 +25,7 @@ use crate::support::requests::{api_error, request};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Files of the archive, and the commands that print them.
-const COMMANDS: [(&str, &str); 11] = [
-    ("machine/server.log", "journalctl --no-pager --output=short-iso --lines=20000 --unit=trireme-server"),
-    ("machine/agent.log", "journalctl --no-pager --output=short-iso --lines=20000 --unit=trireme-agent"),
+const COMMANDS: [(&str, &str); 9] = [
     (
         "machine/kernel.log",
         "journalctl --no-pager --output=short-iso --lines=2000 --dmesg --priority=warning",
@@ -124,6 +123,8 @@ async fn machine(files: &ConfigFiles) -> Vec<Part> {
     let node = files.directories().map(|(_, agent)| format!("--data-dir={}", agent.data_dir.display()));
     let mut commands = vec![
         ("machine/version.txt", own("--version", Vec::new())),
+        ("machine/server.log", words(&Unit::Server.log_command(20_000))),
+        ("machine/agent.log", words(&Unit::Agent.log_command(20_000))),
         ("machine/status.txt", own("status", Vec::new())),
         ("machine/check.txt", own("check", files.arguments())),
         ("machine/containers.txt", own("node ps --all -o wide", node.into_iter().collect())),

@@ -62,7 +62,7 @@ impl Unit {
     /// Restarts the service, without waiting until it is ready.
     pub fn restart(self) -> Result<()> {
         match has_openrc() {
-            true => run("rc-service", &["--nodeps", self.name(), "restart"]).map(drop),
+            true => run("rc-service", &[self.name(), "restart"]).map(drop),
             false => run("systemctl", &["restart", "--no-block", self.name()]).map(drop),
         }
     }

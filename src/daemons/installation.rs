@@ -75,7 +75,8 @@ pub fn agent_of(server: &server::Settings, config: Option<&Path>) -> Result<(Vec
     let defaults = agent::ServerDefaults {
         name: server.name.clone(),
         join: server.urls().swap_remove(0),
-        node_ip: server.advertise_address.to_string(),
+        // The agent follows a detected address itself, also while the server is down.
+        node_ip: server.detected_address.is_none().then(|| server.advertise_address.to_string()),
         cluster_cidr: list(server.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect()),
         service_cidr: server.service_cidrs.clone().map(list),
         cluster_domain: server.cluster_domain.clone(),

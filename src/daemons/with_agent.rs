@@ -45,7 +45,7 @@ pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
         true => beside_agent(&settings, &program, log, run)?,
         false => run(&CancellationToken::new())?,
     };
-    if restarts { restart::execute_again(&program) } else { Ok(()) }
+    if restarts { crate::host::reexec::execute_again(&program) } else { Ok(()) }
 }
 
 /// Returns the arguments and the valid settings of the server's agent.

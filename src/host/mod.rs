@@ -1,5 +1,7 @@
-//! Interfaces to the host: network namespaces, processes and their inherited state, capabilities, readiness notification.
+//! Interfaces to the host: its address, network namespaces, processes and their inherited state, capabilities, readiness
+//! notification.
 
+pub mod address;
 pub mod inherited;
 pub mod mounts;
 pub mod netns;
@@ -7,5 +9,6 @@ pub mod notify;
 pub mod privilege;
 pub mod process;
 pub mod process_record;
+pub mod reexec;
 pub mod server_access;
 pub mod services;

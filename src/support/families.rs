@@ -78,7 +78,7 @@ pub fn cluster_cidrs(given: Option<PerFamily<IpNet>>) -> Result<Vec<IpNet>> {
 pub fn for_each_family<T: Member>(
     cluster_cidrs: &[IpNet],
     (option, given): (&str, &[T]),
-    default: impl Fn(bool) -> Result<T>,
+    mut default: impl FnMut(bool) -> Result<T>,
 ) -> Result<Vec<T>> {
     if let Some(other) =
         given.iter().find(|value| cluster_cidrs.iter().all(|c| c.is_ipv6() != value.is_ipv6()))
@@ -88,7 +88,7 @@ pub fn for_each_family<T: Member>(
             other.to_string()
         );
     }
-    let of_family =
+    let mut of_family =
         |is_ipv6| given.iter().copied().find(|v| v.is_ipv6() == is_ipv6).map_or_else(|| default(is_ipv6), Ok);
     cluster_cidrs.iter().map(|cidr| of_family(cidr.is_ipv6())).collect()
 }

@@ -34,6 +34,7 @@
 //! - `kernel.rs` links, addresses, routes; `sysctl.rs` sysctls; `netns.rs` work in other network namespaces
 //! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall/` rules in the machine's firewall
 //! - `requirements.rs` trials of kernel features before the first start
+//! - `placeholder.rs` the address of a machine without a network
 //! - `nat.rs` source NAT for traffic that leaves a local cluster
 //! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses
 
@@ -65,6 +66,7 @@ mod node;
 mod node_network;
 mod node_services;
 mod overlay;
+pub mod placeholder;
 mod pod_network;
 mod pods;
 mod policy;

@@ -74,5 +74,8 @@ pub async fn cleanup(state_dir: &Path) -> Result<(), NetworkError> {
     let kernel = Kernel::open().map_err(|e| NetworkError::Node(e.into()))?;
     Attachments::new(state_dir).remove_all()?;
     built_in::remove(&kernel, state_dir).await?;
+    for is_ipv6 in [false, true] {
+        crate::placeholder::remove(is_ipv6).await.map_err(NetworkError::Node)?;
+    }
     node_services::remove(&kernel, state_dir).await
 }

@@ -12,11 +12,19 @@ use crate::host::services::Unit;
 use crate::support::data_dir::{AGENT_SOCKET, Defaults, KUBECONFIG_FILE, MEMBER_FILE};
 
 /// Entries of a server's data directory. Those that identify it come last.
-const SERVER: [&str; 6] =
-    ["store", KUBECONFIG_FILE, "process.json", "encryption-provider-config.yaml", "pki", MEMBER_FILE];
+const SERVER: [&str; 8] = [
+    "store",
+    KUBECONFIG_FILE,
+    "process.json",
+    "last-ipv4",
+    "last-ipv6",
+    "encryption-provider-config.yaml",
+    "pki",
+    MEMBER_FILE,
+];
 /// Prefixes of the directories in which a recovery or restore keeps other copies of the store.
 const STORE_COPIES: [&str; 3] = ["store.before-", "store.founding", "store.recovered"];
-const AGENT: [&str; 19] = [
+const AGENT: [&str; 21] = [
     // Data of deleted volumes: without an agent, it would never expire.
     "local-volumes/.kept",
     "cri",
@@ -32,6 +40,8 @@ const AGENT: [&str; 19] = [
     "network",
     "image-pulls.json",
     "last-contact",
+    "last-ipv4",
+    "last-ipv6",
     "log-archive-progress",
     "process.json",
     "runtime",

@@ -29,6 +29,7 @@ use anyhow::{Context, Result};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::host::reexec;
 use crate::support::config;
 use crate::support::data_dir::AGENT_SOCKET;
 use crate::support::logging::LogOptions;
@@ -49,7 +50,7 @@ pub fn runtime_root(data_dir: &Path) -> PathBuf {
     data_dir.join("runtime")
 }
 
-/// Runs the node until a signal stops it. Its containers continue to run.
+/// Runs the node until a signal stops it, and restarts it when its address changes. Its containers continue to run.
 pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     crate::host::privilege::check()?;
     // Users of containers must be able to read the root directories, layers and files that the agent creates.
@@ -65,14 +66,24 @@ pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
         .enable_all()
         .build()?;
     let root = runtime_root(&settings.data_dir);
+    // Before an upgrade replaces the file, after which the kernel reports no path.
+    let program = std::env::current_exe().context("find the path of this program")?;
+    let terminated = runtime.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    let stop = terminated.child_token();
     let result = runtime.block_on(async {
+        reexec::reap_inherited_children();
+        for address in &settings.detected_addresses {
+            address.follow(&stop).await?;
+        }
         let purge = tokio::spawn(purge_free_memory());
-        let result = run_node(settings, log).await;
+        let result = run_node(settings, log, stop.clone()).await;
         purge.abort();
         result
     });
+    let restarts = stop.is_cancelled() && !terminated.is_cancelled() && reexec::is_due(&terminated);
     drop(runtime);
-    result.inspect_err(|error| stop_duplicates(error, &root))
+    result.inspect_err(|error| stop_duplicates(error, &root))?;
+    if restarts { reexec::execute_again(&program) } else { Ok(()) }
 }
 
 /// Stops the containers of this machine if another one has taken over its node name, and with it its pods.
@@ -106,8 +117,7 @@ async fn purge_free_memory() {
     }
 }
 
-async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
-    let stop = crate::support::signals::cancel_on_termination()?;
+async fn run_node(settings: Settings, log: &LogOptions, stop: CancellationToken) -> Result<()> {
     crate::support::private_files::create_dir(&settings.data_dir)?;
     if let Some(url) = &settings.tracing_endpoint {
         observe::trace::start(url, "kubelet", &settings.name, 0)
@@ -133,6 +143,13 @@ async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);
     config.warnings.extend(warning.map(|message| ("KubeletDirectoryNotLinked", message)));
+    for stack in settings.stacks.iter().filter(|stack| network::placeholder::is_placeholder(stack.node_ip)) {
+        let message = format!(
+            "Other machines cannot reach the placeholder {}: connect this one to a network",
+            stack.node_ip
+        );
+        config.warnings.push(("NoNetworkAddress", message));
+    }
     let pod_images = agent::PodImages::new(&client, &settings.name, config.static_pod_dir.clone());
     let socket = settings.data_dir.join(AGENT_SOCKET);
     let image_api = crate::support::image_api::serve(&socket, containers.clone(), pod_images.clone())?;

@@ -14,6 +14,7 @@ use super::bgp::BgpOptions;
 use super::images::ImageOptions;
 use super::logs::LogOptions;
 use super::machine::MachineOptions;
+use crate::host::address::DetectedAddress;
 use crate::support::config;
 use crate::support::data_dir::Defaults;
 use crate::support::families::{self, PerFamily};
@@ -152,6 +153,8 @@ pub struct Settings {
     pub token: Option<Secret>,
     /// One for each address family; not empty.
     pub stacks: Vec<network::Stack>,
+    /// The addresses in `stacks` that the options do not set.
+    pub detected_addresses: Vec<DetectedAddress>,
     pub port: u16,
     pub cgroup_parent: String,
     pub image_proxy: Option<Secret>,
@@ -185,7 +188,7 @@ pub struct Directories {
 pub struct ServerDefaults {
     pub name: String,
     pub join: String,
-    pub node_ip: String,
+    pub node_ip: Option<String>,
     pub cluster_cidr: String,
     pub service_cidr: Option<String>,
     pub cluster_domain: String,
@@ -199,7 +202,7 @@ impl ServerDefaults {
             ("config", true, path.map(|path| path.display().to_string())),
             ("name", file.name.is_none(), Some(self.name)),
             ("join", file.join.is_empty(), Some(self.join)),
-            ("node-ip", file.node_ip.is_none(), Some(self.node_ip)),
+            ("node-ip", file.node_ip.is_none(), self.node_ip),
             ("cluster-cidr", file.cluster_cidr.is_none(), Some(self.cluster_cidr)),
             ("service-cidr", file.service_cidr.is_none(), self.service_cidr),
             ("cluster-domain", file.cluster_domain.is_none(), Some(self.cluster_domain)),
@@ -249,8 +252,10 @@ impl Options {
     /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
     pub fn resolve(&self) -> Result<Settings> {
         let file: Options = config::read(self.config.as_deref())?;
-        let stacks = self.stacks(&file);
-        let join = merge(&self.join, file.join);
+        let data_dir =
+            self.data_dir.clone().or(file.data_dir.clone()).unwrap_or_else(|| Defaults::default().agent());
+        let join = merge(&self.join, file.join.clone());
+        let stacks = self.stacks(&file, &data_dir, &join);
         if join.is_empty() {
             bail!("--join is required: the URL of an API server, such as https://HOST:6443");
         }
@@ -260,8 +265,7 @@ impl Options {
         agent::check_allowed_sysctls(&allowed_unsafe_sysctls)
             .map_err(|reason| anyhow::anyhow!("--allowed-unsafe-sysctls: {reason}"))?;
         let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
-        let data_dir = self.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().agent());
-        let stacks = stacks?;
+        let (stacks, detected_addresses) = stacks?;
         let has_ipv6 = stacks.iter().any(|stack| stack.node_ip.is_ipv6());
         let add_ons = self.network.resolve(&file.network)?;
         Ok(Settings {
@@ -270,6 +274,7 @@ impl Options {
             token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
             bgp: self.bgp.resolve(&file.bgp, &stacks)?,
             stacks,
+            detected_addresses,
             port: self.port.or(file.port).unwrap_or(if add_ons.is_network_only { 10251 } else { 10250 }),
             cgroup_parent: self
                 .cgroup_parent
@@ -315,20 +320,30 @@ impl Options {
         })
     }
 
-    fn stacks(&self, file: &Options) -> Result<Vec<network::Stack>> {
+    fn stacks(
+        &self,
+        file: &Options,
+        data_dir: &Path,
+        join: &[String],
+    ) -> Result<(Vec<network::Stack>, Vec<DetectedAddress>)> {
         let pods = families::cluster_cidrs(self.cluster_cidr.clone().or(file.cluster_cidr.clone()))?;
         let services =
             self.service_cidr.as_ref().or(file.service_cidr.as_ref()).map_or(&[][..], |all| &all.0);
         let services = families::service_cidrs(&pods, services)?;
         let ips = self.node_ip.as_ref().or(file.node_ip.as_ref()).map_or(&[][..], |all| &all.0);
-        let detect = |is_ipv6| config::detect_address("--node-ip", is_ipv6);
+        let mut detected = Vec::new();
+        let detect = |is_ipv6| -> Result<IpAddr> {
+            let address = DetectedAddress::detect("--node-ip", is_ipv6, data_dir, join)?;
+            detected.push(address.clone());
+            Ok(address.ip())
+        };
         let ips = families::for_each_family(&pods, ("--node-ip", ips), detect)?;
         let stack = |i: usize| network::Stack {
             node_ip: ips[i],
             service_cidr: services[i].trunc(),
             cluster_cidr: pods[i].trunc(),
         };
-        Ok((0..pods.len()).map(stack).collect())
+        Ok(((0..pods.len()).map(stack).collect(), detected))
     }
 }
 

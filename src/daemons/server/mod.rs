@@ -6,8 +6,9 @@
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: failed servers;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
 //! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills
-//! - `scheduler_caches`: the caches that scheduler and controllers share
+//! - `scheduler_caches`: the caches that scheduler and controllers share; `address`: a new or missing address
 
+mod address;
 mod admin_kubeconfig;
 mod admission;
 mod api_config;
@@ -49,8 +50,8 @@ use pki::{self, Pki};
 use tokio::runtime::{Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use crate::host::notify;
 use crate::host::process_record::ProcessRecord;
+use crate::host::{notify, reexec};
 use crate::support::data_dir::KUBECONFIG_FILE;
 use backup_options::BackupSettings;
 use leaders::lost_leaders;
@@ -70,6 +71,7 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let terminated = control.block_on(async { crate::support::signals::cancel_on_termination() })?;
     let stop = terminated.child_token();
+    control.block_on(address::follow(settings, &stop))?;
     store::on_thread_idle(crate::support::allocator::release_unused);
     let mut is_restart = false;
     loop {
@@ -80,7 +82,7 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         // Ends all tasks of the failed server before it restarts.
         controllers.shutdown_timeout(SHUTDOWN_TIMEOUT);
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-        let Err(error) = result else { return Ok(restart::is_due(&terminated)) };
+        let Err(error) = result else { return Ok(reexec::is_due(&terminated)) };
         let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
         let retry_s = DISK_RETRY.as_secs();
         tracing::error!(
@@ -89,7 +91,7 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         is_restart = true;
         let stopped = control.block_on(async { tokio::time::timeout(DISK_RETRY, stop.cancelled()).await });
         if stopped.is_ok() {
-            return Ok(restart::is_due(&terminated));
+            return Ok(reexec::is_due(&terminated));
         }
     }
 }
@@ -127,6 +129,11 @@ async fn serve(
         pki.use_signing_keys(file).context("--service-account-signing-key-file")?;
     }
     let (store, registry) = open_store(settings, &pki, &mut member).await?;
+    if address::must_wait(settings, &store, member.joined, stop).await {
+        store.shutdown().await;
+        stop.cancelled().await;
+        return Ok(());
+    }
     if !member.joined {
         tokio::select! {
             joined = create_or_join(settings, &pki, &store, member.id) => joined?,

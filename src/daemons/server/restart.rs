@@ -2,7 +2,6 @@
 //! supervisor, and keeps its process ID.
 
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +9,6 @@ use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use tokio_util::sync::CancellationToken;
 
 use super::settings::Settings;
 use crate::support::errors;
@@ -104,23 +102,6 @@ pub fn check_settings(running: &Settings, next: &Settings) -> Result<()> {
         std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
     }
     Ok(())
-}
-
-/// Returns whether a server that has stopped is to restart. From now on, a signal ends the process.
-pub fn is_due(terminated: &CancellationToken) -> bool {
-    for signal in [libc::SIGTERM, libc::SIGINT] {
-        // SAFETY: only restores the default action.
-        unsafe { libc::signal(signal, libc::SIG_DFL) };
-    }
-    !terminated.is_cancelled()
-}
-
-/// Replaces this process with a new one of the same program and arguments.
-pub fn execute_again(program: &Path) -> Result<()> {
-    let mut arguments = std::env::args_os();
-    let mut command = std::process::Command::new(program);
-    let error = command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
-    Err(error).with_context(|| format!("restart {}", program.display()))
 }
 
 #[cfg(test)]

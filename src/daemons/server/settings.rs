@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -18,6 +18,7 @@ use super::options::Options;
 use super::set_options::set_options;
 use super::switches::Switches;
 use super::{admission, audit, load_balancer, member_record};
+use crate::host::address::DetectedAddress;
 use crate::support::config;
 use crate::support::data_dir::Defaults;
 use crate::support::families;
@@ -30,6 +31,8 @@ pub struct Settings {
     pub data_dir: PathBuf,
     pub listen: SocketAddr,
     pub advertise_address: IpAddr,
+    /// Set unless the options have the address.
+    pub detected_address: Option<DetectedAddress>,
     pub peer_listen: SocketAddr,
     pub join: Vec<String>,
     pub learner: bool,
@@ -102,6 +105,9 @@ impl Settings {
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
         let ports = flags.service_node_port_range.clone().or(file.service_node_port_range);
         let timeout = flags.request_timeout.clone().or(file.request_timeout);
+        let join = merge(&flags.join, &file.join);
+        let (advertise_address, detected_address) =
+            advertise_address(flags.advertise_address.or(file.advertise_address), pods[0], &data_dir, &join)?;
         Ok(Settings {
             node_ports: ports.as_deref().map(node_ports).transpose()?,
             request_timeout: timeout.as_deref().map(request_timeout).transpose()?,
@@ -131,15 +137,14 @@ impl Settings {
                 || file.verify_kubelet_certificates,
             with_agent: flags.with_agent || file.with_agent,
             agent_config: flags.agent_config.clone().or(file.agent_config),
-            virtual_ip,
+            // It needs a subnet.
+            virtual_ip: virtual_ip.filter(|_| !network::placeholder::is_placeholder(advertise_address)),
             data_dir,
             listen,
-            advertise_address: advertise_address(
-                flags.advertise_address.or(file.advertise_address),
-                pods[0],
-            )?,
+            advertise_address,
+            detected_address,
             peer_listen: flags.peer_listen.or(file.peer_listen).unwrap_or_else(|| any_address(2380)),
-            join: merge(&flags.join, &file.join),
+            join,
             learner: flags.learner || file.learner,
             passive,
             token: config::token(token, token_file.as_deref())?,
@@ -276,15 +281,21 @@ fn cluster_cidrs(flags: &Options, file: &Options) -> Result<Vec<(IpNet, u8)>> {
 }
 
 /// Pods reach the servers through a Service of the first family, whose range is `pods`.
-fn advertise_address(given: Option<IpAddr>, pods: IpNet) -> Result<IpAddr> {
+fn advertise_address(
+    given: Option<IpAddr>,
+    pods: IpNet,
+    data_dir: &Path,
+    join: &[String],
+) -> Result<(IpAddr, Option<DetectedAddress>)> {
     match given {
         Some(address) if address.is_ipv4() && pods.addr().is_ipv6() => {
             anyhow::bail!(
                 "--advertise-address {address} must be an IPv6 address, like the first range of --cluster-cidr"
             )
         }
-        Some(address) => Ok(address),
-        None => config::detect_address("--advertise-address", pods.addr().is_ipv6()),
+        Some(address) => Ok((address, None)),
+        None => DetectedAddress::detect("--advertise-address", pods.addr().is_ipv6(), data_dir, join)
+            .map(|detected| (detected.ip(), Some(detected))),
     }
 }
 

@@ -5,7 +5,7 @@ pub mod keys;
 mod name_server;
 mod options_file;
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -63,19 +63,6 @@ pub fn host_name() -> Result<String> {
         bail!("this machine has no host name: set --name");
     }
     Ok(name)
-}
-
-/// Detects this machine's address from the default route, without sending a packet. `option`: the option that sets
-/// the address instead.
-pub fn detect_address(option: &str, is_ipv6: bool) -> Result<IpAddr> {
-    let (any, far, family) =
-        if is_ipv6 { ("[::]:0", "[2001:db8::1]:9", "IPv6 ") } else { ("0.0.0.0:0", "192.0.2.1:9", "") };
-    let local =
-        UdpSocket::bind(any).and_then(|socket| socket.connect(far).and_then(|()| socket.local_addr()));
-    match local {
-        Ok(address) if !address.ip().is_unspecified() => Ok(address.ip()),
-        _ => bail!("Cannot detect this machine's {family}address: no default route. Set {option}"),
-    }
 }
 
 /// The machine's resolv.conf. It can name a resolver that only processes of the machine itself can reach.

@@ -18,6 +18,7 @@ use super::wireguard::{self, WireGuard};
 use crate::drift::{Fact, Facts, link_drift};
 use crate::family::{Address, Family, Stack};
 use crate::kernel::{self, Kernel, KernelError};
+use crate::placeholder::{self, is_placeholder};
 use crate::sysctl::Sysctls;
 
 /// Name of the VXLAN link.
@@ -74,9 +75,10 @@ impl Overlay {
             }
             None => kernel.link_with_address(node_ip).await?,
         };
+        let outer_mtu = is_placeholder(node_ip).then_some(placeholder::MTU).or(kernel::link_mtu(&underlay));
         let inner_mtu = |overhead: u32| {
             let overhead = overhead + if node_ip.is_ipv4() { 20 } else { 40 };
-            let mtu = kernel::link_mtu(&underlay).unwrap_or(1500).saturating_sub(overhead);
+            let mtu = outer_mtu.unwrap_or(1500).saturating_sub(overhead);
             mtu.clamp(if has_ipv6 { 1280 } else { 576 }, 65_000)
         };
         let mtu = inner_mtu(OVERHEAD_BYTES);

@@ -72,6 +72,8 @@ pub struct AgentConfig {
     pub warnings: Vec<(&'static str, String)>,
     /// Directory of static pod manifests.
     pub static_pod_dir: Option<PathBuf>,
+    /// Keeps copies on disk with which pods start after a reboot while no server answers.
+    pub start_pods_offline: bool,
     /// Agents of the other nodes, contacted when no API server answers.
     pub neighbours: Arc<Neighbours>,
     /// API servers for the connection of heartbeats, and for those that this node relays. `None` disables the relay, and

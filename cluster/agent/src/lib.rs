@@ -33,6 +33,7 @@
 //! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
 //! | `env`, `env_files`, `downward_text`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
+//! | `offline` | copies on disk, for the start of pods without a server |
 //! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
 //! | `metrics`, `events`, `clock_steps` | `kubelet_*` metrics, events; steps of the wall clock |
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
@@ -67,6 +68,7 @@ mod metrics;
 mod network_files;
 mod network_only;
 mod node;
+mod offline;
 mod orphans;
 mod plugin_registry;
 pub mod pod;

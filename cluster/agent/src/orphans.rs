@@ -25,6 +25,17 @@ pub struct OrphanCleanup {
 }
 
 impl OrphanCleanup {
+    /// Removes the copies of ConfigMaps and Secrets to which no pod refers. All pods of this node must be known.
+    pub fn remove_unused_copies(&self) {
+        self.sources.remove_unused();
+        match self.sources.remove_stale_copies() {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(%error, "unused copies of ConfigMaps and Secrets not removed");
+            }
+            _ => {}
+        }
+    }
+
     /// Removes everything that belongs to none of the pods `live`, which must be all pods of this node.
     pub async fn run(&self, live: &HashSet<String>) {
         for sandbox in self.pods.runtime.sandboxes() {
@@ -35,12 +46,7 @@ impl OrphanCleanup {
         if let Err(error) = self.pods.network.retain(live).await {
             tracing::warn!(%error, "addresses of deleted pods not released");
         }
-        match self.sources.remove_stale_copies() {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(%error, "unused copies of ConfigMaps and Secrets not removed");
-            }
-            _ => {}
-        }
+        self.remove_unused_copies();
         let layout = self.pods.layout.clone();
         let known = blocking::run(move || layout.known_pods()).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list the directories of pods; volumes of deleted pods remain");

@@ -27,6 +27,7 @@ use crate::logs::{LogHistory, LogLinks};
 use crate::manager::PodManager;
 use crate::metrics::Metrics;
 use crate::node::{Heartbeat, NameClaim, NodeObject, NodeReporter, NodeResources, ShutdownManager};
+use crate::offline::OfflineCopies;
 use crate::orphans::OrphanCleanup;
 use crate::plugin_registry;
 use crate::pod::workers::PodWorkers;
@@ -75,6 +76,7 @@ struct Agent {
     metrics: Metrics,
     images: Arc<ImageManager>,
     sources: Sources,
+    offline: OfflineCopies,
     services: Cache<Service>,
     csi: Arc<Csi>,
     iscsi: Arc<Iscsi>,
@@ -125,11 +127,19 @@ impl Agent {
         let iscsi = Iscsi::open(&layout, &cfg.iscsi, &client, &cfg.node_name, csi.in_use.clone())
             .map_err(|source| AgentError::File { path: layout.pods(), source })?;
         let workers = PodWorkers::default();
+        let record = Arc::<ContactRecord>::default();
+        let offline = OfflineCopies::open(layout.offline(), cfg.start_pods_offline, record.clone())
+            .map_err(|source| AgentError::File { path: layout.offline(), source })?;
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
             kept_volumes: KeptVolumes::new(&layout, cfg.volume_retention, &cfg.registry)?
                 .with_reserve(&cfg.data_dir, disk_reserve(&cfg.eviction, &cfg.images.gc)),
-            sources: Sources::new(client.clone(), cfg.servers.clone(), layout.object_copies()),
+            sources: Sources::new(
+                client.clone(),
+                cfg.servers.clone(),
+                offline.take_over(layout.object_copies()),
+            ),
+            offline,
             services: follow_services(&client, &cfg.data_dir),
             disk_usage: Arc::new(DiskUsageProvider::new(
                 runtime.clone(),
@@ -144,7 +154,7 @@ impl Agent {
                 workers.clone(),
             ),
             usage_history: UsageHistory::default(),
-            record: Arc::default(),
+            record,
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, cfg.reserved(), &cfg.eviction),
             images: Arc::new(images),
             csi: Arc::new(csi),
@@ -452,6 +462,7 @@ impl Agent {
             volumes: VolumeManager {
                 layout: self.layout.clone(),
                 client: self.client.clone(),
+                offline: self.offline.clone(),
                 signing_key: crate::volumes::SigningKey::follow(&self.client),
                 certificate_requests: CertificateRequests::new(&self.client, &self.cfg.node_name, node),
                 events: self.events.clone(),
@@ -501,6 +512,7 @@ impl Agent {
                 handlers: self.cfg.runtime_handlers.clone(),
             },
             images: self.images.clone(),
+            offline: self.offline.clone(),
             containers: ContainerManager {
                 devices: self.devices.clone(),
                 runtime: runtime.clone(),

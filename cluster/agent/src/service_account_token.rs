@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 
+use crate::offline::RequestFailure;
 use crate::pod::spec;
 
 /// Error of a token request.
@@ -16,6 +17,12 @@ pub enum TokenError {
     Api(#[from] kube::Error),
     #[error("the API server returned no token")]
     Empty,
+}
+
+impl RequestFailure for TokenError {
+    fn api_error(&self) -> Option<&kube::Error> {
+        if let TokenError::Api(error) = self { Some(error) } else { None }
+    }
 }
 
 /// Properties of a requested token.

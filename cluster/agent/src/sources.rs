@@ -1,7 +1,7 @@
 //! ConfigMaps, Secrets and ClusterTrustBundles referenced by this node's pods, watched while a pod needs them. Each
 //! ConfigMap and Secret is watched by name, because a node may not read others; the bundles share one watch. Copies are
 //! kept in a memory file system, which outlives the agent, so that the next agent can restart containers while no API
-//! server answers.
+//! server answers. With `--start-pods-offline` they are on disk, and outlive a reboot.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;

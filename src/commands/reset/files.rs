@@ -24,7 +24,7 @@ const SERVER: [&str; 8] = [
 ];
 /// Prefixes of the directories in which a recovery or restore keeps other copies of the store.
 const STORE_COPIES: [&str; 3] = ["store.before-", "store.founding", "store.recovered"];
-const AGENT: [&str; 21] = [
+const AGENT: [&str; 22] = [
     // Data of deleted volumes: without an agent, it would never expire.
     "local-volumes/.kept",
     "cri",
@@ -32,6 +32,7 @@ const AGENT: [&str; 21] = [
     "plugins",
     "plugins_registry",
     "memory",
+    "offline",
     "pod-logs",
     "pod-resources",
     "device-plugins",

@@ -329,6 +329,7 @@ fn agent_config(
         iscsi: agent::IscsiHost::default(),
         warnings: Vec::new(),
         static_pod_dir: None,
+        start_pods_offline: settings.start_pods_offline,
         neighbours,
         servers: None,
         resolv_conf: settings.resolv_conf.clone().unwrap_or_else(config::resolv_conf),

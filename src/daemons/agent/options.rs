@@ -87,6 +87,10 @@ pub struct Options {
     /// [default: 24h].
     #[arg(long, value_name = "DURATION")]
     volume_retention: Option<String>,
+    /// Start pods after a reboot while no server answers. Keeps their Secrets, tokens, ConfigMaps and local claims in the
+    /// data directory, unencrypted.
+    #[arg(long)]
+    start_pods_offline: bool,
     /// Directory of `Localhost` seccomp profiles [default: `seccomp` in the data directory].
     #[arg(long, value_name = "DIR")]
     seccomp_dir: Option<PathBuf>,
@@ -166,6 +170,7 @@ pub struct Settings {
     pub labels: Vec<(String, String)>,
     pub max_pods: u32,
     pub volume_retention: Duration,
+    pub start_pods_offline: bool,
     pub security: agent::SecurityConfig,
     pub runtime_handlers: Vec<runtime::Handler>,
     pub machine: MachineOptions,
@@ -297,6 +302,7 @@ impl Options {
             labels: labels.iter().map(|label| parse_label(label)).collect::<Result<_>>()?,
             max_pods: self.max_pods.or(file.max_pods).unwrap_or(110),
             volume_retention: volume_retention(self.volume_retention.clone().or(file.volume_retention))?,
+            start_pods_offline: self.start_pods_offline || file.start_pods_offline,
             security: agent::SecurityConfig {
                 seccomp_dir: self
                     .seccomp_dir

@@ -24,6 +24,7 @@ use runtime::{ImageInfo, PullError, PullProgress, Pulled, RegistryAuth, Runtime}
 use tokio::sync::{Notify, Semaphore};
 
 use crate::events::EventRecorder;
+use crate::offline::OfflineCopies;
 use crate::pod::input::PullFailure;
 use crate::pod::spec;
 use keyring::{Credential, Keyring, Source};
@@ -131,6 +132,15 @@ pub struct RequiredImage {
     policy: PullPolicy,
     /// Name of its volume, if it is not the container's own image.
     pub volume: Option<String>,
+}
+
+impl RequiredImage {
+    /// Accepts a present image in spite of the pull policy Always, if the node starts its pods without a server.
+    pub async fn relax_if_offline(&mut self, offline: &OfflineCopies) {
+        if self.policy == PullPolicy::Always && offline.is_offline().await {
+            self.policy = PullPolicy::IfNotPresent;
+        }
+    }
 }
 
 /// Images required before `container` can be created: those of the volumes that it mounts, then its own.

@@ -6,6 +6,7 @@ mod restored;
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::{Cache, Change, Changes};
 use futures::{FutureExt, StreamExt};
@@ -30,6 +31,9 @@ use crate::stall::ProgressCheck;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
 use restored::RestoredPods;
+
+/// Interval at which unused copies are removed from the disk. A watch can outlast the worker of its last pod.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the workers of the node's pods, and passes events and changes to them.
 pub struct PodManager {
@@ -76,6 +80,8 @@ impl PodManager {
         let mut listed = false;
         let mut is_clean = false;
         let mut deferred = Vec::new();
+        let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
+        sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = self.cache.synced(), if !listed => {
@@ -100,6 +106,9 @@ impl PodManager {
                     Err(broadcast::error::RecvError::Lagged(_)) => self.check_all_containers(),
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
+                _ = sweep.tick(), if is_clean && self.starter.volumes.offline.is_enabled() => {
+                    self.orphans.remove_unused_copies();
+                }
                 () = self.progress.respond() => {}
                 Some(uid) = finished.recv() => self.worker_finished(&uid, &notices).await,
                 Some(uid) = preempted.recv() => {

@@ -15,6 +15,7 @@ use crate::container_spec;
 use crate::env::NodeValues;
 use crate::events::{EventRecorder, pod_reference};
 use crate::images::{self, ImageManager};
+use crate::offline::OfflineCopies;
 use crate::pod::effect::Effect;
 use crate::pod::input::{Input, PullFailure, StartFailure};
 use crate::pod::resources::AllocatedResources;
@@ -28,6 +29,7 @@ pub struct EffectExecutor {
     pub runtime: Arc<Runtime>,
     pub sandboxes: SandboxManager,
     pub images: Arc<ImageManager>,
+    pub offline: OfflineCopies,
     pub containers: ContainerManager,
     pub proxies: ProxyWaiter,
     pub cleanup: Arc<PodCleanup>,
@@ -148,7 +150,11 @@ impl EffectExecutor {
             secrets.extend(names.into_iter().filter_map(|name| objects.secrets.get(name).cloned()));
         }
         let mut own = Err(failed("the container has no image".to_owned()));
-        for image in images::required_images(spec::spec(pod), container) {
+        for mut image in images::required_images(spec::spec(pod), container) {
+            // A pull also checks the pod's access to the image, so the first one is never skipped.
+            if state.containers[i].created {
+                image.relax_if_offline(&self.offline).await;
+            }
             let about = pod_reference(pod, Some(&**container).filter(|_| image.volume.is_none()));
             own = Ok(self.images.ensure(pod, &image, &secrets, &about).await?);
         }

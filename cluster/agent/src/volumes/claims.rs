@@ -13,6 +13,7 @@ use super::iscsi::IscsiVolume;
 use super::layout::Layout;
 use super::local_volume::LocalVolume;
 use super::nfs::NfsVolume;
+use crate::offline::{Fetched, OfflineCopies, RequestFailure};
 use crate::pod::spec;
 
 /// Error of a PersistentVolumeClaim.
@@ -44,6 +45,12 @@ pub enum ClaimError {
     Mode { volume: String, mode: &'static str, field: &'static str },
     #[error("API request failed: {0}")]
     Api(#[from] kube::Error),
+}
+
+impl RequestFailure for ClaimError {
+    fn api_error(&self) -> Option<&kube::Error> {
+        if let ClaimError::Api(error) = self { Some(error) } else { None }
+    }
 }
 
 /// Volume behind a claim.
@@ -80,7 +87,7 @@ pub struct ClaimedVolume {
     pub read_only: bool,
     /// Excludes use of the volume by other nodes at the same time.
     pub is_exclusive: bool,
-    /// No other node can use the volume.
+    /// No other node can use the volume, and it outlives the pod.
     pub is_node_local: bool,
 }
 
@@ -96,11 +103,41 @@ impl ClaimedVolume {
 /// their pods, and the volumes of these.
 pub async fn resolve(
     client: &kube::Client,
+    offline: &OfflineCopies,
     node: &str,
     pod: &Pod,
     volume: &Volume,
 ) -> Result<Option<ClaimedVolume>, ClaimError> {
     let Some((name, own)) = claim_of(pod, volume) else { return Ok(None) };
+    let request = Box::pin(read_binding(client, node, pod, name, own));
+    let copy = format!("claim-{}", volume.name);
+    let (Fetched::Answer(binding) | Fetched::Copy(binding)) =
+        offline.fetch(spec::uid(pod), &copy, request, |binding| is_on_this_machine(&binding.1)).await?;
+    let (claim, found) = *binding;
+    check_mode(pod, &volume.name, is_block(&found))?;
+    let used_read_only = volume.persistent_volume_claim.as_ref().and_then(|c| c.read_only) == Some(true);
+    let backing = backing(&found, &claim)?;
+    let read_only = used_read_only || is_read_only(&backing);
+    let is_exclusive = !own && is_exclusive(&claim, &backing);
+    // The successor of a pod gets a new ephemeral volume, on any node.
+    let is_node_local = !own && rules::fencing::is_node_local(&found, node);
+    Ok(Some(ClaimedVolume {
+        name: volume_name(&claim).to_owned(),
+        backing,
+        read_only,
+        is_exclusive,
+        is_node_local,
+    }))
+}
+
+/// Reads a claim and its volume. `own`: the claim is that of an ephemeral volume.
+async fn read_binding(
+    client: &kube::Client,
+    node: &str,
+    pod: &Pod,
+    name: String,
+    own: bool,
+) -> Result<Box<(PersistentVolumeClaim, PersistentVolume)>, ClaimError> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), spec::namespace(pod));
     let claim = claims.get_opt(&name).await?.ok_or(ClaimError::NotFound(name))?;
     check_claim(&claim, own, pod)?;
@@ -113,19 +150,12 @@ pub async fn resolve(
             return Err(ClaimError::OtherNode(volume_name(&claim).to_owned()));
         }
     }
-    check_mode(pod, &volume.name, is_block(&found))?;
-    let used_read_only = volume.persistent_volume_claim.as_ref().and_then(|c| c.read_only) == Some(true);
-    let backing = backing(&found, &claim)?;
-    let read_only = used_read_only || is_read_only(&backing);
-    let is_exclusive = !own && is_exclusive(&claim, &backing);
-    let is_node_local = rules::fencing::is_node_local(&found, node);
-    Ok(Some(ClaimedVolume {
-        name: volume_name(&claim).to_owned(),
-        backing,
-        read_only,
-        is_exclusive,
-        is_node_local,
-    }))
+    Ok(Box::new((claim, found)))
+}
+
+/// Only such volumes are set up without a server. Any other may be attached to another node by then.
+fn is_on_this_machine(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().is_some_and(|spec| spec.local.is_some() || spec.host_path.is_some())
 }
 
 /// Returns whether pods with this claim must not run on two nodes. Volumes that exist only on this node are safe from

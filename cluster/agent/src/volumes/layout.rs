@@ -110,6 +110,11 @@ impl Layout {
         self.memory().join(OBJECT_COPIES)
     }
 
+    /// Copies for `--start-pods-offline`, with a directory for each pod. It exists only with that option.
+    pub fn offline(&self) -> PathBuf {
+        self.data_dir.join("offline")
+    }
+
     pub fn pod_memory(&self, uid: &str) -> PathBuf {
         self.memory().join(uid)
     }
@@ -209,7 +214,9 @@ impl Layout {
     /// Uids of all pods that have a directory. Blocking.
     pub fn known_pods(&self) -> io::Result<Vec<String>> {
         let mut uids = Vec::new();
-        for dir in [self.pods(), self.memory()] {
+        for dir in
+            [self.pods(), self.memory()].into_iter().chain(self.offline().is_dir().then(|| self.offline()))
+        {
             for entry in fs::read_dir(dir)? {
                 uids.push(entry?.file_name().to_string_lossy().into_owned());
             }

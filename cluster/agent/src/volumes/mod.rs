@@ -16,7 +16,7 @@
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
 //!
-//! Secrets and tokens are in a tmpfs below the data directory, so that they are never written to disk. After a restart,
+//! Secrets and tokens are in a tmpfs below the data directory, and only `offline` writes them to disk. After a restart,
 //! the agent finds its mounts in `/proc/self/mountinfo`, which serves as their journal.
 
 mod atomic;
@@ -70,6 +70,7 @@ use parking_lot::Mutex;
 use crate::blocking;
 use crate::env::{NodeValues, ReferencedObjects};
 use crate::events::EventRecorder;
+use crate::offline::OfflineCopies;
 use crate::pod::spec;
 use crate::service_account_token::TokenError;
 pub use certificates::CertificateRequests;
@@ -142,6 +143,7 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> VolumeError + '_ {
 pub struct VolumeManager {
     pub layout: Layout,
     pub client: kube::Client,
+    pub offline: OfflineCopies,
     pub signing_key: tokio::sync::watch::Receiver<Option<SigningKey>>,
     pub certificate_requests: Arc<CertificateRequests>,
     pub events: EventRecorder,
@@ -202,7 +204,9 @@ impl PodVolumes {
         if work.closed {
             return;
         }
-        if let Err(error) = work.tokens.renew(&self.manager.client, pod, Timestamp::now()).await {
+        if let Err(error) =
+            work.tokens.renew(&self.manager.client, &self.manager.offline, pod, Timestamp::now()).await
+        {
             tracing::debug!(pod = %spec::display(pod), %error, "token not available yet");
         }
     }
@@ -307,8 +311,8 @@ impl PodVolumes {
                 is_exclusive: false,
             }));
         }
-        let VolumeManager { client, node_name, .. } = &self.manager;
-        let claimed = claims::resolve(client, node_name, pod, volume).await?;
+        let VolumeManager { client, offline, node_name, .. } = &self.manager;
+        let claimed = claims::resolve(client, offline, node_name, pod, volume).await?;
         self.has_local_volume.fetch_or(claimed.as_ref().is_some_and(|c| c.is_node_local), Ordering::Relaxed);
         // Not those of iSCSI: an agent of release 0.2 could not release their devices.
         let own = claimed.iter().filter(|c| matches!(c.backing, Backing::Local(_) | Backing::Nfs(_)));
@@ -432,7 +436,9 @@ impl PodVolumes {
         if work.closed {
             return Err(CLOSED.to_owned());
         }
-        if let Err(e) = work.tokens.renew(&self.manager.client, pod, Timestamp::now()).await {
+        if let Err(e) =
+            work.tokens.renew(&self.manager.client, &self.manager.offline, pod, Timestamp::now()).await
+        {
             return Err(token_failed(pod, e));
         }
         let tokens = work.tokens.values();

@@ -67,9 +67,11 @@ impl Layout {
         let controller =
             pod.metadata.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
         let kind = controller.map_or("", |owner| &owner.kind);
+        // An orphan of a StatefulSet keeps its identity. The record describes the claims.
+        let has_identity = rules::fencing::must_run_once(pod, |_| Some(std::sync::Arc::default()));
         match self.volume_record(spec::uid(pod)) {
             _ if kind == "DaemonSet" || spec::is_static(pod) => false,
-            Some(record) => !record.has_local_volume && (record.owns_volume || kind == "StatefulSet"),
+            Some(record) => !record.has_local_volume && (record.owns_volume || has_identity),
             None => rules::fencing::must_run_once(pod, |_| None),
         }
     }

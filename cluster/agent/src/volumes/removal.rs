@@ -27,6 +27,7 @@ impl Layout {
         }
         points.iter().try_for_each(|point| self.remove_mount_point(uid, point))?;
         remove_unmounted(&volumes)?;
+        runtime::remove_tree(&self.offline().join(uid))?;
         remove_unmounted(&self.pod_memory(uid))
     }
 

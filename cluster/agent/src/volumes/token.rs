@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::content::token_projections;
 use super::signing_key::SigningKey;
+use crate::offline::{Fetched, OfflineCopies};
 use crate::pod::spec;
 use crate::service_account_token::{TokenError, TokenOptions, request};
 
@@ -19,6 +20,7 @@ const MAX_USE_S: i64 = 24 * 3600;
 /// Tolerated difference between clocks, in seconds. Beyond it, tokens are renewed at this interval, so that a pod has a valid
 /// one soon after the clocks are corrected.
 const CLOCK_SKEW_S: i64 = 60;
+const RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 #[derive(Clone)]
 struct CachedToken {
@@ -44,12 +46,33 @@ impl Tokens {
     }
 
     /// Requests every token of the pod's projected volumes that is missing or due for renewal at `now`.
+    /// Without a server it takes their copies, even expired ones: most pods never use their token.
     pub async fn renew(
+        &mut self,
+        client: &kube::Client,
+        offline: &OfflineCopies,
+        pod: &Pod,
+        now: Timestamp,
+    ) -> Result<(), TokenError> {
+        let request = Box::pin(self.request_due(client, pod, now));
+        let fetched = offline.fetch(spec::uid(pod), "tokens", request, |all| !all.is_empty()).await?;
+        if let Fetched::Copy(all) = fetched {
+            let renew_at = Timestamp::now() + RETRY;
+            for (key, copy) in all {
+                let status = self.tokens.remove(&key).map_or(copy, |cached| cached.status);
+                self.tokens.insert(key, CachedToken { status, renew_at, requested_at: now });
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests the tokens that are missing or due, and returns all.
+    async fn request_due(
         &mut self,
         client: &kube::Client,
         pod: &Pod,
         now: Timestamp,
-    ) -> Result<(), TokenError> {
+    ) -> Result<Vec<(Key, TokenRequestStatus)>, TokenError> {
         for volume in spec::spec(pod).volumes.iter().flatten() {
             for projection in token_projections(volume) {
                 let key = (volume.name.clone(), projection.path.clone());
@@ -59,7 +82,7 @@ impl Tokens {
                 self.get(client, pod, key, options, now).await?;
             }
         }
-        Ok(())
+        Ok(self.tokens.iter().map(|(key, token)| (key.clone(), token.status.clone())).collect())
     }
 
     /// Returns the token for `key`: the cached one, or a new one if that is due for renewal at `now`.
@@ -91,7 +114,7 @@ impl Tokens {
             Err(error) => match self.tokens.get_mut(&key) {
                 Some(old) => {
                     tracing::warn!(pod = %spec::display(pod), %error, "token not renewed");
-                    (old.renew_at, old.requested_at) = (now + SignedDuration::from_secs(10), now);
+                    (old.renew_at, old.requested_at) = (now + RETRY, now);
                     Ok(old.status.clone())
                 }
                 None => Err(error),

@@ -202,6 +202,7 @@ impl Node {
             iscsi: Default::default(),
             cdi_dirs: vec![self.dir.join("cdi")],
             static_pod_dir: Some(self.dir.join("manifests")),
+            start_pods_offline: false,
             neighbours: self.neighbours.clone(),
             servers: None,
             resolv_conf: "/etc/resolv.conf".into(),

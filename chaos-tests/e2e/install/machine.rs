@@ -43,8 +43,18 @@ impl Machine {
     /// Boots the machine `mNUMBER`, connected to this workstation.
     pub fn add(&self, number: u8) -> Machine {
         let machine = Machine::boot(&format!("m{number}"), &format!("192.0.2.1{number}"));
+        self.connect(&machine);
+        self.sh(&format!("echo {} {} >>/etc/hosts", machine.address, machine.name));
+        self.until(&format!("ssh {} true", machine.name));
+        machine
+    }
+
+    /// Gives a machine its link to this workstation, its address and its default route.
+    pub fn connect(&self, machine: &Machine) {
         let name = &machine.name;
         let address = &machine.address;
+        // The kernel removes the link of an earlier boot in the background.
+        self.until(&format!("! ip link show {name}"));
         // Only a process in the host's PID namespace can name the other machine.
         let mut ip = Command::new("nsenter");
         ip.args(["--target", &self.pid.to_string(), "--net", "--mount", "--root", "ip", "link", "add", name]);
@@ -62,9 +72,6 @@ impl Machine {
         machine.sh(&format!(
             "ip link set eth0 addrgenmode none up && ip address add {address}/24 dev eth0 && ip route add default via 192.0.2.1"
         ));
-        self.sh(&format!("echo {address} {name} >>/etc/hosts"));
-        self.until(&format!("ssh {name} true"));
-        machine
     }
 
     fn boot(name: &str, address: &str) -> Machine {
@@ -72,29 +79,44 @@ impl Machine {
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(&id);
         run(Command::new("cp").arg("-a").arg(root::debian()).arg(&root));
         let cgroups = create_cgroups(&id);
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig=KILL", "unshare", "--pid", "--mount", "--net", "--uts", "--ipc"]);
-        command.args(["--propagation=unchanged", "--kill-child"]);
-        command
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/chaos-tests/e2e/install/boot.sh"))
-            .arg(&root)
-            .arg(name)
-            .args(&cgroups);
-        let unshare = command.stdin(Stdio::null()).spawn().expect("unshare runs");
+        let unshare = power_on(&root, name, &cgroups);
         let mut machine =
             Machine { name: name.into(), address: address.into(), root, cgroups, unshare, pid: 0 };
-        machine.pid = wait::until("the machine starts", || {
-            let status = format!("/proc/{}/status", machine.unshare.id());
+        machine.wait_for_boot();
+        machine
+    }
+
+    /// Kills all processes, and boots again with the same files and without a network.
+    pub fn power_cycle(&mut self) {
+        self.power_off();
+        self.cgroups = create_cgroups(&self.root.file_name().expect("a name").to_string_lossy());
+        self.unshare = power_on(&self.root, &self.name, &self.cgroups);
+        self.wait_for_boot();
+    }
+
+    fn wait_for_boot(&mut self) {
+        self.pid = wait::until("the machine starts", || {
+            let status = format!("/proc/{}/status", self.unshare.id());
             let is_child = |pid: &u32| {
-                read(format!("/proc/{pid}/status")).contains(&format!("PPid:\t{}\n", machine.unshare.id()))
+                read(format!("/proc/{pid}/status")).contains(&format!("PPid:\t{}\n", self.unshare.id()))
             };
-            let members = read(machine.cgroups[0].join("cgroup.procs"))
-                + &read(machine.cgroups[0].join("init.scope/cgroup.procs"));
+            let members = read(self.cgroups[0].join("cgroup.procs"))
+                + &read(self.cgroups[0].join("init.scope/cgroup.procs"));
             let first = members.lines().filter_map(|pid| pid.parse().ok()).find(is_child);
             first.filter(|pid| read(format!("/proc/{pid}/comm")) == "systemd\n").ok_or_else(|| read(status))
         });
-        machine.until("systemctl is-system-running | grep -E 'running|degraded'");
-        machine
+        self.until("systemctl is-system-running | grep -E 'running|degraded'");
+    }
+
+    fn power_off(&mut self) {
+        // The kernel kills all processes of the namespace with its first one. Any of these may be gone already.
+        let _ = self.unshare.kill();
+        let _ = self.unshare.wait();
+        let deadline = Instant::now() + wait::TIMEOUT;
+        while self.cgroups.iter().any(|cgroup| cgroup.exists()) && Instant::now() < deadline {
+            let _ =
+                Command::new("find").args(&self.cgroups).args(["-depth", "-type", "d", "-delete"]).output();
+        }
     }
 
     /// Runs a shell script as root. Returns both output streams; as an error if it fails.
@@ -168,16 +190,21 @@ impl Drop for Machine {
                 self.try_sh("journalctl --output=cat --unit='trireme*' | grep -v 'no quorum' | tail -n 40");
             println!("--- {}\n{}", self.name, log.unwrap_or_else(|error| error));
         }
-        // The kernel kills all processes of the namespace with its first one. Any of these may be gone already.
-        let _ = self.unshare.kill();
-        let _ = self.unshare.wait();
-        let deadline = Instant::now() + wait::TIMEOUT;
-        while self.cgroups.iter().any(|cgroup| cgroup.exists()) && Instant::now() < deadline {
-            let _ =
-                Command::new("find").args(&self.cgroups).args(["-depth", "-type", "d", "-delete"]).output();
-        }
+        self.power_off();
         let _ = Command::new("rm").args(["-rf", "--one-file-system"]).arg(&self.root).output();
     }
+}
+
+fn power_on(root: &Path, name: &str, cgroups: &[PathBuf]) -> Child {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig=KILL", "unshare", "--pid", "--mount", "--net", "--uts", "--ipc"]);
+    command.args(["--propagation=unchanged", "--kill-child"]);
+    command
+        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/chaos-tests/e2e/install/boot.sh"))
+        .arg(root)
+        .arg(name)
+        .args(cgroups);
+    command.stdin(Stdio::null()).spawn().expect("unshare runs")
 }
 
 fn read(path: impl AsRef<Path>) -> String {

@@ -3,6 +3,7 @@
 //! `TRIREME_DIST` names release files to use instead of this build's.
 
 mod archive;
+mod boots;
 mod machine;
 mod package;
 mod root;
@@ -14,6 +15,8 @@ use crate::steps;
 
 pub fn tests() -> Vec<Trial> {
     vec![
+        steps::test("install::boots_of_a_single_machine", boots::single_machine),
+        steps::test("install::boots_without_a_server", boots::node_without_a_server),
         steps::test("install::package", package::run),
         steps::test("install::upgrade_from_the_archive", archive::run),
     ]

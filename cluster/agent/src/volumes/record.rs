@@ -106,6 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_orphan_of_a_stateful_set_is_exclusive() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let pod = serde_json::json!({"metadata": {"uid": "u", "labels": {"statefulset.kubernetes.io/pod-name": "a-0"}}});
+        layout.write_volume_record("u", &VolumeRecord::new(false, false, VolumePaths::new())).unwrap();
+        assert!(layout.is_exclusive(&serde_json::from_value(pod).unwrap()));
+    }
+
+    #[test]
     fn records_round_trip() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());

@@ -105,13 +105,12 @@ fn create_handler(spec: &ShimSpec, layout: &Layout, dir: &Path) -> io::Result<Op
     Ok(Some(oci))
 }
 
-/// Redirects standard input to `/dev/null`, and output and errors to `shim.log` next to the socket.
+/// Redirects standard input to an empty pipe, and output and errors to `shim.log` next to the socket.
 pub fn redirect_streams() -> io::Result<()> {
-    let null = rustix::fs::open("/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::APPEND | OFlags::CLOEXEC;
     let log = rustix::fs::open("shim.log", flags, Mode::from_raw_mode(0o600))?;
-    // A minimal chroot may have no `/dev/null`. The log can replace it, because nothing reads the input.
-    rustix::stdio::dup2_stdin(null.as_ref().unwrap_or(&log))?;
+    // Runtime handlers inherit the input. runsc changes its owner, so it must not be the machine's `/dev/null`.
+    rustix::stdio::dup2_stdin(io::pipe()?.0)?;
     rustix::stdio::dup2_stdout(&log)?;
     rustix::stdio::dup2_stderr(&log)?;
     Ok(())

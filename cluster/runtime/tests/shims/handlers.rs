@@ -140,7 +140,10 @@ async fn check_pod(name: &str, handler: Handler, probe: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gvisor_runs_a_pod_on_its_own_kernel() {
+    let null_changed_at = || std::os::unix::fs::MetadataExt::ctime(&std::fs::metadata("/dev/null").unwrap());
+    let before = null_changed_at();
     let log = check_pod("gvisor", gvisor(), "busybox dmesg").await;
+    assert_eq!(null_changed_at(), before, "the machine's /dev/null was changed");
     assert!(log.contains("Starting gVisor"), "{log}");
 }
 

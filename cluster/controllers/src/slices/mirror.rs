@@ -107,6 +107,8 @@ fn plan(endpoints: Option<&Endpoints>, slices: &[Arc<EndpointSlice>]) -> Vec<Edi
         let ObjectMeta { labels, annotations, owner_references, .. } = slice.metadata;
         slice.metadata = ObjectMeta { labels, annotations, owner_references, ..found.metadata.clone() };
         if slice != *found {
+            // Kubernetes drops the prefix with the first update.
+            slice.metadata.generate_name = None;
             edits.push(Edit::Update(slice));
         }
     }

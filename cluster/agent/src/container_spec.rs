@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
     Container, Pod, PodSecurityContext, SecurityContext, VolumeDevice, VolumeMount,
 };
 use runtime::{
-    AppArmor, CgroupSpec, ContainerSpec, Device, Handler, ImageInfo, Mount, Propagation, Resources,
+    AppArmor, CgroupSpec, ContainerSpec, Device, Handler, ImageInfo, Mount, Propagation, Relabel, Resources,
     SandboxSpec, Seccomp, StopRequest, UserSpec,
 };
 
@@ -16,6 +16,7 @@ use crate::env::{EnvError, ExpansionLimit, expand};
 use crate::hooks;
 use crate::pod::{qos, spec, total};
 use crate::security::SecurityConfig;
+use crate::selinux;
 use crate::volumes::{Layout, VolumePaths};
 
 /// Labels that identify a container's pod; the same as those of other runtimes.
@@ -114,6 +115,7 @@ pub fn sandbox(
         host_ipc: s.host_ipc == Some(true),
         share_pid: s.share_process_namespace == Some(true),
         private_users: s.host_users == Some(false),
+        selinux_level: selinux::pod_level(pod),
         sysctls: sysctls.map(|s| (s.name.clone(), s.value.clone())).collect(),
         labels: labels(pod),
         annotations: BTreeMap::from([(ANNOTATION_GRACE.to_owned(), grace(pod).as_secs().to_string())]),
@@ -223,6 +225,7 @@ pub fn container(input: ContainerInput<'_>) -> Result<ContainerSpec, SpecError> 
         no_new_privs: own.allow_privilege_escalation == Some(false),
         seccomp: seccomp(own, shared, privileged, input.security)?,
         apparmor: apparmor(own, shared)?,
+        selinux: selinux::options(pod, c),
         tty: c.tty == Some(true),
         stdin: c.stdin == Some(true),
         stdin_once: c.stdin_once == Some(true),
@@ -329,9 +332,11 @@ fn mounts(
                 (volume.path.clone(), String::new(), volume.read_only)
             }
         };
+        let is_managed = input.volumes.get(&m.name).is_some_and(|volume| volume.is_managed);
         mounts.push(Mount {
             host_path,
             image,
+            relabel: is_managed.then(|| selinux::relabel(pod, c, Some(m.name.as_str()))),
             sub_path: sub_path(m, &lookup)?,
             container_path: PathBuf::from(&m.mount_path),
             read_only: m.read_only == Some(true) || is_read_only,
@@ -352,11 +357,18 @@ fn mounts(
                 c.security_context.as_ref().is_some_and(|own| own.read_only_root_filesystem == Some(true));
             // On Kubernetes, too, the hosts file stays writable.
             let read_only = has_read_only_root && path != "/etc/hosts";
-            mounts.push(Mount { read_only, ..file_mount(dir.join(file), path) });
+            mounts.push(Mount {
+                read_only,
+                ..file_mount(dir.join(file), path, selinux::relabel(pod, c, None))
+            });
         }
     }
     if let Some(path) = c.termination_message_path.as_deref().filter(|p| !p.is_empty()) {
-        mounts.push(file_mount(input.layout.termination_log(uid, &c.name, input.attempt), path));
+        mounts.push(file_mount(
+            input.layout.termination_log(uid, &c.name, input.attempt),
+            path,
+            Relabel::Private,
+        ));
     }
     Ok(mounts)
 }
@@ -382,8 +394,13 @@ fn devices(input: &ContainerInput<'_>) -> Result<Vec<Device>, SpecError> {
     c.volume_devices.iter().flatten().map(device).collect()
 }
 
-fn file_mount(host_path: PathBuf, container_path: &str) -> Mount {
-    Mount { host_path, container_path: PathBuf::from(container_path), ..Mount::default() }
+fn file_mount(host_path: PathBuf, container_path: &str, relabel: Relabel) -> Mount {
+    Mount {
+        host_path,
+        container_path: PathBuf::from(container_path),
+        relabel: Some(relabel),
+        ..Mount::default()
+    }
 }
 
 fn sub_path(m: &VolumeMount, lookup: impl Fn(&str) -> Option<String>) -> Result<Option<PathBuf>, SpecError> {
@@ -444,7 +461,7 @@ mod tests {
             layout: &Layout::new(Path::new("/d")),
             volumes: &VolumePaths::from([
                 ("c".to_owned(), VolumePath::new("/d/c".into(), true)),
-                ("h".to_owned(), VolumePath::new("/srv".into(), false)),
+                ("h".to_owned(), VolumePath { is_managed: false, ..VolumePath::new("/srv".into(), false) }),
                 ("b".to_owned(), VolumePath::new("/dev/loop9".into(), false)),
             ]),
             log_dir: Path::new("/log"),
@@ -482,6 +499,10 @@ mod tests {
         assert_eq!(c.log_path, Path::new("/log/a/2.log"));
         let by_path = |p: &str| c.mounts.iter().find(|m| m.container_path == Path::new(p)).unwrap();
         assert!(by_path("/c").read_only && !by_path("/h").read_only);
+        assert_eq!(
+            ["/c", "/h", "/etc/hosts"].map(|path| by_path(path).relabel.is_some()),
+            [true, false, true]
+        );
         let files = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
         assert_eq!(files.map(|path| by_path(path).read_only), [false, true, true]);
         let [device] = c.devices.as_slice() else { panic!("one device: {:?}", c.devices) };

@@ -32,6 +32,7 @@
 //! | `volumes`, `container_spec`, `network_files` | volumes, container configuration, `/etc/hosts` and such |
 //! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
+//! | `selinux` | SELinux settings of pods, and the node condition about them |
 //! | `env`, `env_files`, `downward_text`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
 //! | `offline` | copies on disk, for the start of pods without a server |
 //! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
@@ -79,6 +80,7 @@ mod probe;
 mod run;
 mod runtime_class;
 mod security;
+mod selinux;
 mod server;
 mod service_account_token;
 mod sources;

@@ -22,7 +22,7 @@
 //! and metrics, [`image`] names, store, registries, archives and the built-in images, [`sysctl`] kernel
 //! parameters, `purge` removal of everything, `trash` deferred removal of directories, `tree` removal and size
 //! of directory trees, `sys` system calls, [`handler`] external OCI runtimes, [`requirements`] kernel features,
-//! `guard_order` the deadline of a fenced pod, `cpus` the CPUs of the machine.
+//! `guard_order` the deadline of a fenced pod, `cpus` the CPUs of the machine, [`selinux`] labels of containers and files.
 
 mod cgroup;
 mod container;
@@ -35,6 +35,7 @@ pub mod image;
 mod purge;
 pub mod requirements;
 mod scm_rights;
+pub mod selinux;
 pub mod shim;
 pub mod spec;
 pub mod status;

@@ -170,6 +170,9 @@ pub struct SandboxSpec {
     /// privileges outside. Cannot be combined with any namespace of the machine.
     #[serde(default)]
     pub private_users: bool,
+    /// SELinux level of the pod; empty for categories that no other pod has.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub selinux_level: String,
     /// Sysctls of the pod's namespaces, by names such as `net.ipv4.ip_unprivileged_port_start`.
     pub sysctls: BTreeMap<String, String>,
     /// Stored, but not interpreted.
@@ -219,6 +222,31 @@ pub struct Mount {
     pub recursive_read_only: bool,
     /// Propagation of later mounts.
     pub propagation: Propagation,
+    /// SELinux label that the files get; `None` keeps their labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relabel: Option<Relabel>,
+}
+
+/// SELinux label of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Relabel {
+    /// With the level of the container.
+    Private,
+    /// Without categories, for containers with different levels.
+    Shared,
+}
+
+/// Fields of a container's SELinux context. Empty ones have their defaults.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeLinuxOptions {
+    /// SELinux user.
+    pub user: String,
+    /// Role.
+    pub role: String,
+    /// Type of its processes.
+    pub type_: String,
+    /// Sensitivity and categories, such as `s0:c1,c2`.
+    pub level: String,
 }
 
 /// A device of the machine that is available in a container.
@@ -354,6 +382,9 @@ pub struct ContainerSpec {
     /// AppArmor profile.
     #[serde(default)]
     pub apparmor: AppArmor,
+    /// SELinux context, if the sandbox has labels.
+    #[serde(default)]
+    pub selinux: SeLinuxOptions,
     /// Additional devices.
     pub devices: Vec<Device>,
     /// Hooks that the drivers of these devices require.
@@ -423,6 +454,7 @@ impl Default for ContainerSpec {
             target_container: None,
             seccomp: Seccomp::Unconfined,
             apparmor: AppArmor::Inherited,
+            selinux: SeLinuxOptions::default(),
             devices: Vec::new(),
             hooks: Vec::new(),
             tty: false,

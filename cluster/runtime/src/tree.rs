@@ -1,4 +1,4 @@
-//! Removal and size of directory trees created by containers, which may be arbitrarily deep and wide.
+//! Removal, traversal and size of directory trees created by containers, which may be arbitrarily deep and wide.
 
 use std::ffi::CString;
 use std::io;
@@ -124,6 +124,34 @@ fn usage_within(path: &Path, max_closed: usize) -> FsUsage {
         let _vanished = walk.enter(&entry);
     }
     total
+}
+
+/// Calls `visit` for everything below a directory, except other mounts. Its argument is a link in `/proc` to the
+/// file itself, also to a symbolic link, so that no concurrent change can lead out of the tree. Blocking.
+pub fn for_each_below(top: &Path, mut visit: impl FnMut(&Path) -> rustix::io::Result<()>) -> io::Result<()> {
+    let mut walk = Walk::begin(top)?;
+    while let Some(entry) = walk.next_entry() {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let opened = rustix::fs::openat2(
+            walk.at.fd()?,
+            entry.file_name(),
+            flags,
+            Mode::empty(),
+            ResolveFlags::NO_XDEV,
+        );
+        let file = match opened {
+            Err(Errno::NOENT | Errno::XDEV) => continue,
+            other => other?,
+        };
+        ignore_missing(visit(&crate::sys::fd_path(&file)))?;
+        if walk.closed.len() == MAX_CLOSED_DIRS {
+            return Err(io::Error::other("its directories are nested too deeply"));
+        }
+        if crate::sys::is_dir(&file)? {
+            ignore_missing(walk.enter(&entry))?;
+        }
+    }
+    Ok(())
 }
 
 fn bytes(stat: &Stat) -> u64 {

@@ -23,6 +23,7 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
         let obstacle = kubelet_dir::obstacle(Path::new(KUBELET_DIR), &agent.data_dir);
         findings.extend(obstacle.map(|message| Finding::warning("kubelet directory", message, "")));
     }
+    findings.push(super::selinux::check());
     findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
     findings.push(module("overlayfs", "overlay", requirements::check_overlayfs()));
     match network::requirements::try_kernel(agent.stacks[0].cluster_cidr).await {

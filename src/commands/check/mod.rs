@@ -2,12 +2,14 @@
 //!
 //! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, the cluster to join
 //! - `finding`: the result of one check; `ingress`: the subcommand for Ingresses; `firewall`: firewalls and their commands
+//! - `selinux`: the container policy
 
 mod connectivity;
 mod finding;
 mod firewall;
 mod ingress;
 mod machine;
+mod selinux;
 
 use anyhow::{Result, bail};
 
@@ -25,6 +27,9 @@ pub struct Options {
     subject: Option<Subject>,
     #[command(flatten)]
     files: ConfigFiles,
+    /// Print the SELinux policy module for machines without a container policy, and exit.
+    #[arg(long)]
+    print_selinux_module: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -43,6 +48,10 @@ pub fn run(options: &Options) -> Result<()> {
     if let Some(Subject::Firewall(files)) = &options.subject {
         crate::host::privilege::check()?;
         return firewall::print_commands(&settings(files)?.0);
+    }
+    if options.print_selinux_module {
+        print!("{}", runtime::selinux::MODULE);
+        return Ok(());
     }
     if let Some(Subject::Ingress(options)) = &options.subject {
         return ingress::run(options);

@@ -118,6 +118,7 @@ impl NodeObject {
             capacity.insert(name.clone(), count(resource.devices.len()));
             allocatable.insert(name.clone(), count(resource.allocatable().count()));
         }
+        let selinux = crate::selinux::condition(&self.runtime.selinux_support(), known, now);
         NodeStatus {
             addresses: (!self.cloud.owns_addresses(known)).then(|| {
                 let internal = self.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
@@ -125,7 +126,7 @@ impl NodeObject {
             }),
             capacity: Some(capacity),
             allocatable: Some(allocatable),
-            conditions: Some(conditions(&health, known, now)),
+            conditions: Some(selinux.into_iter().chain(conditions(&health, known, now)).collect()),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
             }),

@@ -61,6 +61,10 @@ impl SandboxManager {
         let in_host = spec.host_network;
         let created = self.metrics.operation("run_podsandbox", self.runtime.create_sandbox(spec)).await;
         let created = created.map_err(|e| format!("rpc error: {e}"))?;
+        if current.is_none() && crate::selinux::has_options(pod) && !self.runtime.has_selinux_labels(uid) {
+            let message = "seLinuxOptions has no effect: the node or runtime handler sets no SELinux labels";
+            self.events.pod(pod, None, true, "SELinuxOptionsIgnored", message.to_owned());
+        }
         let ips = if in_host {
             self.node_ips.clone()
         } else if created.handler.as_ref().is_some_and(Handler::has_own_network_stack) {

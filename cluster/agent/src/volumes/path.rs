@@ -43,6 +43,9 @@ pub struct VolumePath {
     /// `None` in the records of release 0.2.
     #[serde(default)]
     pub evidence: Option<Evidence>,
+    /// Its files may get the SELinux label of the pod. False for hostPath and NFS.
+    #[serde(default)]
+    pub is_managed: bool,
 }
 
 /// Property of a path that shows that the volume is there.
@@ -63,7 +66,7 @@ pub enum Evidence {
 impl VolumePath {
     /// Returns the location of a volume that only has to exist.
     pub fn new(path: PathBuf, read_only: bool) -> VolumePath {
-        VolumePath { path, read_only, evidence: Some(Evidence::Exists) }
+        VolumePath { path, read_only, evidence: Some(Evidence::Exists), is_managed: true }
     }
 
     /// Returns the location of a volume that has just been set up. Blocking.
@@ -85,7 +88,8 @@ impl VolumePath {
                 Evidence::OnDisk(disk)
             }
         };
-        Ok(VolumePath { path, read_only, evidence: Some(evidence) })
+        let is_managed = !is_below(&path, &["kubernetes.io~nfs"]);
+        Ok(VolumePath { path, read_only, evidence: Some(evidence), is_managed })
     }
 
     /// Fails if the volume is no longer there. Blocking.

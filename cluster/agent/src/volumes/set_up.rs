@@ -60,7 +60,7 @@ pub(super) fn set_up(
     }
     if let Some(source) = &volume.host_path {
         host_path::check(&source.path, source.type_.as_deref().unwrap_or(""))?;
-        return Ok(VolumePath::new(PathBuf::from(&source.path), false));
+        return Ok(VolumePath { is_managed: false, ..VolumePath::new(PathBuf::from(&source.path), false) });
     }
     let ClaimedVolume { backing, read_only, .. } = match resolved {
         Some(ResolvedVolume::Claimed(claimed)) => claimed,
@@ -81,7 +81,8 @@ pub(super) fn set_up(
         Backing::Iscsi(_) => return Err(VolumeError::Unsupported("iscsi")),
         Backing::Csi(_) => return Err(VolumeError::Unsupported("csi")),
     };
-    Ok(VolumePath::observe(layout, path, *read_only)?)
+    let is_managed = !matches!(backing, Backing::HostPath { .. });
+    Ok(VolumePath { is_managed, ..VolumePath::observe(layout, path, *read_only)? })
 }
 
 fn kind(volume: &Volume) -> &'static str {

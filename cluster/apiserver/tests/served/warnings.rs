@@ -137,14 +137,14 @@ async fn a_negative_grace_period_is_stored_as_one_second() {
 async fn ignored_fields_cause_warnings() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
-    let security = json!({"seLinuxOptions": {"level": "s0"}});
+    let security = json!({"windowsOptions": {"runAsUserName": "u"}});
     let pod = |name: &str, security: &Value| {
         let spec = json!({"containers": [{"name": "c", "image": "i"}], "securityContext": security});
         object("v1", "Pod", name, &spec)
     };
     let pods = "/api/v1/namespaces/default/pods";
     let response = admin.post(pods, &pod("a", &security)).await;
-    let expected = "299 - \"spec.securityContext.seLinuxOptions: no effect: SELinux is not supported\"";
+    let expected = "299 - \"spec.securityContext.windowsOptions: no effect: all nodes run Linux\"";
     assert_eq!(response.headers["warning"], expected);
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert!(!has_warning(&admin.merge(&format!("{pods}/a"), &label).await), "only once");

@@ -20,7 +20,7 @@ struct Ignored {
     effect: &'static str,
 }
 
-const SELINUX: &str = "no effect: SELinux is not supported";
+const SELINUX: &str = "no effect: the files of volumes are always relabelled";
 const WINDOWS: &str = "no effect: all nodes run Linux";
 const VOLUME: &str = "no node can mount this volume: use a CSI driver";
 
@@ -46,12 +46,7 @@ const VOLUMES: &[&str] = &[
 ];
 
 const IGNORED: &[Ignored] = &[
-    Ignored {
-        parent: "PodSecurityContext",
-        fields: &["seLinuxOptions", "seLinuxChangePolicy"],
-        effect: SELINUX,
-    },
-    Ignored { parent: "SecurityContext", fields: &["seLinuxOptions"], effect: SELINUX },
+    Ignored { parent: "PodSecurityContext", fields: &["seLinuxChangePolicy"], effect: SELINUX },
     Ignored { parent: "CSIDriverSpec", fields: &["seLinuxMount"], effect: SELINUX },
     Ignored { parent: "PodSecurityContext", fields: &["windowsOptions"], effect: WINDOWS },
     Ignored { parent: "SecurityContext", fields: &["windowsOptions"], effect: WINDOWS },
@@ -308,11 +303,10 @@ mod tests {
     #[test]
     fn ignored_fields_are_found_at_any_depth() {
         let schema = schema::builtin("apps", "v1", "Deployment").expect("a built-in kind");
-        let containers =
-            json!([{"name": "a"}, {"name": "b", "securityContext": {"seLinuxOptions": {"level": "s0"}}}]);
+        let containers = json!([{"name": "a"}, {"name": "b", "securityContext": {"windowsOptions": {"runAsUserName": "u"}}}]);
         let object = json!({"spec": {"template": {"spec": {"containers": containers}}}});
         let found: Vec<String> = collect(&schema).iter().filter_map(|path| path.find(&object)).collect();
-        assert_eq!(found, ["spec.template.spec.containers[1].securityContext.seLinuxOptions"]);
+        assert_eq!(found, ["spec.template.spec.containers[1].securityContext.windowsOptions"]);
         assert!(collect(&schema).iter().all(|path| path.find(&json!({"spec": {}})).is_none()));
     }
 }

@@ -88,6 +88,7 @@ pub fn run_exec(
     reset_process_state(parent, launch.oom_score_adj)?;
     join_keyring(launch, parent)?;
     apparmor::change_at_exec(launch.apparmor.as_deref())?;
+    request_label(launch, "exec")?;
     if let Some(namespace) = &target.cgroup_namespace {
         sys::setns(namespace, libc::CLONE_NEWCGROUP).step("join the cgroup namespace")?;
     }
@@ -132,8 +133,17 @@ pub fn reset_process_state(parent: &ParentChannel, oom_score_adj: i32) -> Result
     Ok(())
 }
 
+/// Requests the container's SELinux label for the next program (`exec`) or for new keyrings (`keycreate`). Must be
+/// called while `/proc` is the machine's.
+fn request_label(launch: &Launch, attribute: &str) -> Result<(), Failure> {
+    let Some(label) = launch.process_label() else { return Ok(()) };
+    sys::write_control(&Path::new("/proc/self/attr").join(attribute), label)
+        .step(format_args!("request the SELinux label {label} for {attribute}"))
+}
+
 /// Replaces the agent's session keyring with that of the container.
 fn join_keyring(launch: &Launch, parent: &ParentChannel) -> Result<(), Failure> {
+    request_label(launch, "keycreate")?;
     match sys::join_session_keyring(&format!("_ses.{}", launch.id)) {
         // The kernel has no keyrings, or a sandbox around this machine forbids them, also for the container.
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
@@ -182,6 +192,7 @@ fn enter_new_root(
     bundle.map_or(Ok(()), |bundle| hooks::run(&bundle, launch))?;
     // After the hooks, which may have to mount file systems.
     apparmor::change_at_exec(launch.apparmor.as_deref())?;
+    request_label(launch, "exec")?;
     enter_root(&rootfs).step("pivot_root")?;
     Ok(dev)
 }
@@ -255,6 +266,7 @@ fn drop_privileges_and_exec(
         rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).step("make it the controlling terminal")?;
     }
     // After the change of user, which clears it. With this signal, a container never outlives its shim.
+    // A change of the SELinux label clears it, too: then the agent kills the cgroup of a shim that has exited.
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
         .step("set the parent death signal")?;
     if launch.no_new_privs {

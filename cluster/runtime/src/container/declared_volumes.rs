@@ -14,6 +14,7 @@ use rustix::fs::{Dir, Gid, Mode, OFlags, Uid};
 use super::mount::clone_tree;
 use super::volumes::Volume;
 use super::{Failure, Launch, Step};
+use crate::selinux::label_directory;
 use crate::sys::{self, MountAttr};
 
 /// Directory of the volumes' data, below the container's directory.
@@ -37,6 +38,7 @@ pub fn collect(rootfs: &OwnedFd, launch: &Launch) -> Result<Vec<Volume>, Failure
         let source = sys::make_dir_in_root(rootfs, target).step(name())?;
         let source = rustix::fs::openat(&source, ".", DIRECTORY, Mode::empty()).step(name())?;
         let tree = if is_empty(&source).step(name())? {
+            launch.file_label().map_or(Ok(()), |label| label_directory(&data, label)).step(name())?;
             copy_attributes(&source, &data).step(name())?;
             clone_tree(&data, "")
         } else {

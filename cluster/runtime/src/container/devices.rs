@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::pty::OpenptFlags;
 
-use super::mount::{attach, attach_at, clone_tree, new_mount};
+use super::mount::{attach, attach_at, clone_tree, new_labelled_mount};
 use super::parent_channel::ParentChannel;
 use super::user_namespace::UserNamespace;
 use super::{Failure, Launch, Step};
@@ -39,6 +39,8 @@ const MAX_NODES: usize = 4096;
 pub struct HostDevices {
     nodes: Vec<Node>,
     extra: Vec<(PathBuf, OwnedFd)>,
+    /// Replaces `extra` if SELinux confines the container: a mount would have the label of the machine's node.
+    copies: Vec<Node>,
 }
 
 struct Node {
@@ -60,6 +62,17 @@ impl HostDevices {
             let name = || format!("device {}", device.host_path.display());
             let node = rustix::fs::open(&device.host_path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
                 .step(name())?;
+            if launch.has_device_list && launch.selinux.as_ref().is_some_and(|labels| labels.is_confined) {
+                let meta = std::fs::metadata(&device.host_path).step(name())?;
+                found.copies.push(Node {
+                    path: device.container_path.clone(),
+                    kind: FileType::from_raw_mode(meta.mode()),
+                    mode: meta.mode() & 0o777,
+                    owner: (meta.uid(), meta.gid()),
+                    device: meta.rdev(),
+                });
+                continue;
+            }
             let tree = clone_tree(&node, "").step(name())?;
             let set = if device.permissions.contains('w') { 0 } else { ATTR_RDONLY };
             let attr =
@@ -164,7 +177,9 @@ pub struct Dev {
 /// Mounts `/dev` and creates its nodes.
 pub fn populate_dev(rootfs: &OwnedFd, host: &HostDevices, launch: &Launch) -> Result<Dev, Failure> {
     let options = [("mode", Some("0755")), ("size", Some("65536k"))];
-    let tmpfs = new_mount("tmpfs", &options, ATTR_NOSUID | sys::ATTR_STRICTATIME).step("create /dev")?;
+    let tmpfs =
+        new_labelled_mount("tmpfs", &options, ATTR_NOSUID | sys::ATTR_STRICTATIME, launch.file_label())
+            .step("create /dev")?;
     let open_dev = || sys::make_dir_in_root(rootfs, Path::new("/dev"));
     attach(&tmpfs, open_dev().step("open /dev")?).step("mount /dev")?;
     let dev = open_dev().step("open /dev")?;
@@ -225,6 +240,9 @@ fn create_node(dev: &OwnedFd, node: &Node) -> io::Result<()> {
 
 /// Mounts the devices of the specification.
 pub fn attach_extra(rootfs: &OwnedFd, host: &HostDevices) -> Result<(), Failure> {
+    for node in &host.copies {
+        create_node(rootfs, node).step(format_args!("create device {}", node.path.display()))?;
+    }
     for (path, tree) in &host.extra {
         sys::make_file_in_root(rootfs, path)
             .and_then(|target| attach(tree, target))
@@ -237,7 +255,11 @@ pub fn attach_extra(rootfs: &OwnedFd, host: &HostDevices) -> Result<(), Failure>
 const TTY_GROUP: u32 = 5;
 
 /// Mounts a new instance of `/dev/pts` for the container and returns its root.
-pub fn mount_terminals(rootfs: &OwnedFd, user_namespace: Option<&UserNamespace>) -> io::Result<OwnedFd> {
+pub fn mount_terminals(
+    rootfs: &OwnedFd,
+    user_namespace: Option<&UserNamespace>,
+    label: Option<&str>,
+) -> io::Result<OwnedFd> {
     let group = user_namespace.map_or(TTY_GROUP, |namespace| namespace.outside_id(TTY_GROUP)).to_string();
     let options = [
         ("newinstance", None),
@@ -245,7 +267,7 @@ pub fn mount_terminals(rootfs: &OwnedFd, user_namespace: Option<&UserNamespace>)
         ("mode", Some("0620")),
         ("gid", Some(group.as_str())),
     ];
-    let mount = new_mount("devpts", &options, ATTR_NOSUID | ATTR_NOEXEC)?;
+    let mount = new_labelled_mount("devpts", &options, ATTR_NOSUID | ATTR_NOEXEC, label)?;
     attach_at(rootfs, "/dev/pts", &mount)?;
     Ok(mount)
 }

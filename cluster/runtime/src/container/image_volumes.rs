@@ -20,12 +20,21 @@ pub const MOUNT_POINT: &str = "v";
 pub fn collect(launch: &Launch) -> Result<Vec<Volume>, Failure> {
     let mount_point = format!("../../containers/{}/{MOUNT_POINT}", launch.dir);
     let flags = libc::MS_RDONLY | if launch.needs_nodev() { libc::MS_NODEV } else { 0 };
-    launch.image_mounts.iter().map(|mount| mount_and_clone(mount, &mount_point, flags)).collect()
+    launch
+        .image_mounts
+        .iter()
+        .map(|mount| mount_and_clone(mount, &mount_point, flags, &launch.context_option()))
+        .collect()
 }
 
-fn mount_and_clone(mount: &ImageMount, mount_point: &str, flags: libc::c_ulong) -> Result<Volume, Failure> {
+fn mount_and_clone(
+    mount: &ImageMount,
+    mount_point: &str,
+    flags: libc::c_ulong,
+    context: &str,
+) -> Result<Volume, Failure> {
     let name = || format!("error mounting image volume to rootfs at {:?}", mount.container_path.display());
-    let options = format!("lowerdir={}", mount.layers.join(":"));
+    let options = format!("lowerdir={}{context}", mount.layers.join(":"));
     if options.len() > MAX_MOUNT_OPTIONS {
         return Err(Failure::new(format!("{}: too many layers ({})", name(), mount.layers.len())));
     }

@@ -52,6 +52,7 @@ pub use spawn::{SpawnedProcess, exec_in_container, is_child, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
 use crate::cgroup::{Layout, Mode};
+use crate::selinux::ContainerLabels;
 use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, StopRequest, UserSpec};
 use crate::sys::{ATTR_NODEV, SingleThread};
 
@@ -92,6 +93,9 @@ pub struct Launch {
     pub oci_seccomp: Option<serde_json::Value>,
     /// AppArmor profile to change to, if any.
     pub apparmor: Option<String>,
+    /// SELinux labels, if the sandbox has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selinux: Option<ContainerLabels>,
     /// As specified, without image volumes; sorted by container path.
     pub mounts: Vec<Mount>,
     /// Image volumes.
@@ -144,6 +148,21 @@ impl Launch {
     /// Returns whether it has the capability to mount file systems.
     pub fn can_mount(&self) -> bool {
         self.capabilities & caps::Capability::CAP_SYS_ADMIN.bitmask() != 0
+    }
+
+    /// Returns the SELinux label to which its processes change.
+    fn process_label(&self) -> Option<&str> {
+        self.selinux.as_ref()?.process.as_deref()
+    }
+
+    /// Returns the SELinux label of the file systems that are created for it.
+    fn file_label(&self) -> Option<&str> {
+        self.selinux.as_ref().map(|labels| labels.file.as_str())
+    }
+
+    /// Returns that label as a further option for `mount(2)`. The quotes protect the comma between categories.
+    fn context_option(&self) -> String {
+        self.file_label().map(|label| format!(",context=\"{label}\"")).unwrap_or_default()
     }
 
     /// Returns whether its mounts must keep it from opening devices, because its cgroup does not.

@@ -58,6 +58,18 @@ pub fn new_mount(kind: &str, options: &[(&str, Option<&str>)], attrs: u64) -> io
     Ok(rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attrs)?)
 }
 
+/// Creates a detached mount whose files all have the SELinux label, if there is one.
+pub fn new_labelled_mount(
+    kind: &str,
+    options: &[(&str, Option<&str>)],
+    attrs: u64,
+    label: Option<&str>,
+) -> io::Result<OwnedFd> {
+    let mut options = options.to_vec();
+    options.extend(label.map(|label| ("context", Some(label))));
+    new_mount(kind, &options, attrs)
+}
+
 /// Attaches a detached mount to a target.
 pub fn attach(mount: impl AsFd, target: impl AsFd) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
@@ -149,13 +161,14 @@ pub fn enter_new_namespace(
 
 /// Creates a mount namespace whose root is a new tmpfs: the pod's `/dev/shm`, which exists as long as the
 /// descriptor is open. `home` is the mount namespace of the caller, `mount_point` any directory, `owner` the
-/// pod's root user.
+/// pod's root user, `label` the SELinux label of its files.
 pub fn create_shm_namespace(
     thread: SingleThread,
     home: &OwnedFd,
     mount_point: &Path,
     size: u64,
     owner: u32,
+    label: Option<&str>,
 ) -> io::Result<OwnedFd> {
     let size = size.to_string();
     let owner = owner.to_string();
@@ -165,6 +178,6 @@ pub fn create_shm_namespace(
         ("uid", Some(owner.as_str())),
         ("gid", Some(owner.as_str())),
     ];
-    let shm = || new_mount("tmpfs", &options, ATTR_NODEV | ATTR_NOSUID | ATTR_NOEXEC);
+    let shm = || new_labelled_mount("tmpfs", &options, ATTR_NODEV | ATTR_NOSUID | ATTR_NOEXEC, label);
     with_mount_namespace(home, || Ok(()), || enter_new_namespace(thread, mount_point, shm))
 }

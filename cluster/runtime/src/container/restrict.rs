@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use rustix::fs::{Mode, OFlags};
 
-use super::mount::{PATH_FLAGS, attach, clone_tree, new_mount};
+use super::mount::{PATH_FLAGS, attach, clone_tree, new_labelled_mount};
 use super::{Failure, Launch, Step};
 use crate::sys::{self, ATTR_RDONLY, MountAttr};
 
@@ -54,7 +54,8 @@ pub fn restrict(launch: &Launch, null: &OwnedFd) -> Result<(), Failure> {
     }
     let mut empty = None;
     for path in &launch.masked_paths {
-        mask(&root, path, null, &mut empty).step(format_args!("mask {}", path.display()))?;
+        mask(&root, path, null, &mut empty, launch.file_label())
+            .step(format_args!("mask {}", path.display()))?;
     }
     if launch.read_only_root {
         let attr = MountAttr { set: ATTR_RDONLY, ..MountAttr::default() };
@@ -79,7 +80,13 @@ fn read_only(root: &OwnedFd, path: &Path) -> io::Result<()> {
 }
 
 /// Covers a directory with an empty one, and a file with `/dev/null`. All masked directories share one mount.
-fn mask(root: &OwnedFd, path: &Path, null: &OwnedFd, empty: &mut Option<OwnedFd>) -> io::Result<()> {
+fn mask(
+    root: &OwnedFd,
+    path: &Path,
+    null: &OwnedFd,
+    empty: &mut Option<OwnedFd>,
+    label: Option<&str>,
+) -> io::Result<()> {
     let Some(target) = open_existing(root, path)? else { return Ok(()) };
     if !sys::is_dir(&target)? {
         return attach(clone_tree(null, "")?, target);
@@ -87,7 +94,7 @@ fn mask(root: &OwnedFd, path: &Path, null: &OwnedFd, empty: &mut Option<OwnedFd>
     if let Some(first) = empty {
         return attach(clone_tree(&*first, "")?, target);
     }
-    let tmpfs = new_mount("tmpfs", &[("nr_inodes", Some("2"))], ATTR_RDONLY)?;
+    let tmpfs = new_labelled_mount("tmpfs", &[("nr_inodes", Some("2"))], ATTR_RDONLY, label)?;
     attach(&tmpfs, target)?;
     *empty = Some(tmpfs);
     Ok(())

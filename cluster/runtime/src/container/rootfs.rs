@@ -8,8 +8,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::devices::{self, HostDevices};
 use super::mount::{
-    MAX_MOUNT_OPTIONS, PATH_FLAGS, attach, attach_at, clone_tree, mount_overlay, new_mount,
-    with_mount_namespace,
+    MAX_MOUNT_OPTIONS, PATH_FLAGS, attach, attach_at, clone_tree, mount_overlay, new_labelled_mount,
+    new_mount, with_mount_namespace,
 };
 use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
@@ -17,6 +17,7 @@ use super::user_namespace::UserNamespace;
 use super::volumes::Volume;
 use super::{Failure, Launch, PodSandbox, Step};
 use crate::cgroup::{Layout, Mode as CgroupMode};
+use crate::selinux::label_directory;
 use crate::spec::Mount;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr};
 
@@ -104,7 +105,7 @@ pub fn mount_image(
     rustix::process::fchdir(&layers).step("enter the layers")?;
     let base = format!("../../containers/{}", launch.dir);
     let lower = launch.layers.join(":");
-    let options = format!("lowerdir={lower},upperdir={base}/u,workdir={base}/w");
+    let options = format!("lowerdir={lower},upperdir={base}/u,workdir={base}/w{}", launch.context_option());
     if options.len() + ",volatile".len() > MAX_MOUNT_OPTIONS {
         return Err(Failure::new(format!("image has too many layers ({})", launch.layers.len())));
     }
@@ -168,12 +169,13 @@ pub fn populate(
         Ok(()) if sandbox.shows_all_cgroups(launch) => {
             bind_cgroups(rootfs, layout).step("mount /sys/fs/cgroup")?;
         }
-        Ok(()) => mount_cgroups(rootfs, layout, usual | read_only, parent),
+        Ok(()) => mount_cgroups(rootfs, layout, usual | read_only, launch.file_label(), parent),
         Err(e) => parent.warn(format!("mount /sys: {e}")),
     }
     let dev = devices::populate_dev(rootfs, &prepared.devices, launch)?;
-    let terminals = devices::mount_terminals(rootfs, user_namespace).step("mount /dev/pts")?;
-    match new_mount("mqueue", &[], usual).and_then(|m| attach_at(rootfs, "/dev/mqueue", &m)) {
+    let terminals =
+        devices::mount_terminals(rootfs, user_namespace, launch.file_label()).step("mount /dev/pts")?;
+    match mount_queues(rootfs, usual, launch.file_label().filter(|_| sandbox.shm.is_some())) {
         Ok(()) => {}
         Err(e) => parent.warn(format!("mount /dev/mqueue: {e}")),
     }
@@ -189,6 +191,14 @@ pub fn populate(
     Ok(DevFiles { null: dev.null, empty_input: dev.empty_input, console: dev.console, terminals })
 }
 
+/// Mounts the message queues. Their file system exists with the IPC namespace, so it takes no label as an option.
+/// `label` must be `None` in the machine's namespace.
+fn mount_queues(rootfs: &OwnedFd, attrs: u64, label: Option<&str>) -> io::Result<()> {
+    let queues = new_mount("mqueue", &[], attrs)?;
+    attach_at(rootfs, "/dev/mqueue", &queues)?;
+    label.map_or(Ok(()), |label| label_directory(&queues, label))
+}
+
 /// Mounts the machine's cgroup v2 hierarchy. A new mount in the machine's cgroup namespace would reset the options of
 /// the hierarchy, such as `nsdelegate`.
 fn bind_cgroups(rootfs: &OwnedFd, layout: &Layout) -> io::Result<()> {
@@ -199,13 +209,13 @@ fn bind_cgroups(rootfs: &OwnedFd, layout: &Layout) -> io::Result<()> {
 }
 
 /// Mounts the container's own cgroup, where language runtimes look for limits.
-fn mount_cgroups(rootfs: &OwnedFd, layout: &Layout, attrs: u64, parent: &ParentChannel) {
+fn mount_cgroups(rootfs: &OwnedFd, layout: &Layout, attrs: u64, label: Option<&str>, parent: &ParentChannel) {
     let mounted = match layout.mode {
         CgroupMode::None => Ok(()),
         CgroupMode::V2 => {
             new_mount("cgroup2", &[], attrs).and_then(|m| attach_at(rootfs, "/sys/fs/cgroup", &m))
         }
-        CgroupMode::V1 | CgroupMode::Hybrid => mount_v1_cgroups(rootfs, layout, attrs),
+        CgroupMode::V1 | CgroupMode::Hybrid => mount_v1_cgroups(rootfs, layout, attrs, label),
     };
     if let Err(e) = mounted {
         parent.warn(format!("mount /sys/fs/cgroup: {e}"));
@@ -214,8 +224,8 @@ fn mount_cgroups(rootfs: &OwnedFd, layout: &Layout, attrs: u64, parent: &ParentC
 
 /// Mounts only the v1 hierarchies, like other runtimes: programs assume cgroup v2 if they find a `cgroup2`
 /// file system here.
-fn mount_v1_cgroups(rootfs: &OwnedFd, layout: &Layout, attrs: u64) -> io::Result<()> {
-    let top = new_mount("tmpfs", &[("mode", Some("0755"))], attrs & !ATTR_RDONLY)?;
+fn mount_v1_cgroups(rootfs: &OwnedFd, layout: &Layout, attrs: u64, label: Option<&str>) -> io::Result<()> {
+    let top = new_labelled_mount("tmpfs", &[("mode", Some("0755"))], attrs & !ATTR_RDONLY, label)?;
     attach_at(rootfs, "/sys/fs/cgroup", &top)?;
     for hierarchy in layout.hierarchies.iter().filter(|h| !h.is_v2()) {
         let Some(name) = hierarchy.mount.file_name().and_then(|n| n.to_str()) else { continue };

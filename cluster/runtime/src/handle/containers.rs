@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::sandbox_entry::SandboxEntry;
 use super::session::{ExecSession, Writer, input_pipe, output_pipe};
-use super::{Runtime, prepare};
+use super::{Runtime, file_labels, prepare};
 use crate::cgroup::Group;
 use crate::container::{VOLUME_DATA_DIR, apparmor};
 use crate::error::{ExecError, RuntimeError};
@@ -46,6 +46,8 @@ impl Runtime {
         let (launch, status, claims) = prepare::plan_launch(&self.images, &entry, spec)?;
         let id = launch.id.clone();
         let dir = self.container_dir(&id);
+        // Before the directory exists: this can take long, and the caller may be cancelled.
+        file_labels::apply(&self.cfg.root, &launch).await?;
         if let Err(e) = prepare::create_dirs(&self.cfg.root, &launch) {
             // If the disk is full, empty directories can often still be created, and would accumulate.
             remove_tree(&dir).map_err(RuntimeError::io(&dir))?;

@@ -5,11 +5,13 @@
 //! state; `shim_spawner` creates shims, `shim_connection` is the connection to one; `prepare` turns a
 //! specification into a launch plan, `session` has the streams of exec and attach, `machine` capacity and
 //! versions, `user_ids` the user ID ranges of pods; `direct` reaches sandboxes without an agent, and
-//! `stop_all` stops all their containers; `guards` the deadlines of fenced pods; `abandoned` commands without a caller.
+//! `stop_all` stops all their containers; `guards` the deadlines of fenced pods; `abandoned` commands without a caller;
+//! `file_labels` the SELinux labels of layers and volumes.
 
 mod abandoned;
 mod containers;
 mod direct;
+mod file_labels;
 mod guards;
 mod images;
 mod machine;
@@ -39,6 +41,7 @@ pub use stop_all::stop_all;
 use crate::cgroup::Layout;
 use crate::error::{OpenError, RuntimeError};
 use crate::image::{Puller, Store};
+use crate::selinux::{SandboxLabels, Support};
 use crate::spec::RuntimeConfig;
 use crate::status::{Capacity, RuntimeEvent, VersionInfo};
 use crate::trash::Trash;
@@ -57,6 +60,7 @@ pub struct Runtime {
     guards: Guards,
     /// Allocated user ID ranges of pods.
     user_ids: UserIdRanges,
+    selinux: SandboxLabels,
     images: Arc<Store>,
     puller: Puller,
     /// True once the gateway image has been built since the start. Locked during the build.
@@ -100,6 +104,16 @@ impl Runtime {
     /// Returns the versions and ids of the machine.
     pub fn version(&self) -> VersionInfo {
         machine::version(&self.layout)
+    }
+
+    /// Returns the state of SELinux when the last sandbox was created, or else when the runtime was opened.
+    pub fn selinux_support(&self) -> Support {
+        self.selinux.support()
+    }
+
+    /// Returns whether the containers of a sandbox get SELinux labels.
+    pub fn has_selinux_labels(&self, id: &str) -> bool {
+        self.sandboxes.get(id).is_ok_and(|entry| entry.spec.selinux.is_some())
     }
 
     /// Returns the directory of a container.

@@ -17,6 +17,7 @@ use super::user_ids::UserIdRanges;
 use crate::cgroup::{Group, Layout};
 use crate::error::{ImageError, OpenError};
 use crate::image::{Puller, Store};
+use crate::selinux::SandboxLabels;
 use crate::spec::RuntimeConfig;
 use crate::trash::{self, Trash};
 use crate::tree::remove_tree;
@@ -74,11 +75,15 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         guards: Guards::new(shim_spawner.clone()),
         shim_spawner,
         user_ids: UserIdRanges::default(),
+        selinux: SandboxLabels::default(),
         images,
         has_gateway_image: false.into(),
         trash,
         _lock: lock,
     });
+    if let Err(error) = runtime.selinux.refresh() {
+        tracing::warn!(%error, "state of SELinux unknown");
+    }
     load_sandboxes(&runtime).await?;
     remove_orphans(&runtime)?;
     Ok(runtime)
@@ -145,6 +150,7 @@ async fn load_sandbox(runtime: Arc<Runtime>, path: PathBuf) {
         }
     };
     runtime.user_ids.mark_allocated(entry.spec.first_user);
+    runtime.selinux.mark_allocated(entry.id(), entry.spec.selinux.as_ref());
     runtime.sandboxes.insert(entry.clone());
     let response = tokio::time::timeout(RECONNECT_TIMEOUT, entry.watch()).await;
     if let Ok(Ok(connection)) = response {

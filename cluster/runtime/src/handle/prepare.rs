@@ -10,6 +10,7 @@ use crate::container::{
 };
 use crate::error::RuntimeError;
 use crate::image::{Claim, ImageConfig, Record, Store};
+use crate::selinux::ContainerLabels;
 use crate::spec::{ContainerSpec, HandlerKind, Mount, SandboxSpec, Seccomp};
 use crate::status::{ContainerState, ContainerStatus};
 use crate::sysctl::{self, Namespace};
@@ -137,6 +138,8 @@ pub fn plan_launch(
         seccomp(sandbox, &spec, capabilities).map_err(|reason| invalid("seccompProfile", reason))?;
     let apparmor = apparmor::resolve(&spec.apparmor, spec.privileged)
         .map_err(|reason| invalid("appArmorProfile", reason))?;
+    let selinux =
+        entry.spec.selinux.as_ref().map(|pod| ContainerLabels::resolve(pod, sandbox, &spec)).transpose()?;
     let volumes = image_volumes(store, &spec.mounts)?;
     let volume_images = volumes.iter().map(|volume| volume.image_id.clone()).collect();
     let (image_mounts, mut claims): (_, Vec<Claim>) = volumes.into_iter().map(|v| (v.mount, v.claim)).unzip();
@@ -164,6 +167,7 @@ pub fn plan_launch(
         filter,
         oci_seccomp,
         apparmor,
+        selinux,
         mounts: spec.mounts.into_iter().filter(|mount| mount.image.is_empty()).collect(),
         image_mounts,
         devices: spec.devices,

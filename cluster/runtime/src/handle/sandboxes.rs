@@ -50,15 +50,23 @@ impl Runtime {
             other => other.map_err(RuntimeError::io(&path))?,
         }
         let first_user = if spec.private_users { self.user_ids.allocate() } else { None };
-        let spec = ShimSpec {
+        let mut spec = ShimSpec {
             sandbox: spec,
             root: self.cfg.root.clone(),
             cgroup_parent: self.cfg.cgroup_parent.clone(),
             created_at: jiff::Timestamp::now(),
             first_user,
+            selinux: None,
         };
-        let mut creation =
-            Creation { runtime: self, path: &path, cgroup: spec.cgroup(), first_user, succeeded: false };
+        let mut creation = Creation {
+            runtime: self,
+            id: &id,
+            path: &path,
+            cgroup: spec.cgroup(),
+            first_user,
+            succeeded: false,
+        };
+        spec.selinux = self.selinux.assign(&spec.sandbox)?;
         let entry = self.start_shim(&path, spec).await?;
         creation.succeeded = true;
         Ok(entry.sandbox())
@@ -148,6 +156,7 @@ impl Runtime {
         self.trash.add(&entry.path)?;
         entry.state.lock().containers.clear();
         self.user_ids.release(entry.spec.first_user);
+        self.selinux.release(id);
         self.sandboxes.remove(id);
         Ok(())
     }
@@ -244,6 +253,7 @@ async fn shut_down(entry: &SandboxEntry, pid: u32) -> Result<(), RuntimeError> {
 /// the caller was cancelled.
 struct Creation<'a> {
     runtime: &'a Runtime,
+    id: &'a str,
     path: &'a Path,
     cgroup: PathBuf,
     first_user: Option<u32>,
@@ -256,6 +266,7 @@ impl Drop for Creation<'_> {
             return;
         }
         self.runtime.user_ids.release(self.first_user);
+        self.runtime.selinux.release(self.id);
         crate::purge::kill_shim(self.path);
         let group = Group::new(&self.runtime.layout, &self.cgroup);
         if let Err(error) = group.destroy(CLEANUP_TIMEOUT) {

@@ -68,7 +68,8 @@ fn create_resources(
     let host_mounts = std::fs::File::open("/proc/self/ns/mnt").map_err(step("mount namespace"))?.into();
     let user_namespace = create_namespaces(thread, &spec)?;
     let owner = user_namespace.as_ref().map_or(0, |namespace| namespace.first_id);
-    let shm = if spec.sandbox.host_ipc { None } else { Some(create_shm(thread, &host_mounts, owner)?) };
+    let shm =
+        if spec.sandbox.host_ipc { None } else { Some(create_shm(thread, &host_mounts, owner, &spec)?) };
     let handler = create_handler(&spec, &layout, dir).map_err(step("cgroup"))?;
     let is_gvisor = handler.as_ref().is_some_and(OciRuntime::is_gvisor);
     let shared = if spec.sandbox.share_pid && !spec.sandbox.host_pid && !is_gvisor {
@@ -195,9 +196,15 @@ fn enable_loopback() -> io::Result<()> {
     }
 }
 
-fn create_shm(thread: SingleThread, host_mounts: &OwnedFd, owner: u32) -> io::Result<OwnedFd> {
+fn create_shm(
+    thread: SingleThread,
+    host_mounts: &OwnedFd,
+    owner: u32,
+    spec: &ShimSpec,
+) -> io::Result<OwnedFd> {
     let here = std::env::current_dir()?;
-    container::create_shm_namespace(thread, host_mounts, &here, SHM_BYTES, owner)
+    let label = spec.selinux.as_ref().map(|types| types.file_label());
+    container::create_shm_namespace(thread, host_mounts, &here, SHM_BYTES, owner, label.as_deref())
         .map_err(step("create /dev/shm"))
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::container::{Failure, Launch};
 use crate::guard_order::GuardOrder;
+use crate::selinux::ContainerTypes;
 use crate::spec::SandboxSpec;
 use crate::status::{ContainerStatus, EventKind};
 
@@ -44,6 +45,9 @@ pub struct ShimSpec {
     /// First ID of the pod's range of users, if it has a user namespace.
     #[serde(default)]
     pub first_user: Option<u32>,
+    /// SELinux contexts with the level of the pod, if it has labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selinux: Option<ContainerTypes>,
 }
 
 impl ShimSpec {

@@ -81,6 +81,11 @@ pub fn container(oci: &OciRuntime, launch: &Launch, bundle: &Bundle) -> Value {
     linux["devices"] = bundle.devices.iter().map(device).collect();
     linux["maskedPaths"] = json!(launch.masked_paths);
     linux["readonlyPaths"] = json!(launch.readonly_paths);
+    // With `hostIPC`, the runtime also gives this label to the machine's message queues.
+    let needs_label = !oci.pod.host_ipc || launch.selinux.as_ref().is_some_and(|labels| labels.is_confined);
+    if let Some(label) = launch.file_label().filter(|_| needs_label) {
+        linux["mountLabel"] = json!(label);
+    }
     if let Some(profile) = &launch.oci_seccomp {
         linux["seccomp"] = profile.clone();
     }
@@ -120,6 +125,9 @@ pub fn process(
         "noNewPrivileges": launch.no_new_privs,
         "oomScoreAdj": oom_score_adj,
     });
+    if let Some(label) = launch.process_label() {
+        process["selinuxLabel"] = json!(label);
+    }
     if let Some(profile) = launch.apparmor.as_ref().filter(|_| !oci.is_gvisor()) {
         process["apparmorProfile"] = json!(profile);
     }
@@ -234,6 +242,7 @@ mod tests {
             "apparmor": "strict", "mounts": [], "devices": [], "hooks": [{"path": "/hook"}],
             "masked_paths": ["/proc/kcore"], "readonly_paths": ["/proc/sys"], "tty": false, "stdin": false,
             "stdin_once": false, "resources": {}, "rlimits": [{"name": "NOFILE", "soft": 9, "hard": 2}],
+            "selinux": {"process": "p", "file": "f", "shared_file": "s", "layer": "l", "is_confined": true},
             "oom_score_adj": 0, "cgroup": "pod/c", "log_path": "",
         }))
         .expect("launch");
@@ -275,6 +284,8 @@ mod tests {
             (&runc, "/process/cwd", json!("/work")),
             (&runc, "/process/noNewPrivileges", json!(true)),
             (&runc, "/process/apparmorProfile", json!("strict")),
+            (&runc, "/process/selinuxLabel", json!("p")),
+            (&runc, "/linux/mountLabel", json!("f")),
             (&runc, "/process/rlimits", json!([{"type": "RLIMIT_NOFILE", "soft": 2, "hard": 2}])),
             (&runc, "/process/capabilities/effective", json!(["CAP_BPF", "CAP_KILL"])),
             (&runc, "/mounts/3/options/3", json!("ro")),

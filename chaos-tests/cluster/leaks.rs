@@ -40,7 +40,8 @@ pub fn check(cluster: &LocalCluster) -> Result<()> {
             let shown = cluster.run(node, program, &arguments)?;
             for word in shown.split(|c: char| !c.is_ascii_digit() && c != '.') {
                 let is_of_pod = |ip: Ipv4Addr| {
-                    ranges.iter().any(|range| range.contains(&ip) && range.hosts().next() < Some(ip))
+                    // The last address is that of the agent's probe endpoint.
+                    ranges.iter().any(|range| ip < range.broadcast() && range.hosts().next() < Some(ip))
                 };
                 ensure!(
                     !word.parse().is_ok_and(is_of_pod) || addresses.contains(word),
@@ -48,8 +49,8 @@ pub fn check(cluster: &LocalCluster) -> Result<()> {
                 );
             }
         }
-        let links =
-            cluster.run(node, "ip", &["-oneline", "link", "show", "type", "veth"])?.lines().count() - 1;
+        let links = cluster.run(node, "ip", &["-oneline", "link", "show", "type", "veth"])?;
+        let links = links.lines().filter(|link| !link.contains("trpprobe")).count() - 1;
         let expected = pods.iter().filter(is_active).filter(|pod| pod["spec"]["nodeName"] == **node).count();
         ensure!(links == expected, "{node} has {links} links for {expected} pods");
     }

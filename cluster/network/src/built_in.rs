@@ -1,13 +1,14 @@
 //! The built-in pod network: veth pairs, the overlay and NetworkPolicies.
 
 use std::collections::HashSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
 use parking_lot::Mutex;
+use rules::trials::{Trial, skip_network};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +22,11 @@ use crate::node_services::{self};
 use crate::overlay::{KEY_FILE, LocalNode, Overlay, OverlayConfig, OverlayController, PrivateKey};
 use crate::pods::{self, AttachedPods, Lease, Leases, NamespaceRef, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
-use crate::proxy::{Change, Owner, Proxy, host_port_rules};
+use crate::ports::Protocol;
+use crate::probe::{self, Endpoint, Prober};
+use crate::proxy::{
+    Backend, Change, Frontend, Masquerade, Owner, Proxy, ServiceRules, Target, host_port_rules,
+};
 use crate::{
     DnsSettings, Encryption, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
     host_firewall, netns, overlay,
@@ -85,6 +90,8 @@ pub async fn start(
         node_ips: cfg.stacks.iter().map(|stack| stack.node_ip).collect(),
         mtu,
         dns: services.dns,
+        prober: Prober::new(cfg, caches.nodes.clone()),
+        endpoint: tokio::sync::Mutex::default(),
         shutdown,
     };
     network.start_repairs(&monitor);
@@ -106,6 +113,23 @@ fn host_port_change(lease: &Lease) -> Change {
     (Owner::Pod(lease.uid.clone()), rules)
 }
 
+/// Returns the rules of the Service that leads to the probe endpoint. Real Services take precedence.
+fn probe_change(service: SocketAddr, endpoint: SocketAddr) -> Change {
+    let frontend = Frontend { address: service.ip(), protocol: Protocol::Tcp, port: service.port() };
+    let backend = Backend {
+        endpoints: vec![endpoint],
+        affinity_seconds: None,
+        masquerade: Masquerade::Never,
+        sources: Vec::new(),
+    };
+    let rules = ServiceRules {
+        inside: [(frontend, Target::Balance(backend))].into(),
+        local_endpoints: [endpoint.ip()].into(),
+        ..ServiceRules::default()
+    };
+    (Owner::Pod(pods::PROBE_UID.to_owned()), Some(rules))
+}
+
 /// Applies changes on a blocking thread, because the kernel may take milliseconds.
 async fn apply_rules(proxy: &Arc<Proxy>, changes: Vec<Change>) -> Result<(), NetworkError> {
     let proxy = proxy.clone();
@@ -125,6 +149,9 @@ struct BuiltInNetwork {
     node_ips: Vec<IpAddr>,
     mtu: u32,
     dns: DnsSettings,
+    prober: Prober,
+    /// Locked while it is opened.
+    endpoint: tokio::sync::Mutex<Option<Arc<Endpoint>>>,
     shutdown: CancellationToken,
 }
 
@@ -139,6 +166,22 @@ impl BuiltInNetwork {
 
     fn link_config(&self, lease: &Lease) -> PodLinkConfig {
         PodLinkConfig { lease: lease.clone(), node_ips: self.node_ips.clone(), mtu: self.mtu }
+    }
+
+    /// Returns the probe endpoint in the current pod CIDR.
+    async fn endpoint(&self) -> Result<Arc<Endpoint>, NetworkError> {
+        let lease = probe::lease(self.pod_cidrs().await?[0]);
+        let mut current = self.endpoint.lock().await;
+        if let Some(endpoint) = current.clone().filter(|endpoint| endpoint.address.ip() == lease.address) {
+            return Ok(endpoint);
+        }
+        let opened = Endpoint::open(&self.kernel, &self.attached, self.link_config(&lease)).await;
+        let endpoint = Arc::new(opened.map_err(NetworkError::Node)?);
+        if let Some(service) = self.prober.service {
+            apply_rules(&self.proxy, vec![probe_change(service, endpoint.address)]).await?;
+        }
+        *current = Some(endpoint.clone());
+        Ok(endpoint)
     }
 
     async fn pod_cidrs(&self) -> Result<Vec<IpNet>, NetworkError> {
@@ -203,6 +246,20 @@ impl PodNetwork for BuiltInNetwork {
             self.detach(uid).await?;
         }
         Ok(())
+    }
+
+    async fn probe(&self) -> Vec<Trial> {
+        let endpoint = match self.endpoint().await {
+            Ok(endpoint) => endpoint,
+            Err(error) => {
+                let remedy = "Run `modprobe veth`, and check `sysctl user.max_net_namespaces`";
+                return vec![Trial::failed("pod link", format!("cannot connect a pod: {error}"), remedy)];
+            }
+        };
+        while let problem @ Err(_) = self.ready() {
+            self.ready_changed(&problem).await;
+        }
+        self.prober.run(&endpoint).await.unwrap_or_else(|error| skip_network(&error.to_string()))
     }
 
     fn dns(&self) -> DnsSettings {

@@ -29,6 +29,7 @@
 //! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
 //! - `trace/` follows one connection through the rules of both, for `trireme why`
 //! - `announce/` ARP for the addresses of LoadBalancer Services; `bgp/` routes to them (`bgp_config.rs`)
+//! - `probe/` tries DNS, a Service and other nodes as a pod would
 //! - `health/` health checks for external load balancers
 //! - `drift/` notices changes that other programs make in the kernel
 //! - `kernel.rs` links, addresses, routes; `sysctl.rs` sysctls; `netns.rs` work in other network namespaces
@@ -71,6 +72,7 @@ mod pod_network;
 mod pods;
 mod policy;
 mod ports;
+mod probe;
 mod proxy;
 mod ranges;
 pub mod requirements;
@@ -100,5 +102,5 @@ pub use node::{cleanup, start};
 pub use pod_network::{
     DnsCommand, DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
 };
-pub use ports::{HEALTHZ_PORT, HostPort, Protocol};
+pub use ports::{HEALTHZ_PORT, HostPort, PROBE_PORT, Protocol};
 pub use proxy::SyncError;

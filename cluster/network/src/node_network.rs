@@ -22,6 +22,9 @@ pub struct NodeNetwork {
     /// Port of the service proxy's health checks. Agents of release 0.3 do not publish it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthz_port: Option<u16>,
+    /// Port of the probe endpoint at the last address of the pod CIDR, if the node has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_port: Option<u16>,
 }
 
 /// Part of the network that the agent leaves to another program.

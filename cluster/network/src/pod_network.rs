@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
+use rules::trials::{Trial, skip_network};
 
 use crate::bgp_config::BgpConfig;
 use crate::cni_config::{CniConfig, CniError};
@@ -160,6 +161,12 @@ pub trait PodNetwork: Send + Sync {
 
     /// Detaches every pod that is not in `live_uids`; called after a restart of the agent.
     async fn retain(&self, live_uids: &HashSet<String>) -> Result<(), NetworkError>;
+
+    /// Tries the cluster DNS, a Service and other nodes as a pod would, after the network has become ready. From the first
+    /// call on, the node also responds to the trials of other nodes.
+    async fn probe(&self) -> Vec<Trial> {
+        skip_network("another program connects the pods")
+    }
 
     /// Returns the DNS configuration of pods.
     fn dns(&self) -> DnsSettings;

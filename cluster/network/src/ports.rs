@@ -6,6 +6,8 @@ use std::net::IpAddr;
 pub const DNS_PORT: u16 = 53;
 /// Default port at which load balancers check the service proxy of a node.
 pub const HEALTHZ_PORT: u16 = 10256;
+/// Port of the probe endpoint, inside of the pod network.
+pub const PROBE_PORT: u16 = 9;
 
 /// The transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]

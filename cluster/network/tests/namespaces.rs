@@ -11,6 +11,7 @@ mod ipv6;
 mod lab;
 mod load_balancers;
 mod policies;
+mod probe;
 mod repairs;
 
 test_support::sandbox!("" => "create network namespaces");

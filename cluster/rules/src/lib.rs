@@ -9,6 +9,7 @@
 //! - `eviction/` disruption budgets, and replacement before eviction
 //! - `rolls.rs` annotations of rolls for changes of configuration
 //! - `nodes.rs` which nodes run an agent, its address and its intervals
+//! - `trials.rs` results of the trials of a node, and their conditions
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
 //! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
 
@@ -20,4 +21,5 @@ pub mod nodes;
 pub mod placement;
 pub mod resource_claims;
 pub mod rolls;
+pub mod trials;
 pub mod volumes;

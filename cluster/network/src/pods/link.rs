@@ -25,6 +25,8 @@ use crate::sysctl::Sysctls;
 const NODE_MAC: [u8; 6] = [0x02, 0x74, 0x72, 0x69, 0x72, 0x65];
 /// Name of the interface in a pod.
 const POD_INTERFACE: &str = "eth0";
+/// Stands for the uid of the probe endpoint. It is not a valid uid of a pod.
+pub const PROBE_UID: &str = "trireme.probe";
 
 /// Configuration of a pod's link.
 #[derive(Clone, Debug)]
@@ -38,7 +40,11 @@ pub struct PodLinkConfig {
 impl PodLinkConfig {
     /// Returns the name of the node's end, which is unique because it is derived from the pod's address.
     pub fn node_interface(&self) -> String {
-        interface_name(self.lease.address)
+        match self.lease.uid.as_str() {
+            // Rules treat it as the link of a pod, but `all_links` does not count it.
+            PROBE_UID => format!("{NODE_LINK_PREFIX}probe"),
+            _ => interface_name(self.lease.address),
+        }
     }
 
     /// Describes how the node's end differs from this configuration.

@@ -8,5 +8,5 @@ mod link;
 mod repair;
 
 pub use lease::{Lease, Leases, check_uid};
-pub use link::{PodLinkConfig, all_links, attach, detach, is_attached, remove_all};
+pub use link::{PROBE_UID, PodLinkConfig, all_links, attach, detach, is_attached, remove_all};
 pub use repair::{AttachedPods, NamespaceRef};

@@ -23,8 +23,8 @@ mod state;
 mod sync;
 
 pub use ruleset::{RulesetConfig, TABLE};
+pub use service::{Backend, Masquerade, PROXY_NAME_LABEL, Target};
 pub use service::{Frontend, NodeContext, Reserved, ServiceRules, host_port_rules, service_rules};
-pub use service::{Masquerade, PROXY_NAME_LABEL, Target};
 pub use state::Owner;
 pub use sync::{Change, Proxy, ProxyStatus, SyncError, remove_table, try_table};
 

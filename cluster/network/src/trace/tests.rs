@@ -16,6 +16,7 @@ fn node(number: u8) -> Value {
         dns: [10, 96, 0, 10].into(),
         add_ons: Vec::new(),
         healthz_port: None,
+        probe_port: None,
     };
     let (key, value) = network.annotation();
     json!({"kind": "Node", "metadata": {"name": format!("n{number}"), "annotations": {key: value}},

@@ -1,0 +1,93 @@
+//! The network namespace of the trials, with a listener that closes each connection at once.
+
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+use super::packets;
+use crate::family::Address;
+use crate::identity::PodAttributes;
+use crate::kernel::{Kernel, KernelError};
+use crate::netns;
+use crate::pods::{self, AttachedPods, Lease, NamespaceRef, PROBE_UID, PodLinkConfig};
+use crate::ports::PROBE_PORT;
+
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+
+/// Returns the address of the endpoint in a pod CIDR, as a lease that is never stored.
+pub fn lease(pod_cidr: IpNet) -> Lease {
+    Lease {
+        uid: PROBE_UID.to_owned(),
+        namespace: String::new(),
+        name: String::new(),
+        address: pod_cidr.broadcast(),
+        second_address: None,
+        ports: Vec::new(),
+        attributes: PodAttributes::default(),
+    }
+}
+
+/// When it is dropped, the kernel removes the namespace with its link.
+pub struct Endpoint {
+    pub address: SocketAddr,
+    namespace: File,
+    listener: JoinHandle<()>,
+}
+
+impl Endpoint {
+    /// Creates the namespace, and replaces the link of an earlier one. The link is repaired like that of a pod.
+    pub async fn open(
+        kernel: &Kernel,
+        attached: &AttachedPods,
+        link: PodLinkConfig,
+    ) -> Result<Endpoint, KernelError> {
+        let address = SocketAddr::new(link.lease.address, PROBE_PORT);
+        let (namespace, listener) = netns::run_in_new(move || async move {
+            let listener = std::net::TcpListener::bind((address.ip().family().unspecified(), PROBE_PORT))?;
+            listener.set_nonblocking(true)?;
+            io::Result::Ok((netns::open(Path::new("/proc/thread-self/ns/net"))?, listener))
+        })
+        .await??;
+        let listener = TcpListener::from_std(listener)?;
+        attached.remove(PROBE_UID).await;
+        pods::attach(kernel, &namespace, &link).await?;
+        let path = format!("/proc/self/fd/{}", namespace.as_raw_fd());
+        attached.insert(link, Some(NamespaceRef::new(Path::new(&path), &namespace)?));
+        Ok(Endpoint { address, namespace, listener: tokio::spawn(close_connections(listener)) })
+    }
+
+    /// Returns the index of the first destination that accepts a connection. The outer error is a failure to try.
+    pub async fn connect(&self, destinations: Vec<SocketAddr>) -> io::Result<io::Result<usize>> {
+        if destinations.is_empty() {
+            return Ok(Err(io::ErrorKind::NotFound.into()));
+        }
+        netns::run(&self.namespace, move || packets::connect_any(destinations)).await
+    }
+
+    /// Waits for a response of a name server. The outer error is a failure to try.
+    pub async fn query(&self, server: SocketAddr) -> io::Result<io::Result<()>> {
+        netns::run(&self.namespace, move || packets::query(server)).await
+    }
+}
+
+impl Drop for Endpoint {
+    fn drop(&mut self) {
+        self.listener.abort();
+    }
+}
+
+async fn close_connections(listener: TcpListener) {
+    loop {
+        if let Err(error) = listener.accept().await {
+            tracing::debug!(%error, "probe endpoint: cannot accept a connection");
+            tokio::time::sleep(ACCEPT_RETRY).await;
+        }
+    }
+}

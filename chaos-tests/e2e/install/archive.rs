@@ -106,11 +106,16 @@ fn add_and_remove_a_node(workstation: &Machine) {
     machine
         .refuses("release/install.sh agent --join https://192.0.2.11:7443 --token-file token", "cannot join");
     machine.assert_no_trace(&before);
-    machine.sh("release/trireme check");
+    let report = machine.sh("release/trireme check");
+    assert!(
+        report.contains("signal each other") && report.contains("not tried: needs a running"),
+        "{report}"
+    );
     let install = "release/install.sh agent --join https://192.0.2.11:6443 --token-file token";
     machine.sh(&format!("{install} && {install}"));
     machine.refuses(&install.replace(".11", ".12"), "exists with other settings");
     workload::wait_for_nodes(workstation, 4);
+    machine.until("trireme check | grep '^ok *pod DNS'");
     let image = machine.until("trireme image import *.oci.tar");
     assert!(image.contains("localhost/trireme:"), "{image}");
     workstation.sh(r#"kubectl run one --image=trireme/hello --overrides='{"apiVersion": "v1", "spec": {"nodeName": "m4"}}'"#);

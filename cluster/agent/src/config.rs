@@ -17,6 +17,7 @@ use crate::images::{ImageSettings, ImagesError};
 use crate::node::{CloudProvider, HeartbeatError, Reserved, ShutdownGrace, Systemd};
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
+use crate::trial::TrialConfig;
 use crate::volumes::iscsi::IscsiHost;
 
 /// Configuration of the node agent.
@@ -70,6 +71,8 @@ pub struct AgentConfig {
     pub cdi_dirs: Vec<PathBuf>,
     /// Problems of the machine, as reasons and messages of the Node's events.
     pub warnings: Vec<(&'static str, String)>,
+    /// `None` disables the trials of containers and of the pod network.
+    pub trials: Option<TrialConfig>,
     /// Directory of static pod manifests.
     pub static_pod_dir: Option<PathBuf>,
     /// Keeps copies on disk with which pods start after a reboot while no server answers.

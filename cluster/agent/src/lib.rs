@@ -6,7 +6,7 @@
 //! Invariants
 //! - Each pod uid has one worker; only it changes the pod's sandbox, containers and directory. A pure function,
 //!   `pod::state_machine::step`, decides its next actions.
-//! - Only cgroups and stalls are polled: container exits, watches, probes and the state machine's timers wake a worker.
+//! - Only cgroups, trials and stalls are polled: container exits, watches, probes and the state machine's timers wake a worker.
 //! - No container starts without its volumes: their mounts are checked before each start.
 //! - Containers outlive the agent: after a restart it adopts them and never restarts them for its own sake.
 //! - A pod's status is written only when it changed, and only the fields that the agent owns.
@@ -25,6 +25,7 @@
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
 //! | `node`, `admission` | the Node object, its heartbeats, graceful node shutdown; admission of new pods |
 //! | [`fencer`] | promises, deadlines and declarations of fenced pods |
+//! | `trial` | tries a container and the pod network, and decides their conditions |
 //! | `stall` | detects and reports a hung or broken disk, and a stuck pod manager or runtime |
 //! | `pressure`, `allocation`, `cgroups` | node-pressure eviction; resources for in-place resizes; cgroups of QoS classes |
 //! | `images`, `pod_cleanup`, `disk_usage` | images; removal of everything that a pod has on the node; disk usage |
@@ -89,6 +90,7 @@ mod stall;
 mod static_pods;
 mod status_writer;
 mod stop_pods;
+mod trial;
 mod volumes;
 
 #[cfg(test)]
@@ -120,5 +122,6 @@ pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
+pub use trial::{TrialConfig, try_container, try_network};
 pub use volumes::iscsi::IscsiHost;
 pub use volumes::{Layout, VOLUME_RETENTION};

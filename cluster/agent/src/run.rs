@@ -40,6 +40,7 @@ use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvide
 use crate::sources::Sources;
 use crate::stall::{StallMonitor, StallState};
 use crate::static_pods::{self, MirrorPods, StaticPods};
+use crate::trial::{TrialConfig, TrialMonitor, TrialReport};
 use crate::volumes::csi::Csi;
 use crate::volumes::iscsi::Iscsi;
 use crate::volumes::stats::VolumeStatsProvider;
@@ -91,6 +92,7 @@ struct Agent {
     node: watch::Sender<Option<Arc<Node>>>,
     pressures: watch::Sender<Pressures>,
     stall: StallState,
+    trials: watch::Sender<TrialReport>,
     /// The machine is shutting down: no new pod may start.
     shutting_down: watch::Sender<bool>,
     allocation: mpsc::UnboundedSender<AllocationRequest>,
@@ -163,6 +165,9 @@ impl Agent {
                 .map_err(|source| AgentError::File { path: cfg.data_dir.join(CHECKPOINT_FILE), source })?,
             pressures: watch::Sender::new(Pressures::default()),
             stall: StallState::default(),
+            trials: watch::Sender::new(
+                cfg.trials.as_ref().map(TrialConfig::first_report).unwrap_or_default(),
+            ),
             shutting_down: watch::Sender::new(false),
             cfg,
             client,
@@ -221,6 +226,7 @@ impl Agent {
             () = self.node_reporter(deleted_tx, fencer.clone()).run() => ended(shutdown, "node status"),
             error = self.heartbeat(is_deleted).run() => Err(error.into()),
             () = self.stall_monitor(&manager).run() => ended(shutdown, "stall monitor"),
+            () = self.trial_monitor().run() => ended(shutdown, "trials"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
             () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
@@ -249,6 +255,17 @@ impl Agent {
             workers: self.workers.clone(),
             pod_manager: manager.progress.clone(),
             state: self.stall.clone(),
+        }
+    }
+
+    fn trial_monitor(&self) -> TrialMonitor {
+        TrialMonitor {
+            config: self.cfg.trials.clone(),
+            data_dir: self.cfg.data_dir.clone(),
+            epoch: format!("{} {}", self.cfg.release, self.runtime.version().boot_id),
+            network: self.network.clone(),
+            node: self.node.subscribe(),
+            report: self.trials.clone(),
         }
     }
 
@@ -329,6 +346,7 @@ impl Agent {
             pressures: self.pressures.subscribe(),
             shutting_down: self.shutting_down.subscribe(),
             stall: self.stall.node.subscribe(),
+            trials: self.trials.subscribe(),
             volumes_in_use: self.csi.in_use.clone(),
             devices: self.devices.resources(),
         };

@@ -2,12 +2,15 @@
 
 use std::fmt;
 
+use rules::trials::{Outcome, Trial};
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
     Ok,
+    /// The check cannot run here, or not yet.
+    Skipped,
     /// The cluster may work, or works with less protection.
     Warning,
     Error,
@@ -41,10 +44,23 @@ impl Finding {
     }
 }
 
+impl From<Trial> for Finding {
+    fn from(trial: Trial) -> Finding {
+        let status = match trial.outcome {
+            Outcome::Passed => Status::Ok,
+            Outcome::Skipped => Status::Skipped,
+            Outcome::Limited => Status::Warning,
+            Outcome::Failed => Status::Error,
+        };
+        Finding { check: trial.name, status, message: trial.message, remedy: trial.remedy }
+    }
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let status = match self.status {
             Status::Ok => "ok",
+            Status::Skipped => "skipped",
             Status::Warning => "warning",
             Status::Error => "ERROR",
         };

@@ -3,6 +3,7 @@
 //! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, the cluster to join
 //! - `finding`: the result of one check; `ingress`: the subcommand for Ingresses; `firewall`: firewalls and their commands
 //! - `selinux`: the container policy
+//! - `trials`: a real container, and the pod network
 
 mod connectivity;
 mod finding;
@@ -10,6 +11,7 @@ mod firewall;
 mod ingress;
 mod machine;
 mod selinux;
+mod trials;
 
 use anyhow::{Result, bail};
 
@@ -65,6 +67,7 @@ pub fn run(options: &Options) -> Result<()> {
                 let mut findings = vec![Finding::ok("configuration", source)];
                 findings.extend(runtime.block_on(machine::check(&installation)));
                 findings.extend(runtime.block_on(connectivity::check(&installation)));
+                findings.extend(installation.agent.iter().flat_map(|agent| trials::check(agent, &runtime)));
                 findings
             }
         },

@@ -142,6 +142,7 @@ async fn run_node(settings: Settings, log: &LogOptions, stop: CancellationToken)
     let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);
+    config.trials = Some(trial_config(&settings, is_new)?);
     config.warnings.extend(warning.map(|message| ("KubeletDirectoryNotLinked", message)));
     for stack in settings.stacks.iter().filter(|stack| network::placeholder::is_placeholder(stack.node_ip)) {
         let message = format!(
@@ -231,6 +232,28 @@ async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {
     Ok(runtime::Runtime::open(config).await?)
 }
 
+/// Returns the settings of the temporary runtime in which a container is tried.
+pub fn trial_runtime(
+    settings: &Settings,
+    root: PathBuf,
+    cgroup_parent: String,
+) -> std::io::Result<runtime::RuntimeConfig> {
+    Ok(runtime::RuntimeConfig {
+        root,
+        shim_exe: std::env::current_exe()?,
+        cgroup_parent,
+        enforcement: settings.machine.enforcement(),
+        ..Default::default()
+    })
+}
+
+/// The directory and the cgroup are below those of the node, so that a reset also removes an interrupted trial.
+fn trial_config(settings: &Settings, is_first_start: bool) -> Result<agent::TrialConfig> {
+    let root = runtime_root(&settings.data_dir).join("trial");
+    let runtime = trial_runtime(settings, root, format!("{}/trial", settings.cgroup_parent));
+    Ok(agent::TrialConfig { runtime: runtime.context("find the path of this program")?, is_first_start })
+}
+
 fn network_config(
     settings: &Settings,
     registry: &prometheus::Registry,
@@ -288,6 +311,7 @@ fn published_network(settings: &Settings) -> Result<network::trace::NodeNetwork>
         dns: settings.add_ons.cluster_dns.unwrap_or(built_in_dns),
         add_ons: add_ons.into_iter().flatten().collect(),
         healthz_port: settings.healthz_address.map(|address| address.port()),
+        probe_port: (!settings.add_ons.uses_cni).then_some(network::PROBE_PORT),
     })
 }
 
@@ -328,6 +352,7 @@ fn agent_config(
         systemd: agent::Systemd::default(),
         iscsi: agent::IscsiHost::default(),
         warnings: Vec::new(),
+        trials: None,
         static_pod_dir: None,
         start_pods_offline: settings.start_pods_offline,
         neighbours,

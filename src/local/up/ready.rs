@@ -34,9 +34,10 @@ pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
             Err(_) => {
                 let missing: Vec<&String> = nodes.difference(&ready).collect();
                 bail!(
-                    "nodes not ready after {} s: {missing:?}. See {}",
+                    "nodes not ready after {} s: {missing:?}. Last lines of {}:\n{}",
                     READY_TIMEOUT.as_secs(),
-                    files.log(missing[0]).display()
+                    files.log(missing[0]).display(),
+                    tail(&files.log(missing[0]))
                 )
             }
         }

@@ -66,14 +66,14 @@ impl NodeReporter {
     /// Registers the node. Writes its status when it has changed, when another client has changed it, and at least
     /// every `status_refresh`. Like a kubelet, it does not register a deleted Node again. Never returns.
     pub async fn run(self) {
-        let name = &self.object.name;
         let api: Api<Node> = Api::all(self.client.clone());
         let mut node = self.start(&api).await;
-        let own = Cache::builder(api.clone()).fields(&format!("metadata.name={name}")).start();
+        let own = Cache::builder(api.clone()).fields(&format!("metadata.name={}", self.object.name)).start();
         let mut changes = own.changes();
         let mut pressures = self.object.pressures.clone();
         let mut shutting_down = self.object.shutting_down.clone();
         let mut stall = self.object.stall.clone();
+        let mut trials = self.object.trials.clone();
         let mut devices = self.object.devices.clone();
         let mut in_use = self.object.volumes_in_use.subscribe();
         // Last written status, its time and the resulting revision.
@@ -119,6 +119,7 @@ impl NodeReporter {
                 Ok(()) = in_use.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = stall.changed() => {}
+                Ok(()) = trials.changed() => {}
                 Ok(()) = shutting_down.changed() => {}
                 () = self.object.network.ready_changed(&network) => {}
             }
@@ -154,6 +155,9 @@ impl NodeReporter {
     fn record_events(&self, stored: &NodeStatus, before: &NodeStatus, now: &NodeStatus) {
         if let Some(message) = status::reboot_message(&self.object.name, stored, now) {
             self.events.node(true, "Rebooted", message);
+        }
+        for (is_warning, reason, message) in crate::trial::problem_events(stored, now) {
+            self.events.node(is_warning, &reason, message);
         }
         for (reason, message) in status::condition_events(&self.object.name, before, now) {
             self.events.node(false, reason, message);

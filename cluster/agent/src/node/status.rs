@@ -22,6 +22,7 @@ use super::resources::NodeResources;
 use crate::devices;
 use crate::pressure::Pressures;
 use crate::stall::Stall;
+use crate::trial::TrialReport;
 use crate::volumes::VolumesInUse;
 
 /// Limits for images in the status, and for names of each; more would make the object large.
@@ -55,6 +56,7 @@ pub struct NodeObject {
     pub pressures: watch::Receiver<Pressures>,
     pub shutting_down: watch::Receiver<bool>,
     pub stall: watch::Receiver<Option<Stall>>,
+    pub trials: watch::Receiver<TrialReport>,
     pub volumes_in_use: Arc<VolumesInUse>,
     /// Resources of device plugins.
     pub devices: watch::Receiver<devices::Resources>,
@@ -111,6 +113,7 @@ impl NodeObject {
             shutting_down: *self.shutting_down.borrow(),
             pressures: *self.pressures.borrow(),
             stall: self.stall.borrow().clone(),
+            trials: self.trials.borrow().clone(),
         };
         let mut capacity = quantities(&self.resources.capacity);
         let mut allocatable = allocatable(&self.resources, known);
@@ -219,6 +222,7 @@ struct Health {
     shutting_down: bool,
     pressures: Pressures,
     stall: Option<Stall>,
+    trials: TrialReport,
 }
 
 fn conditions(health: &Health, known: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {
@@ -252,7 +256,7 @@ fn conditions(health: &Health, known: &NodeStatus, now: Timestamp) -> Vec<NodeCo
                 ("KubeletHasSufficientPID", "kubelet has sufficient PID available"),
             ),
         ),
-        ("Ready", ready(health)),
+        ("Ready", ready(health, known)),
     ];
     let build = |(kind, (status, reason, message)): (&str, (&str, &str, String))| {
         let before = known.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == status);
@@ -265,13 +269,15 @@ fn conditions(health: &Health, known: &NodeStatus, now: Timestamp) -> Vec<NodeCo
             last_transition_time: before.and_then(|c| c.last_transition_time.clone()).or(Some(Time(now))),
         }
     };
-    list.into_iter().map(build).collect()
+    health.trials.conditions(known).into_iter().chain(list).map(build).collect()
 }
 
-fn ready(health: &Health) -> (&'static str, &'static str, String) {
+fn ready(health: &Health, known: &NodeStatus) -> (&'static str, &'static str, String) {
     let mut problems = Vec::new();
     if let Err(why) = &health.network {
         problems.push(format!("container runtime network not ready: NetworkReady=false {why}"));
+    } else {
+        problems.extend(health.trials.obstacle(known));
     }
     if health.shutting_down {
         problems.push("node is shutting down".to_owned());
@@ -360,8 +366,13 @@ mod tests {
 
     #[test]
     fn conditions_are_those_of_the_kubelet() {
-        let good =
-            Health { network: Ok(()), shutting_down: false, pressures: Pressures::default(), stall: None };
+        let good = Health {
+            network: Ok(()),
+            shutting_down: false,
+            pressures: Pressures::default(),
+            stall: None,
+            trials: TrialReport::default(),
+        };
         let first = status(&good, &NodeStatus::default(), 10);
         let reasons: Vec<&str> =
             condition_events("n1", &NodeStatus::default(), &first).into_iter().map(|(r, _)| r).collect();
@@ -372,6 +383,7 @@ mod tests {
             network: Err("no address".to_owned()),
             shutting_down: true,
             stall: None,
+            trials: TrialReport::default(),
             pressures: Pressures { disk: true, ..Pressures::default() },
         };
         let second = status(&bad, &first, 20);
@@ -381,10 +393,10 @@ mod tests {
             (c.status.clone(), c.reason.clone().unwrap(), since)
         };
         let expected = |status: &str, reason: &str, since| (status.to_owned(), reason.to_owned(), since);
-        assert_eq!(line(0), expected("False", "KubeletHasSufficientMemory", 10));
-        assert_eq!(line(1), expected("True", "KubeletHasDiskPressure", 20));
-        assert_eq!(line(3), expected("False", "KubeletNotReady", 20));
-        let message = second.conditions.as_ref().unwrap()[3].message.clone().unwrap();
+        assert_eq!(line(2), expected("False", "KubeletHasSufficientMemory", 10));
+        assert_eq!(line(3), expected("True", "KubeletHasDiskPressure", 20));
+        assert_eq!(line(5), expected("False", "KubeletNotReady", 20));
+        let message = second.conditions.as_ref().unwrap()[5].message.clone().unwrap();
         assert_eq!(
             message,
             "[container runtime network not ready: NetworkReady=false no address, node is shutting down]"
@@ -400,11 +412,16 @@ mod tests {
 
     #[test]
     fn a_stall_is_reported_in_ready_and_undone() {
-        let health =
-            |stall| Health { network: Ok(()), shutting_down: false, pressures: Pressures::default(), stall };
+        let health = |stall| Health {
+            network: Ok(()),
+            shutting_down: false,
+            pressures: Pressures::default(),
+            stall,
+            trials: TrialReport::default(),
+        };
         for (is_ready, expected) in [(true, "True"), (false, "False")] {
             let stalled = health(Some(Stall { cause: "disk".to_owned(), is_ready }));
-            assert_eq!(ready(&stalled), (expected, STALLED, "disk".to_owned()));
+            assert_eq!(ready(&stalled, &NodeStatus::default()), (expected, STALLED, "disk".to_owned()));
             let known = status(&stalled, &NodeStatus::default(), 10);
             assert!(contradicts(&known, &status(&health(None), &known, 20)));
         }

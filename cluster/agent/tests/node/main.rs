@@ -16,6 +16,7 @@ mod serving;
 mod shutdown;
 mod support;
 mod survival;
+mod trials;
 mod volumes;
 
 test_support::sandbox!("" => "run pods");

@@ -112,6 +112,17 @@ impl Node {
         disk_mib: Option<u32>,
         tune: impl Fn(&mut AgentConfig) + Send + Sync + 'static,
     ) -> Node {
+        let node = Node::launch(name, disk_mib, tune).await;
+        node.api.wait("/api/v1/nodes/n1", |n| n.is_some_and(|n| is_true(n, "Ready"))).await;
+        node
+    }
+
+    /// Like [`Node::start_tuned`], but does not wait until the node is ready.
+    pub async fn launch(
+        name: &str,
+        disk_mib: Option<u32>,
+        tune: impl Fn(&mut AgentConfig) + Send + Sync + 'static,
+    ) -> Node {
         let temporary = tempfile::tempdir().expect("tempdir");
         if let Some(mib) = disk_mib {
             let size = std::ffi::CString::new(format!("size={mib}m")).expect("text");
@@ -139,7 +150,6 @@ impl Node {
         node.open().await;
         node.import("busybox", 0).await;
         node.begin();
-        node.api.wait("/api/v1/nodes/n1", |n| n.is_some_and(|n| is_true(n, "Ready"))).await;
         node
     }
 
@@ -169,6 +179,7 @@ impl Node {
         let mut cfg = AgentConfig {
             annotations: Default::default(),
             warnings: Vec::new(),
+            trials: None,
             release: env!("CARGO_PKG_VERSION").into(),
             node_name: "n1".into(),
             node_ip: IpAddr::from([127, 0, 0, 1]),

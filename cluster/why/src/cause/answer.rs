@@ -31,6 +31,14 @@ impl Answer {
         Answer { state: format!("{}. {note}", self.state.trim_end().trim_end_matches('.')), ..self }
     }
 
+    /// Adds a second cause with its help. It replaces an answer that has no cause.
+    pub fn and(self, other: Answer) -> Answer {
+        let Some(own) = &self.help else { return other };
+        let help = Some(format!("{own}; also: {}", other.help.unwrap_or_default()));
+        let object = other.chain.last().map_or("", String::as_str);
+        Answer { help, ..self.with_note(&format!("Also, {object} {}", other.state)) }
+    }
+
     /// Returns this as the answer for an object that depends on the first one of the chain.
     pub fn via(mut self, object: &Object) -> Answer {
         self.chain.insert(0, object.to_string());

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use kube::api::ListParams;
 use rules::fencing_conditions::{FENCED, REQUESTED};
+use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR};
 
 use super::answer::Answer;
 use super::failover;
@@ -30,7 +31,7 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
         }
     }
     if node["spec"]["unschedulable"] != true {
-        return schedulable(objects, node);
+        return failed_trial(node, true).map_or_else(|| schedulable(objects, node), Ok);
     }
     let on_node = ListParams::default().fields(&format!("spec.nodeName={}", node.name()));
     let pods = objects.list(POD, "", &on_node)?;
@@ -53,6 +54,9 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
             )
             .via(node));
         }
+    }
+    if let Some(answer) = failed_trial(node, true) {
+        return Ok(answer);
     }
     Ok(Answer::held_up(
         node,
@@ -99,12 +103,32 @@ pub fn without_agent(node: &Object) -> Option<Answer> {
     Some(Answer::held_up(node, cause.to_owned(), "On its machine: systemctl status trireme-agent"))
 }
 
+/// Returns the answer for a node on which a trial fails.
+pub fn failed_trial(node: &Object, uses_pod_network: bool) -> Option<Answer> {
+    let reported = text(&node.condition("Ready", "True")?["lastHeartbeatTime"]);
+    let mut kinds = uses_pod_network.then_some(POD_NETWORK_PROBLEM).into_iter().chain([MACHINE_PROBLEM]);
+    kinds.find_map(|kind| {
+        // After a rollback, the agent of an earlier release leaves the condition as it was.
+        let problem =
+            node.condition(kind, "True").filter(|own| text(&own["lastHeartbeatTime"]) >= reported)?;
+        Some(with_remedy(node, &format!("has {kind}"), text(&problem["message"])))
+    })
+}
+
+fn with_remedy(node: &Object, state: &str, message: &str) -> Answer {
+    let (cause, remedy) = message.split_once(REMEDY_SEPARATOR).unwrap_or((message, "trireme check"));
+    Answer::held_up(node, format!("{state}: {cause}"), format!("On the machine of {}: {remedy}", node.name()))
+}
+
 /// Returns the answer for a node that is not ready.
 pub fn not_ready(node: &Object) -> Option<Answer> {
     if node.condition("Ready", "True").is_some() {
         return None;
     }
     let cause = match node.condition("Ready", "False") {
+        Some(condition) if text(&condition["message"]).contains(REMEDY_SEPARATOR) => {
+            return Some(with_remedy(node, "is not ready", text(&condition["message"])));
+        }
         Some(condition) => format!("is not ready: {}", text(&condition["message"])),
         None => "its agent does not report to the servers".to_owned(),
     };

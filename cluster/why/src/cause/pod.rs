@@ -25,11 +25,27 @@ pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
         ));
     }
     let Some(node) = pod["spec"]["nodeName"].as_str() else { return unscheduled(objects, pod) };
-    if !pod.has_ended()
-        && let Some(answer) = unavailable_node(objects, pod, node)?
-    {
+    if pod.has_ended() {
+        return on_node(objects, pod, node);
+    }
+    let found = objects.get(NODE, "", node)?;
+    let problem = match &found {
+        Lookup::Found(found) if !pod.is_deleting() => {
+            node::failed_trial(found, pod["spec"]["hostNetwork"] != true)
+        }
+        _ => None,
+    };
+    if let Some(answer) = unavailable_node(objects, pod, node, found)? {
         return Ok(answer);
     }
+    let own = on_node(objects, pod, node)?;
+    Ok(match problem {
+        Some(problem) => own.and(problem.via(pod)),
+        None => own,
+    })
+}
+
+fn on_node(objects: &Objects, pod: &Object, node: &str) -> Result<Answer> {
     if pod.is_deleting() {
         let cause =
             format!("its containers may take until {} to stop", text(&pod["metadata"]["deletionTimestamp"]));
@@ -61,8 +77,8 @@ pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
     })
 }
 
-fn unavailable_node(objects: &Objects, pod: &Object, name: &str) -> Result<Option<Answer>> {
-    Ok(match objects.get(NODE, "", name)? {
+fn unavailable_node(objects: &Objects, pod: &Object, name: &str, found: Lookup) -> Result<Option<Answer>> {
+    Ok(match found {
         Lookup::Found(node) => {
             let needs_agent = pod.is_deleting() || pod.condition("Ready", "True").is_none();
             let stalled = node::stalled(&node).filter(|_| needs_agent).or_else(|| node::without_agent(&node));

@@ -138,3 +138,31 @@ fn an_unfenced_pod_on_an_unreachable_node_needs_an_administrator() {
     let found = answer("statefulset", "Unknown", &[], &[]);
     assert!(found.contains("trireme.io/fencing=true") && found.contains("out-of-service"), "{found}");
 }
+
+#[test]
+fn a_failed_trial_is_named_for_the_node_and_its_pods() {
+    let problem = "node/a: has PodNetworkProblem: no DNS\nOn the machine of a: open it";
+    for (kind, ready, is_on_host, reported, expected) in [
+        ("node", "True", false, FAILED_AT, problem),
+        ("pod", "True", false, FAILED_AT, problem),
+        ("pod", "False", false, FAILED_AT, "is starting on a. Also, node/a has PodNetworkProblem"),
+        ("pod", "True", true, FAILED_AT, "Nothing holds it up"),
+        ("pod", "True", false, "2026-03-04T07:00:00Z", "Nothing holds it up"),
+    ] {
+        let objects = json!({
+            "/api/v1/namespaces/shop/events": {"items": []},
+            "/api/v1/namespaces/shop/pods/a": {
+                "metadata": {"name": "a", "namespace": "shop"},
+                "spec": {"nodeName": "a", "hostNetwork": is_on_host, "containers": []},
+                "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]},
+            },
+            "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {"conditions": [
+                {"type": "PodNetworkProblem", "status": "True", "lastHeartbeatTime": FAILED_AT,
+                    "message": "no DNS. Remedy: open it"},
+                {"type": "Ready", "status": "True", "lastHeartbeatTime": reported},
+            ]}},
+        });
+        let found = describe(kind, objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}

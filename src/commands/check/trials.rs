@@ -34,5 +34,8 @@ fn container(settings: &Settings) -> io::Result<Vec<Trial>> {
     let root = runtime_root(&settings.data_dir);
     let parent = root.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
     let name = format!("trireme-check-{:08x}", rand::random::<u32>());
-    Ok(agent::try_container(&trial_runtime(settings, parent.join(&name), name)?))
+    Ok(agent::try_container(
+        &trial_runtime(settings, parent.join(&name), name)?,
+        !settings.machine.allows_missing_cgroups(),
+    ))
 }

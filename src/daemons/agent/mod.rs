@@ -251,7 +251,11 @@ pub fn trial_runtime(
 fn trial_config(settings: &Settings, is_first_start: bool) -> Result<agent::TrialConfig> {
     let root = runtime_root(&settings.data_dir).join("trial");
     let runtime = trial_runtime(settings, root, format!("{}/trial", settings.cgroup_parent));
-    Ok(agent::TrialConfig { runtime: runtime.context("find the path of this program")?, is_first_start })
+    Ok(agent::TrialConfig {
+        runtime: runtime.context("find the path of this program")?,
+        is_first_start,
+        needs_limits: !settings.machine.allows_missing_cgroups(),
+    })
 }
 
 fn network_config(

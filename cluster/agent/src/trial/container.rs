@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rules::trials::{Outcome, Trial};
+use runtime::requirements::CONTROLLERS_ADVICE;
 use runtime::{
     ContainerSpec, Counters, Mount, Propagation, Resources, Runtime, RuntimeConfig, SandboxSpec, Seccomp,
 };
@@ -12,6 +13,7 @@ use rustix::mount::MountFlags;
 
 const SANDBOX: &str = "trial";
 const CONTAINER: &str = "container";
+const LIMITS: &str = "limits";
 const MOUNTS: &str = "shared mounts";
 /// The shortest timeout of the runtime. A trial that fails after this time may have failed only because the machine is slow.
 const SLOW: Duration = Duration::from_secs(30);
@@ -23,12 +25,18 @@ const DISK_REMEDY: &str = "Set dataDir to a local disk (ext4, XFS, Btrfs) with f
 type Attempt<T> = Result<T, Box<dyn Error>>;
 
 /// Tries a container. Removes the directory and the cgroup of `config` before and afterwards. Blocking; must not be called
-/// within a tokio runtime.
-pub fn try_container(config: &RuntimeConfig) -> Vec<Trial> {
+/// within a tokio runtime. Without `needs_limits`, missing limits are no failure.
+pub fn try_container(config: &RuntimeConfig, needs_limits: bool) -> Vec<Trial> {
     let started = Instant::now();
     let mut trials = remove(config).and_then(|()| run(config)).unwrap_or_else(|error| {
         vec![Trial::failed(CONTAINER, format!("cannot run a container: {error}"), DISK_REMEDY)]
     });
+    for trial in trials
+        .iter_mut()
+        .filter(|trial| !needs_limits && trial.name == LIMITS && trial.outcome == Outcome::Failed)
+    {
+        trial.outcome = Outcome::Limited;
+    }
     let is_slow = started.elapsed() >= SLOW;
     if let Err(error) = remove(config) {
         trials.push(Trial::failed("removal", format!("cannot remove a container: {error}"), DISK_REMEDY));
@@ -118,13 +126,12 @@ fn judge_limits(found: &Counters, needs_quota: bool) -> Trial {
     ];
     let missing: Vec<&str> = limits.iter().filter(|(_, is_set)| !is_set).map(|(name, _)| *name).collect();
     if missing.is_empty() {
-        return Trial::passed("limits", "the kernel has the limits of a container");
+        return Trial::passed(LIMITS, "the kernel has the limits of a container");
     }
     Trial::failed(
-        "limits",
+        LIMITS,
         format!("containers have no limit of {}", missing.join(", ")),
-        "Remove `cgroup_disable=` from the kernel's command line; on a Raspberry Pi, add `cgroup_enable=memory`. Then \
-         reboot. On a kernel without CONFIG_CFS_BANDWIDTH, set `cpuCFSQuota: false`",
+        format!("{CONTROLLERS_ADVICE}. On a kernel without CONFIG_CFS_BANDWIDTH, set `cpuCFSQuota: false`"),
     )
 }
 

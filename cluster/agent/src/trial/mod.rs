@@ -37,6 +37,8 @@ const MACHINE_BACKOFF: Backoff = Backoff::jittered(CONFIRMATION_DELAY, Duration:
 pub struct TrialConfig {
     /// The temporary runtime. The state of the trials is in files beside its root.
     pub runtime: RuntimeConfig,
+    /// False: the user accepts containers without limits.
+    pub needs_limits: bool,
     /// No agent has run with this data directory.
     pub is_first_start: bool,
 }
@@ -69,7 +71,7 @@ impl TrialMonitor {
         let Some(config) = &self.config else { return std::future::pending().await };
         tokio::join!(
             self.remember_new_node(config.new_node_file()),
-            self.try_machine(&config.runtime),
+            self.try_machine(config),
             self.follow_network(),
             socket::serve(&self.data_dir, &*self.network),
         );
@@ -98,8 +100,8 @@ impl TrialMonitor {
     }
 
     /// Returns when a container has passed.
-    async fn try_machine(&self, config: &RuntimeConfig) {
-        let path = config.root.with_extension("passed");
+    async fn try_machine(&self, config: &TrialConfig) {
+        let path = config.runtime.root.with_extension("passed");
         let has_passed = tokio::fs::read_to_string(&path).await.is_ok_and(|epoch| epoch == self.epoch);
         let mut rounds = Rounds::default();
         if has_passed && runtime::requirements::missing_controllers().is_ok_and(|missing| missing.is_empty())
@@ -109,7 +111,7 @@ impl TrialMonitor {
         let mut backoff = MACHINE_BACKOFF;
         loop {
             let config = config.clone();
-            let trials = blocking::run_apart(move || try_container(&config))
+            let trials = blocking::run_apart(move || try_container(&config.runtime, config.needs_limits))
                 .await
                 .unwrap_or_else(|error| vec![Trial::skipped("container", &error.to_string())]);
             self.publish(&mut rounds, &trials, |report| &mut report.machine);

@@ -29,6 +29,7 @@ async fn a_failed_trial_holds_up_only_a_new_node() {
         };
         cfg.trials = Some(agent::TrialConfig {
             runtime,
+            needs_limits: true,
             is_first_start: is_first_start.swap(false, Ordering::SeqCst),
         });
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::Cache;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
-use runtime::{LogLimits, Runtime, RuntimeError};
+use runtime::{LogLimits, Mount, Propagation, Runtime, RuntimeError};
 
 use super::context::PodContext;
 use super::exit;
@@ -138,7 +138,7 @@ impl ContainerManager {
             .configure(state.uid(), &self.layout.pod(state.uid()), &c.spec, &mut spec)
             .await
             .map_err(create_error)?;
-        self.check_propagation(&spec.mounts).await.map_err(|e| create_error(e.to_string()))?;
+        self.check_propagation(state, i, &spec.mounts).await.map_err(|e| create_error(e.to_string()))?;
         spec.log_limits = self.log_limits;
         spec.target_container = debug_target(state, i).map_err(|failure| *failure)?;
         let termination_log = self.layout.termination_log(state.uid(), c.name(), attempt);
@@ -158,13 +158,23 @@ impl ContainerManager {
         self.metrics.operation("create_container", created).await.map_err(|e| create_error(e.to_string()))
     }
 
-    /// Checks the mounts that propagate on separate threads, because a hostPath may be on an unreachable server.
-    async fn check_propagation(&self, mounts: &[runtime::Mount]) -> std::io::Result<()> {
+    /// Refuses `Bidirectional` without effect, because other pods would write beneath the volumes that container `i`
+    /// mounts for them. `HostToContainer` gets a warning: the container sees all mounts that exist at its start.
+    async fn check_propagation(&self, state: &PodState, i: usize, mounts: &[Mount]) -> std::io::Result<()> {
         for mount in mounts {
-            if mount.propagation != runtime::Propagation::Private {
-                let layout = self.layout.clone();
-                let mount = mount.clone();
-                blocking::run_apart(move || layout.check_propagation(&mount)).await??;
+            if mount.propagation == Propagation::Private {
+                continue;
+            }
+            let layout = self.layout.clone();
+            let checked = mount.clone();
+            // A hostPath may be on an unreachable server.
+            match blocking::run_apart(move || layout.check_propagation(&checked)).await? {
+                Err(error) if mount.propagation == Propagation::HostToContainer => {
+                    let c = &state.containers[i];
+                    let message = format!("The container will not see later mounts: {error}");
+                    self.events.pod(&state.pod, Some(&c.spec), true, "FailedMountPropagation", message);
+                }
+                result => result?,
             }
         }
         Ok(())

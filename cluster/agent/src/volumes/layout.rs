@@ -72,7 +72,7 @@ impl Layout {
         path.starts_with(&self.data_dir) || path.starts_with(self.kubelet_dir())
     }
 
-    /// Refuses a mount whose propagation would have no effect. The agent's own directories pass: CSI drivers mount them
+    /// Fails for a mount whose propagation would have no effect. The agent's own directories pass: CSI drivers mount them
     /// for the sake of `pods` and `plugins`, which are shared. Blocking.
     pub fn check_propagation(&self, mount: &Mount) -> io::Result<()> {
         let (name, accepted): (&str, &[&str]) = match mount.propagation {

@@ -197,18 +197,24 @@ async fn propagation_needs_a_shared_mount_outside_of_the_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     rustix::mount::mount("tmpfs", dir.path(), "tmpfs", MountFlags::empty(), None).unwrap();
     rustix::mount::mount_change(dir.path(), MountPropagationFlags::PRIVATE).unwrap();
-    let pod = |path: &Path| {
+    let pod = |path: &Path, propagation: &str| {
         let mut container = shell("main", "sleep 1000");
+        container["securityContext"] = json!({"privileged": propagation == "Bidirectional"});
         container["volumeMounts"] =
-            json!([{"name": "v", "mountPath": "/v", "mountPropagation": "HostToContainer"}]);
+            json!([{"name": "v", "mountPath": "/v", "mountPropagation": propagation}]);
         json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": path}}]})
     };
-    let refused = node.bind("private", pod(dir.path()));
+    let refused = node.bind("private", pod(dir.path(), "Bidirectional"));
     node.api
         .wait(&refused, |p| p.is_some_and(|p| p["status"].to_string().contains("mount --make-rshared /")))
         .await;
-    node.ready(&node.bind("driver", pod(&node.dir.join("agent")))).await;
+    node.ready(&node.bind("exporter", pod(dir.path(), "HostToContainer"))).await;
+    let warns = |event: &Value| {
+        event["reason"] == "FailedMountPropagation" && event.to_string().contains("mount --make-rshared /")
+    };
+    eventually("the warning", || node.api.list("/api/v1/namespaces/ns/events").iter().any(warns)).await;
+    node.ready(&node.bind("driver", pod(&node.dir.join("agent"), "Bidirectional"))).await;
     rustix::mount::mount_change(dir.path(), MountPropagationFlags::SHARED).unwrap();
-    node.ready(&node.bind("shared", pod(dir.path()))).await;
+    node.ready(&node.bind("shared", pod(dir.path(), "Bidirectional"))).await;
     rustix::mount::unmount(dir.path(), UnmountFlags::DETACH).unwrap();
 }

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs Trireme from an unpacked release archive, and starts it with systemd or OpenRC. Can be repeated.
 #
-#   install.sh server [--with-agent] [--virtual-ip IP] [--join URL --token-file FILE] [--open-firewall]
+#   install.sh server [--with-agent] [--passive] [--virtual-ip IP] [--join URL --token-file FILE] [--open-firewall]
 #   install.sh agent --join URL --token-file FILE [--open-firewall]
 #   install.sh --uninstall [--yes] [--purge]
 #
@@ -70,6 +70,7 @@ read_options() {
     while [ $# -gt 0 ]; do
         case $role:$1 in
             server:--with-agent) config="${config}withAgent: true\n" && shift && continue ;;
+            server:--passive) config="${config}passive: true\n" && shift && continue ;;
             *:--open-firewall) open_firewall=yes && shift && continue ;;
             server:--virtual-ip) config="${config}virtualIp: \"${2-}\"\n" ;;
             *:--join) join="${join:+$join, }\"${2-}\"" ;;

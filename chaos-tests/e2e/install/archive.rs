@@ -105,6 +105,7 @@ fn add_and_remove_a_node(workstation: &Machine) {
     workstation.sh(&format!("ssh m1 {ADMIN} token create --role node >token; scp -r token release dist/*-$(dpkg --print-architecture).oci.tar m4:"));
     machine
         .refuses("release/install.sh agent --join https://192.0.2.11:7443 --token-file token", "cannot join");
+    machine.refuses("release/install.sh server --passive", "cannot run a cluster alone");
     machine.assert_no_trace(&before);
     let report = machine.sh("release/trireme check");
     assert!(

@@ -39,6 +39,7 @@ pub fn run() {
     restore(workstation, &machines);
     recover(workstation, &machines);
     change_address(workstation, &machines[1]);
+    become_passive(workstation, &machines[0], &machines[2]);
     println!("everything is removed");
     for (machine, before) in machines.iter().zip(&before) {
         machine.refuses("trireme reset", "nothing was changed");
@@ -210,6 +211,23 @@ fn recover(workstation: &Machine, machines: &[Machine]) {
     ));
     machines[1..].iter().for_each(|machine| join(workstation, machine));
     workload::wait_for_nodes(workstation, 3);
+}
+
+/// Makes a server passive, and active again.
+fn become_passive(workstation: &Machine, active: &Machine, machine: &Machine) {
+    println!("a server becomes passive");
+    // The virtual IP is in another subnet, which an active server refuses.
+    machine.sh("cp /etc/trireme/server.yaml other.yaml
+         sed -i '/^virtualIp/s/192.0.2/198.51.100/' /etc/trireme/server.yaml
+         echo 'passive: true' >>/etc/trireme/server.yaml");
+    let report = machine.sh("trireme check || true");
+    assert!(!report.contains("unused address of the servers' subnet"), "{report}");
+    machine.sh("systemctl restart trireme-server");
+    workstation.until(r#"kubectl get --raw /trireme/v1/servers | grep '"passive": *true'"#);
+    let endpoints = format!("kubectl get endpointslice kubernetes | grep {}", active.address);
+    workstation.until(&format!("{endpoints} | grep -v {}", machine.address));
+    machine.sh("cp other.yaml /etc/trireme/server.yaml && systemctl restart trireme-server");
+    workstation.until(&format!("{endpoints} | grep {}", machine.address));
 }
 
 /// Gives the machine another address, and its own one back.

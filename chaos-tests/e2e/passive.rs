@@ -1,5 +1,7 @@
 //! Two active servers and a passive one, on the loopback address. Dropping a server kills it with SIGKILL.
 
+use std::path::Path;
+
 use faults::Api;
 use faults::api::status_code;
 use serde_json::json;
@@ -22,7 +24,10 @@ pub fn run() {
         until("a token", || first.command(&["admin", "token", "create", "--role=server", "--reusable"]));
     let url = first.url();
     let second_process = second.start(&["--join", &url, "--token", token.trim()]);
-    let _passive_process = passive.start(&["--join", &url, "--token", token.trim(), "--passive"]);
+    let manifests = passive.dir.join("manifests");
+    write_manifest(&manifests, "ignored");
+    let manifests = format!("--manifests-dir={}", manifests.display());
+    let _passive_process = passive.start(&["--join", &url, "--token", token.trim(), "--passive", &manifests]);
     wait_for_state(&passive, "passive");
     assert_eq!(access(&passive).server, url);
     until("the passive server is registered", || {
@@ -55,6 +60,18 @@ pub fn run() {
     wait_for_state(&passive, "passive");
     let found = until("the account is read", || connect(&first).get(ACCOUNT));
     assert_eq!(found["metadata"]["uid"], account["metadata"]["uid"]);
+
+    write_manifest(&first.data_dir().join("manifests"), "applied");
+    let api = connect(&first);
+    until("an active server applies manifests", || api.get("/api/v1/namespaces/applied"));
+    let namespaces = until("the namespaces", || api.get("/api/v1/namespaces")).to_string();
+    assert!(!namespaces.contains("ignored"), "{namespaces}");
+}
+
+fn write_manifest(dir: &Path, namespace: &str) {
+    let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
+    std::fs::create_dir_all(dir).expect("a directory");
+    std::fs::write(dir.join(format!("{namespace}.json")), object.to_string()).expect("a file");
 }
 
 fn wait_for_state(host: &Host, state: &str) {

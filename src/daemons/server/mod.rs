@@ -325,9 +325,16 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
             let path = settings.data_dir.join(KUBECONFIG_FILE);
             let kubeconfig =
                 admin_kubeconfig::keep(path, settings.public_url(), (*pki).clone(), stop.clone());
-            tasks.extend([kubeconfig.boxed(), apply_manifests(serving, stop.clone()).boxed()]);
+            tasks.push(kubeconfig.boxed());
             if !settings.passive {
-                tasks.push(run_backups(serving, stop));
+                tasks.extend([apply_manifests(serving, stop.clone()).boxed(), run_backups(serving, stop)]);
+            } else if crate::daemons::manifests::files::list(&settings.manifests_dir)
+                .is_ok_and(|files| !files.is_empty())
+            {
+                tracing::warn!(
+                    dir = %settings.manifests_dir.display(),
+                    "a passive server applies no manifests: copy them to an active one"
+                );
             }
         }
         Some(standalone) => tasks.extend(standalone.simulated_nodes.map(|count| {

@@ -19,7 +19,7 @@ type Change = Box<dyn Fn(u64) -> u64>;
 
 /// Sets the limits. Those of the whole machine can be set only in its initial network namespace.
 pub fn apply() {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+    let cpus = base::system_file::read("/proc/stat").map_or(1, |stat| count_cpus(&stat));
     for (path, change) in changes(cpus) {
         match update(&path, change) {
             Err(error)
@@ -33,6 +33,11 @@ pub fn apply() {
             Ok(()) => {}
         }
     }
+}
+
+/// Counts the online CPUs in `/proc/stat`, which does not depend on the affinity of this process.
+fn count_cpus(stat: &str) -> u64 {
+    stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu ")).count() as u64
 }
 
 /// Returns the files of the limits with their changes, for a machine with this number of CPUs.
@@ -61,6 +66,11 @@ fn update(path: &str, change: impl FnOnce(u64) -> u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_sum_is_not_counted_as_a_cpu() {
+        assert_eq!(count_cpus("cpu  3 0\ncpu0 1 0\ncpu12 2 0\nctxt 7\n"), 2);
+    }
 
     #[test]
     fn tables_grow_with_the_cpus_and_settings_of_the_administrator_remain() {

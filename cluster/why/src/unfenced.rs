@@ -19,7 +19,7 @@ const WITHDRAWALS: [(Unfenced, &str, &str); 4] = [
     (
         Unfenced::GuardFailed,
         "the node cannot set up the guard process",
-        "Check the node's disk. On its machine: dmesg; journalctl -u trireme-agent",
+        "Check the node's disk. On its machine: dmesg; journalctl -u trireme-agent || tail /var/log/trireme-agent.log",
     ),
     (
         Unfenced::AgentStopped,

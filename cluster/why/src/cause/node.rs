@@ -92,7 +92,11 @@ fn schedulable(objects: &Objects, node: &Object) -> Result<Answer> {
 pub fn stalled(node: &Object) -> Option<Answer> {
     let ready = node.condition("Ready", "True").filter(|ready| ready["reason"] == rules::nodes::STALLED)?;
     let cause = format!("cannot start or stop pods: {}", text(&ready["message"]));
-    Some(Answer::held_up(node, cause, "On its machine: dmesg; journalctl -u trireme-agent"))
+    Some(Answer::held_up(
+        node,
+        cause,
+        "On its machine: dmesg; journalctl -u trireme-agent || tail /var/log/trireme-agent.log",
+    ))
 }
 
 /// Returns the answer for a node that is still ready, but has the taint of missing heartbeats.
@@ -100,7 +104,7 @@ pub fn without_agent(node: &Object) -> Option<Answer> {
     node.condition("Ready", "True").filter(|ready| ready["reason"] != rules::nodes::STALLED)?;
     node["spec"]["taints"].as_array()?.iter().find(|taint| taint["key"] == "node.kubernetes.io/not-ready")?;
     let cause = "its agent has stopped sending heartbeats, so the status of its pods may be outdated";
-    Some(Answer::held_up(node, cause.to_owned(), "On its machine: systemctl status trireme-agent"))
+    Some(Answer::held_up(node, cause.to_owned(), "On its machine: trireme status"))
 }
 
 /// Returns the answer for a node on which a trial fails.
@@ -132,5 +136,9 @@ pub fn not_ready(node: &Object) -> Option<Answer> {
         Some(condition) => format!("is not ready: {}", text(&condition["message"])),
         None => "its agent does not report to the servers".to_owned(),
     };
-    Some(Answer::held_up(node, cause, "On its machine: trireme status; journalctl -u trireme-agent"))
+    Some(Answer::held_up(
+        node,
+        cause,
+        "On its machine: trireme status; journalctl -u trireme-agent || tail /var/log/trireme-agent.log",
+    ))
 }

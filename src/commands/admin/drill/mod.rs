@@ -279,7 +279,7 @@ impl Drill<'_> {
         let timeout = self.options.timeout;
         data_after(request::RESTARTING, timeout.as_secs_f64()).map(drop).with_context(|| {
             format!(
-                "{name} is not back after {} (see `journalctl -u trireme-server` there)",
+                "{name} is not back after {} (see `journalctl -u trireme-server` or /var/log/trireme-server.log there)",
                 duration::format(timeout)
             )
         })

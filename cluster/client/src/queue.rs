@@ -173,6 +173,14 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
         self.shared.wake.notify_one();
     }
 
+    /// Adds all keys that wait for a delay.
+    pub fn add_delayed(&self) {
+        let keys: Vec<K> = self.shared.state.lock().delays.keys().cloned().collect();
+        for key in keys {
+            self.add(key);
+        }
+    }
+
     /// Adds `key` again after a failure, with backoff: 5 ms, doubled each time up to 30 s.
     pub fn retry(&self, key: K) {
         let delay = {

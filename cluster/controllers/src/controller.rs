@@ -4,6 +4,7 @@ use crate::{
     api_errors::{error_message, is_namespace_terminating},
     context::ControllerContext,
     sabotage::{self, Sabotage},
+    wall_clock::WallClock,
 };
 use base::panics;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey, Queue};
@@ -18,6 +19,7 @@ pub(crate) type Keys = BoxStream<'static, ObjectKey>;
 
 /// Number of keys of one controller that are reconciled concurrently.
 pub(crate) const WORKERS: usize = 5;
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Controller that reconciles one object at a time.
 pub(crate) trait Controller: Send + Sync + 'static {
@@ -130,7 +132,13 @@ async fn run(context: ControllerContext, controller: Arc<dyn AnyController>, sou
             adds.add(key);
         }
     });
-    context.stop.cancelled().await;
+    let clock = WallClock::from_now();
+    while tokio::time::timeout(CLOCK_CHECK_INTERVAL, context.stop.cancelled()).await.is_err() {
+        // A delay that was computed with a clock of 1970 lasts for decades.
+        if clock.was_set() {
+            queue.add_delayed();
+        }
+    }
     queue.close();
     // Reconciliations in progress end here: their writes would have an expired epoch.
     tasks.shutdown().await;

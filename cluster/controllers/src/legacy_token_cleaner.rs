@@ -7,6 +7,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
     objects::{annotation, api_in, creation_time, labels, name, namespace, uid},
+    wall_clock::WallClock,
 };
 use client::ObjectKey;
 use futures::StreamExt;
@@ -34,11 +35,17 @@ pub(crate) async fn run(context: ControllerContext) {
     let changed = mapped_keys(&context.caches.system_config_maps, |change| {
         (&*change.key.name == TRACKING).then(|| change.key.clone())
     });
-    run_controller(context.clone(), LegacyTokenCleaner { context }, vec![first, changed]).await;
+    run_controller(
+        context.clone(),
+        LegacyTokenCleaner { context, clock: WallClock::from_now() },
+        vec![first, changed],
+    )
+    .await;
 }
 
 struct LegacyTokenCleaner {
     context: ControllerContext,
+    clock: WallClock,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -71,6 +78,10 @@ impl Controller for LegacyTokenCleaner {
             tracing::warn!(config_map = %key, "unused legacy tokens are kept: `since` is not a date");
             return Ok(None);
         };
+        // By a clock that was set a year ahead, all tokens are unused.
+        if self.clock.was_set() {
+            return Ok(Some(INTERVAL));
+        }
         let mut in_pods = HashMap::new();
         for secret in caches.account_secrets.list() {
             let space = namespace(&secret.metadata);

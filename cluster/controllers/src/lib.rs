@@ -8,7 +8,7 @@
 //! - A controller stores the results of its writes in its caches at once, so that it never acts on a state older
 //!   than its own last write; there are no expectations to track.
 //! - No polling: every loop wakes on a change or at a time that a plan returned. Only the autoscaler polls, because
-//!   metrics cannot be watched.
+//!   metrics cannot be watched. The wall clock is checked for steps once a minute.
 //!
 //! Map: `controller.rs` runs a controller, `context.rs` has the handles that it gets, `caches.rs` its input;
 //! `indexes.rs` finds objects by owner, label and selector;
@@ -17,7 +17,7 @@
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
 //! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
 //! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates;
-//! `selection.rs` has the names for `--controllers`;
+//! `selection.rs` has the names for `--controllers`; `wall_clock.rs` notices steps of the clock;
 //! `slow_resources.rs` limits the workers that wait for an extension of the API; `sabotage.rs` has deliberate bugs for the
 //! simulator.
 //!
@@ -95,6 +95,7 @@ mod trust_bundle;
 mod ttl;
 mod used_addresses;
 mod volumes;
+mod wall_clock;
 
 use bytes::Bytes;
 use caches::Caches;

@@ -5,21 +5,27 @@ use crate::{
     bootstrap_tokens::expiration,
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
-    objects::{api_in, version_precondition},
+    objects::{api_in, creation_time, version_precondition},
+    wall_clock::WallClock,
 };
 use client::ObjectKey;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use std::time::Duration;
 
+const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
+/// Time for the correction of a wrong clock, before an overdue token is deleted.
+const SETTLE: Duration = Duration::from_secs(24 * 3600);
+
 pub(crate) async fn run(context: ControllerContext) {
     let sources = vec![changed_keys(&context.caches.bootstrap_tokens)];
-    run_controller(context.clone(), TokenCleaner { context }, sources).await;
+    run_controller(context.clone(), TokenCleaner { context, clock: WallClock::from_now() }, sources).await;
 }
 
 struct TokenCleaner {
     context: ControllerContext,
+    clock: WallClock,
 }
 
 impl Controller for TokenCleaner {
@@ -30,7 +36,11 @@ impl Controller for TokenCleaner {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let token = self.context.caches.bootstrap_tokens.get(&key.namespace, &key.name);
         let Some(token) = token else { return Ok(None) };
-        let left = time_left(&token, Timestamp::now());
+        let now = Timestamp::now();
+        if let Some(wait) = self.clock.time_to_settle(SETTLE).filter(|_| is_overdue(&token, now)) {
+            return Ok(Some(wait));
+        }
+        let left = time_left(&token, now);
         if left.is_some_and(|left| left.is_zero()) {
             let api: Api<Secret> = api_in(&self.context.client, &key.namespace);
             ignore_not_found(api.delete(&key.name, &version_precondition(&token.metadata)).await)?;
@@ -39,6 +49,12 @@ impl Controller for TokenCleaner {
         }
         Ok(left)
     }
+}
+
+/// Returns whether the expiry of a token passed unseen: the servers were off, or the clock is ahead.
+fn is_overdue(token: &Secret, now: Timestamp) -> bool {
+    expiration(token)
+        .is_some_and(|end| end > creation_time(&token.metadata) && now.duration_since(end) > OVERDUE)
 }
 
 /// Returns the remaining lifetime of the token; `None` if it does not expire.
@@ -61,5 +77,14 @@ mod tests {
         assert_eq!(time_left(&token(START), at(5)), Some(Duration::ZERO));
         assert_eq!(time_left(&token("tomorrow"), at(5)), Some(Duration::ZERO));
         assert_eq!(time_left(&object(json!({"data": {}})), at(5)), None);
+    }
+
+    #[test]
+    fn only_an_expiry_that_passed_unseen_is_doubted() {
+        for (end, now, expected) in [(60, 61, false), (60, 90_000_000, true), (-3600, 0, false)] {
+            let data = json!({"expiration": STANDARD.encode(at(end).to_string())});
+            let token: Secret = object(json!({"metadata": {"creationTimestamp": START}, "data": data}));
+            assert_eq!(is_overdue(&token, at(now)), expected, "{end} {now}");
+        }
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::{api_in, controller_key, controller_of, name, namespace, uid, uid_precondition, update_status},
+    wall_clock::WallClock,
 };
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
@@ -20,8 +21,11 @@ use kube::{
     Api, Resource, ResourceExt,
     api::{DeleteParams, PostParams, PropagationPolicy},
 };
-use plan::{Plan, plan, succeeded};
+use plan::{Plan, plan, restart_schedule, succeeded};
 use std::{sync::Arc, time::Duration};
+
+/// Time for the correction of a clock that is behind, before a schedule is restarted.
+const SETTLE: Duration = Duration::from_secs(600);
 
 pub(crate) async fn run(context: ControllerContext) {
     let jobs = mapped_keys(&context.caches.jobs, |change| {
@@ -29,12 +33,18 @@ pub(crate) async fn run(context: ControllerContext) {
     });
     let recorder = context.recorder("cronjob-controller");
     let sources = vec![changed_keys(&context.caches.cron_jobs), jobs];
-    run_controller(context.clone(), CronJobController { context, recorder }, sources).await;
+    run_controller(
+        context.clone(),
+        CronJobController { context, recorder, clock: WallClock::from_now() },
+        sources,
+    )
+    .await;
 }
 
 struct CronJobController {
     context: ControllerContext,
     recorder: Recorder,
+    clock: WallClock,
 }
 
 impl Controller for CronJobController {
@@ -46,7 +56,12 @@ impl Controller for CronJobController {
         let caches = &self.context.caches;
         let Some(cron) = caches.cron_jobs.get(&key.namespace, &key.name) else { return Ok(None) };
         let jobs = caches.jobs.by_index(BY_CONTROLLER, uid(&cron.metadata));
-        let plan = plan(&cron, &jobs, Timestamp::now());
+        let now = Timestamp::now();
+        let plan = match (restart_schedule(&cron, now), self.clock.time_to_settle(SETTLE)) {
+            (None, _) => plan(&cron, &jobs, now),
+            (Some(restart), None) => restart,
+            (Some(_), again_after) => Plan { again_after, ..plan(&cron, &jobs, now) },
+        };
         self.act(&cron, &plan).await?;
         Ok(plan.again_after)
     }

@@ -1,15 +1,19 @@
 //! Actions for a CronJob: Jobs to create and to delete, its status and events.
 
 use super::times::{MISSED_LIMIT, scheduled_times, time_zone};
-use crate::objects::{annotation, name, owner_reference, time};
+use crate::objects::{annotation, creation_time, name, owner_reference, time};
 use client::EventType;
-use jiff::{Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, Zoned};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use kube::{Resource, api::ObjectMeta};
 use std::{sync::Arc, time::Duration};
 
 /// Annotation of a Job with the time for which it was scheduled.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+/// The start of 2026, in seconds since the Unix epoch. A clock that shows an earlier time is wrong.
+const EARLIEST_TIME_S: i64 = 1_767_225_600;
+/// A schedule waits for a time that is at most this far ahead, so that no run is repeated.
+const MAX_AHEAD: SignedDuration = SignedDuration::from_hours(24);
 
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -24,10 +28,13 @@ pub(crate) struct Plan {
 
 /// Plans the actions for `cron`, given its Jobs.
 pub(crate) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
-    let mut plan = Plan { delete: jobs_beyond_history_limits(&cron.spec, jobs), ..Plan::default() };
+    let mut plan = Plan { delete: jobs_beyond_history_limits(&cron.spec, jobs, now), ..Plan::default() };
     let mut status = cron.status.clone().unwrap_or_default();
     let successes = jobs.iter().filter(|job| succeeded(job) == Some(true));
-    let last_success = successes.filter_map(|job| job.status.as_ref()?.completion_time.clone()).max();
+    let last_success = successes
+        .filter_map(|job| job.status.as_ref()?.completion_time.clone())
+        .filter(|end| !is_from_future(end.0, now))
+        .max();
     status.last_successful_time = last_success.max(status.last_successful_time.take());
     update_active_jobs(&mut status, jobs, &mut plan);
     if cron.metadata.deletion_timestamp.is_none() {
@@ -36,6 +43,26 @@ pub(crate) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     status.active = status.active.filter(|active| !active.is_empty());
     plan.status = (cron.status.as_ref() != Some(&status)).then_some(status);
     plan
+}
+
+/// Plans to continue a schedule at `now`, if a clock that was ahead has dated its last run. That starts no Job.
+pub(super) fn restart_schedule(cron: &CronJob, now: Timestamp) -> Option<Plan> {
+    let last = cron.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
+    let last = last.map_or_else(|| creation_time(&cron.metadata), |last| last.0);
+    if !is_from_future(last, now) {
+        return None;
+    }
+    let mut status = cron.status.clone().unwrap_or_default();
+    status.last_schedule_time = time(now);
+    status.last_successful_time.take_if(|end| is_from_future(end.0, now));
+    let message =
+        format!("The schedule had reached {last}, which is in the future: continuing at the current time");
+    let events = vec![(EventType::Warning, "ClockSetBack", message)];
+    Some(Plan { status: Some(status), events, ..Plan::default() })
+}
+
+fn is_from_future(stored: Timestamp, now: Timestamp) -> bool {
+    now.as_second() >= EARLIEST_TIME_S && stored.duration_since(now) > MAX_AHEAD
 }
 
 /// Removes Jobs that have finished or are missing from `status.active`, adds the last one if it was created and the status
@@ -168,7 +195,7 @@ fn new_job(cron: &CronJob, moment: Zoned) -> Job {
 }
 
 /// Returns finished Jobs beyond the history limits.
-fn jobs_beyond_history_limits(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
+fn jobs_beyond_history_limits(spec: &CronJobSpec, jobs: &[Arc<Job>], now: Timestamp) -> Vec<Arc<Job>> {
     let mut surplus = Vec::new();
     for (successful, limit) in [
         (true, spec.successful_jobs_history_limit.unwrap_or(3)),
@@ -179,7 +206,9 @@ fn jobs_beyond_history_limits(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<
         finished.retain(|job| job.metadata.deletion_timestamp.is_none());
         finished.sort_by_cached_key(|job| {
             let start = job.status.as_ref().and_then(|s| s.start_time.clone());
-            (start.is_none(), start, job.metadata.name.clone())
+            // Jobs from the future go first, or they would displace all later ones.
+            let is_plausible = start.as_ref().is_none_or(|start| !is_from_future(start.0, now));
+            (is_plausible, start.is_none(), start, job.metadata.name.clone())
         });
         let number = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         surplus.extend(finished.into_iter().take(number));
@@ -350,5 +379,15 @@ mod tests {
     fn a_time_zone_in_the_schedule_works_with_a_warning() {
         let plan = plan(&cron(json!({ "schedule": "TZ=UTC */5 * * * *" }), None), &[], at(300));
         assert_eq!((plan.events[0].1, plan.create.is_some()), ("UnsupportedSchedule", true));
+    }
+
+    #[test]
+    fn a_schedule_continues_after_a_run_in_the_future() {
+        let mut ahead = cron(json!({}), Some(90_000_000));
+        assert!(restart_schedule(&ahead, at(89_990_000)).is_none(), "a small step repeats no run");
+        assert!(restart_schedule(&ahead, Timestamp::UNIX_EPOCH).is_none(), "this clock is the wrong one");
+        ahead.status = restart_schedule(&ahead, at(400)).unwrap().status;
+        assert!(plan(&ahead, &[], at(599)).create.is_none());
+        assert!(plan(&ahead, &[], at(600)).create.is_some());
     }
 }

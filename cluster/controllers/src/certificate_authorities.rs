@@ -1,5 +1,8 @@
 //! Rotation of the cluster's CAs and signing keys: writes the state on which the servers agree. See [`pki::rotation`]
 //! for the procedure and the reasons.
+//!
+//! Invariant: a step of the clock shortens a phase by at most [`MAX_GAP`], and a phase never waits for the date of a wrong
+//! clock. A larger gap between two writes does not count, because it cannot be told from an outage.
 
 use crate::{
     api_errors::ignore_not_found,
@@ -9,9 +12,10 @@ use crate::{
     key_changes::on_key_change,
     objects::{annotation, api_in, name},
     servers::members,
+    wall_clock::WallClock,
 };
 use client::{Cache, Cacheable, ObjectKey};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{
     Api,
@@ -32,6 +36,13 @@ const NAMESPACE: &str = "kube-system";
 const CHECK_EXPIRATION: Duration = Duration::from_secs(3600);
 /// Interval between checks while a rotation waits: the removal of a member of the store causes no event.
 const CHECK_MEMBERS: Duration = Duration::from_secs(5);
+/// Field of the ConfigMap with the time of the controller's last write.
+const WRITTEN: &str = "written";
+/// Interval of writes during a rotation.
+const WRITE_INTERVAL: SignedDuration = SignedDuration::from_mins(30);
+const MAX_GAP: SignedDuration = SignedDuration::from_hours(1);
+/// Time for the correction of a wrong clock, before a CA is replaced because of its date.
+const SETTLE: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn run(context: ControllerContext, pki: Pki) {
     let caches = &context.caches;
@@ -46,7 +57,12 @@ pub(crate) async fn run(context: ControllerContext, pki: Pki) {
         while_rotating(caches, &caches.namespaces),
         on_key_change(&pki, || vec![state_key()]),
     ];
-    run_controller(context.clone(), CertificateAuthorityController { context, pki }, sources).await;
+    run_controller(
+        context.clone(),
+        CertificateAuthorityController { context, pki, clock: WallClock::from_now() },
+        sources,
+    )
+    .await;
 }
 
 fn state_key() -> ObjectKey {
@@ -66,6 +82,7 @@ fn while_rotating<K: Cacheable>(caches: &Caches, cache: &Cache<K>) -> Keys {
 struct CertificateAuthorityController {
     context: ControllerContext,
     pki: Pki,
+    clock: WallClock,
 }
 
 impl Controller for CertificateAuthorityController {
@@ -79,7 +96,16 @@ impl Controller for CertificateAuthorityController {
             Some(map) => parsed(map, "state").map_err(kube::Error::SerdeError)?,
             None => None,
         };
-        let stored = Stored { map: map.as_deref(), state: state.as_ref() };
+        let now = Timestamp::now();
+        let unsettled = self.clock.time_to_settle(SETTLE);
+        let stored = Stored { map: map.as_deref(), state: state.as_ref(), now };
+        let written = stored.map.and_then(|map| map.data.as_ref()?.get(WRITTEN)?.parse::<Timestamp>().ok());
+        if let Some(state) = stored.state.filter(|state| state.phase != Phase::Stable)
+            && let Some(since) = start_to_write(state.since, written, now)
+        {
+            self.write(&stored, Some(&State { since, ..state.clone() }), false).await?;
+            return Ok(Some(CHECK_MEMBERS));
+        }
         let order = match map.as_deref().map_or(Ok(None), |map| parsed::<Order>(map, "order")) {
             Ok(order) => order,
             Err(error) => {
@@ -88,9 +114,11 @@ impl Controller for CertificateAuthorityController {
                 return Ok(None);
             }
         };
-        let facts = self.facts(stored.state).await?;
+        let mut facts = self.facts(stored.state).await?;
+        if unsettled.is_some() {
+            facts.ca_expirations.clear();
+        }
         self.delete_old_reports(&facts).await?;
-        let now = Timestamp::now();
         match plan(stored.state, order.as_ref(), &facts, now) {
             Step::StoreState(next) => {
                 tracing::info!(phase = ?next.phase, number = next.number, "rotation of certificate authorities");
@@ -128,6 +156,19 @@ impl Controller for CertificateAuthorityController {
 struct Stored<'s> {
     map: Option<&'s ConfigMap>,
     state: Option<&'s State>,
+    /// Time at which they were read.
+    now: Timestamp,
+}
+
+/// Returns the start of the phase by the present clock, if a write is due. Release 0.3 does not record `written`.
+fn start_to_write(since: Timestamp, written: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+    let Some(written) = written else { return Some(since.min(now)) };
+    let gap = now.duration_since(written);
+    if gap.is_negative() || gap > MAX_GAP || since > now {
+        let passed = written.duration_since(since).max(SignedDuration::ZERO);
+        return Some(now.checked_sub(passed).unwrap_or(now));
+    }
+    (gap >= WRITE_INTERVAL).then_some(since)
 }
 
 impl CertificateAuthorityController {
@@ -179,6 +220,7 @@ impl CertificateAuthorityController {
         if let Some(state) = state {
             let text = serde_json::to_string(state).map_err(kube::Error::SerdeError)?;
             data.insert("state".to_owned(), text);
+            data.insert(WRITTEN.to_owned(), stored.now.to_string());
         }
         if ends_order {
             data.remove("order");
@@ -240,7 +282,7 @@ fn outdated_namespaces(caches: &Caches, ca_pem: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::object;
+    use crate::testing::{at, object};
     use serde_json::json;
 
     #[test]
@@ -267,5 +309,26 @@ mod tests {
         assert_eq!(known.trusts, ["a"]);
         assert_eq!(node_report(&node("True", "?")).unwrap().1, NodeReport::default());
         assert_eq!(node_report(&node("Unknown", "{}")), None);
+    }
+
+    #[test]
+    fn steps_of_the_clock_neither_end_nor_stall_a_phase() {
+        const YEAR: i64 = 365 * 86_400;
+        let errors = [0, 9 * YEAR, -56 * YEAR, 86_400];
+        // The digits of the seed select the errors of four leaders, which lead for ten hours each.
+        for seed in 0..256_usize {
+            let (mut since, mut written) = (at(0), at(0));
+            for minute in 0..2400_i64 {
+                let term = minute / 600;
+                let now = at(minute * 60 + errors[(seed >> (2 * term)) % 4]);
+                if let Some(start) = start_to_write(since, Some(written), now) {
+                    (since, written) = (start, now);
+                }
+                let lost = minute - now.duration_since(since).as_mins();
+                assert!((0..=30 * term).contains(&lost), "seed {seed}, minute {minute}: {lost}");
+            }
+        }
+        assert_eq!(start_to_write(at(YEAR), None, at(5)), Some(at(5)));
+        assert_eq!(start_to_write(at(0), None, at(YEAR)), Some(at(0)));
     }
 }

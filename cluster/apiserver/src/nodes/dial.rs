@@ -187,7 +187,7 @@ async fn with_timeout<T>(
     work: impl Future<Output = io::Result<T>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout(limit, work).await {
-        Ok(outcome) => outcome.map_err(|error| unreachable(target, &error)),
+        Ok(outcome) => outcome.map_err(|error| unreachable(target, &https::explain(&error))),
         Err(_) => {
             let seconds = limit.as_secs();
             let message = format!(

@@ -87,7 +87,7 @@ pub async fn serve(
         }
         Err(error) => {
             state.metrics.handshake_failures.inc();
-            tracing::debug!(%client, %error, "TLS handshake failed");
+            https::log_failure(&client, &error);
         }
     }
     state.metrics.connections.dec();

@@ -23,12 +23,12 @@ const RETRY_BODY_BYTES: u64 = 64 << 10;
 pub enum Failure {
     #[error("the backend has no ready endpoint")]
     NoEndpoint,
-    #[error("cannot connect: {0}")]
+    #[error("cannot connect: {}", https::explain(.0))]
     Connect(io::Error),
     /// A connection from the pool was closed, and the request can be repeated.
-    #[error("the backend closed the connection: {0}")]
+    #[error("the backend closed the connection: {}", https::explain(.0))]
     Stale(hyper::Error),
-    #[error("invalid or missing response: {0}")]
+    #[error("invalid or missing response: {}", https::explain(.0))]
     Response(hyper::Error),
     #[error("timed out")]
     Timeout,

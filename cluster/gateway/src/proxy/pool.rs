@@ -154,9 +154,18 @@ impl Pool {
             let connector = if options.is_http2 { &tls.http2 } else { &tls.plain };
             Ok(Box::new(connector.connect(tls.name.clone(), stream).await?))
         };
-        let result =
+        let result: io::Result<Stream> =
             tokio::time::timeout(options.timeout, connect).await.unwrap_or_else(|late| Err(late.into()));
-        *endpoint.failed_at.lock() = result.is_err().then(Instant::now);
+        let failed_before =
+            std::mem::replace(&mut *endpoint.failed_at.lock(), result.is_err().then(Instant::now));
+        // Errors of TLS have this kind. Only the first of a series is logged.
+        if let Err(error) = &result
+            && error.kind() == io::ErrorKind::InvalidData
+            && failed_before.is_none()
+        {
+            let reason = https::explain(error);
+            tracing::warn!(endpoint = ?endpoint.address, reason, "TLS connection to a backend failed");
+        }
         result
     }
 

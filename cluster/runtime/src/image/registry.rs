@@ -112,7 +112,7 @@ struct Token {
 pub fn unreachable(error: reqwest::Error) -> RegistryError {
     let error = error.without_url();
     let is_final = error.is_redirect();
-    let mut text = https::describe(&error);
+    let mut text = https::explain(&error);
     if text.ends_with(PROXY_REFUSED) {
         text = "the HTTP proxy cannot connect to it".to_owned();
     }

@@ -265,7 +265,7 @@ impl Extender {
     /// Returns the response, unless it has an error.
     async fn post(&self, verb: &str, body: Value) -> Result<Value, ExtenderError> {
         let failed = |reason: &dyn std::fmt::Display| self.error(format!("{verb}: {reason}"));
-        let transport = |error: reqwest::Error| failed(&https::describe(&error.without_url()));
+        let transport = |error: reqwest::Error| failed(&https::explain(&error.without_url()));
         let request =
             self.client.post(format!("{}/{verb}", self.url)).header("content-type", "application/json");
         let mut response = request.body(body.to_string()).send().await.map_err(transport)?;

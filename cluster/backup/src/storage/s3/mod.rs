@@ -93,6 +93,6 @@ impl Bucket {
     fn failed(&self, action: &'static str, name: &str) -> impl FnOnce(object_store::Error) -> StorageError {
         let object = format!("s3://{}/{name}", self.url);
         let hint = self.hint;
-        move |error| StorageError::S3 { action, object, problem: https::describe(&error), hint }
+        move |error| StorageError::S3 { action, object, problem: https::explain(&error), hint }
     }
 }

@@ -100,4 +100,20 @@ mod tests {
         assert_eq!(expired(names.clone(), 1, name(2).time), [name(1), name(3)]);
         assert_eq!(expired(names, 2, name(2).time), [name(3)]);
     }
+
+    #[test]
+    fn no_clock_expires_the_new_backup_or_more_than_one_other() {
+        for seed in 0..4096_usize {
+            let mut kept = Vec::new();
+            for turn in 0..6_i64 {
+                let error = [0, 90_000_000, -90_000_000, -1000][(seed >> (2 * turn)) % 4];
+                let now = Timestamp::from_second(1_800_000_000 + turn + error).unwrap();
+                kept.push(BackupName::new("0123abcd", now, "s", false));
+                let deleted = expired(kept.clone(), 3, now);
+                assert_eq!(deleted.len(), usize::from(turn >= 3), "{seed}");
+                assert!(deleted.iter().all(|name| name.time != now), "{seed}");
+                kept.retain(|name| !deleted.contains(name));
+            }
+        }
+    }
 }

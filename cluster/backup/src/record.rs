@@ -84,6 +84,20 @@ impl Record {
         self.last_failure.as_ref().filter(|failure| success.is_none_or(|at| at < failure.at))
     }
 
+    /// Records a success, which ends a failure that a wrong clock has dated later.
+    pub(crate) fn set_success(&mut self, success: Success) {
+        self.last_failure.take_if(|failure| failure.at > success.at);
+        self.last_success = Some(success);
+    }
+
+    /// Records a failure. It is dated after the last success, so that a wrong clock does not hide it.
+    pub(crate) fn set_failure(&mut self, mut failure: Failure) {
+        if let Some(success) = self.last_success.as_ref().filter(|success| success.at >= failure.at) {
+            failure.at = success.at.checked_add(jiff::SignedDuration::from_secs(1)).unwrap_or(Timestamp::MAX);
+        }
+        self.last_failure = Some(failure);
+    }
+
     /// Replaces the backups at `location` by `stored`. `deleted`: names of backups that were just deleted; servers
     /// that share a directory have different names for its location.
     pub fn update_backups(&mut self, location: &str, stored: Vec<Backup>, deleted: &[String]) {
@@ -222,6 +236,28 @@ mod tests {
             let mut map = ConfigMap::default();
             record.write_to(&mut map);
             assert_eq!(Record::of(Some(&map)), record);
+        }
+    }
+
+    #[test]
+    fn the_last_result_counts_when_the_clock_goes_back() {
+        let mut record = Record::default();
+        for second in [9000, 100] {
+            let at = Timestamp::from_second(second).unwrap();
+            record.set_success(Success {
+                at,
+                name: String::new(),
+                location: String::new(),
+                bytes: 1,
+                duration_ms: 1,
+            });
+            assert!(record.current_failure().is_none());
+            record.set_failure(Failure {
+                at: Timestamp::UNIX_EPOCH,
+                server: String::new(),
+                reason: String::new(),
+            });
+            assert!(record.current_failure().is_some());
         }
     }
 }

@@ -311,10 +311,12 @@ impl Runner {
         }
         let updated = record::update(&self.client, |record| {
             if let Ok(Finished { success, stored, deleted }) = &result {
-                record.last_success = Some(success.clone());
+                record.set_success(success.clone());
                 record.update_backups(&success.location, stored.clone(), deleted);
             }
-            record.last_failure = failure.clone().or(record.last_failure.take());
+            if let Some(failure) = &failure {
+                record.set_failure(failure.clone());
+            }
             record.completed_request = request.clone().or(record.completed_request.take());
         });
         match updated.await {

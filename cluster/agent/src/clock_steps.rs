@@ -18,10 +18,29 @@ impl ClockSteps {
         Self(Clock::new(Timestamp::now(), Instant::now()))
     }
 
+    /// Returns whether there was a step that was not reported yet.
+    pub(crate) fn take(&mut self) -> bool {
+        self.0.moved(Timestamp::now(), Instant::now()).is_some_and(|by| by.abs() >= MIN_STEP)
+    }
+
     /// Waits for a step that was not reported yet. Cancelling it loses none.
     pub async fn wait(&mut self) {
-        while self.0.moved(Timestamp::now(), Instant::now()).is_none_or(|by| by.abs() < MIN_STEP) {
+        while !self.take() {
             tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_reported_once() {
+        for hours in [-9000, 9000] {
+            let before = Timestamp::now() + SignedDuration::from_hours(hours);
+            let mut steps = ClockSteps(Clock::new(before, Instant::now()));
+            assert_eq!([steps.take(), steps.take()], [true, false]);
         }
     }
 }

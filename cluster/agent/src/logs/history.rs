@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use base::atomic_file::{self, Durability, FileMode};
 use jiff::Timestamp;
@@ -16,9 +16,12 @@ use prometheus::IntGauge;
 use tokio_util::sync::CancellationToken;
 
 use crate::blocking;
+use crate::clock_steps::ClockSteps;
 use crate::pod::workers::PodWorkers;
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(30);
+/// Time for the correction of a wrong clock after a start or a step, before logs are removed for their age.
+const SETTLE: Duration = Duration::from_secs(3600);
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(5);
 const MERGE_INTERVAL: Duration = Duration::from_secs(300);
 /// Pause of the merging after a deletion has failed.
@@ -106,8 +109,15 @@ impl LogHistory {
     }
 
     async fn enforce_retention(&self) {
+        let mut steps = ClockSteps::from_now();
+        let mut steady_since = Instant::now();
         loop {
-            self.trim(self.retention).await;
+            if steps.take() {
+                steady_since = Instant::now();
+            }
+            let is_settled = steady_since.elapsed() >= SETTLE.min(self.retention.max_age);
+            let max_age = if is_settled { self.retention.max_age } else { Duration::MAX };
+            self.trim(Retention { max_age, ..self.retention }).await;
             tokio::time::sleep(RETENTION_INTERVAL).await;
         }
     }

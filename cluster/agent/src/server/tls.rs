@@ -159,4 +159,27 @@ mod tests {
         assert!(becomes_invalid(known).await);
         assert!(!becomes_invalid(anonymous).await);
     }
+
+    #[test]
+    fn only_servers_and_nodes_are_accepted_after_their_expiry() {
+        let trusted = ca();
+        let foreign = ca();
+        let verifier = tls(&trusted).unwrap().verifier;
+        for (issuer, user, group, is_accepted) in [
+            (&trusted, "kube-apiserver-kubelet-client", "kubeadm:cluster-admins", true),
+            (&trusted, "system:node:n2", "system:nodes", true),
+            (&foreign, "system:node:n2", "system:nodes", false),
+            (&trusted, "system:node:n2", "system:masters", false),
+            (&trusted, "ada", "kubeadm:cluster-admins", false),
+            (&trusted, "ada", "system:nodes", false),
+        ] {
+            let mut params = CertificateParams::default();
+            params.not_after = date_time_ymd(2001, 1, 1);
+            params.distinguished_name.push(rcgen::DnType::CommonName, user);
+            params.distinguished_name.push(rcgen::DnType::OrganizationName, group);
+            let certificate = params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap();
+            let verdict = verifier.verify_client_cert(certificate.der(), &[], UnixTime::now());
+            assert_eq!(verdict.is_ok(), is_accepted, "{user} {group}");
+        }
+    }
 }

@@ -169,4 +169,28 @@ mod tests {
         assert_eq!(after(Some(90_000_000)), CLOCK_SKEW_S, "the server's clock is ahead");
         assert_eq!(after(Some(1_000_000)), MAX_USE_S);
     }
+
+    #[tokio::test]
+    async fn tokens_are_requested_again_after_a_step_of_the_clock() {
+        let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
+            let answer = br#"{"metadata": {}, "spec": {"audiences": []}, "status": {"token": "new"}}"#;
+            Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::from(answer.to_vec())))
+        });
+        let client = kube::Client::new(service, "default");
+        let pod = serde_json::json!({
+            "metadata": {"name": "p", "namespace": "n", "uid": "u"},
+            "spec": {"serviceAccountName": "default", "containers": []},
+        });
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let at = |seconds: i64| Timestamp::from_second(1_800_000_000 + seconds).unwrap();
+        for (now, expected) in [(-30, "old"), (100, "old"), (-90_000_000, "new"), (90_000_000, "new")] {
+            let status = TokenRequestStatus { token: Some("old".to_owned()), ..Default::default() };
+            let mut tokens = Tokens::default();
+            tokens
+                .tokens
+                .insert(Key::default(), CachedToken { status, renew_at: at(2880), requested_at: at(0) });
+            let found = tokens.get(&client, &pod, Key::default(), TokenOptions::default(), at(now)).await;
+            assert_eq!(found.unwrap().token.as_deref(), Some(expected), "{now}");
+        }
+    }
 }

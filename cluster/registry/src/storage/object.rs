@@ -205,3 +205,18 @@ impl Selectable<'_> {
         sealed.or_else(|| self.open.field(name))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_entry_keeps_its_ttl_whatever_date_its_key_has() {
+        for date in [jiff::Timestamp::UNIX_EPOCH, jiff::Timestamp::MAX] {
+            let key = crate::history_key::new_key("/core/configmaps/a/b", "delete", date);
+            let mut entry = Object::unstored(&Put { key, ..Put::default() });
+            Arc::make_mut(&mut entry.stored).head.expires_ms = std::num::NonZeroU64::new(100_000);
+            assert_eq!(entry.to_put(40_000).unwrap().ttl, Some(Duration::from_secs(60)));
+        }
+    }
+}

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use network::placeholder::is_placeholder;
 use tokio_util::sync::CancellationToken;
 
 use super::settings::Settings;
+use crate::host::address::DetectedAddress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -18,15 +18,15 @@ pub(super) async fn follow(settings: &Settings, stop: &CancellationToken) -> Res
     }
 }
 
-/// Returns whether the store must stay closed until the machine has an address. Only a single server runs with the
-/// placeholder: any other would report it to its peers when the network comes up.
+/// Returns whether the store must stay closed until the machine has its address. Only a single server runs with a
+/// fallback: any other would report it to its peers when the network comes up.
 pub(super) async fn must_wait(
     settings: &Settings,
     store: &store::Store,
     has_joined: bool,
     stop: &CancellationToken,
 ) -> bool {
-    if !is_placeholder(settings.advertise_address) {
+    if !settings.detected_address.as_ref().is_some_and(DetectedAddress::is_fallback) {
         return false;
     }
     // Raft publishes the stored membership shortly after its start.
@@ -36,7 +36,7 @@ pub(super) async fn must_wait(
     let has_peers = if has_joined { store.status().members.len() > 1 } else { !settings.join.is_empty() };
     if has_peers {
         tracing::warn!(
-            "waiting for a network, without which the other servers are unreachable: see `ip address`"
+            "waiting for the network of the other servers: see `ip address`, or set --advertise-address"
         );
     }
     has_peers

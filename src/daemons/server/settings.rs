@@ -137,8 +137,9 @@ impl Settings {
                 || file.verify_kubelet_certificates,
             with_agent: flags.with_agent || file.with_agent,
             agent_config: flags.agent_config.clone().or(file.agent_config),
-            // It needs a subnet.
-            virtual_ip: virtual_ip.filter(|_| !network::placeholder::is_placeholder(advertise_address)),
+            // Its subnet may be missing.
+            virtual_ip: virtual_ip
+                .filter(|_| !detected_address.as_ref().is_some_and(DetectedAddress::is_fallback)),
             data_dir,
             listen,
             advertise_address,

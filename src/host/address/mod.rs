@@ -14,7 +14,7 @@ use network::placeholder::{self, is_placeholder};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::private_files;
-use choice::Choice;
+use choice::{Choice, Primary};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,9 @@ pub struct DetectedAddress {
     option: &'static str,
     /// The addresses in `--join`.
     servers: Vec<IpAddr>,
-    /// File with the last address other than the placeholder.
+    /// `--join` names no other machine.
+    is_alone: bool,
+    /// File with the primary address.
     record: PathBuf,
 }
 
@@ -37,21 +39,27 @@ impl DetectedAddress {
         let record = data_dir.join(if is_ipv6 { "last-ipv6" } else { "last-ipv4" });
         let all = interfaces::list().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list the addresses of this machine: using only its routes");
-            Vec::new()
+            interfaces::Interfaces::default()
         });
-        let choice = Choice::new(&interfaces::observe(&all, &servers, is_ipv6), recorded(&record), is_ipv6);
-        let is_alone =
-            join.iter().all(|url| ip_in(url).is_some_and(|ip| ip.is_loopback() || is_placeholder(ip)));
+        let choice = Choice::new(&interfaces::observe(all, &servers, is_ipv6), recorded(&record), is_ipv6);
+        let is_own =
+            |ip: IpAddr| ip.is_loopback() || is_placeholder(ip) || interfaces::source_for(ip) == Some(ip);
+        let is_alone = join.iter().all(|url| ip_in(url).is_some_and(is_own));
         ensure!(
             !is_placeholder(choice.address) || is_alone || data_dir.join("pki").exists(),
             "Cannot detect this machine's {}address, which it needs to join. Connect it to the network (see `ip address`), or set {option}",
             if is_ipv6 { "IPv6 " } else { "" }
         );
-        Ok(DetectedAddress { choice, option, servers, record })
+        Ok(DetectedAddress { choice, option, servers, is_alone, record })
     }
 
     pub fn ip(&self) -> IpAddr {
         self.choice.address
+    }
+
+    /// Returns whether the address is used only until the machine has its primary one.
+    pub fn is_fallback(&self) -> bool {
+        self.choice.is_fallback()
     }
 
     /// Puts the address to use, and starts a task that cancels `restart` when the process needs another one.
@@ -65,10 +73,25 @@ impl DetectedAddress {
         } else if let Err(error) = self.replace_previous().await {
             tracing::warn!(%address, "previous address not replaced: {error:#}");
         }
+        if self.is_fallback() {
+            self.report_missing();
+        }
         tokio::spawn(
             restart.clone().run_until_cancelled_owned(self.clone().cancel_on_change(restart.clone())),
         );
         Ok(())
+    }
+
+    fn report_missing(&self) {
+        if let Some(Primary { address, .. }) = &self.choice.primary {
+            tracing::warn!(
+                "the address {} of {} is missing: if this machine has moved to another interface, set {} or remove {}, and restart",
+                address.ip,
+                address.interface,
+                self.option,
+                self.record.display()
+            );
+        }
     }
 
     /// Removes the placeholder of an earlier process, and records the address for the next one.
@@ -77,24 +100,30 @@ impl DetectedAddress {
         if interfaces::source_for(placeholder::address(is_ipv6)).is_some_and(is_placeholder) {
             placeholder::remove(is_ipv6).await?;
         }
-        if recorded(&self.record) != Some(self.ip()) {
+        if recorded(&self.record) != self.choice.primary {
             self.record.parent().map(private_files::create_dir).transpose()?;
-            private_files::write(&self.record, self.ip().to_string().as_bytes())?;
+            private_files::write(&self.record, serde_json::to_string(&self.choice.primary)?.as_bytes())?;
         }
         Ok(())
     }
 
     async fn cancel_on_change(mut self, restart: CancellationToken) {
         let address = self.ip();
+        let mut is_reported = self.is_fallback();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             // One lookup of a route costs much less than a list with the links of all pods.
-            let seen = if !self.choice.is_provisional && interfaces::source_for(address) == Some(address) {
-                Ok(choice::Observation { assigned: vec![address], ..Default::default() })
-            } else {
-                interfaces::list().map(|all| interfaces::observe(&all, &self.servers, address.is_ipv6()))
-            };
-            match seen.map(|seen| self.choice.step(&seen)) {
+            if !self.is_fallback() && interfaces::source_for(address) == Some(address) {
+                self.choice.confirm();
+                is_reported = false;
+                continue;
+            }
+            if !std::mem::replace(&mut is_reported, true) {
+                self.report_missing();
+            }
+            let seen =
+                interfaces::list().map(|all| interfaces::observe(all, &self.servers, address.is_ipv6()));
+            match seen.map(|seen| self.choice.step(&seen, self.is_alone)) {
                 Ok(None) => {}
                 Ok(Some(next)) => {
                     tracing::warn!(previous = %address, %next, "the address of this machine has changed: restarting");
@@ -106,8 +135,8 @@ impl DetectedAddress {
     }
 }
 
-fn recorded(path: &Path) -> Option<IpAddr> {
-    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+fn recorded(path: &Path) -> Option<Primary> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
 /// Returns the address in a URL. Names are not resolved, because that can hang without a network.

@@ -196,6 +196,39 @@ async fn a_control_plane_outage_stops_no_pod_even_if_the_agent_restarts() {
     assert_eq!(node.exec(&pod.unwrap(), "echo -n $K; cat /secret/k").await, "oneone");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_boot_without_a_server_starts_no_fenced_pod() {
+    let mut node = Node::start_tuned("offline", None, |cfg| {
+        cfg.timings = quick();
+        cfg.start_pods_offline = true;
+    })
+    .await;
+    let _witness = start_witness(&node, "offline-witness").await;
+    let secret =
+        json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "s"}, "data": {"k": "b25l"}});
+    node.api.put("/api/v1/namespaces/ns/secrets/s", secret);
+    // Without a StatefulSet, only the declaration holds the pod back.
+    let mut spec = stubborn("ReplicaSet");
+    spec["containers"][0]["envFrom"] = json!([{"secretRef": {"name": "s"}}]);
+    node.ready(&bind(&node, "web", spec.clone())).await;
+    fence(&node, &bind(&node, "db", spec)).await;
+    for (file, text) in [("cluster/pods.json", "uid-db"), ("offline/.objects/ns_secret_s.json", "b25l")] {
+        let path = node.dir.join("agent").join(file);
+        eventually("the copy is on disk", || {
+            std::fs::read_to_string(&path).is_ok_and(|all| all.contains(text))
+        })
+        .await;
+    }
+
+    node.api.set_down(true);
+    node.reboot().await;
+    eventually("the other pod starts with its Secret", || restarts(&node).contains_key("uid-web")).await;
+    silent(&node, 9).await;
+    assert!(!restarts(&node).contains_key("uid-db"));
+    node.api.set_down(false);
+    eventually("a server lets it start", || restarts(&node).contains_key("uid-db")).await;
+}
+
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n1";
 
 #[tokio::test(flavor = "multi_thread")]

@@ -57,7 +57,7 @@ fn closed_ports_fail_the_trials_until_they_are_opened() {
 fn a_single_node_notices_that_it_does_not_forward() {
     let lab = Lab::with_families(1, &[6, 4]);
     expect(&lab.nodes[0], [Passed, Passed, Skipped]);
-    block(&lab.nodes[0], "forward", "drop");
+    block(&lab.nodes[0], "forward", "tcp dport 9 drop");
     expect(&lab.nodes[0], [Passed, Failed, Skipped]);
 }
 

@@ -107,7 +107,7 @@ fn add_and_remove_a_node(workstation: &Machine) {
         .refuses("release/install.sh agent --join https://192.0.2.11:7443 --token-file token", "cannot join");
     machine.refuses("release/install.sh server --passive", "cannot run a cluster alone");
     machine.assert_no_trace(&before);
-    let report = machine.sh("release/trireme check");
+    let report = machine.sh("umask 077; release/trireme check");
     assert!(
         report.contains("signal each other") && report.contains("not tried: needs a running"),
         "{report}"

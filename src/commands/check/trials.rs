@@ -31,6 +31,8 @@ pub fn check(settings: &Settings, tasks: &tokio::runtime::Runtime) -> Vec<Findin
 
 /// Uses the file system on which the containers of the node are or will be, and leaves no directory or cgroup.
 fn container(settings: &Settings) -> io::Result<Vec<Trial>> {
+    // The files of the container get the same modes as in the agent.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = runtime_root(&settings.data_dir);
     let parent = root.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
     let name = format!("trireme-check-{:08x}", rand::random::<u32>());

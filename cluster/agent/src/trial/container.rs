@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use rules::trials::{Outcome, Trial};
 use runtime::requirements::CONTROLLERS_ADVICE;
 use runtime::{
-    ContainerSpec, Counters, Mount, Propagation, Resources, Runtime, RuntimeConfig, SandboxSpec, Seccomp,
+    ContainerSpec, Counters, Mount, Propagation, Relabel, Resources, Runtime, RuntimeConfig, SandboxSpec,
+    Seccomp,
 };
 use rustix::mount::MountFlags;
 
@@ -165,6 +166,7 @@ async fn propagate(runtime: &Runtime, volume: &Path) -> Attempt<()> {
         host_path: volume.to_owned(),
         container_path: "/volume".into(),
         propagation: Propagation::HostToContainer,
+        relabel: Some(Relabel::Private),
         ..Mount::default()
     };
     let id = start(runtime, "mounts", vec![mount]).await?;

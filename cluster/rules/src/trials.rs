@@ -13,6 +13,8 @@ pub const REMEDY_SEPARATOR: &str = ". Remedy: ";
 pub const DNS: &str = "pod DNS";
 pub const SERVICES: &str = "pod to Service";
 pub const OTHER_NODES: &str = "pod to pod";
+/// Replaces [`OTHER_NODES`] in a failure with only one other node, which may be the broken one.
+pub const ONE_NODE: &str = "pod to peer";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {

@@ -1,7 +1,7 @@
 //! Turns the results of trials into conditions, events and the readiness of a new node. Pure.
 
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
-use rules::trials::{MACHINE_PROBLEM, Outcome, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR, Trial};
+use rules::trials::{MACHINE_PROBLEM, ONE_NODE, Outcome, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR, Trial};
 
 /// Number of failed rounds in a row that make a problem.
 const FAILED_ROUNDS: u32 = 3;
@@ -17,6 +17,17 @@ pub enum Verdict {
         names: Vec<String>,
         message: String,
     },
+}
+
+impl Verdict {
+    /// Returns whether the trials have a result that shows no fault of this node.
+    fn clears_node(&self) -> bool {
+        match self {
+            Verdict::Pending => false,
+            Verdict::Fine => true,
+            Verdict::Problem { names, .. } => names.iter().all(|name| name == ONE_NODE),
+        }
+    }
 }
 
 /// Counts the failed rounds that contradict a verdict.
@@ -66,7 +77,7 @@ impl TrialReport {
     pub fn update(&mut self, change: impl FnOnce(&mut TrialReport)) -> bool {
         let before = self.clone();
         change(self);
-        self.is_new &= self.machine != Verdict::Fine || self.network != Verdict::Fine;
+        self.is_new &= !self.machine.clears_node() || !self.network.clears_node();
         *self != before
     }
 
@@ -127,6 +138,21 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
+
+    #[test]
+    fn one_unreachable_peer_is_reported_but_holds_up_no_node() {
+        use rules::trials::{DNS, OTHER_NODES};
+        for (names, waits) in
+            [(vec![ONE_NODE], false), (vec![OTHER_NODES], true), (vec![DNS, ONE_NODE], true)]
+        {
+            let names = names.into_iter().map(str::to_owned).collect();
+            let mut report = TrialReport { machine: Verdict::Fine, network: Verdict::Pending, is_new: true };
+            report.update(|report| report.network = Verdict::Problem { names, message: String::new() });
+            let known = NodeStatus::default();
+            assert_eq!(report.obstacle(&known).is_some(), waits, "{report:?}");
+            assert_eq!(report.conditions(&known)[1].1.0, "True");
+        }
+    }
 
     #[test]
     fn only_repeated_failures_are_problems_and_only_new_nodes_wait() {

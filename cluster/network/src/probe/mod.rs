@@ -19,7 +19,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use rand::seq::SliceRandom;
-use rules::trials::{DNS, OTHER_NODES, SERVICES, Trial};
+use rules::trials::{DNS, ONE_NODE, OTHER_NODES, SERVICES, Trial};
 
 use crate::family::{Family, Stack};
 use crate::node_network::NodeNetwork;
@@ -138,7 +138,7 @@ impl Prober {
                 Trial::skipped(OTHER_NODES, "no other node with a probe endpoint responds")
             }
             Err(error) => Trial::failed(
-                OTHER_NODES,
+                if peers.len() == 1 { ONE_NODE } else { OTHER_NODES },
                 format!("pods do not reach the pods of other nodes ({}): {error}", names.join(", ")),
                 self.remedy(
                     &format!(
@@ -160,7 +160,7 @@ impl Prober {
     fn remedy(&self, advice: &str, rule: &str) -> String {
         let program = if self.stack.family() == Family::V4 { "iptables" } else { "ip6tables" };
         format!(
-            "{advice}: `{program} -I {rule} -j ACCEPT`, or the firewall's commands that `trireme check` prints"
+            "{advice}: `{program} -I {rule} -j ACCEPT`, or see `trireme check` and `nft list ruleset` for other firewalls"
         )
     }
 }

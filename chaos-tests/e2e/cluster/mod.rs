@@ -60,6 +60,7 @@ const STEPS: &[(&str, Step)] = &[
     ("get_and_describe", hello::inspect),
     ("invalid_manifests", errors::invalid_manifests),
     ("services", network::services),
+    ("closed_firewall", why::closed_firewall),
     ("network_policies", network::policies),
     ("custom_dns", network::custom_dns),
     ("load_balancers", network::load_balancers),

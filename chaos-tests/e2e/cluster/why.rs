@@ -7,6 +7,7 @@ use test_support::wait;
 
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::local::{Cluster, program, text};
+use crate::cluster::tools;
 
 /// Object to ask for, part of the first line, part of the second line.
 type Expected = (&'static str, &'static str, &'static str);
@@ -75,6 +76,33 @@ pub fn broken_objects(cluster: &Cluster) {
     expect(cluster, ("ns/why", "example.com/hold", "kubectl -n why edit pods"));
     cluster.k(r#"-n why patch pod/finalizer --type=merge -p '{"metadata":{"finalizers":null}}'"#);
     cluster.k("delete namespace why --ignore-not-found --timeout=120s");
+}
+
+/// The rule rejects only the node's own trial of a Service, so that later steps find the pods and the other node unaffected.
+pub fn closed_firewall(cluster: &Cluster) {
+    let node = cluster.k("-n hello get pods -l app=hello -o jsonpath={.items[0].spec.nodeName}");
+    let node = node.trim();
+    let nft = |script: &str| {
+        let output = cluster.on(node, &[tools::nft().to_str().unwrap(), script]);
+        assert!(output.status.success(), "{}", text(&output));
+    };
+    let rule = r#"iifname "trp*" oifname "trp*" tcp dport 9 reject with tcp reset"#;
+    nft(&format!("table inet closed {{ chain c {{ type filter hook forward priority 0; {rule}; }}; }}"));
+    let cause = "pods do not reach Services";
+    cluster
+        .k_until("get events -A --field-selector reason=PodNetworkProblem", |events| events.contains(cause));
+    for object in [format!("node/{node}").as_str(), "deploy/hello", "svc/hello"] {
+        wait::until(&format!("why {object} names the problem"), || {
+            let answer =
+                why(&cluster.kubeconfig(), &format!("-n hello {object}")).unwrap_or_else(|error| error);
+            wait::check(answer, |answer| answer.contains(cause) && answer.contains("-I FORWARD"))
+        });
+    }
+    wait::until("status names the problem", || {
+        wait::check(text(&cluster.trireme(&["status"])), |status| status.contains("Ready,PodNetworkProblem"))
+    });
+    nft("delete table inet closed");
+    cluster.k("wait nodes --all --for=condition=PodNetworkProblem=false --timeout=120s");
 }
 
 fn ask(cluster: &Cluster, object: &str) -> String {

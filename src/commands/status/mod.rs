@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use client::kube;
 use k8s_openapi::api::core::v1::Node;
+use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, has_problem};
 use serde::{Deserialize, Serialize};
 
 use crate::host::process::Process;
@@ -195,6 +196,8 @@ fn role(member: &Member) -> &'static str {
 fn readiness(node: &Node) -> &'static str {
     match local_cluster::is_ready(node) {
         true if rules::nodes::is_stalled(node) => "Ready,Stalled",
+        true if has_problem(node, MACHINE_PROBLEM) => "Ready,MachineProblem",
+        true if has_problem(node, POD_NETWORK_PROBLEM) => "Ready,PodNetworkProblem",
         true => "Ready",
         false => "NotReady",
     }

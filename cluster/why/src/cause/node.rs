@@ -119,6 +119,16 @@ pub fn failed_trial(node: &Object, uses_pod_network: bool) -> Option<Answer> {
     })
 }
 
+/// Returns the answer for a running pod on whose node a trial fails.
+pub fn first_with_failed_trial(objects: &Objects, pods: &[Object]) -> Result<Option<Answer>> {
+    let mut nodes = objects.visible_nodes()?;
+    nodes.retain(|node| failed_trial(node, true).is_some());
+    Ok(pods.iter().filter(|pod| !pod.has_ended() && !pod.is_deleting()).find_map(|pod| {
+        let node = nodes.iter().find(|node| pod["spec"]["nodeName"] == node.name())?;
+        Some(failed_trial(node, pod["spec"]["hostNetwork"] != true)?.via(pod))
+    }))
+}
+
 fn with_remedy(node: &Object, state: &str, message: &str) -> Answer {
     let (cause, remedy) = message.split_once(REMEDY_SEPARATOR).unwrap_or((message, "trireme check"));
     Answer::held_up(node, format!("{state}: {cause}"), format!("On the machine of {}: {remedy}", node.name()))

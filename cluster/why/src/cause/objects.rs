@@ -94,6 +94,14 @@ impl Objects {
         }
     }
 
+    /// Lists the nodes; empty if the user may not.
+    pub fn visible_nodes(&self) -> Result<Vec<Object>> {
+        Ok(match self.send(NODE, http::Request::get(NODE.path("")).body(Vec::new())?)? {
+            Lookup::Found(list) => list.list_items(),
+            Lookup::Missing | Lookup::Forbidden(_) => Vec::new(),
+        })
+    }
+
     /// Returns the message of the newest event of an object that `matches`.
     pub fn event(&self, object: &Object, matches: impl Fn(&Value) -> bool) -> Result<Option<String>> {
         let params = ListParams::default().fields(&format!("involvedObject.uid={}", object.uid()));

@@ -5,6 +5,7 @@ use api::json::Value;
 use kube::api::ListParams;
 
 use super::answer::Answer;
+use super::node::first_with_failed_trial;
 use super::objects::{ENDPOINT_SLICE, NETWORK_POLICY, Object, Objects, POD, items, text};
 use super::workload::first_held_up;
 
@@ -40,7 +41,7 @@ pub fn examine(objects: &Objects, service: &Object) -> Result<Answer> {
         let help = format!("Use a number, or name the container's port: {}", service.kubectl("edit", ""));
         return Ok(Answer::held_up(service, format!("no ready pod has a port with the name {name}"), help));
     }
-    Ok(match isolation(objects, service, &ready)? {
+    let own = match isolation(objects, service, &ready)? {
         Isolation::Open => Answer::fine(service, format!("has {} ready pods", ready.len())),
         Isolation::Partial(names) => Answer::fine(
             service,
@@ -56,6 +57,10 @@ pub fn examine(objects: &Objects, service: &Object) -> Result<Answer> {
             );
             Answer::held_up(&policy, "denies all connections to the pods of the Service", help).via(service)
         }
+    };
+    Ok(match first_with_failed_trial(objects, &pods)? {
+        Some(problem) => own.and(problem.via(service)),
+        None => own,
     })
 }
 

@@ -5,7 +5,7 @@ use kube::api::ListParams;
 
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, text};
-use super::{failover, pod, rollout};
+use super::{failover, node, pod, rollout};
 
 /// Number of unready pods that are examined for a cause.
 const EXAMINED_PODS: usize = 10;
@@ -37,7 +37,7 @@ fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
     if ready < desired {
         return Ok(Answer::held_up(workload, state, describe));
     }
-    Ok(match unfenced(objects, workload)?.or_else(|| rollout::unfinished(workload, desired)) {
+    Ok(match in_ready_pods(objects, workload)?.or_else(|| rollout::unfinished(workload, desired)) {
         Some(answer) => answer,
         None if ready > desired => {
             Answer::held_up(workload, format!("is scaling down from {ready} to {desired} pods"), describe)
@@ -61,14 +61,15 @@ pub fn first_held_up(objects: &Objects, pods: &[Object]) -> Result<Option<Answer
     Ok(None)
 }
 
-/// Returns the answer for the first pod that asks for fencing and lacks it.
-fn unfenced(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
+/// Returns the answer for the first pod that lacks the fencing it asks for, or whose node fails a trial.
+fn in_ready_pods(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
     if workload.kind != DEPLOYMENT {
-        let answer = failover::first_unfenced(&owned(objects, POD, workload)?)?;
+        let pods = owned(objects, POD, workload)?;
+        let answer = node::first_with_failed_trial(objects, &pods)?.or(failover::first_unfenced(&pods)?);
         return Ok(answer.map(|answer| answer.via(workload)));
     }
     for set in owned(objects, REPLICA_SET, workload)?.iter().filter(|set| set["spec"]["replicas"] != 0) {
-        if let Some(answer) = unfenced(objects, set)? {
+        if let Some(answer) = in_ready_pods(objects, set)? {
             return Ok(Some(answer.via(workload)));
         }
     }

@@ -78,6 +78,7 @@ pub async fn start(
     let cluster_cidrs = cfg.stacks.iter().map(|stack| stack.cluster_cidr).collect();
     let traffic =
         host_firewall::PodTraffic { cluster_cidrs, dns: services.dns_socket, api_ports: Vec::new() };
+    let traffic = if cfg.has_firewall_rules { traffic } else { host_firewall::PodTraffic::default() };
     let firewall = host_firewall::run(traffic, caches.slices.clone(), monitor.clone());
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(firewall));
     let network = BuiltInNetwork {

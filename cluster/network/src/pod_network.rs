@@ -85,6 +85,8 @@ pub struct NetworkConfig {
     pub external_dns: Option<IpAddr>,
     /// False: another program implements Services.
     pub has_service_proxy: bool,
+    /// False: the machine's firewall gets no rules for pods, and loses those that it has.
+    pub has_firewall_rules: bool,
     /// CNI plugins connect the pods, in place of the built-in pod network.
     pub uses_cni: bool,
     pub cni: CniConfig,

@@ -21,7 +21,7 @@ struct Needs {
     /// Pods connect to the cluster DNS, and to pods with `hostNetwork`.
     pods: Vec<IpNet>,
     /// The agent adds its own rules for pods.
-    has_built_in_network: bool,
+    has_agent_rules: bool,
 }
 
 /// Prints the commands that ufw and firewalld still need, one on each line.
@@ -83,12 +83,12 @@ impl Needs {
         if let Some(agent) = &installation.agent {
             needs.address = Some(agent.stacks[0].node_ip);
             needs.pods = agent.stacks.iter().map(|stack| stack.cluster_cidr).collect();
-            needs.has_built_in_network = !agent.add_ons.uses_cni;
+            needs.has_agent_rules = agent.add_ons.has_firewall_rules;
             listeners.extend(agent.healthz_address);
             let optional = [
                 (true, (agent.port, "tcp")),
                 (agent.add_ons.is_network_only, (KUBELET_PORT, "tcp")),
-                (needs.has_built_in_network, (VXLAN_PORT, "udp")),
+                (!agent.add_ons.uses_cni, (VXLAN_PORT, "udp")),
                 (agent.add_ons.encryption != network::Encryption::Off, (WIREGUARD_PORT, "udp")),
             ];
             needs.ports.extend(optional.into_iter().filter_map(|(is_used, port)| is_used.then_some(port)));
@@ -161,11 +161,14 @@ impl Needs {
         if matches!(closed.opener, Opener::Ufw | Opener::Firewalld) || !self.uses(chain.family) {
             return None;
         }
-        let is_opened = closed.opener == Opener::Agent && self.has_built_in_network;
-        let is_of_iptables =
-            chain.family != "inet" && chain.table == "filter" && chain.name == chain.name.to_uppercase();
+        let is_opened = closed.opener == Opener::Agent && self.has_agent_rules;
+        let is_of_iptables = chain.is_of_iptables() && chain.table == "filter";
         let iptables = is_of_iptables.then(|| format!("{}tables", chain.family));
-        let commands = self.rules(chain, iptables.as_deref(), !is_opened);
+        let mut commands = self.rules(chain, iptables.as_deref(), !is_opened);
+        if is_opened && chain.hook == hook::FORWARD && !chain.is_of_iptables() {
+            // Node ports, host ports and load balancers.
+            commands.push(format!("nft insert rule {chain} ct status dnat accept"));
+        }
         let message = format!("the chain `{chain}` drops packets by default");
         match (is_opened, commands.is_empty()) {
             (false, true) => None,

@@ -22,6 +22,9 @@ pub struct AddOnOptions {
     /// not at all (required) [default: off].
     #[arg(long, value_name = "MODE")]
     wireguard: Option<WireGuard>,
+    /// Add rules for pods to the machine's firewall if it drops packets by default [default: auto].
+    #[arg(long, value_name = "MODE")]
+    firewall_rules: Option<FirewallRules>,
     /// Directory of the CNI configuration [default: /etc/cni/net.d].
     #[arg(long, value_name = "DIR")]
     cni_conf_dir: Option<PathBuf>,
@@ -58,6 +61,13 @@ enum WireGuard {
     Required,
 }
 
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum FirewallRules {
+    Auto,
+    Off,
+}
+
 /// Resolved options.
 pub struct AddOns {
     pub is_network_only: bool,
@@ -65,6 +75,7 @@ pub struct AddOns {
     pub uses_cni: bool,
     pub cni: network::CniConfig,
     pub has_service_proxy: bool,
+    pub has_firewall_rules: bool,
     pub cluster_dns: Option<IpAddr>,
 }
 
@@ -93,6 +104,8 @@ impl AddOnOptions {
                 netns_dir: "/var/run/netns".into(),
             },
             has_service_proxy: self.service_proxy.or(file.service_proxy) != Some(ServiceProxy::Off),
+            has_firewall_rules: !uses_cni
+                && self.firewall_rules.or(file.firewall_rules) != Some(FirewallRules::Off),
             cluster_dns: self.cluster_dns.or(file.cluster_dns),
         })
     }

@@ -273,6 +273,7 @@ fn network_config(
         dns_command: dns::command(&settings.cgroup_parent, log),
         external_dns: settings.add_ons.cluster_dns,
         has_service_proxy: settings.add_ons.has_service_proxy,
+        has_firewall_rules: settings.add_ons.has_firewall_rules,
         uses_cni: settings.add_ons.uses_cni,
         cni: settings.add_ons.cni.clone(),
         encryption: settings.add_ons.encryption,

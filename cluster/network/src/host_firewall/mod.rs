@@ -7,6 +7,7 @@
 //! Invariants:
 //! - the rules override only the default: each rule that selects packets decides before them;
 //! - no port of the machine is opened to other machines, and no rule of another program is changed;
+//! - outside of iptables, no connection to a pod is accepted unless it comes from the pod network;
 //! - firewalld, and the incoming packets of ufw, are left to the commands of these programs.
 //!
 //! Map: `default_drop.rs` finds the place for the rules; `rules.rs` builds them.

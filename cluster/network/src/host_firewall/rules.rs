@@ -21,7 +21,7 @@ pub struct PodTraffic {
     pub api_ports: Vec<u16>,
 }
 
-/// A rule that accepts. iptables must be able to decode it, or it refuses to work with the table.
+/// A rule that accepts. In its own chains, iptables must be able to decode it, or it refuses to work with the table.
 pub struct Opening {
     /// Identifies the content of the rule, also after a program has saved and restored it.
     pub comment: String,
@@ -40,7 +40,7 @@ impl PodTraffic {
         for &pods in self.cluster_cidrs.iter().filter(|pods| chain.filters(pods.family())) {
             let family = pods.family();
             let conditions =
-                if chain.hook == hook::FORWARD { forwarded(pods) } else { self.incoming(family) };
+                if chain.hook == hook::FORWARD { forwarded(chain, pods) } else { self.incoming(family) };
             for (what, condition) in conditions {
                 let mut expressions = Vec::new();
                 if chain.family == "inet" {
@@ -73,10 +73,17 @@ impl PodTraffic {
     }
 }
 
-fn forwarded(pods: IpNet) -> Vec<(String, Vec<E>)> {
-    [("from", Field::SourceAddress), ("to", Field::DestinationAddress)]
-        .map(|(side, field)| (format!("{side} {pods}"), E::within(field, pods, Comparison::Equal).to_vec()))
-        .into()
+/// Connections from outside of the pod network are accepted only in iptables, where kube-proxy accepts them, too.
+fn forwarded(chain: &BaseChain, pods: IpNet) -> Vec<(String, Vec<E>)> {
+    let [from, mut to] = [Field::SourceAddress, Field::DestinationAddress]
+        .map(|field| E::within(field, pods, Comparison::Equal).to_vec());
+    let side = if chain.is_of_iptables() {
+        "to"
+    } else {
+        to.extend(E::is_established());
+        "replies to"
+    };
+    vec![(format!("from {pods}"), from), (format!("{side} {pods}"), to)]
 }
 
 fn from_pod_to(protocol: Protocol, port: u16) -> Vec<E> {

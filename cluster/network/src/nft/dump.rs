@@ -25,6 +25,11 @@ pub struct BaseChain {
 }
 
 impl BaseChain {
+    /// Returns whether the chain has the family and the name of a chain of iptables.
+    pub fn is_of_iptables(&self) -> bool {
+        self.family != "inet" && matches!(self.name.as_str(), "INPUT" | "FORWARD" | "OUTPUT")
+    }
+
     /// Returns whether packets of this family pass the chain.
     pub(crate) fn filters(&self, family: Family) -> bool {
         self.family == "inet" || self.family == family.nft_name()

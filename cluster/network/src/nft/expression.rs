@@ -237,10 +237,7 @@ impl Expression {
             Compare { register, comparison, with } => encode_compare(m, *register, *comparison, with),
             Bitwise { from, into, mask, xor } => encode_bitwise(m, *from, *into, mask, xor),
             Immediate { into, value } => encode_immediate(m, *into, value),
-            Verdict(verdict) => {
-                m.be32(n::immediate::DREG, 0);
-                m.nested(n::immediate::DATA, |m| verdict.encode(m));
-            }
+            Verdict(verdict) => encode_verdict(m, verdict),
             Contains { set, key } => encode_lookup(m, set, *key, None),
             Lacks { set, key } => {
                 encode_lookup(m, set, *key, None);
@@ -343,6 +340,11 @@ fn encode_immediate(m: &mut Message, into: Register, value: &[u8]) {
     m.nested(n::immediate::DATA, |m| m.attribute(n::data::VALUE, value));
 }
 
+fn encode_verdict(m: &mut Message, verdict: &Verdict) {
+    m.be32(n::immediate::DREG, 0);
+    m.nested(n::immediate::DATA, |m| verdict.encode(m));
+}
+
 fn encode_lookup(m: &mut Message, set: &str, key: Register, into: Option<u32>) {
     m.string(n::lookup::SET, set);
     m.be32(n::lookup::SREG, key.number());
@@ -427,6 +429,11 @@ impl Expression {
     /// Matches the packets of a connection until its first reply. Uses the last register.
     pub fn is_new() -> [Self; 3] {
         Self::has_state(n::ct::STATE_NEW)
+    }
+
+    /// Matches the packets of established connections, and related ones such as ICMP errors.
+    pub fn is_established() -> [Self; 3] {
+        Self::has_state(n::ct::STATE_ESTABLISHED | n::ct::STATE_RELATED)
     }
 
     /// Matches invalid and untracked packets. Uses the last register.

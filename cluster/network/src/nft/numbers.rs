@@ -155,6 +155,10 @@ pub mod ct {
     pub const REPLY: u8 = 1;
     /// `NF_CT_STATE_INVALID_BIT`.
     pub const STATE_INVALID: u32 = 1;
+    /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`.
+    pub const STATE_ESTABLISHED: u32 = 2;
+    /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
+    pub const STATE_RELATED: u32 = 4;
     /// `NF_CT_STATE_BIT(IP_CT_NEW)`.
     pub const STATE_NEW: u32 = 8;
     /// `NF_CT_STATE_UNTRACKED_BIT`.

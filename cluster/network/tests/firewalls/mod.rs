@@ -90,3 +90,16 @@ fn rules_that_iptables_has_restored_are_recognized() {
     node.cleanup();
     node.namespace.sh(&format!("test $({iptables}-save | grep -c ^-A) = 2"));
 }
+
+#[test]
+fn a_native_table_accepts_only_replies_and_the_rules_can_be_disabled() {
+    let mut lab = Lab::new(1);
+    let node = &mut lab.nodes[0];
+    node.namespace.nft(&format!("table inet filter {{ chain c {{ {FORWARD}; policy drop; }}; }}"));
+    wait_for_rules(node, "inet", 2);
+    let rules = node.namespace.nft("list table inet filter");
+    assert!(rules.contains("daddr 10.244.0.0/16 ct state established,related accept"), "{rules}");
+    node.configure = |config| config.has_firewall_rules = false;
+    node.restart(&lab.api);
+    wait_for_rules(node, "inet", 0);
+}

@@ -376,6 +376,7 @@ impl Node {
             },
             external_dns: None,
             has_service_proxy: true,
+            has_firewall_rules: true,
             uses_cni: false,
             cni: CniConfig {
                 conf_dir: dir("net.d"),

@@ -86,8 +86,9 @@ fn a_volume_does_not_cover_the_shared_memory_of_the_machine() {
             .create_sandbox(SandboxSpec { host_ipc: true, ..f.sandbox_spec("p") })
             .await
             .expect("sandbox");
-        let spec = ContainerSpec { mounts: vec![volume(&f, "/dev/shm")], ..f.spec("c", "ls /dev/shm") };
-        assert_eq!(f.run("p", spec).await.0, "mark\n");
+        let script = "ls /dev/shm; grep -c ' /dev/shm ' /proc/self/mountinfo";
+        let spec = ContainerSpec { mounts: vec![volume(&f, "/dev/shm")], ..f.spec("c", script) };
+        assert_eq!(f.run("p", spec).await.0, "mark\n1\n");
         assert_eq!(std::fs::read_dir("/dev/shm").expect("list").count(), 0);
     });
 }

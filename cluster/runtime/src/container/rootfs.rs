@@ -43,8 +43,11 @@ impl SharedMounts {
         Ok(SharedMounts { shm: shm.map(clone_root).transpose()?, proc })
     }
 
-    /// Returns the pod's `/dev/shm`, or else a copy of the machine's.
+    /// Returns the pod's `/dev/shm`, or else a copy of the machine's; `None` if a volume takes its place.
     pub fn take_shm(&mut self, launch: &Launch) -> Result<Option<OwnedFd>, Failure> {
+        if launch.mounts.iter().any(|mount| mount.container_path == std::path::Path::new("/dev/shm")) {
+            return Ok(None);
+        }
         let Some(tree) = self.shm.take().or_else(|| clone_tree(sys::CWD, "/dev/shm").ok()) else {
             return Ok(None);
         };

@@ -6,7 +6,7 @@
 //! - `envtest.rs`: single servers without root: for envtest, and with the options that it uses
 //! - `simulators.rs`: a short run of each simulator
 //! - `install/`: release files on Debian machines with systemd
-//! - `machine/`: the Debian package on a virtual machine with its own kernel
+//! - `machine/`: release files on virtual machines with their own kernels
 //! - `tiers.rs`: which of them `cargo test` runs
 //!
 //! `cargo test --test e2e -- --list` lists the tests.
@@ -33,6 +33,7 @@ test_support::sandbox!(
     "install::" => "create machines",
     "kubelet::" => "create machines",
     "machine::" => "create machines",
+    "matrix::" => "create machines",
 );
 
 fn main() -> std::process::ExitCode {

@@ -1,4 +1,4 @@
-//! The machine's disk image, and the package that it installs.
+//! The disk images of the machines, and the release files that they install.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::path::{Path, PathBuf};
@@ -29,11 +29,30 @@ pub fn digest(content: impl Hash) -> String {
     format!("{:x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(content))
 }
 
-/// Returns the directory with the files of `image.sh`. They are built once for each version of the script.
+/// Returns the directory with the files of `image.sh`.
 pub fn image() -> PathBuf {
-    let name = format!("machine-{}-{}", architecture(), digest(include_str!("image.sh")));
+    build_once("machine", &script("image.sh"), "disk.img")
+}
+
+/// Writes the files of a machine of the matrix to `dir`. Spaces separate the `traits`.
+pub fn write_disk(dir: &Path, traits: &str) {
+    let image = build_once("matrix", &script("matrix/image.sh"), "root");
+    let archive = release_file(&format!("-{}.tar.gz", architecture()));
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "--pid", "--net", "--fork"]).arg(script("matrix/disk.sh"));
+    run(unshare.arg(image).arg(archive).arg(dir).args(traits.split(' ')));
+}
+
+fn script(name: &str) -> PathBuf {
+    test_support::root().join("chaos-tests/e2e/machine").join(name)
+}
+
+/// Returns the directory with the files of a script, which runs once for each of its versions.
+fn build_once(kind: &str, script: &Path, last_file: &str) -> PathBuf {
+    let text = std::fs::read_to_string(script).expect("a readable script");
+    let name = format!("{kind}-{}-{}", architecture(), digest(text));
     let dir = test_support::cache_dir().join(name);
-    if !dir.join("disk.img").exists() {
+    if !dir.join(last_file).exists() {
         debian::installed("mmdebstrap", "mmdebstrap");
         debian::installed("mkfs.ext4", "e2fsprogs");
         debian::installed("ssh-keygen", "openssh-client");
@@ -43,9 +62,7 @@ pub fn image() -> PathBuf {
         println!("building {}", dir.display());
         run(Command::new("rm").args(["-rf", "--one-file-system"]).arg(&dir));
         std::fs::create_dir(&dir).expect("a directory");
-        run(Command::new(test_support::root().join("chaos-tests/e2e/machine/image.sh"))
-            .arg(architecture())
-            .arg(&dir));
+        run(Command::new(script).arg(architecture()).arg(&dir));
     }
     dir
 }
@@ -62,17 +79,18 @@ fn emulate_programs() {
 }
 
 /// Returns the Debian package.
-pub fn package() -> &'static Path {
-    static FILE: OnceLock<PathBuf> = OnceLock::new();
-    FILE.get_or_init(|| {
-        let dir = std::env::var_os("TRIREME_DIST").map_or_else(build_release, PathBuf::from);
-        let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
-        let ending = format!("_{}.deb", architecture());
-        let mut packages: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
-        packages.retain(|path| path.to_string_lossy().ends_with(&ending));
-        assert_eq!(packages.len(), 1, "{} must have one file *{ending}", dir.display());
-        packages.remove(0)
-    })
+pub fn package() -> PathBuf {
+    release_file(&format!("_{}.deb", architecture()))
+}
+
+fn release_file(ending: &str) -> PathBuf {
+    static DIR: OnceLock<PathBuf> = OnceLock::new();
+    let dir = DIR.get_or_init(|| std::env::var_os("TRIREME_DIST").map_or_else(build_release, PathBuf::from));
+    let entries = std::fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
+    let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    files.retain(|path| path.to_string_lossy().ends_with(ending));
+    assert_eq!(files.len(), 1, "{} must have one file *{ending}", dir.display());
+    files.remove(0)
 }
 
 fn build_release() -> PathBuf {

@@ -16,7 +16,7 @@ pub fn run() {
     let facts =
         machine.sh("uname -m; stat -f -c %T /sys/fs/cgroup; cat /sys/module/apparmor/parameters/enabled");
     assert_eq!(facts, format!("{}\ncgroup2fs\nY", files::processor()));
-    machine.copy(files::package(), "trireme_test.deb");
+    machine.copy(&files::package(), "trireme_test.deb");
     let report = machine.sh("apt-get install -y ./trireme_*.deb >/dev/null
          echo 'withAgent: true' >/etc/trireme/server.yaml
          trireme check && systemctl enable --now trireme-server

@@ -1,7 +1,7 @@
 //! The Debian package on a virtual machine: Debian's kernel, systemd, cgroup v2 only and AppArmor.
 //!
 //! These tests are slow, and run only with `--ignored`. `installation` saves the running machine, and each other test
-//! starts from a copy of it.
+//! starts from a copy of it. The tests of `matrix/` have machines of their own.
 //!
 //! - `TRIREME_DIST`: release files to use instead of those that `deploy/release/build.sh` builds now
 //! - `TRIREME_ARCH`: `amd64` or `arm64`; by default that of this machine
@@ -10,6 +10,7 @@ mod files;
 mod install;
 mod iscsi;
 mod limits;
+mod matrix;
 mod network;
 mod nfs;
 mod node;
@@ -17,6 +18,7 @@ mod pods;
 mod qemu;
 mod reboot;
 mod security;
+mod selinux;
 mod services;
 mod swap;
 
@@ -59,5 +61,5 @@ pub fn tests() -> Vec<Trial> {
         crate::steps::test(&format!("machine::{name}"), move || run(&install::resume()))
     };
     let installation = crate::steps::test("machine::installation", install::run);
-    [installation].into_iter().chain(STEPS.iter().map(step)).collect()
+    [installation].into_iter().chain(STEPS.iter().map(step)).chain(matrix::tests()).collect()
 }

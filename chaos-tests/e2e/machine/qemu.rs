@@ -1,4 +1,4 @@
-//! A virtual machine with one emulated CPU. It reaches no network; this machine reaches its SSH and API ports.
+//! A virtual machine with one emulated CPU. It reaches no network; this machine reaches its SSH, API and HTTP ports.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -16,15 +16,26 @@ use super::files;
 
 /// The machine's address in QEMU's network.
 pub const ADDRESS: &str = "10.0.2.15";
+/// An unused address of that network, for a Service of type LoadBalancer.
+pub const BALANCED_ADDRESS: &str = "10.0.2.100";
 /// Without `norandmaps`, QEMU translates the libraries again for every process.
 const KERNEL_OPTIONS: &str =
     "root=/dev/vda quiet systemd.show_status=true norandmaps mitigations=off hugepages=8";
 const DISK: &str = "disk.qcow2";
+const DATA_DISK: &str = "data.img";
 const SNAPSHOT: &str = "saved";
 
 pub struct Machine {
     /// Address that is forwarded to the API server.
     pub api: SocketAddr,
+    /// Address that is forwarded to port 80 of [`BALANCED_ADDRESS`].
+    pub http: SocketAddr,
+    /// Address that DHCP assigns at the next boot.
+    pub address: &'static str,
+    /// Date of the hardware clock at the next boot, or `utc` for the right time.
+    pub clock: &'static str,
+    /// Additional options of the kernel at the next boot.
+    pub kernel_options: String,
     ssh: SocketAddr,
     image: PathBuf,
     dir: TempDir,
@@ -34,27 +45,48 @@ pub struct Machine {
 impl Machine {
     /// Boots a machine with a new disk.
     pub fn create() -> Machine {
-        let machine = Machine::without_disk();
+        Machine::without_disk(|_| files::image()).first_boot()
+    }
+
+    /// Boots a machine with traits of `matrix/traits.sh`, which spaces separate.
+    pub fn with_traits(traits: &str) -> Machine {
+        let mut machine = Machine::without_disk(Path::to_path_buf);
+        files::write_disk(&machine.image, traits);
+        let options = std::fs::read_to_string(machine.path("options")).expect("the kernel's options");
+        machine.kernel_options.push_str(options.trim());
+        machine.first_boot()
+    }
+
+    fn first_boot(self) -> Machine {
         let mut create = Command::new(debian::installed("qemu-img", "qemu-utils"));
-        create.args(["create", "-f", "qcow2", "-F", "raw", "-b"]).arg(machine.image.join("disk.img"));
-        run(create.arg(machine.path(DISK)));
-        machine.boot();
-        machine
+        create.args(["create", "-f", "qcow2", "-F", "raw", "-b"]).arg(self.image.join("disk.img"));
+        run(create.arg(self.path(DISK)));
+        self.boot();
+        self
     }
 
     /// Continues a copy of the machine that [`Machine::save`] has written to `file`.
     pub fn resume(file: &Path) -> Machine {
-        let machine = Machine::without_disk();
+        let machine = Machine::without_disk(|_| files::image());
         std::fs::copy(file, machine.path(DISK)).expect("a copy of the disk");
         machine.start(&["-loadvm", SNAPSHOT]);
         machine
     }
 
-    fn without_disk() -> Machine {
+    /// `image` gets the machine's directory, and returns the one with its kernel and SSH key.
+    fn without_disk(image: fn(&Path) -> PathBuf) -> Machine {
         let dir = tempfile::tempdir().expect("a directory");
-        let api = ports::free_address();
-        let ssh = ports::free_address();
-        Machine { api, ssh, image: files::image(), dir, qemu: Mutex::default() }
+        Machine {
+            api: ports::free_address(),
+            http: ports::free_address(),
+            address: ADDRESS,
+            clock: "utc",
+            kernel_options: String::new(),
+            ssh: ports::free_address(),
+            image: image(dir.path()),
+            dir,
+            qemu: Mutex::default(),
+        }
     }
 
     /// Returns the path of a file that is removed with the machine.
@@ -72,8 +104,7 @@ impl Machine {
             "arm64" => ("qemu-system-arm", "virt", "neoverse-n1", "ttyAMA0"),
             _ => ("qemu-system-x86", "q35", "Westmere", "ttyS0"),
         };
-        let api = self.api;
-        let ssh = self.ssh;
+        let Machine { api, http, ssh, address, clock, kernel_options, .. } = self;
         let mut qemu = Command::new("setpriv");
         qemu.arg("--pdeathsig=KILL")
             .arg(debian::installed(&format!("qemu-system-{}", files::processor()), package));
@@ -90,11 +121,17 @@ impl Machine {
             cpu,
         ]);
         qemu.arg("-kernel").arg(self.image.join("vmlinuz")).arg("-initrd").arg(self.image.join("initrd.img"));
-        qemu.args(["-append", &format!("{KERNEL_OPTIONS} console={console}")]);
+        qemu.args(["-append", &format!("{KERNEL_OPTIONS} console={console} {kernel_options}")]);
+        qemu.args(["-rtc", &format!("base={clock}")]);
         // The disk has to survive the end of QEMU, but not that of this machine.
         qemu.args(["-drive", &format!("file={DISK},if=virtio,cache=unsafe"), "-device", "virtio-rng-pci"]);
-        let forwards = format!("hostfwd=tcp:{ssh}-{ADDRESS}:22,hostfwd=tcp:{api}-{ADDRESS}:6443");
-        qemu.args(["-netdev", &format!("user,id=net,restrict=on,{forwards}")]);
+        if self.path(DATA_DISK).exists() {
+            qemu.args(["-drive", &format!("file={DATA_DISK},format=raw,if=virtio,cache=unsafe")]);
+        }
+        let forwards = format!(
+            "hostfwd=tcp:{ssh}-{address}:22,hostfwd=tcp:{api}-{address}:6443,hostfwd=tcp:{http}-{BALANCED_ADDRESS}:80"
+        );
+        qemu.args(["-netdev", &format!("user,id=net,restrict=on,dhcpstart={address},{forwards}")]);
         qemu.args(["-device", "virtio-net-pci,netdev=net,romfile="]);
         qemu.args(["-serial", "file:console", "-qmp", "unix:monitor,server=on,wait=off"]).args(options);
         *self.qemu() = Some(qemu.current_dir(&self.dir).stdin(Stdio::null()).spawn().expect("setpriv runs"));
@@ -132,7 +169,7 @@ impl Machine {
 
     /// Shuts the machine down as `reboot` does, and waits until it would start again.
     pub fn shut_down(&self) {
-        self.sh("systemd-run --quiet --no-block systemctl reboot");
+        self.sh("if [ -d /run/systemd/system ]; then systemd-run --quiet --no-block systemctl reboot; else reboot; fi");
         wait::until_emulated("the machine shuts down", || !self.is_running());
         assert!(self.console().contains("reboot: Restarting system"), "the shutdown is incomplete");
     }
@@ -194,7 +231,7 @@ impl Drop for Machine {
             let console = self.console();
             let lines: Vec<&str> = console.lines().collect();
             println!("--- console\n{}", lines[lines.len().saturating_sub(20)..].join("\n"));
-            let log = self.try_sh("journalctl --boot --lines=60 --output=cat");
+            let log = self.try_sh("tail -n 60 /var/log/trireme-server.log 2>/dev/null || true; journalctl --boot --lines=60 --output=cat");
             println!("--- journal\n{}", log.unwrap_or_else(|error| error));
         }
         self.cut_power();

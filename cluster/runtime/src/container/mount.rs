@@ -38,7 +38,10 @@ pub fn read_only_program(program: &Path) -> io::Result<(OwnedFd, PathBuf)> {
     };
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let view = rustix::mount::open_tree(sys::CWD, dir, flags)?;
-    sys::mount_setattr(&view, c"", false, MountAttr { set: ATTR_RDONLY, ..MountAttr::default() })?;
+    // As a peer of the machine's mount, the view could become the master of a volume with `HostToContainer`. Linux 6.1
+    // propagates no mounts through a detached one.
+    let attr = MountAttr { set: ATTR_RDONLY, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
+    sys::mount_setattr(&view, c"", false, attr)?;
     let path = sys::fd_path(&view).join(name);
     Ok((view, path))
 }

@@ -27,6 +27,7 @@ const RENAMES: &[(&str, &str)] = &[
     ("cluster/observe/src/logs/retention.rs", "moves logs"),
     ("cluster/runtime/src/image/store/garbage.rs", "moves a directory before its removal"),
     ("cluster/runtime/src/image/store/layers.rs", "publishes a directory"),
+    ("cluster/runtime/src/requirements.rs", "tries a rename in an overlay"),
     ("cluster/runtime/src/shim/log.rs", "rotates a log"),
     ("cluster/runtime/src/trash.rs", "moves a directory before its removal"),
     ("cluster/runtime/src/tree.rs", "moves a directory before its removal"),

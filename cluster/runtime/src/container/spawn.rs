@@ -140,6 +140,10 @@ fn wait_until_executed(socket: &OwnedFd, pid: i32) -> Result<SpawnedProcess, Fai
             Ok(0) => return Ok(process),
             Ok(length) => length,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                let message = format!("container setup did not finish within {SETUP_TIMEOUT:?}");
+                return Err(kill_child(process.pid, Failure::new(message)));
+            }
             Err(e) => {
                 return Err(kill_child(process.pid, Failure::new(format!("container setup: {e}"))));
             }

@@ -85,6 +85,7 @@ fn check_container(node: &Node, checks: &Checks) {
     checks.run("the memory limit is set", || {
         assert_eq!(node.exec("visitor", "cat /sys/fs/cgroup/memory.max"), "67108864");
     });
+    checks.run("disk I/O is counted", || node.exec("visitor", "test -e /sys/fs/cgroup/io.stat"));
     checks.run("containers can open many files", || {
         let limit = node.exec("visitor", "ulimit -n");
         assert!(limit.parse::<u64>().is_ok_and(|limit| limit >= 65_536), "{limit}");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::sys::write_control;
 
 /// Controllers of cgroup v2 used by this runtime; the others are not touched.
-const USED: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "cpuset", "hugetlb"];
+const USED: [&str; 7] = ["cpu", "cpuacct", "memory", "pids", "cpuset", "hugetlb", "io"];
 /// Controllers of cgroup v1 that enforce limits. A machine without any of them counts as one with cgroup v2.
 const LIMITING_V1: [&str; 5] = ["cpu", "cpuacct", "memory", "pids", "hugetlb"];
 /// The other hierarchies of cgroup v1 that containers join. Java, Docker and systemd look for them.

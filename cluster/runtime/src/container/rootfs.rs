@@ -207,6 +207,8 @@ fn mount_queues(rootfs: &OwnedFd, attrs: u64, label: Option<&str>) -> io::Result
 fn bind_cgroups(rootfs: &OwnedFd, layout: &Layout) -> io::Result<()> {
     layout.hierarchies.iter().try_for_each(|unified| {
         let tree = clone_tree(rustix::fs::open(&unified.mount, PATH_FLAGS, Mode::empty())?, "")?;
+        let attr = MountAttr { propagation: libc::MS_PRIVATE, ..MountAttr::default() };
+        sys::mount_setattr(&tree, c"", true, attr)?;
         attach_at(rootfs, "/sys/fs/cgroup", tree)
     })
 }

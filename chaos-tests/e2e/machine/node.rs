@@ -19,15 +19,22 @@ pub struct Node {
 impl Node {
     /// Fetches the administrator's kubeconfig.
     pub fn connect(machine: Machine) -> Node {
-        let kubeconfig = machine.sh("cat /var/lib/trireme/server/admin.kubeconfig");
-        std::fs::write(machine.path("kubeconfig"), kubeconfig).expect("a file");
-        Node { machine }
+        let node = Node { machine };
+        node.fetch_kubeconfig();
+        node
+    }
+
+    pub fn fetch_kubeconfig(&self) {
+        let kubeconfig = self.machine.sh("cat /var/lib/trireme/server/admin.kubeconfig");
+        std::fs::write(self.machine.path("kubeconfig"), kubeconfig).expect("a file");
     }
 
     fn kubectl(&self) -> Command {
         let mut kubectl = Command::new(tools::kubectl());
         kubectl.arg("--kubeconfig").arg(self.machine.path("kubeconfig"));
         kubectl.arg(format!("--server=https://{}", self.machine.api));
+        // With a wrong clock, the server issues certificates that are not valid by the clock of this machine.
+        kubectl.args((self.machine.clock != "utc").then_some("--insecure-skip-tls-verify"));
         kubectl.env("HOME", self.machine.path("home")).stdin(Stdio::null());
         kubectl
     }

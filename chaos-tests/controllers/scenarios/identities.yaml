@@ -46,8 +46,8 @@ scenarios:
 
   - name: certificate-authorities
     controllers: [certificate-authorities]
-    # The state has the fingerprints of new keys.
-    ignore: ["configmaps:data.state"]
+    # The state has the fingerprints of new keys, and `written` is a time.
+    ignore: ["configmaps:data.state", "configmaps:data.written"]
     steps:
       - {create: configmaps/kube-system/trireme-certificate-authorities, with: {data: {order: '{"kinds": ["ca"]}'}}}
       - {expect: configmaps/kube-system/trireme-certificate-authorities, with: {data: {order: null, state: '~"phase":"Distributing"'}}, wait: 15}

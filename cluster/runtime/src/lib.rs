@@ -22,7 +22,8 @@
 //! and metrics, [`image`] names, store, registries, archives and the built-in images, [`sysctl`] kernel
 //! parameters, `purge` removal of everything, `trash` deferred removal of directories, `tree` removal and size
 //! of directory trees, `sys` system calls, [`handler`] external OCI runtimes, [`requirements`] kernel features,
-//! `guard_order` the deadline of a fenced pod, `cpus` the CPUs of the machine, [`selinux`] labels of containers and files.
+//! `guard_order` the deadline of a fenced pod, `cpus` the CPUs of the machine, [`selinux`] labels of containers and files,
+//! [`rootless`] nodes without root, `id_map` their users and groups.
 
 mod cgroup;
 mod container;
@@ -31,9 +32,11 @@ pub mod error;
 mod guard_order;
 pub mod handle;
 pub mod handler;
+mod id_map;
 pub mod image;
 mod purge;
 pub mod requirements;
+pub mod rootless;
 mod scm_rights;
 pub mod selinux;
 pub mod shim;

@@ -10,6 +10,7 @@ use rustix::mount::{FsOpenFlags, fsopen};
 use crate::cgroup::{Layout, Mode};
 pub use crate::container::apparmor::{check_default as check_apparmor, is_enabled as has_apparmor};
 use crate::container::new_mount;
+use crate::id_map::IdMap;
 use crate::sys::fd_path;
 use crate::tree::remove_tree;
 
@@ -61,15 +62,18 @@ fn use_overlay(dir: &Path) -> io::Result<()> {
     // The real path may be too long for an option, or contain its separators.
     let opened = fs::File::open(dir)?;
     let [lower, upper, work] = ["l", "u", "w"].map(|name| fd_path(&opened).join(name));
+    let mut options =
+        vec![("lowerdir", lower.to_str()), ("upperdir", upper.to_str()), ("workdir", work.to_str())];
+    if IdMap::current().is_rootless() {
+        // Overlayfs would mount without them, but the directories that a layer replaces need one.
+        rustix::fs::fsetxattr(&opened, "user.trireme", b"y", rustix::fs::XattrFlags::empty())
+            .map_err(|error| io::Error::other(format!("set an extended attribute: {error}")))?;
+        options.push(("userxattr", None));
+    }
     // Without `volatile`, the end of the mount would wait for all pending writes of the disk.
-    let options = [
-        ("lowerdir", lower.to_str()),
-        ("upperdir", upper.to_str()),
-        ("workdir", work.to_str()),
-        ("volatile", None),
-    ];
+    options.push(("volatile", None));
     let mount = new_mount("overlay", &options, 0)
-        .or_else(|_| new_mount("overlay", &options[..3], 0))
+        .or_else(|_| new_mount("overlay", &options[..options.len() - 1], 0))
         .map_err(|error| io::Error::new(error.kind(), format!("mount an overlay: {error}")))?;
     let merged = fd_path(&mount).join("dir");
     fs::remove_dir(merged.join("deleted"))?;

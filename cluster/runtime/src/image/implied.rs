@@ -14,7 +14,7 @@ use rustix::fs::{Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use super::layer::is_opaque;
+use super::opaque::is_opaque;
 
 /// An unpacked layer and its implied directories.
 pub struct Layer {

@@ -16,7 +16,9 @@ use ring::digest::{Context, SHA256};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use tar::EntryType;
 
+use super::opaque::mark_opaque;
 use super::tarball::{Member, Tarball, invalid};
+use crate::id_map::{IdMap, is_rootless_node};
 use crate::sys;
 
 /// Limits for unpacking a layer.
@@ -51,7 +53,6 @@ const WHITEOUT: &[u8] = b".wh.";
 /// layer.
 const WHITEOUT_META: &[u8] = b".wh..wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
-const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 /// Size of the write buffer, in bytes.
 const CHUNK: usize = 256 << 10;
 
@@ -421,19 +422,6 @@ fn create_whiteout(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
     }
 }
 
-/// Returns whether a directory is opaque: it hides the content of the directory in lower layers.
-pub fn is_opaque(dir: &OwnedFd) -> io::Result<bool> {
-    match rustix::fs::fgetxattr(dir, OPAQUE_XATTR, &mut [0u8; 8]) {
-        Ok(_) => Ok(true),
-        Err(rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP) => Ok(false),
-        Err(e) => Err(e.into()),
-    }
-}
-
-fn mark_opaque(dir: &OwnedFd) -> io::Result<()> {
-    Ok(rustix::fs::fsetxattr(dir, OPAQUE_XATTR, b"y", XattrFlags::empty())?)
-}
-
 /// Selects the extended attributes to keep: `user.overlay.*` and `trusted.*` would control the overlay, and
 /// `security.*` labels belong to the machine.
 fn is_kept(xattr: &[u8]) -> bool {
@@ -445,7 +433,8 @@ fn owner(member: &Member) -> io::Result<(Uid, Gid)> {
         let number = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
         number.ok_or_else(|| invalid(format!("{id} is not a valid user or group ID")))
     };
-    Ok((Uid::from_raw(number(member.uid)?), Gid::from_raw(number(member.gid)?)))
+    let (uid, gid) = IdMap::of_node().file_owner(number(member.uid)?, number(member.gid)?);
+    Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
 }
 
 /// Applies owner, mode and attributes. The owner is first, because changing it clears set-uid bits and
@@ -458,6 +447,8 @@ fn apply(fd: impl AsFd, member: &Member) -> io::Result<()> {
         match rustix::fs::fsetxattr(&fd, OsStr::from_bytes(name), value, XattrFlags::empty()) {
             // The file system does not support such attributes; the file is usable without them.
             Err(rustix::io::Errno::NOTSUP) => {}
+            // Capabilities for the root of another user namespace, which have no effect in a container.
+            Err(rustix::io::Errno::INVAL) if is_rootless_node() => {}
             other => other?,
         }
     }
@@ -480,6 +471,10 @@ fn apply_by_name(dir: &OwnedFd, name: &OsStr, member: &Member, with_mode: bool) 
 fn create_special(dir: &OwnedFd, name: &OsStr, member: &Member) -> io::Result<()> {
     let kind = match member.kind {
         EntryType::Fifo => FileType::Fifo,
+        // Only root can create devices other than whiteouts. An empty file still hides lower layers and can be linked.
+        kind if is_rootless_node() && (kind, member.device) != (EntryType::Char, (0, 0)) => {
+            FileType::RegularFile
+        }
         EntryType::Char => FileType::CharacterDevice,
         _ => FileType::BlockDevice,
     };

@@ -1,6 +1,7 @@
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use super::*;
+use crate::image::opaque::{is_opaque, opaque_xattr};
 
 fn header(kind: EntryType, size: u64, mode: u32) -> tar::Header {
     let mut header = tar::Header::new_gnu();
@@ -82,7 +83,7 @@ fn whiteouts_are_converted_for_overlayfs() {
     let gone = std::fs::symlink_metadata(root.join("a/gone")).expect("gone");
     assert_eq!((gone.rdev(), gone.mode() & libc::S_IFMT), (0, libc::S_IFCHR));
     let mut value = [0; 4];
-    let length = rustix::fs::getxattr(root.join("b"), "trusted.overlay.opaque", &mut value).expect("xattr");
+    let length = rustix::fs::getxattr(root.join("b"), opaque_xattr(), &mut value).expect("xattr");
     assert_eq!(&value[..length], b"y");
 }
 

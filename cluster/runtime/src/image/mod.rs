@@ -6,7 +6,7 @@
 //! downloads of compressed layers, which are deleted after unpacking.
 //!
 //! Map: `name` image references, `document` manifests and configurations, `store` the list of images and the
-//! blobs; `tarball` reads tar streams, `layer` unpacks them, `implied` corrects directories that layers only
+//! blobs; `tarball` reads tar streams, `layer` unpacks them, `opaque` marks opaque directories, `implied` corrects directories that layers only
 //! imply, `archive` imports archives; `hosts` registry endpoints and mirrors, `registry` the HTTP client
 //! (with `challenge`, `tls`, `redirects` and `address`), `download` the download of a blob, `pull` the pull of
 //! an image;
@@ -22,6 +22,7 @@ mod hosts;
 mod implied;
 mod layer;
 mod name;
+mod opaque;
 mod program;
 mod pull;
 mod redirects;

@@ -74,6 +74,9 @@ pub enum RuntimeError {
         /// Reason.
         reason: String,
     },
+    /// The specification requires a feature that only the machine's root can provide.
+    #[error("{0} cannot work on a node without root: remove it, or create the cluster with sudo")]
+    NeedsRoot(&'static str),
     /// The sandbox's runtime handler lacks a feature that the specification requires.
     #[error("runtime handler {handler:?} does not support {feature}")]
     Unsupported {

@@ -9,8 +9,9 @@ use rustix::process::Pid;
 
 use crate::cgroup::{Group, KILL_TIMEOUT, Layout};
 use crate::error::RuntimeError;
+use crate::id_map::is_rootless_node;
 use crate::trash;
-use crate::wire::{self, ShimState};
+use crate::wire::{self, ShimSpec, ShimState};
 
 /// Maximum number of attempts to remove a directory while another process writes to it.
 const MAX_REMOVE_ATTEMPTS: u32 = 100;
@@ -22,10 +23,18 @@ pub fn purge(root: &Path, cgroup_parent: &str) -> Result<(), RuntimeError> {
         return Err(RuntimeError::Invalid { field: "cgroup_parent", reason });
     }
     let sandboxes = root.join("sandboxes");
-    for dir in list_dir(&sandboxes)? {
-        kill_shim(&dir);
-    }
+    let dirs = list_dir(&sandboxes)?;
+    dirs.iter().for_each(|dir| kill_shim(dir));
     let layout = Layout::detect().map_err(RuntimeError::io(Path::new("/proc/self/mountinfo")))?;
+    if is_rootless_node() {
+        // A process can reset the mark of its node, but not that of its pod.
+        let specs = dirs.iter().filter_map(|dir| std::fs::read(dir.join(wire::SPEC)).ok());
+        for spec in specs.filter_map(|bytes| serde_json::from_slice::<ShimSpec>(&bytes).ok()) {
+            // The directory may be a copy of that of another node.
+            let spec = ShimSpec { cgroup_parent: cgroup_parent.to_owned(), ..spec };
+            Group::new(&layout, spec.cgroup()).kill();
+        }
+    }
     let group = Group::new(&layout, cgroup_parent);
     group
         .destroy(KILL_TIMEOUT)

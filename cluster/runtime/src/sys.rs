@@ -204,8 +204,12 @@ pub const ATTR_NOSUID: u64 = 0x2;
 pub const ATTR_NODEV: u64 = 0x4;
 /// `MOUNT_ATTR_NOEXEC`.
 pub const ATTR_NOEXEC: u64 = 0x8;
+/// `MOUNT_ATTR_NOATIME`.
+pub const ATTR_NOATIME: u64 = 0x10;
 /// `MOUNT_ATTR_STRICTATIME`.
 pub const ATTR_STRICTATIME: u64 = 0x20;
+/// `MOUNT_ATTR_NODIRATIME`.
+pub const ATTR_NODIRATIME: u64 = 0x80;
 /// `MOUNT_ATTR_IDMAP`.
 pub const ATTR_IDMAP: u64 = 0x10_0000;
 

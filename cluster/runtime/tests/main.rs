@@ -8,6 +8,7 @@ mod escapes;
 mod hostile;
 mod images;
 mod machines;
+mod rootless;
 mod security;
 mod sessions;
 mod shims;

@@ -15,7 +15,7 @@ impl Group<'_> {
         let mut counters = Counters { cgroup: Path::new("/").join(&self.path), ..Counters::default() };
         let dirs: Vec<(&Hierarchy, PathBuf)> = self.dirs().collect();
         // When processes exit, their cgroup is first empty and then removed.
-        counters.stats = super::stats::read(&dirs).unwrap_or_default();
+        counters.stats = self.stats().unwrap_or_default();
         for (hierarchy, dir) in &dirs {
             if hierarchy.is_v2() {
                 read_v2(dir, self.level, &mut counters);

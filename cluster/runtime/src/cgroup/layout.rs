@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::id_map::IdMap;
 use crate::sys::write_control;
 
 /// Controllers of cgroup v2 used by this runtime; the others are not touched.
@@ -70,7 +71,15 @@ pub struct Layout {
 impl Layout {
     /// Reads the mount table of the calling thread, which may have its own mount namespace.
     pub fn detect() -> io::Result<Layout> {
-        Ok(Layout::from_mountinfo(&base::system_file::read("/proc/thread-self/mountinfo")?))
+        let mounts = base::system_file::read("/proc/thread-self/mountinfo")?;
+        if !IdMap::current().is_rootless() {
+            return Ok(Layout::from_mountinfo(&mounts));
+        }
+        // A kernel without cgroups lacks this file.
+        let own = base::system_file::read("/proc/self/cgroup").unwrap_or_default();
+        let is_writable =
+            |dir: &Path| rustix::fs::access(dir.join("cgroup.procs"), rustix::fs::Access::WRITE_OK).is_ok();
+        Ok(Layout::from_mountinfo(delegated_mount(&mounts, &own, is_writable).unwrap_or_default()))
     }
 
     fn from_mountinfo(text: &str) -> Layout {
@@ -110,6 +119,16 @@ impl Layout {
         hierarchies.extend(unified.map(|mount| Hierarchy { mount, controllers: Vec::new() }));
         Layout { mode, hierarchies }
     }
+}
+
+/// Returns the line of the mount table with a delegated cgroup v2. This process must be in it, according to its
+/// `/proc/self/cgroup` in `own`: only root can move processes in from outside.
+fn delegated_mount<'a>(mounts: &'a str, own: &str, is_writable: impl Fn(&Path) -> bool) -> Option<&'a str> {
+    let field = |line: &str, index: usize| PathBuf::from(line.split(' ').nth(index).unwrap_or_default());
+    // A later mount covers earlier ones.
+    let line = mounts.lines().rfind(|line| line.contains(" - cgroup2 ") && is_writable(&field(line, 4)))?;
+    let own = Path::new(own.lines().find_map(|line| line.strip_prefix("0::"))?);
+    own.strip_prefix(field(line, 3)).is_ok_and(|below| !below.starts_with("..")).then_some(line)
 }
 
 /// Gives the cgroups down to `path` the CPUs and memory nodes of their parents, unless they have some: a new cpuset of
@@ -194,6 +213,25 @@ mod tests {
 39 31 0:36 / /sys/fs/cgroup/rdma ro,relatime - cgroup cgroup rw,rdma
 41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:3 - cgroup2 cgroup2 rw
 ";
+
+    #[test]
+    fn a_delegated_cgroup_is_writable_and_contains_this_process() {
+        for (root, own, is_writable, is_used) in [
+            ("/", "0::/host", true, true),
+            ("/user/a.scope", "1:cpu:/\n0::/user/a.scope", true, true),
+            ("/", "0::/host", false, false),
+            ("/", "0::/../session.scope", true, false),
+            ("/user/a.scope", "0::/user/b.scope", true, false),
+        ] {
+            let line = format!("50 41 0:38 {root} /sys/fs/cgroup rw - cgroup2 cgroup2 rw");
+            let mounts = format!("{HYBRID}{line}");
+            assert_eq!(
+                delegated_mount(&mounts, own, |_| is_writable),
+                is_used.then_some(line.as_str()),
+                "{own}"
+            );
+        }
+    }
 
     #[test]
     fn the_mode_is_detected_from_the_mount_table() {

@@ -3,11 +3,16 @@
 //! Supports three layouts: v2 (one hierarchy), v1 (one per controller), and hybrid (v1 controllers and a v2
 //! hierarchy without controllers, which is used for killing). On a machine without cgroups, containers run
 //! without limits.
+//!
+//! A node without root uses only a delegated cgroup v2. It also finds processes by `marks`, and without the memory
+//! controller measures them with `process_usage`.
 
 mod counters;
 mod devices;
 mod layout;
 mod limits;
+mod marks;
+mod process_usage;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -19,9 +24,12 @@ use std::time::{Duration, Instant};
 
 pub use devices::Rule as DeviceRule;
 pub use layout::{Hierarchy, Layout, Mode};
+pub use process_usage::CpuTotal;
 
+use crate::id_map::is_rootless_node;
 use crate::status::Stats;
 use crate::sys::write_control;
+use marks::Mark;
 
 /// Timeout for killed processes to exit, for callers that can wait: a process may be blocked in an unreachable
 /// network file system, for example.
@@ -65,6 +73,11 @@ impl<'a> Group<'a> {
         self.layout.hierarchies.iter().map(|h| (h, h.mount.join(&self.path)))
     }
 
+    /// Returns its mark on a node without root. That includes one with cgroups, which its next agent may not get.
+    fn mark(&self) -> Option<Mark> {
+        is_rootless_node().then(|| Mark::of_cgroup(&self.path))
+    }
+
     /// Creates the cgroup and its parents. In v2, its controllers are those that the parents delegate.
     pub fn create(&self) -> io::Result<()> {
         for (hierarchy, dir) in self.dirs() {
@@ -102,6 +115,17 @@ impl<'a> Group<'a> {
     /// Moves the calling process, which must have a single thread, into the cgroup. `in_v2` is set if it is in
     /// the cgroup v2 hierarchy already (`CLONE_INTO_CGROUP`); it then only enters the v1 hierarchies.
     pub fn enter(&self, in_v2: bool) -> io::Result<()> {
+        self.mark().map_or(Ok(()), |mark| mark.set_for_pod())?;
+        self.enter_hierarchies(in_v2)
+    }
+
+    /// Moves the calling process, which must have a single thread and belongs to no pod, into the cgroup.
+    pub fn enter_as_shim(&self) -> io::Result<()> {
+        self.mark().map_or(Ok(()), |mark| mark.set_for_node())?;
+        self.enter_hierarchies(false)
+    }
+
+    fn enter_hierarchies(&self, in_v2: bool) -> io::Result<()> {
         for (hierarchy, dir) in self.dirs().filter(|(hierarchy, _)| !(in_v2 && hierarchy.is_v2())) {
             // Moving a single thread is immediate. To move a whole process, the kernel first blocks all forks
             // of the machine, which takes 10 ms; cgroup v2 supports only that.
@@ -111,8 +135,16 @@ impl<'a> Group<'a> {
         Ok(())
     }
 
+    /// Returns whether its usage is the sum over its current processes.
+    pub fn lacks_accounting(&self) -> bool {
+        is_rootless_node() && !self.dirs().any(|(_, dir)| dir.join("memory.current").exists())
+    }
+
     /// Reads the usage counters.
     pub fn stats(&self) -> io::Result<Stats> {
+        if self.lacks_accounting() {
+            return process_usage::read(&Mark::of_cgroup(&self.path).processes());
+        }
         let dirs: Vec<_> = self.dirs().collect();
         stats::read(&dirs)
     }
@@ -129,7 +161,11 @@ impl<'a> Group<'a> {
 
     /// Returns all processes of the cgroup and its descendants.
     pub fn processes(&self) -> Vec<i32> {
-        let mut found = Vec::new();
+        self.with_members(self.marked_processes())
+    }
+
+    /// Adds the processes that the hierarchies list.
+    fn with_members(&self, mut found: Vec<i32>) -> Vec<i32> {
         for (_, dir) in self.dirs() {
             collect_processes(&dir, &mut found);
         }
@@ -138,14 +174,17 @@ impl<'a> Group<'a> {
         found
     }
 
+    fn marked_processes(&self) -> Vec<i32> {
+        self.mark().iter().flat_map(Mark::processes).filter(|pid| process_usage::is_alive(*pid)).collect()
+    }
+
     /// Sends SIGKILL to all its processes, without waiting for their exit.
     pub fn kill(&self) {
+        self.mark().iter().for_each(Mark::kill);
         let by_kernel =
             self.dirs().any(|(h, dir)| h.is_v2() && write_control(&dir.join("cgroup.kill"), "1").is_ok());
         if !by_kernel || self.layout.mode != Mode::V2 {
-            for pid in self.processes() {
-                kill_process(pid);
-            }
+            self.with_members(Vec::new()).into_iter().for_each(kill_process);
         }
         self.dirs().filter(|(h, _)| h.has_v1("freezer")).for_each(|(_, dir)| thaw(&dir));
     }
@@ -153,7 +192,9 @@ impl<'a> Group<'a> {
     /// Kills all processes, also those that enter meanwhile, and removes the cgroup with its descendants. Fails
     /// if processes are left after the timeout.
     pub fn destroy(&self, timeout: Duration) -> io::Result<()> {
-        if self.dirs().all(|(_, dir)| is_removed(std::fs::remove_dir(dir))) {
+        if self.marked_processes().is_empty()
+            && self.dirs().all(|(_, dir)| is_removed(std::fs::remove_dir(dir)))
+        {
             // The common case: all processes have exited.
             return Ok(());
         }

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::Once;
 
 use super::{Failure, Step};
+use crate::id_map::IdMap;
 use crate::spec::AppArmor;
 use crate::sys;
 
@@ -26,9 +27,10 @@ const AT_EXEC: [&str; 2] = ["/proc/self/attr/apparmor/exec", "/proc/self/attr/ex
 /// Held while the default profile is loaded or replaced.
 static LOADING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Returns whether the kernel enforces AppArmor profiles.
+/// Returns whether the kernel enforces AppArmor profiles for containers. Only root can load and list profiles.
 pub fn is_enabled() -> bool {
     std::fs::read_to_string(ENABLED).is_ok_and(|text| text.starts_with('Y'))
+        && !IdMap::current().is_rootless()
 }
 
 /// Loads the default profile if a container needs it and the kernel lacks it, as after a boot. A failure is logged:

@@ -12,10 +12,12 @@ use super::mount::{enter_root, stop_propagation};
 use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
 use super::rootfs::{self, DevFiles, PreparedMounts, SharedMounts};
+use super::single_user::SingleUser;
 use super::{
     Failure, Launch, PodSandbox, Step, apparmor, declared_volumes, devices, hooks, image_volumes, program,
     restrict,
 };
+use crate::id_map::is_rootless_node;
 use crate::status::ContainerUser;
 use crate::sys;
 
@@ -33,6 +35,8 @@ pub struct ExecTarget<'a> {
     pub mount_namespace: OwnedFd,
     /// The container's cgroup namespace.
     pub cgroup_namespace: Option<OwnedFd>,
+    /// The container's own user namespace, on a node with one ID.
+    pub user_namespace: Option<std::fs::File>,
     /// Program and arguments.
     pub args: &'a [String],
     /// Environment variables in addition to the container's.
@@ -49,6 +53,7 @@ pub fn run_container(
 ) -> Result<Infallible, Failure> {
     reset_process_state(parent, launch.oom_score_adj)?;
     join_keyring(launch, parent)?;
+    let single_user = SingleUser::prepare().step("open /proc/self")?;
     let dev = enter_new_root(sandbox, launch, pid_namespace, parent)?;
     let terminal = install_streams(io, || Ok(dev.terminals), parent)?;
     if let (Some(slave), Some(console)) = (&terminal, &dev.console) {
@@ -73,6 +78,11 @@ pub fn run_container(
         // writable.
         sys::unshare(sandbox.thread, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)
             .step("create a mount namespace owned by the user namespace")?;
+    }
+    if let Some(single_user) = single_user {
+        single_user
+            .assume(sandbox.thread, &identity)
+            .step("create a user namespace for the container's user")?;
     }
     exec_program(launch, &identity, &launch.args, &[], parent)
 }
@@ -100,6 +110,9 @@ pub fn run_exec(
     identity::set_rlimits(&launch.rlimits, parent)?;
     if let Some(user_namespace) = user_namespace {
         user_namespace.join().step("join the user namespace")?;
+    }
+    if let Some(namespace) = &target.user_namespace {
+        sys::setns(namespace, libc::CLONE_NEWUSER).step("join the container's user namespace")?;
     }
     exec_program(launch, &identity, target.args, target.env, parent)
 }
@@ -144,7 +157,9 @@ fn request_label(launch: &Launch, attribute: &str) -> Result<(), Failure> {
 /// Replaces the agent's session keyring with that of the container.
 fn join_keyring(launch: &Launch, parent: &ParentChannel) -> Result<(), Failure> {
     request_label(launch, "keycreate")?;
-    match sys::join_session_keyring(&format!("_ses.{}", launch.id)) {
+    // Other users than root have a quota of 200 keys, so their containers share one keyring.
+    let name = if is_rootless_node() { "containers" } else { launch.id.as_str() };
+    match sys::join_session_keyring(&format!("_ses.{name}")) {
         // The kernel has no keyrings, or a sandbox around this machine forbids them, also for the container.
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
             parent.warn(format!("session keyring: {e}"));

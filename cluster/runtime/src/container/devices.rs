@@ -2,6 +2,7 @@
 //!
 //! The cgroup of an unprivileged container has the list of devices that it may open. On a machine that cannot enforce
 //! one, all its mounts are `nodev`, and the nodes provided to it are bind-mounted onto themselves without `nodev`.
+//! A node without root cannot create devices, and mounts the machine's.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -11,11 +12,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::pty::OpenptFlags;
 
-use super::mount::{attach, attach_at, clone_tree, new_labelled_mount};
+use super::mount::{attach, attach_at, clone_private, clone_tree, new_labelled_mount};
 use super::parent_channel::ParentChannel;
 use super::user_namespace::UserNamespace;
 use super::{Failure, Launch, Step};
 use crate::cgroup::DeviceRule;
+use crate::id_map::{IdMap, is_rootless_node};
 use crate::spec::Device;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr};
 
@@ -185,6 +187,10 @@ pub fn populate_dev(rootfs: &OwnedFd, host: &HostDevices, launch: &Launch) -> Re
     let dev = open_dev().step("open /dev")?;
     let mut trees = Vec::new();
     for (name, major, minor) in DEFAULT_NODES {
+        if is_rootless_node() {
+            bind_node(&dev, Path::new(name)).step(format_args!("mount /dev/{name}"))?;
+            continue;
+        }
         let mode = Mode::from_raw_mode(0o666);
         rustix::fs::mknodat(&dev, name, FileType::CharacterDevice, mode, rustix::fs::makedev(major, minor))
             .step(format_args!("create /dev/{name}"))?;
@@ -193,7 +199,8 @@ pub fn populate_dev(rootfs: &OwnedFd, host: &HostDevices, launch: &Launch) -> Re
         }
     }
     for node in &host.nodes {
-        create_node(&dev, node).step(format_args!("create /dev/{}", node.path.display()))?;
+        let created = if is_rootless_node() { bind_node(&dev, &node.path) } else { create_node(&dev, node) };
+        created.step(format_args!("create /dev/{}", node.path.display()))?;
     }
     let core = Some(("core", "/proc/kcore")).filter(|(_, target)| Path::new(target).exists());
     for (name, target) in LINKS.into_iter().chain(core) {
@@ -224,6 +231,11 @@ fn open_node(dev: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
 
 fn open_and_clone(dev: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
     clone_tree(open_node(dev, name)?, "")
+}
+
+/// Mounts a device of the machine at the same path below `dev`.
+fn bind_node(dev: &OwnedFd, path: &Path) -> io::Result<()> {
+    attach(clone_private(&Path::new("/dev").join(path), 0)?, sys::make_file_in_root(dev, path)?)
 }
 
 fn create_node(dev: &OwnedFd, node: &Node) -> io::Result<()> {
@@ -260,7 +272,8 @@ pub fn mount_terminals(
     user_namespace: Option<&UserNamespace>,
     label: Option<&str>,
 ) -> io::Result<OwnedFd> {
-    let group = user_namespace.map_or(TTY_GROUP, |namespace| namespace.outside_id(TTY_GROUP)).to_string();
+    let (_, own_group) = IdMap::of_node().file_owner(0, TTY_GROUP);
+    let group = user_namespace.map_or(own_group, |namespace| namespace.outside_id(TTY_GROUP)).to_string();
     let options = [
         ("newinstance", None),
         ("ptmxmode", Some("0666")),

@@ -10,6 +10,7 @@ use super::capability;
 use super::parent_channel::ParentChannel;
 use super::user_namespace::{IDS_PER_POD, UserNamespace};
 use super::{Failure, Step};
+use crate::id_map::IdMap;
 use crate::spec::{Rlimit, UserSpec};
 
 /// Maximum size of /etc/passwd or /etc/group, in bytes.
@@ -34,9 +35,27 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Fails if the node lacks one of the IDs. A node with one ID provides any user, but no supplementary groups.
+    fn fit_to_node(self) -> Result<Identity, Failure> {
+        let map = IdMap::of_node();
+        if map.has_one_user() {
+            return Ok(Identity { groups: vec![self.gid], ..self });
+        }
+        let user = (!map.has_user(self.uid)).then_some(("user", self.uid));
+        let group = self.groups.iter().find(|gid| !map.has_group(**gid)).map(|gid| ("group", *gid));
+        let Some((kind, id)) = user.or(group) else { return Ok(self) };
+        Err(Failure::new(format!(
+            "{kind} ID {id} is not mapped on this node without root: use an ID below the number of your subordinate IDs \
+             in /etc/subuid and /etc/subgid (usually 65536), or create the cluster with sudo"
+        )))
+    }
+
     /// Changes the owner of the standard streams to the user, because programs reopen pipes and terminals by
     /// name (`/dev/stdout`). `/dev/null` is left unchanged, because it is shared.
     pub fn chown_streams(&self, user_namespace: Option<&UserNamespace>) -> io::Result<()> {
+        if IdMap::of_node().has_one_user() {
+            return Ok(());
+        }
         let ids = self.groups.iter().chain([&self.uid, &self.gid]);
         if let Some(id) = ids.copied().find(|id| user_namespace.is_some() && *id >= IDS_PER_POD) {
             let reason = format!(
@@ -60,7 +79,7 @@ impl Identity {
 /// Looks the user up in `/etc/passwd` and `/etc/group` of the current root directory.
 pub fn resolve(image_user: &str, spec: &UserSpec) -> Result<Identity, Failure> {
     let read = |path| read_database(rustix::fs::open(path, DATABASE_FLAGS, Mode::empty()).ok());
-    resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))
+    resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))?.fit_to_node()
 }
 
 /// Looks the user up in `/etc/passwd` and `/etc/group` of a root file system.
@@ -169,8 +188,11 @@ pub fn drop_privileges(identity: &Identity, capabilities: u64) -> Result<(), Fai
     rustix::thread::set_keep_capabilities(true).step("keep capabilities")?;
     // SAFETY: plain calls with values that live through them; this process has one thread.
     unsafe {
-        crate::sys::check(libc::setgroups(identity.groups.len(), identity.groups.as_ptr()))
-            .step("setgroups")?;
+        // With one ID, the kernel forbids it: the process keeps the groups of the machine's user.
+        if !IdMap::of_node().has_one_user() {
+            crate::sys::check(libc::setgroups(identity.groups.len(), identity.groups.as_ptr()))
+                .step("setgroups")?;
+        }
         crate::sys::check(libc::setresgid(identity.gid, identity.gid, identity.gid)).step("setgid")?;
         crate::sys::check(libc::setresuid(identity.uid, identity.uid, identity.uid)).step("setuid")?;
     }

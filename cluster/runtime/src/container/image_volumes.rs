@@ -23,7 +23,7 @@ pub fn collect(launch: &Launch) -> Result<Vec<Volume>, Failure> {
     launch
         .image_mounts
         .iter()
-        .map(|mount| mount_and_clone(mount, &mount_point, flags, &launch.context_option()))
+        .map(|mount| mount_and_clone(mount, &mount_point, flags, &launch.overlay_options()))
         .collect()
 }
 
@@ -31,10 +31,10 @@ fn mount_and_clone(
     mount: &ImageMount,
     mount_point: &str,
     flags: libc::c_ulong,
-    context: &str,
+    more_options: &str,
 ) -> Result<Volume, Failure> {
     let name = || format!("error mounting image volume to rootfs at {:?}", mount.container_path.display());
-    let options = format!("lowerdir={}{context}", mount.layers.join(":"));
+    let options = format!("lowerdir={}{more_options}", mount.layers.join(":"));
     if options.len() > MAX_MOUNT_OPTIONS {
         return Err(Failure::new(format!("{}: too many layers ({})", name(), mount.layers.len())));
     }

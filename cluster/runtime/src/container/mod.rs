@@ -9,6 +9,7 @@
 //! `restrict` masked and read-only paths, `mount` the system calls for mounts; `identity` users,
 //! groups and process limits, `capability` capabilities, `seccomp` and `apparmor` the profiles;
 //! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace;
+//! `single_user` the users of a node with one ID;
 //! `oci` starts containers through a runtime handler instead.
 
 pub mod apparmor;
@@ -27,6 +28,7 @@ mod program;
 mod restrict;
 mod rootfs;
 mod seccomp;
+mod single_user;
 mod spawn;
 mod user_namespace;
 mod volumes;
@@ -52,6 +54,7 @@ pub use spawn::{SpawnedProcess, exec_in_container, is_child, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
 use crate::cgroup::{Layout, Mode};
+use crate::id_map::is_rootless_node;
 use crate::selinux::ContainerLabels;
 use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, StopRequest, UserSpec};
 use crate::sys::{ATTR_NODEV, SingleThread};
@@ -160,9 +163,10 @@ impl Launch {
         self.selinux.as_ref().map(|labels| labels.file.as_str())
     }
 
-    /// Returns that label as a further option for `mount(2)`. The quotes protect the comma between categories.
-    fn context_option(&self) -> String {
-        self.file_label().map(|label| format!(",context=\"{label}\"")).unwrap_or_default()
+    /// Returns further options of its overlays for `mount(2)`. The quotes protect the comma between categories.
+    fn overlay_options(&self) -> String {
+        let xattrs = if is_rootless_node() { ",userxattr" } else { "" };
+        self.file_label().map(|label| format!(",context=\"{label}\"")).unwrap_or_default() + xattrs
     }
 
     /// Returns whether its mounts must keep it from opening devices, because its cgroup does not.
@@ -213,7 +217,10 @@ impl PodSandbox {
     /// Returns whether a container uses the machine's cgroup namespace. With cgroup v2 privileged ones do, as with
     /// containerd: monitoring agents find the pods of processes by their cgroups.
     pub fn shows_all_cgroups(&self, launch: &Launch) -> bool {
-        launch.privileged && self.layout.mode == Mode::V2 && self.user_namespace.is_none()
+        launch.privileged
+            && self.layout.mode == Mode::V2
+            && self.user_namespace.is_none()
+            && !is_rootless_node()
     }
 
     /// Returns its runtime handler if that is gVisor.

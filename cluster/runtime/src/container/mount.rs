@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 
+use crate::id_map::is_rootless_node;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr, SingleThread};
 
 /// Flags for a descriptor that only refers to a path (`O_PATH`).
@@ -36,12 +37,15 @@ pub fn read_only_program(program: &Path) -> io::Result<(OwnedFd, PathBuf)> {
     let (Some(dir), Some(name)) = (program.parent(), program.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    // Only root may uncover the files below the mounts in that directory.
+    let is_recursive = is_rootless_node();
+    flags.set(OpenTreeFlags::AT_RECURSIVE, is_recursive);
     let view = rustix::mount::open_tree(sys::CWD, dir, flags)?;
     // As a peer of the machine's mount, the view could become the master of a volume with `HostToContainer`. Linux 6.1
     // propagates no mounts through a detached one.
     let attr = MountAttr { set: ATTR_RDONLY, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
-    sys::mount_setattr(&view, c"", false, attr)?;
+    sys::mount_setattr(&view, c"", is_recursive, attr)?;
     let path = sys::fd_path(&view).join(name);
     Ok((view, path))
 }
@@ -59,6 +63,39 @@ pub fn new_mount(kind: &str, options: &[(&str, Option<&str>)], attrs: u64) -> io
     rustix::mount::fsconfig_create(&context)?;
     let attrs = MountAttrFlags::from_bits_retain(attrs as _);
     Ok(rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attrs)?)
+}
+
+/// Creates a detached procfs or sysfs. Without root, the kernel requires the machine's mount at `path` to be fully
+/// visible, and the new one to repeat its flags for access times and writing.
+pub fn new_kernel_mount(kind: &str, path: &str, attrs: u64) -> io::Result<OwnedFd> {
+    if !is_rootless_node() {
+        return new_mount(kind, &[], attrs);
+    }
+    let flags = rustix::fs::statvfs(path)?.f_flag.bits();
+    let locked = [
+        (flags & libc::ST_RDONLY != 0, ATTR_RDONLY),
+        (flags & libc::ST_NOATIME != 0, sys::ATTR_NOATIME),
+        (flags & libc::ST_NODIRATIME != 0, sys::ATTR_NODIRATIME),
+        (flags & (libc::ST_NOATIME | libc::ST_RELATIME) == 0, sys::ATTR_STRICTATIME),
+    ];
+    let attrs = locked.into_iter().filter(|(is_set, _)| *is_set).fold(attrs, |all, (_, attr)| all | attr);
+    new_mount(kind, &[], attrs).map_err(|e| match e.raw_os_error() {
+        Some(libc::EPERM) => io::Error::new(
+            e.kind(),
+            format!(
+                "not permitted without root if mounts hide parts of {path}, as in an unprivileged container"
+            ),
+        ),
+        _ => e,
+    })
+}
+
+/// Returns a detached private copy of the machine's mounts at a path, with further attributes.
+pub fn clone_private(path: &Path, attrs: u64) -> io::Result<OwnedFd> {
+    let tree = clone_tree(rustix::fs::open(path, PATH_FLAGS, Mode::empty())?, "")?;
+    let attr = MountAttr { set: attrs, propagation: libc::MS_PRIVATE, ..MountAttr::default() };
+    sys::mount_setattr(&tree, c"", true, attr)?;
+    Ok(tree)
 }
 
 /// Creates a detached mount whose files all have the SELinux label, if there is one.

@@ -11,15 +11,13 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Mode, OFlags};
 
 use super::mount::{
-    attach, clone_tree, enter_new_namespace, enter_root, is_proc, new_mount, with_mount_namespace,
+    attach, clone_tree, enter_new_namespace, enter_root, is_proc, new_kernel_mount, new_mount,
+    with_mount_namespace,
 };
 use crate::cgroup::Group;
+use crate::id_map::{IdMap, NOBODY};
 use crate::scm_rights;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, Fork, SingleThread};
-
-/// User and group (`nobody`) of the first process of a shared namespace, which owns no files and has no
-/// capabilities.
-const NOBODY: u32 = 65_534;
 
 /// A PID namespace that several containers use.
 pub struct SharedPidNamespace {
@@ -108,17 +106,24 @@ impl SharedPidNamespace {
 fn drop_files_and_privileges(thread: SingleThread, mount_point: &Path) -> io::Result<(OwnedFd, OwnedFd)> {
     let usual = ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
     let namespace = std::fs::File::open("/proc/self/ns/pid")?.into();
-    let mount_namespace = enter_new_namespace(thread, mount_point, || new_mount("proc", &[], usual))?;
+    let mount_namespace =
+        enter_new_namespace(thread, mount_point, || new_kernel_mount("proc", "/proc", usual))?;
     sys::unshare(thread, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)?;
     let empty = new_mount("tmpfs", &[("nr_inodes", Some("2"))], usual | ATTR_RDONLY)?;
     let root = rustix::fs::open("/", OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     attach(&empty, root)?;
     enter_root(&empty)?;
-    // SAFETY: plain calls; this process has one thread.
-    unsafe {
-        sys::check(libc::setgroups(0, std::ptr::null()))?;
-        sys::check(libc::setresgid(NOBODY, NOBODY, NOBODY))?;
-        sys::check(libc::setresuid(NOBODY, NOBODY, NOBODY))?;
+    if IdMap::of_node().file_owner(NOBODY, NOBODY) == (NOBODY, NOBODY) {
+        // SAFETY: plain calls; this process has one thread.
+        unsafe {
+            sys::check(libc::setgroups(0, std::ptr::null()))?;
+            sys::check(libc::setresgid(NOBODY, NOBODY, NOBODY))?;
+            sys::check(libc::setresuid(NOBODY, NOBODY, NOBODY))?;
+        }
+    } else {
+        // These are the effects of a change of user.
+        super::capability::set(0)?;
+        sys::make_undumpable()?;
     }
     rustix::thread::set_no_new_privs(true)?;
     // After the change of user, which clears it.

@@ -8,8 +8,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::devices::{self, HostDevices};
 use super::mount::{
-    MAX_MOUNT_OPTIONS, PATH_FLAGS, attach, attach_at, clone_tree, mount_overlay, new_labelled_mount,
-    new_mount, with_mount_namespace,
+    MAX_MOUNT_OPTIONS, PATH_FLAGS, attach, attach_at, clone_private, clone_tree, mount_overlay,
+    new_kernel_mount, new_labelled_mount, new_mount, with_mount_namespace,
 };
 use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
@@ -17,6 +17,7 @@ use super::user_namespace::UserNamespace;
 use super::volumes::Volume;
 use super::{Failure, Launch, PodSandbox, Step};
 use crate::cgroup::{Layout, Mode as CgroupMode};
+use crate::id_map::is_rootless_node;
 use crate::selinux::label_directory;
 use crate::spec::Mount;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr};
@@ -108,7 +109,7 @@ pub fn mount_image(
     rustix::process::fchdir(&layers).step("enter the layers")?;
     let base = format!("../../containers/{}", launch.dir);
     let lower = launch.layers.join(":");
-    let options = format!("lowerdir={lower},upperdir={base}/u,workdir={base}/w{}", launch.context_option());
+    let options = format!("lowerdir={lower},upperdir={base}/u,workdir={base}/w{}", launch.overlay_options());
     if options.len() + ",volatile".len() > MAX_MOUNT_OPTIONS {
         return Err(Failure::new(format!("image has too many layers ({})", launch.layers.len())));
     }
@@ -166,9 +167,13 @@ pub fn populate(
     let user_namespace = sandbox.user_namespace.as_ref();
     let usual = ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
     let read_only = if launch.privileged { 0 } else { ATTR_RDONLY };
-    let proc = prepared.shared.proc.map_or_else(|| new_mount("proc", &[], usual), Ok);
+    let mut proc = prepared.shared.proc.map_or_else(|| new_kernel_mount("proc", "/proc", usual), Ok);
+    if sandbox.host_pid {
+        proc = or_of_machine(proc, "/proc", usual);
+    }
     proc.and_then(|m| attach_at(rootfs, "/proc", &m)).step("mount /proc")?;
-    match new_mount("sysfs", &[], usual | read_only).and_then(|m| attach_at(rootfs, "/sys", &m)) {
+    let sysfs = new_kernel_mount("sysfs", "/sys", usual | read_only);
+    match or_of_machine(sysfs, "/sys", usual | read_only).and_then(|m| attach_at(rootfs, "/sys", &m)) {
         Ok(()) if sandbox.shows_all_cgroups(launch) => {
             bind_cgroups(rootfs, layout).step("mount /sys/fs/cgroup")?;
         }
@@ -194,10 +199,21 @@ pub fn populate(
     Ok(DevFiles { null: dev.null, empty_input: dev.empty_input, console: dev.console, terminals })
 }
 
+/// Replaces a refused mount with the machine's on a node without root, which cannot mount the file systems of the
+/// machine's PID, network and IPC namespaces.
+fn or_of_machine(mount: io::Result<OwnedFd>, path: &str, attrs: u64) -> io::Result<OwnedFd> {
+    match mount {
+        Err(e) if is_rootless_node() && e.kind() == io::ErrorKind::PermissionDenied => {
+            clone_private(Path::new(path), attrs)
+        }
+        other => other,
+    }
+}
+
 /// Mounts the message queues. Their file system exists with the IPC namespace, so it takes no label as an option.
 /// `label` must be `None` in the machine's namespace.
 fn mount_queues(rootfs: &OwnedFd, attrs: u64, label: Option<&str>) -> io::Result<()> {
-    let queues = new_mount("mqueue", &[], attrs)?;
+    let queues = or_of_machine(new_mount("mqueue", &[], attrs), "/dev/mqueue", attrs)?;
     attach_at(rootfs, "/dev/mqueue", &queues)?;
     label.map_or(Ok(()), |label| label_directory(&queues, label))
 }
@@ -205,12 +221,10 @@ fn mount_queues(rootfs: &OwnedFd, attrs: u64, label: Option<&str>) -> io::Result
 /// Mounts the machine's cgroup v2 hierarchy. A new mount in the machine's cgroup namespace would reset the options of
 /// the hierarchy, such as `nsdelegate`.
 fn bind_cgroups(rootfs: &OwnedFd, layout: &Layout) -> io::Result<()> {
-    layout.hierarchies.iter().try_for_each(|unified| {
-        let tree = clone_tree(rustix::fs::open(&unified.mount, PATH_FLAGS, Mode::empty())?, "")?;
-        let attr = MountAttr { propagation: libc::MS_PRIVATE, ..MountAttr::default() };
-        sys::mount_setattr(&tree, c"", true, attr)?;
-        attach_at(rootfs, "/sys/fs/cgroup", tree)
-    })
+    layout
+        .hierarchies
+        .iter()
+        .try_for_each(|unified| attach_at(rootfs, "/sys/fs/cgroup", clone_private(&unified.mount, 0)?))
 }
 
 /// Mounts the container's own cgroup, where language runtimes look for limits.

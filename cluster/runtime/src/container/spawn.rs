@@ -11,8 +11,9 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use super::child::{self, ExecTarget, Io};
 use super::parent_channel::{ChildMessage, ParentChannel};
 use super::pid_namespace::SharedPidNamespace;
-use super::{Failure, Launch, PodSandbox, Step};
+use super::{Failure, Launch, PodSandbox, Step, single_user};
 use crate::cgroup::Group;
+use crate::id_map::is_rootless_node;
 use crate::scm_rights;
 use crate::status::ContainerUser;
 use crate::sys::{self, Fork};
@@ -61,10 +62,12 @@ pub fn exec_in_container(
     let mount_namespace = open("mnt").step("open the container's mount namespace")?;
     let cgroup_namespace = open("cgroup").ok();
     let pid_namespace = open("pid").step("open the container's PID namespace")?;
-    let target = ExecTarget { mount_namespace, cgroup_namespace, args, env };
-    spawn(sandbox, launch, PidNamespace::Join(&pid_namespace), |parent| {
-        child::run_exec(sandbox, launch, &target, io, parent)
-    })
+    let user_namespace = single_user::open_namespace(pid).step("open the container's user namespace")?;
+    // Only root may join the machine's PID namespace, even from inside.
+    let is_inherited = sandbox.host_pid && is_rootless_node();
+    let pids = if is_inherited { PidNamespace::Inherit } else { PidNamespace::Join(&pid_namespace) };
+    let target = ExecTarget { mount_namespace, cgroup_namespace, user_namespace, args, env };
+    spawn(sandbox, launch, pids, |parent| child::run_exec(sandbox, launch, &target, io, parent))
 }
 
 /// PID namespace of a new process.

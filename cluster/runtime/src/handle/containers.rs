@@ -118,6 +118,7 @@ impl Runtime {
         }
         self.trash.add(&self.container_dir(id))?;
         entry.state.lock().containers.remove(id);
+        entry.cpu_totals.lock().remove(id);
         if !has_shim && entry.path.exists() {
             entry.save().map_err(RuntimeError::io(&entry.path))?;
         }
@@ -251,14 +252,14 @@ impl Runtime {
     pub fn stats(&self, id: &str) -> Result<Stats, RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
         let path = entry.cgroup().join(id);
-        let stats = Group::new(&self.layout, &path).stats();
+        let stats = entry.stats(id, &Group::new(&self.layout, &path));
         stats.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
     /// Returns all counters of a container, for monitoring.
     pub fn counters(&self, id: &str) -> Result<Counters, RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
-        Ok(Group::of_container(&self.layout, entry.cgroup().join(id)).counters())
+        Ok(entry.counters(id, &Group::of_container(&self.layout, entry.cgroup().join(id))))
     }
 
     /// Returns the number of open files of a container's processes.

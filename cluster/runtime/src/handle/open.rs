@@ -16,6 +16,7 @@ use super::shim_spawner::{ShimSpawner, TemplateCommand};
 use super::user_ids::UserIdRanges;
 use crate::cgroup::{Group, Layout};
 use crate::error::{ImageError, OpenError};
+use crate::id_map::is_rootless_node;
 use crate::image::{Puller, Store};
 use crate::selinux::SandboxLabels;
 use crate::spec::RuntimeConfig;
@@ -102,6 +103,9 @@ fn check_kernel() -> Result<(), OpenError> {
 
 /// Warns if this machine cannot enforce a list of devices.
 fn check_device_list(layout: &Layout, cgroup_parent: &str) -> io::Result<()> {
+    if is_rootless_node() {
+        return Ok(());
+    }
     let trial = Group::new(layout, Path::new(cgroup_parent).join("device-check"));
     trial.create()?;
     if let Err(error) = trial.restrict_devices(&[]) {

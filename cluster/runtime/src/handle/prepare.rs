@@ -9,6 +9,7 @@ use crate::container::{
     oci_seccomp_profile, resolve_capabilities, volume_data_dirs,
 };
 use crate::error::RuntimeError;
+use crate::id_map::is_rootless_node;
 use crate::image::{Claim, ImageConfig, Record, Store};
 use crate::selinux::ContainerLabels;
 use crate::spec::{ContainerSpec, HandlerKind, Mount, SandboxSpec, Seccomp};
@@ -63,6 +64,16 @@ pub fn check_namespaces(spec: &SandboxSpec) -> Result<(), RuntimeError> {
         }
     }
     Ok(())
+}
+
+/// Rejects a sandbox that needs the machine's root on a node without it.
+pub fn check_privileges(spec: &SandboxSpec) -> Result<(), RuntimeError> {
+    let features = [
+        (spec.private_users, "hostUsers: false"),
+        (spec.handler.is_some(), "a RuntimeClass with an external handler"),
+    ];
+    let refused = features.into_iter().find(|(is_used, _)| *is_used && is_rootless_node());
+    refused.map_or(Ok(()), |(_, feature)| Err(RuntimeError::NeedsRoot(feature)))
 }
 
 fn check_size(args: &[String], env: &[(String, String)]) -> Result<(), RuntimeError> {

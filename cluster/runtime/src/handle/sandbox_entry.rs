@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 
 use super::abandoned::Abandoned;
 use super::shim_connection::ShimConnection;
+use crate::cgroup::{CpuTotal, Group};
 use crate::error::RuntimeError;
-use crate::status::{ContainerState, ContainerStatus, Sandbox};
+use crate::status::{ContainerState, ContainerStatus, Counters, Sandbox, Stats};
 use crate::wire::{self, Reply, Request, ShimSpec, ShimState};
 
 /// A sandbox.
@@ -30,6 +31,8 @@ pub struct SandboxEntry {
     pub abandoned: Abandoned,
     /// Locked while the cgroup is destroyed. Afterwards its path may belong to the next sandbox of the pod.
     pub is_cgroup_destroyed: Mutex<bool>,
+    /// CPU times without cgroups, by the id of a container or of the sandbox. Locked during a measurement.
+    pub cpu_totals: Mutex<BTreeMap<String, CpuTotal>>,
 }
 
 /// Cached state of a sandbox.
@@ -75,6 +78,7 @@ impl SandboxEntry {
         let dir = std::fs::File::open(&path)?.into();
         Ok(SandboxEntry {
             is_cgroup_destroyed: Mutex::new(false),
+            cpu_totals: Mutex::default(),
             abandoned: Abandoned::default(),
             spec,
             path,
@@ -115,6 +119,26 @@ impl SandboxEntry {
     /// Returns its cgroup, relative to the roots of the hierarchies.
     pub fn cgroup(&self) -> PathBuf {
         self.spec.cgroup()
+    }
+
+    /// Returns the usage of the sandbox or the container with this id and this cgroup.
+    pub fn stats(&self, id: &str, group: &Group<'_>) -> io::Result<Stats> {
+        let totals = group.lacks_accounting().then(|| self.cpu_totals.lock());
+        let mut stats = group.stats()?;
+        if let Some(mut totals) = totals {
+            totals.entry(id.to_owned()).or_default().correct(&mut stats);
+        }
+        Ok(stats)
+    }
+
+    /// Returns all counters of the sandbox or the container with this id and this cgroup.
+    pub fn counters(&self, id: &str, group: &Group<'_>) -> Counters {
+        let totals = group.lacks_accounting().then(|| self.cpu_totals.lock());
+        let mut counters = group.counters();
+        if let Some(mut totals) = totals {
+            totals.entry(id.to_owned()).or_default().correct(&mut counters.stats);
+        }
+        counters
     }
 
     /// Returns a path of its guard's socket that is short enough for a socket address.

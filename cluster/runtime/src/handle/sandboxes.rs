@@ -33,6 +33,7 @@ impl Runtime {
         spec.cgroup.resources = self.cfg.enforcement.apply(&spec.cgroup.resources);
         prepare::check_id(&spec.id)?;
         prepare::check_namespaces(&spec)?;
+        prepare::check_privileges(&spec)?;
         spec.handler.iter().try_for_each(|handler| handler.check_sandbox(&spec))?;
         let id = spec.id.clone();
         if let Ok(entry) = self.sandboxes.get(&id) {
@@ -173,8 +174,9 @@ impl Runtime {
 
     /// Returns the usage of a whole pod.
     pub fn sandbox_stats(&self, id: &str) -> Result<Stats, RuntimeError> {
-        let path = self.sandboxes.get(id)?.cgroup();
-        let stats = Group::new(&self.layout, &path).stats();
+        let entry = self.sandboxes.get(id)?;
+        let path = entry.cgroup();
+        let stats = entry.stats(id, &Group::new(&self.layout, &path));
         stats.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
@@ -215,8 +217,8 @@ impl Runtime {
 
     /// Returns all counters of a whole pod, for monitoring.
     pub fn sandbox_counters(&self, id: &str) -> Result<Counters, RuntimeError> {
-        let path = self.sandboxes.get(id)?.cgroup();
-        Ok(Group::new(&self.layout, path).counters())
+        let entry = self.sandboxes.get(id)?;
+        Ok(entry.counters(id, &Group::new(&self.layout, entry.cgroup())))
     }
 
     /// Returns whether a sandbox is ready, and containers were created in it.

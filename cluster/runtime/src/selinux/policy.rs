@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
+use crate::id_map::IdMap;
 
 const SELINUXFS: &str = "/sys/fs/selinux";
 /// Conventional type of confined containers.
@@ -95,6 +96,9 @@ pub fn context_of(pid: &str) -> io::Result<Option<String>> {
 }
 
 fn support(shim: &str) -> io::Result<Support> {
+    if IdMap::current().is_rootless() {
+        return Ok(Support::Unconfined("the node runs without root".to_owned()));
+    }
     let read = |path: &str| match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         other => other,

@@ -13,6 +13,7 @@ use crate::cgroup::Group;
 use crate::container::{
     self, Failure, Io, Launch, PodSandbox, SharedPidNamespace, SpawnedProcess, error_text, oci,
 };
+use crate::id_map::is_rootless_node;
 use crate::status::{ContainerState, ContainerStatus};
 
 /// Timeout for killed processes to exit, during which the shim is blocked. Those that take longer are killed
@@ -96,7 +97,8 @@ impl Container {
 
     /// Gives its cgroup the list of allowed devices; returns whether a list is enforced.
     fn restrict_devices(&self, sandbox: &PodSandbox) -> Result<bool, Failure> {
-        if self.launch.privileged || sandbox.gvisor().is_some() {
+        // Without root, no process can create device nodes or mount a file system that has some.
+        if self.launch.privileged || is_rootless_node() || sandbox.gvisor().is_some() {
             return Ok(false);
         }
         if sandbox.handler.is_some() {

@@ -11,6 +11,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::cgroup::{Group, Layout};
 use crate::container::oci::OciRuntime;
 use crate::container::{self, PodSandbox, SharedPidNamespace, UserNamespace};
+use crate::id_map::{IdMap, is_rootless_node};
 use crate::sys::{self, SingleThread};
 use crate::wire::{self, ShimSpec};
 
@@ -176,7 +177,27 @@ fn ignore_absent(error: io::Error) -> io::Result<()> {
 
 fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
     let path = crate::sysctl::path(name).ok_or(io::ErrorKind::InvalidInput)?;
-    sys::write_control(&Path::new("/proc/sys").join(path), value)
+    let file = Path::new("/proc/sys").join(path);
+    if !is_rootless_node() {
+        return sys::write_control(&file, value);
+    }
+    let value = if file.ends_with("ping_group_range") { existing_groups(value) } else { value.to_owned() };
+    sys::write_control(&file, &value).map_err(|e| match e.kind() {
+        io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound => {
+            io::Error::new(e.kind(), "this kernel does not offer it to a node without root")
+        }
+        _ => e,
+    })
+}
+
+/// Ends a range of groups at the last one of the node, because the kernel rejects others.
+fn existing_groups(range: &str) -> String {
+    let parsed =
+        range.trim().split_once([' ', '\t']).map(|(first, last)| (first, last.trim().parse::<u32>()));
+    match parsed {
+        Some((first, Ok(last))) => format!("{first} {}", last.min(IdMap::of_node().last_group())),
+        _ => range.to_owned(),
+    }
 }
 
 fn enable_loopback() -> io::Result<()> {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use super::memory;
 use crate::cgroup::{Group, Layout};
 use crate::cpus;
+use crate::id_map::IdMap;
 use crate::scm_rights;
 use crate::sys::{self, Fork, SingleThread};
 use crate::wire;
@@ -38,6 +39,8 @@ pub struct ForkedShim {
 pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> {
     // SAFETY: neither the template nor a shim starts a thread.
     let thread = unsafe { SingleThread::verify() }?;
+    // Read here, because the forks that need it have left the machine's `/proc`.
+    IdMap::of_node();
     let requests = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
     let layout = leave_agent(c"trireme-shims", cgroup_parent)?;
     cpus::reset_affinity().unwrap_or_else(|e| note!("containers keep the CPU affinity of the agent: {e}"));
@@ -65,7 +68,7 @@ pub fn leave_agent(name: &CStr, cgroup_parent: &Path) -> io::Result<Layout> {
     // First, because a cgroup may refuse a real-time process.
     cpus::reset_priority().unwrap_or_else(|e| note!("cannot reset the priority of the agent: {e}"));
     // Not in the agent's cgroup, so that stopping the agent's service does not kill the shims.
-    Group::new(&layout, cgroup_parent.join(wire::SHIMS)).enter(false)?;
+    Group::new(&layout, cgroup_parent.join(wire::SHIMS)).enter_as_shim()?;
     // Protects the shims from the OOM killer; requires a capability that may be missing.
     let _unprotected = sys::write_control(Path::new("/proc/self/oom_score_adj"), "-998");
     Ok(layout)

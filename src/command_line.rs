@@ -10,7 +10,7 @@ use crate::commands::{
     admin, check, config, envtest, history, image, logs, node, reset, status, upgrade, why,
 };
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
-use crate::local::{chaos, down, shell, up};
+use crate::local::{chaos, down, list, shell, up};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
 
@@ -85,10 +85,15 @@ enum Command {
 
 #[derive(Subcommand, Debug)]
 enum Local {
-    /// Create or repair the local cluster.
+    /// Create, start, repair or resize a local cluster.
+    #[command(visible_aliases = ["create", "start"])]
     Up(up::Options),
-    /// Stop the local cluster.
+    /// Stop a local cluster, and with --purge delete it.
+    #[command(visible_alias = "stop")]
     Down(down::Options),
+    /// List your local clusters.
+    #[command(visible_alias = "get", alias = "ls")]
+    List(list::Options),
     /// Show the servers and nodes of the local cluster.
     Status(status::Options),
     /// Run a command, or a shell, in the network namespace of a server or node.
@@ -135,6 +140,7 @@ impl Arguments {
         match self.command {
             Command::Local(Local::Up(options)) | Command::Up(options) => up::run(&options),
             Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
+            Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()),
             Command::Local(Local::Shell(options)) => shell::run(options),
             Command::Local(Local::Chaos(options)) => chaos::run(&options),

@@ -2,6 +2,7 @@
 //! notification.
 
 pub mod address;
+pub mod caller;
 pub mod inherited;
 pub mod mounts;
 pub mod netns;

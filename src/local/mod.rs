@@ -1,7 +1,10 @@
-//! `trireme local`: a cluster on one machine. `local_cluster` has its layout, files and network.
+//! `trireme local`: a cluster on one machine. `local_cluster` has its layout, files and network, and `context` its
+//! entries in the kubeconfig of the user.
 
 pub mod chaos;
+pub mod context;
 pub mod down;
+pub mod list;
 pub mod local_cluster;
 pub mod shell;
 pub mod up;

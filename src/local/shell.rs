@@ -2,7 +2,6 @@
 
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -15,10 +14,10 @@ use crate::support::data_dir;
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Name of the server or node, as shown by `trireme local status`.
+    #[arg(value_name = "HOST")]
     name: String,
-    /// Data directory of the cluster [default: /var/lib/trireme/local].
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    selection: data_dir::Selection,
     /// Command to run [default: $SHELL].
     #[arg(last = true)]
     command: Vec<String>,
@@ -26,9 +25,9 @@ pub struct Options {
 
 /// Replaces this process with the command.
 pub fn run(options: Options) -> Result<()> {
-    let Options { name, data_dir, command } = options;
+    let Options { name, selection, command } = options;
     crate::host::privilege::check()?;
-    let (_, cluster) = local_cluster::load(&data_dir::local(data_dir.as_deref()))?;
+    let (_, cluster) = local_cluster::load(&selection.directory()?)?;
     let names: Vec<String> = cluster.hosts().into_iter().map(|host| host.name).collect();
     if name != "switch" && !names.contains(&name) {
         bail!("{name:?} does not exist: the servers and nodes are {}", names.join(", "));

@@ -23,11 +23,22 @@ impl Merged {
     pub fn read(paths: Vec<PathBuf>, context: Option<&str>) -> Result<Self> {
         let mut merged = Kubeconfig::default();
         for path in existing(&paths) {
+            let access = rustix::fs::access(path, rustix::fs::Access::READ_OK);
+            ensure!(
+                access != Err(rustix::io::Errno::ACCESS),
+                "no permission to read {}: use sudo, or select your own with --kubeconfig, --context or --name",
+                path.display()
+            );
             let file = read_one(&std::path::absolute(path)?).and_then(|file| Ok(merged.merge(file)?));
             merged = file.with_context(|| format!("invalid kubeconfig {}", path.display()))?;
         }
         merged.current_context = context.map(str::to_owned).or(merged.current_context);
         Ok(Self { paths, content: Box::new(merged) })
+    }
+
+    /// Returns whether a context is selected, and exists.
+    pub fn has_context(&self) -> bool {
+        current_context(&self.content).is_some()
     }
 
     /// Returns the namespace of the context, if it names one.
@@ -40,7 +51,8 @@ impl Merged {
         let names = self.paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
         let Some(first) = existing(&self.paths).next() else {
             bail!(
-                "kubeconfig {names} does not exist: set --kubeconfig, or --data-dir to a server's data directory"
+                "kubeconfig {names} does not exist: set --kubeconfig, or --data-dir to a server's data directory, or \
+                 create a cluster with `trireme local up`"
             );
         };
         let mut access = Access::parse(first, &serde_json::to_string(&self.content)?)?;

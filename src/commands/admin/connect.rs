@@ -3,26 +3,30 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use pki::Pki;
 
+use crate::host::caller;
 use crate::host::process_record::ProcessRecord;
 use crate::host::server_access::{admin_endpoints, load_pki, recorded_urls};
-use crate::local::local_cluster;
+use crate::local::{context, local_cluster};
 use crate::support::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
 use crate::support::kubeconfig::Merged;
 
 /// Selects the cluster.
 #[derive(clap::Args, Debug)]
 pub struct Target {
-    /// Kubeconfig of the cluster [default: $KUBECONFIG, else the local cluster's, else that of the server on
-    /// this machine, else ~/.kube/config].
+    /// Kubeconfig of the cluster [default: $KUBECONFIG, else ~/.kube/config if it selects a local cluster, else that of
+    /// root's local cluster or of the server on this machine, else ~/.kube/config].
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// Context of the kubeconfig. With it, ~/.kube/config is the default after $KUBECONFIG [default: the current context].
     #[arg(long, value_name = "NAME", conflicts_with = "data_dir")]
     context: Option<String>,
-    /// Data directory of a server on this machine. Its keys are used instead of a kubeconfig.
+    /// Name of a local cluster.
+    #[arg(long = "name", value_name = "NAME", conflicts_with_all = ["kubeconfig", "context", "data_dir"])]
+    cluster_name: Option<String>,
+    /// Data directory of a local cluster, or of a server on this machine. Its keys are used instead of a kubeconfig.
     #[arg(long, value_name = "DIR", conflicts_with = "kubeconfig")]
     data_dir: Option<PathBuf>,
     /// URL of the API server, instead of the kubeconfig's [default with --data-dir: that server].
@@ -41,7 +45,7 @@ impl Target {
 
     /// Returns the cluster's addresses and the administrator's credentials.
     pub fn endpoints(&self) -> Result<client::Endpoints> {
-        let mut endpoints = match &self.data_dir {
+        let mut endpoints = match &self.server_dir()? {
             Some(dir) => server_endpoints(dir)?,
             None => self.kubeconfig_endpoints()?,
         };
@@ -61,7 +65,36 @@ impl Target {
 
     /// Returns the cluster's keys if a server's data directory was given.
     pub fn pki(&self) -> Result<Option<Pki>> {
-        self.data_dir.as_deref().map(load_pki).transpose()
+        self.server_dir()?.as_deref().map(load_pki).transpose()
+    }
+
+    /// Returns the data directory of a server of the selected cluster; `None` if a kubeconfig is used.
+    fn server_dir(&self) -> Result<Option<PathBuf>> {
+        let dir = match (&self.cluster_name, &self.data_dir) {
+            (Some(name), _) => {
+                let dir = data_dir::named(name)?;
+                // A cluster that the user has started with sudo is reached through its context.
+                if data_dir::kind(&dir).is_none() && self.merged().is_ok_and(|merged| merged.has_context()) {
+                    return Ok(None);
+                }
+                dir
+            }
+            (None, Some(dir)) if data_dir::kind(dir) == Some(Kind::LocalCluster) => dir.clone(),
+            (None, other) => return Ok(other.clone()),
+        };
+        let (files, cluster) = local_cluster::load(&dir)?;
+        ensure!(
+            local_cluster::is_running(&files, &cluster),
+            "the local cluster is stopped: start it with `trireme local up{}`",
+            data_dir::option(&dir)
+        );
+        let server =
+            cluster.server_hosts().map(|host| files.host(&host.name)).find(|dir| load_pki(dir).is_ok());
+        server.map(Some).with_context(|| format!("no server in {} has keys", dir.display()))
+    }
+
+    fn context_name(&self) -> Option<String> {
+        self.cluster_name.as_deref().map(context::name).or_else(|| self.context.clone())
     }
 
     /// Returns the namespace of a named object, as kubectl does: that of the flag, else that of the context, else `default`.
@@ -87,7 +120,7 @@ impl Target {
 
     fn named_namespace<'a>(&'a self, flag: Option<&'a str>) -> Result<Option<&'a str>> {
         let flag = flag.filter(|name| !name.is_empty());
-        if flag.is_some() || self.data_dir.is_some() {
+        if flag.is_some() || self.server_dir()?.is_some() {
             return Ok(flag);
         }
         let merged = self.merged()?;
@@ -97,7 +130,7 @@ impl Target {
     fn merged(&self) -> Result<Merged> {
         match self.pinned.get() {
             Some(merged) => Ok(merged.clone()),
-            None => Merged::read(self.kubeconfig_paths(), self.context.as_deref()),
+            None => Merged::read(self.kubeconfig_paths(), self.context_name().as_deref()),
         }
     }
 
@@ -125,8 +158,8 @@ impl Target {
         match &self.kubeconfig {
             Some(path) => vec![path.clone()],
             None if !listed.is_empty() => listed,
-            None if self.context.is_some() => vec![of_user],
-            None => vec![default_kubeconfig(&Defaults::default()).unwrap_or_else(|| {
+            None if self.context_name().is_some() => vec![of_user],
+            None => vec![implied_kubeconfig(&of_user).unwrap_or_else(|| {
                 if of_user.exists() {
                     eprintln!("Using the current context of {}.", of_user.display());
                 }
@@ -134,6 +167,24 @@ impl Target {
             })],
         }
     }
+}
+
+/// Returns the kubeconfig of the cluster on this machine that a command without options means.
+fn implied_kubeconfig(of_user: &Path) -> Option<PathBuf> {
+    match context::current() {
+        Some(_) if caller::sudo_user().is_none() => return Some(of_user.to_owned()),
+        // Root does not use the caller's file, which can name programs to run.
+        Some(dir) => {
+            if let Some(own) = data_dir::clusters().into_values().find(|own| data_dir::is_same(own, &dir)) {
+                return Some(own.join(KUBECONFIG_FILE));
+            }
+        }
+        None => {}
+    }
+    default_kubeconfig(&Defaults::default()).or_else(|| {
+        let is_unset = Merged::read(vec![of_user.to_owned()], None).is_ok_and(|merged| !merged.has_context());
+        context::default_cluster().filter(|_| is_unset).map(|dir| dir.join(KUBECONFIG_FILE))
+    })
 }
 
 /// Returns the kubeconfig of the local cluster or the server on this machine, if there is one.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::local::local_cluster;
+use crate::local::{context, local_cluster};
 use crate::support::data_dir::{self, AGENT_SOCKET, Defaults};
 use crate::support::errors;
 use crate::support::image_api::{self, Image, Request, Response};
@@ -73,6 +73,9 @@ pub enum Action {
 /// Selects the nodes.
 #[derive(clap::Args, Debug)]
 pub struct Target {
+    /// Name of a local cluster [default: that of the current context, else `local`, else the only one].
+    #[arg(long = "name", value_name = "NAME", conflicts_with = "data_dir", value_parser = data_dir::named)]
+    named_dir: Option<PathBuf>,
     /// Data directory of a local cluster or of an agent [default: the local cluster if it runs, else the agent on
     /// this machine].
     #[arg(long, value_name = "DIR")]
@@ -120,22 +123,28 @@ fn password() -> std::io::Result<String> {
 }
 
 /// Returns the data directory of the selected local cluster or agent.
-fn directory(target: &Target, defaults: &Defaults) -> PathBuf {
-    let local = defaults.local();
-    let agent = defaults.agent();
+fn directory(target: &Target) -> Result<PathBuf> {
+    if let Some(given) = target.named_dir.as_ref().or(target.data_dir.as_ref()) {
+        return Ok(given.clone());
+    }
+    // The cluster of kubectl may have no name, or belong to root. Under sudo, root uses only its own named clusters.
+    let current = if crate::host::caller::sudo_user().is_none() { context::current() } else { None };
+    let local = current
+        .or_else(context::default_cluster)
+        .map_or_else(|| data_dir::named(data_dir::DEFAULT_NAME), Ok)?;
+    Ok(cluster_or_agent(local, Defaults::default().agent()))
+}
+
+fn cluster_or_agent(local: PathBuf, agent: PathBuf) -> PathBuf {
     let is_running = || {
         local_cluster::load(&local).is_ok_and(|(files, cluster)| local_cluster::is_running(&files, &cluster))
     };
-    match &target.data_dir {
-        Some(given) => given.clone(),
-        None if agent.join(AGENT_SOCKET).exists() && !is_running() => agent,
-        None => local,
-    }
+    if agent.join(AGENT_SOCKET).exists() && !is_running() { agent } else { local }
 }
 
 /// Returns the selected agents.
 fn agents(target: &Target) -> Result<Vec<Agent>> {
-    let directory = directory(target, &Defaults::default());
+    let directory = directory(target)?;
     let own = directory.join(AGENT_SOCKET);
     if own.exists() {
         return Ok(vec![Agent { node: "this node".to_owned(), socket: own }]);
@@ -189,7 +198,7 @@ async fn import(archive: &Path, target: &Target) -> Result<()> {
     let mut copy = None;
     let path = if archive == Path::new("-") {
         // Agents import from a file, so standard input is copied to one in their directory.
-        let directory = directory(target, &Defaults::default());
+        let directory = directory(target)?;
         let run = directory.join("run");
         let file = copy_input(if run.is_dir() { &run } else { &directory })?;
         copy.insert(file).0.clone()
@@ -262,21 +271,21 @@ mod tests {
     fn the_agent_of_this_machine_is_found() {
         let dir = tempfile::tempdir().unwrap();
         let defaults = Defaults::below(dir.path());
-        let mut target = Target { data_dir: None, nodes: Vec::new() };
-        assert_eq!(directory(&target, &defaults), defaults.local());
+        let found = || cluster_or_agent(defaults.local(), defaults.agent());
+        assert_eq!(found(), defaults.local());
         std::fs::create_dir(defaults.agent()).unwrap();
         std::fs::write(defaults.agent().join(AGENT_SOCKET), "").unwrap();
-        assert_eq!(directory(&target, &defaults), defaults.agent());
+        assert_eq!(found(), defaults.agent());
         // A running local cluster takes precedence.
         let files = Files { root: defaults.local() };
         let cluster = Cluster::sample();
         std::fs::create_dir_all(defaults.local().join("run")).unwrap();
         std::fs::write(files.cluster(), serde_json::to_vec(&cluster).unwrap()).unwrap();
-        assert_eq!(directory(&target, &defaults), defaults.agent(), "it is stopped");
+        assert_eq!(found(), defaults.agent(), "it is stopped");
         std::fs::write(files.process("balancer"), serde_json::to_vec(&Process::own().unwrap()).unwrap())
             .unwrap();
-        assert_eq!(directory(&target, &defaults), defaults.local());
-        target.data_dir = Some("/given".into());
-        assert_eq!(directory(&target, &defaults), Path::new("/given"));
+        assert_eq!(found(), defaults.local());
+        let target = Target { named_dir: None, data_dir: Some("/given".into()), nodes: Vec::new() };
+        assert_eq!(directory(&target).unwrap(), Path::new("/given"));
     }
 }

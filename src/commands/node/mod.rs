@@ -85,8 +85,8 @@ impl Node {
         };
         if data_dir::kind(&dir) != Some(Kind::Agent) {
             bail!(
-                "{} is not the data directory of an agent: set --data-dir. Nodes of the local cluster have \
-                 /var/lib/trireme/local/NAME",
+                "{} is not the data directory of an agent: set --data-dir. Nodes of a local cluster have \
+                 DIRECTORY/NODE, with the directory of `trireme local list`",
                 dir.display()
             );
         }

@@ -18,7 +18,7 @@ use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, has_problem};
 use serde::{Deserialize, Serialize};
 
 use crate::host::process::Process;
-use crate::local::local_cluster;
+use crate::local::{context, local_cluster};
 use crate::support::data_dir::{self, Defaults, Kind};
 use crate::support::errors;
 use crate::support::output::{self, OutputFormat};
@@ -29,6 +29,9 @@ const API_TIMEOUT: Duration = Duration::from_secs(3);
 /// Options of `trireme status`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
+    /// Name of a local cluster.
+    #[arg(long, value_name = "NAME", conflicts_with = "data_dir")]
+    name: Option<String>,
     /// Data directory of a local cluster, a server or an agent [default: all on this machine].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -38,9 +41,13 @@ pub struct Options {
 }
 
 impl Options {
-    /// Selects the default local cluster, unless a directory is given.
-    pub fn of_local_cluster(self) -> Options {
-        Options { data_dir: Some(data_dir::local(self.data_dir.as_deref())), ..self }
+    /// Selects the default local cluster, unless a name or directory is given.
+    pub fn of_local_cluster(mut self) -> Options {
+        if self.name.is_none() && self.data_dir.is_none() {
+            let name = context::default_cluster().and_then(|dir| data_dir::name_of(&dir));
+            self.name = Some(name.unwrap_or_else(|| data_dir::DEFAULT_NAME.to_owned()));
+        }
+        self
     }
 }
 
@@ -107,12 +114,17 @@ struct Members {
 
 /// Prints a table for each data directory.
 pub fn run(options: &Options) -> Result<()> {
-    let found = match &options.data_dir {
+    let given =
+        data_dir::Selection { name: options.name.clone(), data_dir: options.data_dir.clone() }.given()?;
+    let found: Vec<(PathBuf, Kind)> = match &given {
         Some(dir) => data_dir::kind(dir).map(|kind| (dir.clone(), kind)).into_iter().collect(),
-        None => Defaults::default().existing(),
+        None => {
+            let clusters = data_dir::clusters().into_values().map(|dir| (dir, Kind::LocalCluster));
+            Defaults::default().existing().into_iter().chain(clusters).collect()
+        }
     };
     if found.is_empty() {
-        bail!("{}", nothing_found(options.data_dir.as_deref()));
+        bail!("{}{}", nothing_found(given.as_deref()), data_dir::other_clusters());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let report = |(dir, kind): &(PathBuf, Kind)| match kind {
@@ -146,8 +158,9 @@ fn heading(dir: &Path, kind: Kind) -> String {
 fn nothing_found(given: Option<&Path>) -> String {
     match given {
         Some(dir) => format!(
-            "no data of a local cluster, server or agent in {0}: `trireme local up --data-dir {0}` creates a local cluster there",
-            dir.display()
+            "no data of a local cluster, server or agent in {}: `trireme local up{}` creates a local cluster there",
+            dir.display(),
+            data_dir::option(dir)
         ),
         None => "no local cluster, server or agent in the default directories: `trireme local up` creates a local cluster, \
                  --data-dir selects another directory"
@@ -177,8 +190,18 @@ impl State {
         let release = info.and_then(|info| info.kubelet_version.split_once("+trireme."));
         State {
             state: readiness(node),
-            release: release.map_or(String::new(), |(_, release)| release.to_owned()),
+            release: release.map_or(String::new(), |(_, release)| with_plus(release)),
         }
+    }
+}
+
+/// Returns a release as `trireme --version` prints it. In the version of a node, a hyphen precedes the commit.
+fn with_plus(release: &str) -> String {
+    match release.rsplit_once('-') {
+        Some((version, commit)) if commit.chars().all(|c| c.is_ascii_hexdigit()) => {
+            format!("{version}+{commit}")
+        }
+        _ => release.to_owned(),
     }
 }
 
@@ -227,4 +250,14 @@ fn row(record: &Path, name: &str, address: &str, state: &State) -> Row {
     let address = address.to_owned();
     let release = state.release.clone();
     Row { name, process: pid, address, state: state.state, memory_bytes, release }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn nodes_and_servers_have_one_spelling_of_a_release() {
+        for release in ["0.3.0", "0.3.0+410e18e", "0.4.0-rc.1", "0.4.0-rc.1+410e18e"] {
+            assert_eq!(super::with_plus(&release.replace('+', "-")), release);
+        }
+    }
 }

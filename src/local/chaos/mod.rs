@@ -36,9 +36,8 @@ const NEVER_TRIED: [&str; 4] = [
 /// Options of `trireme local chaos`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Data directory of the cluster [default: /var/lib/trireme/local].
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    selection: data_dir::Selection,
     /// Manifest, or directory of manifests, to apply first; `-` reads standard input (repeatable). The objects stay afterwards.
     #[arg(short, long, value_name = "PATH")]
     filename: Vec<PathBuf>,
@@ -73,7 +72,7 @@ pub fn run(options: &Options) -> Result<()> {
     let kinds = schedule::select(&Vec::from_iter(inject::KINDS), &options.fault)?;
     let manifests = applications::read(&options.filename)?;
     privilege::check()?;
-    let (files, layout) = local_cluster::load(&data_dir::local(options.data_dir.as_deref()))?;
+    let (files, layout) = local_cluster::load(&options.selection.directory()?)?;
     let seed = options.seed.unwrap_or_else(|| rand::random_range(1..100_000));
     let schedule = schedule::draw(
         seed,

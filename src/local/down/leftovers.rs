@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::host::mounts;
 use crate::local::local_cluster::layout::{Cluster, Files};
-use crate::support::data_dir::Defaults;
+use crate::support::data_dir::{self, Defaults};
 
 /// Unmounts the mounts of the cluster's nodes.
 pub fn unmount(files: &Files, cluster: &Cluster) -> Result<()> {
@@ -17,19 +17,19 @@ pub fn unmount(files: &Files, cluster: &Cluster) -> Result<()> {
 /// Removes the cluster's files, and its directory if it is empty then. Returns the mount points that were kept.
 pub fn remove(files: &Files, cluster: &Cluster) -> Result<Vec<PathBuf>> {
     let mounts = mounts::below(&files.root)?;
+    let named = data_dir::name_of(&files.root).map(|name| data_dir::named(&name)).transpose()?;
     let mut kept = Vec::new();
     let hosts = cluster.hosts().into_iter().map(|host| files.host(&host.name));
     let shared = ["log", "run"].map(|name| files.root.join(name));
     // The files that list the cluster's parts are removed last, so that an interrupted `down --purge` can be
     // repeated.
-    let last = [files.members(), files.kubeconfig(), files.cluster(), files.lock()];
+    let last = [files.members(), files.kubeconfig(), files.contexts(), files.cluster(), files.lock()];
     for path in hosts.chain(shared).chain(last) {
         mounts::remove_unmounted(&path, &mounts, &mut kept)
             .with_context(|| format!("remove {}", path.display()))?;
     }
-    if let Some(link) = Defaults::default().kubeconfig_link(&files.root)
-        && link.is_symlink()
-    {
+    let links = Defaults::default().kubeconfig_link(&files.root).into_iter().chain(named);
+    for link in links.filter(|link| link.is_symlink()) {
         std::fs::remove_file(&link).with_context(|| format!("remove {}", link.display()))?;
     }
     use std::io::ErrorKind::{DirectoryNotEmpty, ResourceBusy};

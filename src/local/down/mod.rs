@@ -2,9 +2,11 @@
 //!
 //! - `grace`: stops containers within their grace period
 //! - `leftovers`: mounts and files of the cluster
+//! - `nodes`: removes single nodes
 
 mod grace;
 mod leftovers;
+pub mod nodes;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,10 +26,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Options of `trireme local down`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Data directory of the cluster [default: /var/lib/trireme/local].
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// Delete the cluster's data, too: objects, images, logs, keys.
+    #[command(flatten)]
+    selection: data_dir::Selection,
+    /// Delete the cluster's data, too: objects, images, logs, keys, and its context in your kubeconfig.
     #[arg(long)]
     purge: bool,
     #[command(flatten)]
@@ -37,9 +38,9 @@ pub struct Options {
 /// Stops the cluster. Idempotent.
 pub fn run(options: &Options) -> Result<()> {
     privilege::check()?;
-    let root = data_dir::local(options.data_dir.as_deref());
+    let root = options.selection.directory()?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
-        println!("There is no local cluster in {}.", root.display());
+        println!("There is no local cluster in {}{}.", root.display(), data_dir::other_clusters());
         return Ok(());
     }
     let (files, cluster) = local_cluster::load(&root)?;
@@ -54,6 +55,7 @@ pub fn run(options: &Options) -> Result<()> {
     progress::step("network", || remove_network(&files, &cluster))?;
     progress::step("mounts", || leftovers::unmount(&files, &cluster))?;
     if options.purge {
+        crate::local::context::remove(&files);
         for kept in progress::step("data", || leftovers::remove(&files, &cluster))? {
             println!(
                 "{} was not removed: `trireme local up` did not mount this file system.",

@@ -178,6 +178,10 @@ impl Files {
     pub fn kubeconfig(&self) -> PathBuf {
         self.root.join(KUBECONFIG_FILE)
     }
+    /// List of the kubeconfigs that have received the cluster's context.
+    pub fn contexts(&self) -> PathBuf {
+        self.root.join("contexts.json")
+    }
     /// Member records of the servers.
     pub fn members(&self) -> PathBuf {
         self.root.join("members")

@@ -23,11 +23,16 @@ use layout::{Cluster, Files};
 
 /// Reads the configuration of the local cluster in `dir`.
 pub fn load(dir: &Path) -> Result<(Files, Cluster)> {
+    let opened = std::fs::File::open(dir.join(data_dir::CLUSTER_FILE));
+    if opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
+        bail!("{} belongs to another user: run this command as that user, for root with sudo", dir.display());
+    }
     if !dir.join(data_dir::CLUSTER_FILE).exists() {
         bail!(
-            "no local cluster in {}: `trireme local up{}` creates one",
+            "no local cluster in {}: `trireme local up{}` creates one{}",
             dir.display(),
-            data_dir::option(dir)
+            data_dir::option(dir),
+            data_dir::other_clusters()
         );
     }
     let files = Files { root: dir.canonicalize().with_context(|| format!("open {}", dir.display()))? };
@@ -41,7 +46,7 @@ pub fn load(dir: &Path) -> Result<(Files, Cluster)> {
 pub fn parse(path: &Path, bytes: &[u8]) -> Result<Cluster> {
     serde_json::from_slice(bytes).with_context(|| {
         format!(
-            "{} is damaged: restore it from a copy, or create another cluster with another --data-dir and --port",
+            "{} is damaged: restore it from a copy, or create another cluster with another --name or --data-dir",
             path.display()
         )
     })

@@ -4,12 +4,15 @@
 //! missing parts and keeps the others.
 //!
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
+//! - `port`: the port of a new cluster; `next_steps`: the last lines of the output
 
+mod next_steps;
+mod port;
 mod ready;
 mod start;
 mod tokens;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
@@ -17,22 +20,27 @@ use anyhow::{Context, Result, bail};
 use crate::host::privilege;
 use crate::local::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
 use crate::local::local_cluster::{self, egress, host_link, lock, switch};
+use crate::local::{context, down};
 use crate::support::data_dir;
 use crate::support::progress;
+pub use port::free_port;
 
 /// Options of `trireme local up`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Data directory of the cluster [default: /var/lib/trireme/local].
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    selection: data_dir::Selection,
     /// Number of API servers, each a Raft member (1 to 9) [default: 3].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(SERVERS_MAX)))]
     servers: Option<u8>,
-    /// Number of nodes that run pods (0 to 100) [default: 2].
+    /// Number of nodes that run pods (0 to 100). A smaller number than before removes the last nodes [default: 2].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=i64::from(NODES_MAX)))]
     nodes: Option<u8>,
-    /// Port of the API on the host's loopback address [default: 6443].
+    /// Remove nodes even if they have local volumes, whose data is lost.
+    #[arg(long, requires = "nodes")]
+    delete_volumes: bool,
+    /// Port of the API on the host's loopback address; 0 selects a free one [default: 6443, or a free one if that is in use
+    /// or the cluster has a --name].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// Address families of a new cluster [default: ipv4].
@@ -64,41 +72,56 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let begun = Instant::now();
     privilege::check()?;
-    let root = data_dir::local(options.data_dir.as_deref());
+    let root = options.selection.directory()?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         data_dir::refuse_shared(&root)?;
     }
     let files = create_dirs(&root)?;
     let _lock = lock::take(&files)?;
-    let (previous, cluster) = configure(&files, options)?;
-    progress::step("network", || switch::ensure(&cluster))?;
-    if cluster.egress {
-        progress::step("egress", || egress::ensure(&files, &cluster))?;
-    }
-    if cluster.connects_host {
-        progress::step("host link", || host_link::ensure(&cluster))?;
-    } else if previous.as_ref().is_some_and(|previous| previous.connects_host) {
+    options.selection.link(&files.root)?;
+    let (previous, recorded) = configure(&files, options)?;
+    let cluster = Cluster { nodes: options.nodes.unwrap_or(recorded.nodes), ..recorded.clone() };
+    if !cluster.connects_host && previous.as_ref().is_some_and(|previous| previous.connects_host) {
         host_link::remove(&cluster)?;
     }
-    start::all(&files, &cluster)?;
-    let kubeconfig = start::write_kubeconfig(&files, &cluster)?;
-    progress::step("nodes ready", || ready::wait(&files, &cluster))?;
-    if let Err(error) = tokens::delete_used(&files, &cluster) {
-        eprintln!("Cannot delete the used join tokens, which expire by themselves: {error:#}");
+    start_hosts(&files, &cluster)?;
+    if cluster.nodes < recorded.nodes {
+        down::nodes::remove(&files, recorded, cluster.nodes, options.delete_volumes)?;
     }
-    println!("\nThe cluster is ready after {:.1} s. Use it:\n", begun.elapsed().as_secs_f64());
-    println!("    export KUBECONFIG={}", kubeconfig.display());
-    println!("    kubectl get nodes\n");
+    context::publish(&files, true);
+    println!("\nThe cluster is ready after {:.1} s.", begun.elapsed().as_secs_f64());
     for note in previous.iter().flat_map(|previous| notes(previous, &cluster)) {
         println!("{note}");
     }
-    let option = data_dir::option(&files.root);
-    println!(
-        "`trireme status{option}` shows the servers and nodes. `trireme local down{option}` stops the cluster; --purge also \
-         deletes its data."
-    );
     if cfg!(debug_assertions) {
         println!("This is a debug build. Installations and measurements need `cargo build --release`.");
+    }
+    next_steps::print(&files, &cluster);
+    Ok(())
+}
+
+/// Starts the missing parts of a recorded cluster, and waits until its nodes are ready. Writes its context, but does not
+/// make it the current one. The caller holds the lock.
+pub fn start(files: &Files, cluster: &Cluster) -> Result<()> {
+    create_dirs(&files.root)?;
+    start_hosts(files, cluster)?;
+    context::publish(files, false);
+    Ok(())
+}
+
+fn start_hosts(files: &Files, cluster: &Cluster) -> Result<()> {
+    progress::step("network", || switch::ensure(cluster))?;
+    if cluster.egress {
+        progress::step("egress", || egress::ensure(files, cluster))?;
+    }
+    if cluster.connects_host {
+        progress::step("host link", || host_link::ensure(cluster))?;
+    }
+    start::all(files, cluster)?;
+    start::write_kubeconfig(files, cluster)?;
+    progress::step("nodes ready", || ready::wait(files, cluster))?;
+    if let Err(error) = tokens::delete_used(files, cluster) {
+        eprintln!("Cannot delete the used join tokens, which expire by themselves: {error:#}");
     }
     Ok(())
 }
@@ -154,7 +177,17 @@ fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Clust
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
-    let cluster = merge(previous.as_ref(), options)?;
+    let mut cluster = merge(previous.as_ref(), options)?;
+    cluster.port = match (options.port, &previous) {
+        (None, None) => port::for_new_cluster(&files.root)?,
+        (Some(0), None) => free_port()?,
+        (Some(0), Some(previous)) if !local_cluster::is_running(files, previous) => free_port()?,
+        (None | Some(0), Some(previous)) => previous.port,
+        (Some(port), _) => port,
+    };
+    if let Some(remaining) = options.nodes.filter(|_| !options.delete_volumes) {
+        down::nodes::refuse_volumes(files, &cluster, remaining)?;
+    }
     runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
     if cluster.connects_host {
         host_link::check(&cluster)?;
@@ -185,23 +218,23 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
     };
     let mut cluster = previous.cloned().unwrap_or_else(default);
-    let counts =
-        [("servers", &mut cluster.servers, options.servers), ("nodes", &mut cluster.nodes, options.nodes)];
-    for (hosts, current, requested) in counts {
-        let requested = requested.unwrap_or(*current);
-        if previous.is_some() && requested < *current {
+    cluster.servers = options.servers.unwrap_or(cluster.servers);
+    cluster.nodes = options.nodes.unwrap_or(cluster.nodes);
+    if let Some(Cluster { servers, nodes, .. }) = previous {
+        if cluster.servers < *servers {
             bail!(
-                "invalid --{hosts} {requested}: the cluster has {current} {hosts}, and `up` cannot remove any"
+                "invalid --servers {}: the cluster has {servers} servers, and `up` cannot remove any",
+                cluster.servers
             );
         }
-        *current = requested;
+        // Nodes stay recorded until they are removed.
+        cluster.nodes = cluster.nodes.max(*nodes);
     }
     if options.ip_family.is_some_and(|family| family != cluster.ip_family) {
         bail!(
-            "--ip-family of a cluster cannot change: delete it with `trireme local down --purge`, or use another --data-dir"
+            "--ip-family of a cluster cannot change: delete it with `trireme local down --purge`, or use another --name"
         );
     }
-    cluster.port = options.port.unwrap_or(cluster.port);
     cluster.egress |= options.egress;
     cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
     for registry in &options.insecure_registry {
@@ -227,9 +260,10 @@ mod tests {
 
     fn options(servers: Option<u8>, nodes: Option<u8>) -> Options {
         Options {
-            data_dir: None,
+            selection: data_dir::Selection::default(),
             servers,
             nodes,
+            delete_volumes: false,
             port: None,
             ip_family: None,
             egress: false,
@@ -242,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_grows_but_never_shrinks() {
+    fn a_cluster_grows_and_keeps_its_servers() {
         let first = merge(None, &options(None, None)).unwrap();
         assert_eq!((first.servers, first.nodes), (3, 2));
         let second = merge(Some(&first), &options(None, Some(4))).unwrap();

@@ -1,0 +1,36 @@
+//! The last lines of `up`.
+
+use crate::host::caller;
+use crate::local::context;
+use crate::local::local_cluster::layout::{Cluster, Files};
+use crate::support::data_dir;
+
+/// Prints the limits of the cluster, and three commands that work in the caller's shell as they are.
+pub fn print(files: &Files, cluster: &Cluster) {
+    let option = data_dir::option(&files.root);
+    let sudo = if caller::sudo_user().is_some() { "sudo " } else { "" };
+    if !cluster.egress {
+        println!(
+            "Pods cannot connect to outside networks: `{sudo}trireme local up{option} --egress` allows it."
+        );
+    }
+    println!(
+        "`{sudo}trireme local down{option}` stops the cluster; --purge also deletes its data.\n\nNext:\n"
+    );
+    let is_current = context::current().is_some_and(|dir| data_dir::is_same(&dir, &files.root));
+    let target = match data_dir::name_of(&files.root) {
+        Some(_) if is_current => String::new(),
+        Some(name) => format!(" --name {name}"),
+        None => option,
+    };
+    let kubeconfig = data_dir::quoted(&files.kubeconfig());
+    if is_current {
+        println!("    kubectl get nodes");
+    } else if sudo.is_empty() {
+        println!("    export KUBECONFIG={kubeconfig}; kubectl get nodes");
+    } else {
+        println!("    sudo kubectl --kubeconfig {kubeconfig} get nodes");
+    }
+    println!("    {sudo}trireme image load IMAGE{target}");
+    println!("    {}trireme console{target}", if is_current { "" } else { sudo });
+}

@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{
-    admin, check, config, envtest, history, image, logs, node, reset, status, upgrade, why,
+    admin, check, config, console, envtest, history, image, logs, node, reset, status, upgrade, why,
 };
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::{chaos, down, list, shell, up};
@@ -51,6 +51,8 @@ enum Command {
     /// Manage images of the agent on this machine, or of the local cluster's nodes.
     #[command(subcommand)]
     Image(image::Action),
+    /// Open the web console in the browser, signed in as the user of the kubeconfig.
+    Console(console::Options),
     /// Explain what holds up a pod, workload, Service, claim, node or namespace, what decides a connection, or what a drain would do.
     Why(why::Options),
     /// List the changes of an object with their users and diffs, or the deleted objects.
@@ -150,6 +152,7 @@ impl Arguments {
             Command::Upgrade(options) => upgrade::run(&options),
             Command::Reset(options) => reset::run(&options),
             Command::Status(options) => status::run(&options),
+            Command::Console(options) => console::run(&options),
             Command::Why(options) => why::run(&options),
             Command::History(options) => history::list::run(&options),
             Command::Undo(options) => history::undo::run(&options),

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod check;
 pub mod config;
+pub mod console;
 pub mod envtest;
 pub mod history;
 pub mod image;

@@ -67,6 +67,7 @@ pub use authn::AuthenticationError;
 pub use authz::AuthorizationError;
 pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
 pub use in_process::ApiService;
+pub use meta::console::serve as serve_console;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
 pub use registry::history::HistoryLimits;
 pub use registry::runtime_config::RuntimeConfig;

@@ -1,12 +1,18 @@
 // Requests, discovery and watches. The console has no permissions of its own: each request carries the user's token.
 
+import {base64url} from './credentials.js';
+
 const TABLE = 'application/json;as=Table;g=meta.k8s.io;v=v1';
 const DISCOVERY = 'application/json;as=APIGroupDiscoveryList;g=apidiscovery.k8s.io;v=v2';
 
-export const token = () => sessionStorage.getItem('token');
+/** Only `trireme console` serves the console without TLS. Its token ends with that process, and all tabs share it. */
+export const isProxied = location.protocol === 'http:';
+
+export const token = () => (isProxied ? localStorage : sessionStorage).getItem('token');
 
 export function signOut() {
   sessionStorage.clear();
+  localStorage.removeItem('token');
   location.reload();
 }
 
@@ -40,6 +46,22 @@ export async function* lines(response) {
     rest = texts.pop();
     for (const text of texts) yield JSON.parse(text);
   }
+}
+
+export const openSocket = (/** @type {string} */ path, /** @type {string} */ protocol) => new WebSocket(location.origin.replace('http', 'ws') + path,
+  [protocol, `base64url.bearer.authorization.k8s.io.${base64url(new TextEncoder().encode(token() ?? ''))}`]);
+
+/** Returns the response of a watch. Without TLS, browsers allow only six requests at a time, but many WebSockets. */
+async function startWatch(/** @type {string} */ path, /** @type {AbortSignal} */ signal) {
+  if (!isProxied) return send(path, {accept: TABLE, signal});
+  signal.throwIfAborted();
+  const socket = openSocket(path, 'table.trireme.io');
+  const close = () => socket.close();
+  signal.addEventListener('abort', close);
+  return new Response(new ReadableStream({start(stream) {
+    socket.onmessage = ({data}) => stream.enqueue(new TextEncoder().encode(`${data.trim()}\n`));
+    socket.onclose = () => { signal.removeEventListener('abort', close); stream.close(); };
+  }}));
 }
 
 /** Resources that can be listed, by their names in kubectl: `pods`, `deployments.apps`. */
@@ -92,7 +114,7 @@ export async function watch(resource, {namespace, labelSelector, fieldSelector, 
       Object.assign(state, {rows: new Map((list.rows ?? []).map(row => [idOf(row), row])), columns: list.columnDefinitions, error: null});
       changed(state);
       if (!resource.verbs.includes('watch')) return;
-      const events = await send(path({watch: true, resourceVersion: list.metadata.resourceVersion}), {accept: TABLE, signal});
+      const events = await startWatch(path({watch: true, resourceVersion: list.metadata.resourceVersion}), signal);
       for await (const {type, object} of lines(events)) {
         if (type === 'ERROR') break;
         for (const row of object.rows ?? []) type === 'DELETED' ? state.rows.delete(idOf(row)) : state.rows.set(idOf(row), row);

@@ -15,7 +15,7 @@ import {list} from './list.js';
 import {logs} from './logs.js';
 import {objectPage} from './object.js';
 import {overview} from './overview.js';
-import {signIn, userName} from './sign_in.js';
+import {redeemTicket, signIn, userName} from './sign_in.js';
 
 const MENU = {
   '': {Overview: '', Applications: 'applications', Logs: 'logs', Events: 'events', 'Recently deleted': 'deleted'},
@@ -99,6 +99,7 @@ function toggleTheme() {
 
 async function start() {
   document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
+  await redeemTicket();
   if (!token()) await signIn();
   const [user] = await Promise.all([userName(), discover()]);
   const names = h('datalist', {id: 'namespaces'});

@@ -1,6 +1,7 @@
 // Signs in with a kubeconfig, a token, or OIDC (authorization code with PKCE). The token stays in this tab.
+// Behind `trireme console`, only the ticket of its link signs in.
 
-import {json, query} from './api.js';
+import {isProxied, json, query} from './api.js';
 import {base64url, tokenOfKubeconfig} from './credentials.js';
 import {errorBox, fill, h} from './dom.js';
 
@@ -42,8 +43,18 @@ async function finishOidc(settings, response) {
   return (await fromProvider((await endpoints(settings)).token_endpoint, {method: 'POST', body: new URLSearchParams(query(form))})).id_token;
 }
 
+/** Exchanges the ticket in a link of `trireme console` for a token. */
+export async function redeemTicket() {
+  const ticket = new URLSearchParams(location.search).get('ticket');
+  if (!isProxied || !ticket) return;
+  history.replaceState(null, '', REDIRECT + location.hash);
+  const response = await fetch('session', {method: 'POST', headers: {Authorization: `Bearer ${ticket}`}, credentials: 'omit'});
+  if (response.ok) localStorage.setItem('token', await response.text());
+}
+
 /** Shows the form. Resolves when the user has signed in. */
 export async function signIn() {
+  if (isProxied) throw new Error('To sign in, open the last link that `trireme console` has printed, or run it again.');
   const settings = await (await fetch('settings.json', {credentials: 'omit'})).json();
   const error = errorBox();
   const report = failure => { error.textContent = failure.code === 401 ? 'The server does not accept these credentials.' : failure.message; };
@@ -61,7 +72,7 @@ export async function signIn() {
       settings.issuer && h('button.primary', {onclick: () => startOidc(settings).catch(report)}, `Sign in with ${new URL(settings.issuer).host}`),
       h('label', null, 'Sign in with a kubeconfig', file, h('span.muted', null, 'Its private key stays in your browser.')),
       h('form.stack', {onsubmit}, h('label', null, 'Or with a token', token), h('button', null, 'Sign in')),
-      error));
+      h('p.muted', null, 'The command `trireme console` signs in without this form.'), error));
     const response = new URLSearchParams(location.search);
     if (response.has('state') && settings.issuer) attempt(finishOidc(settings, response));
   });

@@ -1,7 +1,6 @@
 // A shell in a container, as with `kubectl exec -it`.
 
-import {pathOf, resources, token} from './api.js';
-import {base64url} from './credentials.js';
+import {openSocket, pathOf, resources} from './api.js';
 import {errorBox, fill, h, throttled} from './dom.js';
 import {Screen} from './screen.js';
 
@@ -36,8 +35,7 @@ function rowElement(cells, cursor) {
 /** Runs a shell in `frame` until `signal` aborts. */
 function session(pod, container, frame, error, signal) {
   const parameters = new URLSearchParams([['container', container], ...['stdin', 'stdout', 'tty'].map(name => [name, true]), ...SHELL.map(word => ['command', word])]);
-  const socket = new WebSocket(`wss://${location.host}${pathOf(resources.get('pods'), pod.metadata)}/exec?${parameters}`,
-    ['v5.channel.k8s.io', `base64url.bearer.authorization.k8s.io.${base64url(encoder.encode(token()))}`]);
+  const socket = openSocket(`${pathOf(resources.get('pods'), pod.metadata)}/exec?${parameters}`, 'v5.channel.k8s.io');
   const send = (channel, text) => socket.readyState === WebSocket.OPEN && socket.send(new Uint8Array([channel, ...encoder.encode(text)]));
   const [screen, decoder, drawn, output] = [new Screen(text => send(STDIN, text)), new TextDecoder(), new WeakMap(), h('pre', {role: 'log'})];
   const input = h('textarea', {'aria-label': 'Terminal input. Shift+Tab leaves it.', autocapitalize: 'off', spellcheck: 'false',

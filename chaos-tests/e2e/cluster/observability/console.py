@@ -1,6 +1,7 @@
 """Everyday tasks in the console. kubectl prepares them and checks their effect."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -175,6 +176,22 @@ def sign_in_with_oidc_and_see_one_namespace():
     page.sees('User "oidc:ada" cannot delete')
 
 
+def sign_in_with_the_command():
+    command = [os.environ["TRIREME_PROGRAM"], "console", "--no-browser", f"--kubeconfig={KUBECONFIG}", f"--server={SERVER}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as proxy:
+        try:
+            page.call("Page.navigate", url=next(line for line in proxy.stdout if "ticket=" in line).strip())
+            page.sees("kubernetes-admin", "Pod shop/report", "disk=ssd")
+            assert page.evaluate("fetch('/api').then(response => response.status)") == 401
+            first_event = """import('/console/api.js').then(api => new Promise(resolve => {
+                const socket = api.openSocket('/api/v1/nodes?watch=true', 'table.trireme.io');
+                socket.onmessage = socket.onclose = event => resolve(event.data);
+            }))"""
+            assert json.loads(page.evaluate(first_event))["object"]["kind"] == "Table"
+        finally:
+            proxy.terminate()
+
+
 issuer.start(FOLDER)
 page = Browser(CHROMIUM, f"{FOLDER}/profile")
 try:
@@ -183,6 +200,7 @@ try:
                  create_and_delete_a_custom_resource, use_a_phone_in_the_dark, sign_in_with_oidc_and_see_one_namespace):
         print("   ", task.__name__.replace("_", " "), flush=True)
         task()
+    sign_in_with_the_command()
     assert not page.errors, page.errors
 finally:
     page.close()

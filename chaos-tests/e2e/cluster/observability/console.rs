@@ -37,6 +37,7 @@ pub fn server_options(dir: &Path) -> Vec<String> {
 pub fn everyday_tasks(cluster: &Cluster, dir: &Path) {
     let mut command = cluster.command(&["node", "shell", "node-1", "--", "/usr/bin/python3", "-B", SCRIPT]);
     command.arg(tools::chromium()).arg(tools::kubectl()).arg(cluster.kubeconfig()).arg(dir).arg(BUSYBOX);
+    command.env("TRIREME_PROGRAM", env!("CARGO_BIN_EXE_trireme"));
     let output = command.output().expect("python runs");
     assert!(output.status.success(), "{}", text(&output));
     print!("{}", text(&output));

@@ -11,7 +11,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Returns the response for a path below `/console`; `None` for other requests, and if there are no `files`.
-pub(crate) fn serve(files: &[(&str, Bytes)], method: &Method, path: &str) -> Option<Reply> {
+pub fn serve(files: &[(&str, Bytes)], method: &Method, path: &str) -> Option<Reply> {
     let rest = path.strip_prefix("/console").filter(|_| matches!(*method, Method::GET | Method::HEAD))?;
     let name = rest.strip_prefix('/').filter(|name| !name.is_empty());
     let name = name.or(matches!(rest, "" | "/").then_some("index.html"))?;

@@ -1,0 +1,80 @@
+//! `trireme console`: serves the console on 127.0.0.1, and forwards its requests with the credentials of a kubeconfig.
+//!
+//! - `session`: signs the browser in; `proxy`: answers its requests
+
+mod proxy;
+mod session;
+
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use tokio::net::TcpListener;
+
+use super::admin::connect::Target;
+use crate::host::caller;
+use crate::support::requests::{api_error, request};
+use proxy::Proxy;
+use session::Session;
+
+/// Options of `trireme console`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Port on 127.0.0.1 [default: a free one].
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Only print the link.
+    #[arg(long)]
+    no_browser: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs until a signal ends the process.
+pub fn run(options: &Options) -> Result<()> {
+    let endpoints = options.target.endpoints()?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let client = client::connect(endpoints.clone())?;
+        let server = endpoints.urls[0].clone();
+        let answer = client.request_text(request("GET", "/version", None)?).await;
+        answer.map_err(api_error).with_context(|| format!("connect to {server}"))?;
+        let port = options.port.unwrap_or(0);
+        let listener = TcpListener::bind(("127.0.0.1", port))
+            .await
+            .with_context(|| format!("listen on port {port}: set another --port"))?;
+        let session = Session::new(listener.local_addr()?.port());
+        println!("The console of {server} is available until you press Ctrl+C. This link signs in once:\n");
+        println!("    {}\n", session.link(None));
+        if !options.no_browser
+            && let Err(error) = open_browser(&session)
+        {
+            eprintln!("Open the link yourself. No browser was started: {error:#}");
+        }
+        Arc::new(Proxy::new(client, endpoints, session)).serve(listener).await
+    })
+}
+
+/// Starts `$BROWSER`, or else the desktop's browser, as the caller.
+fn open_browser(session: &Session) -> Result<()> {
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    let display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY"));
+    let program =
+        variable("BROWSER").or(display.map(|_| "xdg-open".into())).context("there is no display")?;
+    let mut command = Command::new(&program);
+    let mut uid = rustix::process::geteuid().as_raw();
+    if let Some(user) = caller::sudo_user() {
+        uid = user.uid;
+        command.uid(uid).gid(user.gid).env("HOME", caller::home()?);
+    }
+    // Ctrl+C must not end the browser.
+    command.arg(session.link(Some(uid))).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn().with_context(|| format!("run {}", program.display()))?;
+    std::thread::spawn(move || {
+        if !child.wait().is_ok_and(|status| status.success()) {
+            eprintln!("Open the link yourself: {} has failed.", program.display());
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! Answers the requests of the browser.
+//!
+//! Invariant: a request reaches the cluster only with the session's token, and never from a page of another origin. The
+//! credentials of the kubeconfig never reach the browser.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use apiserver::{ApiBody, BoxError};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use http::header::{self, HeaderName};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpListener;
+
+use super::session::Session;
+
+/// Subprotocol that carries the token of a WebSocket.
+const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+/// Subprotocol of a watch of tables, because a browser cannot set the header `Accept` of a WebSocket.
+const TABLE_PROTOCOL: &str = "table.trireme.io";
+const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
+
+pub struct Proxy {
+    client: kube::Client,
+    endpoints: client::Endpoints,
+    session: Session,
+    files: Vec<(&'static str, Bytes)>,
+}
+
+impl Proxy {
+    pub fn new(client: kube::Client, endpoints: client::Endpoints, session: Session) -> Proxy {
+        let files = console::FILES.iter().map(|(name, text)| (*name, Bytes::from(*text))).collect();
+        Proxy { client, endpoints, session, files }
+    }
+
+    /// Accepts connections until that fails.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Result<()> {
+        loop {
+            let (stream, peer) = listener.accept().await.context("accept a connection")?;
+            let proxy = self.clone();
+            tokio::spawn(async move {
+                let service = hyper::service::service_fn(move |request| proxy.clone().respond(request, peer));
+                let connection = hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service)
+                    .with_upgrades();
+                if let Err(error) = connection.await {
+                    tracing::debug!(%error, "console connection failed");
+                }
+            });
+        }
+    }
+
+    async fn respond(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        peer: SocketAddr,
+    ) -> Result<Response<ApiBody>, Infallible> {
+        let result = match self.own_response(&request, peer) {
+            Some(response) => Ok(response),
+            None if request.headers().contains_key(header::UPGRADE) => self.tunnel(request).await,
+            None => self.forward(request).await,
+        };
+        Ok(result.unwrap_or_else(|error| plain(StatusCode::BAD_GATEWAY, &format!("{error:#}"))))
+    }
+
+    /// Returns `None` if the request may go to the cluster.
+    fn own_response<B>(&self, request: &Request<B>, peer: SocketAddr) -> Option<Response<ApiBody>> {
+        if peer.ip() != Ipv4Addr::LOCALHOST || !is_same_origin(request.headers()) {
+            return Some(plain(StatusCode::FORBIDDEN, "Only the console on 127.0.0.1 may use this port."));
+        }
+        let refusal =
+            || plain(StatusCode::UNAUTHORIZED, "Open the last link that `trireme console` has printed.");
+        let bearer = bearer(request.headers()).unwrap_or_default();
+        let path = request.uri().path();
+        if path == "/console/session" && request.method() == Method::POST {
+            let token = self.session.redeem(&bearer, peer.port());
+            return Some(token.map_or_else(refusal, |token| plain(StatusCode::OK, token)));
+        }
+        apiserver::serve_console(&self.files, request.method(), if path == "/" { "/console" } else { path })
+            .or_else(|| (!self.session.accepts(&bearer)).then(refusal))
+    }
+
+    async fn forward(&self, request: Request<Incoming>) -> Result<Response<ApiBody>> {
+        let (mut parts, body) = request.into_parts();
+        parts.headers = only(&parts.headers, &[header::ACCEPT, header::CONTENT_TYPE, header::USER_AGENT]);
+        let body = kube::client::Body::from(body.collect().await?.to_bytes());
+        let (mut parts, body) = self.client.send(Request::from_parts(parts, body)).await?.into_parts();
+        parts.version = http::Version::HTTP_11;
+        parts.headers.insert(header::CACHE_CONTROL, header::HeaderValue::from_static("no-store"));
+        Ok(Response::from_parts(parts, streamed(body)))
+    }
+
+    /// Relays a WebSocket, which needs a connection with HTTP/1.1.
+    async fn tunnel(&self, request: Request<Incoming>) -> Result<Response<ApiBody>> {
+        let mut tls = client::tls_config(&self.endpoints)?;
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let path =
+            request.uri().path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
+        let url =
+            format!("{}{}", self.endpoints.urls[0].trim_end_matches('/'), path.context("invalid path")?);
+        let client = https::builder(tls)?.no_proxy().http1_only().build()?;
+        let mut upstream = client.get(url).headers(upgrade_headers(request.headers())?);
+        if let Some(token) = &self.endpoints.token {
+            upstream = upstream.bearer_auth(token.expose());
+        }
+        let answer = upstream.send().await?;
+        let status = answer.status();
+        if status != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(plain(status, &answer.text().await?));
+        }
+        let mut response = plain(status, "");
+        *response.headers_mut() = answer.headers().clone();
+        let mut server = answer.upgrade().await?;
+        tokio::spawn(async move {
+            let Ok(browser) = hyper::upgrade::on(request).await else { return };
+            let mut browser = TokioIo::new(browser);
+            if let Err(error) = tokio::io::copy_bidirectional(&mut browser, &mut server).await {
+                tracing::debug!(%error, "WebSocket closed");
+            }
+        });
+        Ok(response)
+    }
+}
+
+/// Any port is accepted, for forwarding by SSH. Another host name would be that of a page with a DNS record for 127.0.0.1.
+fn is_same_origin(headers: &HeaderMap) -> bool {
+    let host = text(headers, header::HOST);
+    matches!(host.split(':').next(), Some("127.0.0.1" | "localhost"))
+        && (!headers.contains_key(header::ORIGIN)
+            || text(headers, header::ORIGIN) == format!("http://{host}"))
+}
+
+fn bearer(headers: &HeaderMap) -> Option<Vec<u8>> {
+    match text(headers, header::AUTHORIZATION).strip_prefix("Bearer ") {
+        Some(token) => Some(token.into()),
+        None => URL_SAFE_NO_PAD
+            .decode(protocols(headers).find_map(|name| name.strip_prefix(TOKEN_PROTOCOL))?)
+            .ok(),
+    }
+}
+
+/// Returns the headers of a WebSocket's handshake, without the session's token.
+fn upgrade_headers(headers: &HeaderMap) -> Result<HeaderMap> {
+    let names =
+        [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_KEY, header::SEC_WEBSOCKET_VERSION];
+    let mut kept = only(headers, &names);
+    let offered: Vec<&str> = protocols(headers).filter(|name| !name.starts_with(TOKEN_PROTOCOL)).collect();
+    kept.insert(header::SEC_WEBSOCKET_PROTOCOL, offered.join(", ").parse()?);
+    if offered.contains(&TABLE_PROTOCOL) {
+        kept.insert(header::ACCEPT, TABLE.parse()?);
+    }
+    Ok(kept)
+}
+
+fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    text(headers, header::SEC_WEBSOCKET_PROTOCOL).split(',').map(str::trim)
+}
+
+fn text(headers: &HeaderMap, name: HeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn only(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
+    names.iter().filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))).collect()
+}
+
+fn streamed(body: kube::client::Body) -> ApiBody {
+    ApiBody::stream(body.into_data_stream().err_into::<BoxError>())
+}
+
+fn plain(status: StatusCode, text: &str) -> Response<ApiBody> {
+    let mut response = Response::new(ApiBody::full(text.to_owned()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_of_other_origins_are_refused() {
+        for (host, origin, expected) in [
+            ("127.0.0.1:1", "http://127.0.0.1:1", true),
+            ("127.0.0.1:1", "http://127.0.0.1:2", false),
+            ("127.0.0.1:1", "null", false),
+            ("localhost.example:1", "http://localhost.example:1", false),
+        ] {
+            let request = Request::builder().header("host", host).header("origin", origin).body(()).unwrap();
+            assert_eq!(is_same_origin(request.headers()), expected, "{host} {origin}");
+        }
+    }
+
+    #[test]
+    fn the_token_of_a_websocket_is_not_forwarded() {
+        let offered = format!("{TABLE_PROTOCOL}, {TOKEN_PROTOCOL}YWJj");
+        let request = Request::builder().header(header::SEC_WEBSOCKET_PROTOCOL, offered).body(()).unwrap();
+        assert_eq!(bearer(request.headers()).unwrap(), b"abc");
+        let sent = upgrade_headers(request.headers()).unwrap();
+        assert_eq!((bearer(&sent), text(&sent, header::ACCEPT)), (None, TABLE));
+    }
+}

@@ -13,10 +13,17 @@ use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::{chaos, down, list, shell, up};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
+use crate::support::tips;
+
+const EXAMPLES: &str = "Try:
+  trireme local up      start a cluster on this machine (short: trireme up)
+  trireme console       open it in the browser
+  trireme local down    stop it (short: trireme down)";
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
 #[derive(Parser, Debug)]
 #[command(name = "trireme", version = crate::support::release::RELEASE, propagate_version = true)]
+#[command(before_help = EXAMPLES)]
 pub struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -26,6 +33,9 @@ pub struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Run a cluster for tests and development: several servers and nodes on this machine.
+    #[command(subcommand)]
+    Local(Local),
     /// Run an API server.
     Server(Box<server::Options>),
     /// Run a node agent.
@@ -64,9 +74,6 @@ enum Command {
     /// Administer a cluster: members, backups, certificates, tokens, encryption keys, drills, recovery, support bundles.
     #[command(subcommand)]
     Admin(admin::Action),
-    /// Run a cluster for tests and development: several servers and nodes on this machine.
-    #[command(subcommand)]
-    Local(Local),
     /// Print a directory for KUBEBUILDER_ASSETS, with which tests of operators (envtest) run on Trireme.
     Envtest(envtest::Options),
     /// Alias of `trireme local up`.
@@ -78,6 +85,9 @@ enum Command {
     /// Answer the cluster DNS of a node. The agent starts it.
     #[command(hide = true)]
     Dns(agent::dns::Options),
+    /// Alias of `trireme --version`.
+    #[command(hide = true)]
+    Version,
     /// Print the completion script for a shell.
     Completion {
         /// Name of the shell.
@@ -119,10 +129,18 @@ fn with_advice(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
     matches!(command, "server" | "agent").then(|| clap::Error::raw(ErrorKind::UnknownArgument, message))
 }
 
+fn with_tips(error: clap::Error, words: &[OsString]) -> clap::Error {
+    let program = Arguments::command();
+    let typed = error.get(ContextKind::InvalidSubcommand).map(|word| OsString::from(word.to_string()));
+    let mut before = words.iter().skip(1).take_while(|word| Some(*word) != typed.as_ref());
+    tips::correct(error, before.find_map(|word| program.find_subcommand(word)).map(clap::Command::get_name))
+}
+
 impl Arguments {
     /// Parses a command line, which begins with the name of the program.
     pub fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
-        Self::try_parse_from(words).map_err(|error| with_advice(&error, words).unwrap_or(error))
+        Self::try_parse_from(words)
+            .map_err(|error| with_advice(&error, words).unwrap_or_else(|| with_tips(error, words)))
     }
 
     /// Returns whether the command is a long-running process, whose memory use matters.
@@ -165,6 +183,10 @@ impl Arguments {
             Command::Gateway(options) => gateway::run(options),
             Command::Admin(action) => admin::run(action),
             Command::Balancer(options) => balancer::run(options),
+            Command::Version => {
+                print!("{}", Arguments::command().render_version());
+                Ok(())
+            }
             Command::Completion { shell } => {
                 clap_complete::generate(shell, &mut Arguments::command(), "trireme", &mut std::io::stdout());
                 Ok(())
@@ -191,6 +213,8 @@ mod tests {
             ("t admin member get -o yaml", "t admin member list -o yaml"),
             ("t admin secrets status", "t admin encryption status"),
             ("t admin token rm abc123", "t admin token delete abc123"),
+            ("t local create --name a", "t local up --name a"),
+            ("t local stop", "t local down"),
             ("t image rm a", "t image delete a"),
             ("t image ls", "t image get"),
             ("t server --audit-webhook-batch-max-wait 60", "t server --audit-webhook-batch-max-wait 1m"),
@@ -205,6 +229,30 @@ mod tests {
             "t admin certs rotate --no-wait",
         ] {
             parse(line);
+        }
+    }
+
+    #[test]
+    fn mistyped_commands_get_no_destructive_tip() {
+        for (line, expected) in [
+            ("t create cluster", "trireme local up"),
+            ("t load image a", "trireme image load"),
+            ("t local restart", "trireme local down"),
+            ("t statsu", "'status'"),
+            ("t rest", "--help"),
+            ("t help rest", "--help"),
+            ("t local resume", "--help"),
+            ("t image prnue", "--help"),
+            ("t admin member delte", "--help"),
+            ("t local down --pure", "--help"),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let error = Arguments::from_words(&words).unwrap_err().to_string();
+            assert!(error.contains(expected), "{line}: {error}");
+            assert!(
+                !["reset", "prune", "delete", "purge"].iter().any(|word| error.contains(word)),
+                "{line}: {error}"
+            );
         }
     }
 

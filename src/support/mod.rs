@@ -19,3 +19,4 @@ pub mod report;
 pub mod requests;
 pub mod restart_request;
 pub mod signals;
+pub mod tips;

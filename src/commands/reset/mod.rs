@@ -20,6 +20,9 @@ use crate::support::{confirm, progress};
 /// Time that a process has to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+const NOT_LOCAL: &str = "`trireme reset`, run by root, removes the server and the node of a real cluster. The commands for local \
+                         clusters begin with `trireme local`";
+
 /// Options of `trireme reset`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
@@ -38,6 +41,7 @@ pub struct Options {
 
 /// Resets the machine. Can be repeated after an interruption.
 pub fn run(options: &Options) -> Result<()> {
+    anyhow::ensure!(data_dir::is_root(), "nothing was changed: {NOT_LOCAL}");
     privilege::check()?;
     check_units(&options.files)?;
     let (server, agent) = options.files.directories()?;
@@ -45,7 +49,9 @@ pub fn run(options: &Options) -> Result<()> {
     let agent_dir = own_directory(&agent.data_dir, Kind::Agent)?;
     println!("{}", plan(server_dir.as_deref(), agent_dir.as_deref(), options.purge));
     if !options.yes {
-        confirm::ask("reset")?;
+        // A user who has meant `trireme local reset` would readily type "reset".
+        println!("\n{NOT_LOCAL}.");
+        confirm::ask(if has_local_clusters() { "wipe this machine" } else { "reset" })?;
     }
     progress::step("services", || stop(server_dir.iter().chain(&agent_dir)))?;
     let mut kept = Vec::new();
@@ -61,6 +67,11 @@ pub fn run(options: &Options) -> Result<()> {
     kept.iter().for_each(|path| println!("Kept {}", path.display()));
     println!("\nIf the cluster continues, remove this machine's node from it: `kubectl delete node NAME`.");
     Ok(())
+}
+
+/// Returns whether root or the caller of sudo has a local cluster.
+fn has_local_clusters() -> bool {
+    !data_dir::clusters().is_empty() || crate::local::context::current().is_some()
 }
 
 /// Refuses to continue if a unit has directories that the configuration files do not name.

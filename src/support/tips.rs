@@ -1,0 +1,52 @@
+//! Tips for unknown commands.
+//!
+//! Invariant: a similar spelling never leads to a command or option that deletes data or disturbs a cluster.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+const DESTRUCTIVE: &str = "reset delete remove rm prune restore recover rotate undo upgrade chaos drill \
+                           --purge --force --yes --delete-volumes";
+
+/// Commands of other tools, and ours in the wrong place.
+const TIPS: [(&str, &str); 11] = [
+    ("create start cluster new init", "`trireme local up` creates or starts a cluster on this machine"),
+    ("stop pause", "`trireme local down` stops a local cluster"),
+    ("restart", "`trireme local down`, then `trireme local up`, restarts a local cluster"),
+    (
+        "delete destroy remove rm",
+        "`trireme local down` stops a local cluster; with --purge it deletes all its data",
+    ),
+    (
+        "get list ls clusters profile",
+        "`trireme local list` lists the local clusters, and kubectl their objects",
+    ),
+    ("load images image", "`trireme image load NAME` copies an image into a local cluster"),
+    ("dashboard ui console", "`trireme console` opens the web console"),
+    ("kubeconfig export context", "`trireme local up` writes the context trireme-NAME to your kubeconfig"),
+    ("ssh shell", "`trireme local shell node-1` opens a shell in the network of a node"),
+    ("node nodes scale", "`trireme local up --nodes N` adds or removes nodes"),
+    ("save clone", "`trireme local --help` lists the commands for local clusters"),
+];
+
+/// Replaces the suggestions of an error. `command` is the first subcommand, if it is valid.
+pub fn correct(mut error: clap::Error, command: Option<&str>) -> clap::Error {
+    let has = |words: &str, word: &str| words.split(' ').any(|own| own == word);
+    let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
+    let applies = error.kind() == ErrorKind::InvalidSubcommand && matches!(command, None | Some("local"));
+    if let Some((_, tip)) = TIPS.into_iter().find(|(words, _)| applies && has(words, &typed)) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    if let Some(ContextValue::Strings(mut similar)) = error.remove(ContextKind::SuggestedSubcommand) {
+        similar.retain(|name| !has(DESTRUCTIVE, name));
+        if !similar.is_empty() {
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(similar));
+        }
+    }
+    if error.get(ContextKind::SuggestedArg).is_some_and(|option| has(DESTRUCTIVE, &option.to_string())) {
+        error.remove(ContextKind::SuggestedArg);
+        // The usage repeats the suggested option.
+        error.remove(ContextKind::Usage);
+    }
+    error
+}

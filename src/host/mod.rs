@@ -1,5 +1,5 @@
 //! Interfaces to the host: its address, network namespaces, processes and their inherited state, capabilities, readiness
-//! notification.
+//! notification, the caller of sudo.
 
 pub mod address;
 pub mod caller;

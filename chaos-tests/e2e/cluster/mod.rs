@@ -27,6 +27,7 @@ mod kubectl;
 mod kubelet;
 mod load;
 mod local;
+mod names;
 mod network;
 mod nodes;
 mod observability;
@@ -121,6 +122,7 @@ pub fn tests() -> Vec<Trial> {
     tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
     tests.push(steps::test("sandbox::an_interrupted_run_leaves_no_trace", interruption::leaves_no_trace));
     tests.extend(undo::tests());
+    tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));
     tests.extend(outages::tests());
     // In a thread of its own, which enters another network namespace.
     let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");

@@ -63,7 +63,10 @@ impl Proxy {
         request: Request<Incoming>,
         peer: SocketAddr,
     ) -> Result<Response<ApiBody>, Infallible> {
-        let result = match self.own_response(&request, peer) {
+        let (parts, body) = request.into_parts();
+        let own = self.own_response(&parts, peer);
+        let request = Request::from_parts(parts, body);
+        let result = match own {
             Some(response) => Ok(response),
             None if request.headers().contains_key(header::UPGRADE) => self.tunnel(request).await,
             None => self.forward(request).await,
@@ -72,19 +75,18 @@ impl Proxy {
     }
 
     /// Returns `None` if the request may go to the cluster.
-    fn own_response<B>(&self, request: &Request<B>, peer: SocketAddr) -> Option<Response<ApiBody>> {
-        if peer.ip() != Ipv4Addr::LOCALHOST || !is_same_origin(request.headers()) {
+    fn own_response(&self, request: &http::request::Parts, peer: SocketAddr) -> Option<Response<ApiBody>> {
+        if peer.ip() != Ipv4Addr::LOCALHOST || !is_same_origin(&request.headers) {
             return Some(plain(StatusCode::FORBIDDEN, "Only the console on 127.0.0.1 may use this port."));
         }
         let refusal =
             || plain(StatusCode::UNAUTHORIZED, "Open the last link that `trireme console` has printed.");
-        let bearer = bearer(request.headers()).unwrap_or_default();
-        let path = request.uri().path();
-        if path == "/console/session" && request.method() == Method::POST {
+        let bearer = bearer(&request.headers).unwrap_or_default();
+        if request.uri.path() == "/console/session" && request.method == Method::POST {
             let token = self.session.redeem(&bearer, peer.port());
             return Some(token.map_or_else(refusal, |token| plain(StatusCode::OK, token)));
         }
-        apiserver::serve_console(&self.files, request.method(), if path == "/" { "/console" } else { path })
+        apiserver::serve_console(&self.files, &request.method, request.uri.path())
             .or_else(|| (!self.session.accepts(&bearer)).then(refusal))
     }
 

@@ -9,6 +9,11 @@ use crate::support::data_dir;
 pub fn print(files: &Files, cluster: &Cluster) {
     let option = data_dir::option(&files.root);
     let sudo = if caller::sudo_user().is_some() { "sudo " } else { "" };
+    let kubeconfig = data_dir::quoted(&files.kubeconfig());
+    println!(
+        "Its own kubeconfig{}: export KUBECONFIG={kubeconfig}",
+        if sudo.is_empty() { "" } else { ", for a shell of root" }
+    );
     if !cluster.egress {
         println!(
             "Pods cannot connect to outside networks: `{sudo}trireme local up{option} --egress` allows it."
@@ -23,13 +28,10 @@ pub fn print(files: &Files, cluster: &Cluster) {
         Some(name) => format!(" --name {name}"),
         None => option,
     };
-    let kubeconfig = data_dir::quoted(&files.kubeconfig());
     if is_current {
         println!("    kubectl get nodes");
-    } else if sudo.is_empty() {
-        println!("    export KUBECONFIG={kubeconfig}; kubectl get nodes");
     } else {
-        println!("    sudo kubectl --kubeconfig {kubeconfig} get nodes");
+        println!("    {sudo}kubectl --kubeconfig {kubeconfig} get nodes");
     }
     println!("    {sudo}trireme image load IMAGE{target}");
     println!("    {}trireme console{target}", if is_current { "" } else { sudo });

@@ -8,6 +8,7 @@
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `eviction/` disruption budgets, and replacement before eviction
 //! - `rolls.rs` annotations of rolls for changes of configuration
+//! - `published.rs` ports of Services on the host of a local cluster
 //! - `nodes.rs` which nodes run an agent, its address and its intervals
 //! - `trials.rs` results of the trials of a node, and their conditions
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
@@ -19,6 +20,7 @@ pub mod fencing_conditions;
 pub mod keep_data;
 pub mod nodes;
 pub mod placement;
+pub mod published;
 pub mod resource_claims;
 pub mod rolls;
 pub mod trials;

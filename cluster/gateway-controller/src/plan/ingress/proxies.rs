@@ -26,6 +26,8 @@ use std::{
 pub const NAMESPACE: &str = "kube-system";
 /// A Service without an address is reported when it is older than this.
 const ADDRESS_SECONDS: i64 = 5;
+/// The same for a Deployment without an available pod.
+const START_SECONDS: i64 = 30;
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
@@ -149,10 +151,36 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
         for ingress in &ingresses {
             plan.warnings
                 .extend(pending.iter().map(|pending| warning(ingress, pending.reason, &pending.message)));
-            plan.ingress_statuses
-                .extend(status(ingress, &addresses).map(|status| ((*ingress).clone(), status)));
         }
+        plan_statuses(&ingresses, &addresses, &workload.name, (snapshot, lookup), plan);
         plan.workloads.push(workload);
+    }
+}
+
+/// An Ingress gets its first address when a proxy can answer there. It keeps it during an outage, since DNS records follow it.
+fn plan_statuses(
+    ingresses: &[&Arc<Ingress>],
+    addresses: &[String],
+    proxy: &str,
+    (snapshot, lookup): (&Snapshot, &dyn Lookup),
+    plan: &mut Plan,
+) {
+    let deployment = lookup.deployment(NAMESPACE, proxy);
+    let available = deployment.as_ref().and_then(|deployment| deployment.status.as_ref()?.available_replicas);
+    let created = deployment.and_then(|deployment| precedence(&deployment.metadata).0);
+    let is_starting = created.is_none_or(|time| snapshot.now.duration_since(time).as_secs() < START_SECONDS);
+    for &ingress in ingresses {
+        let Some(status) = status(ingress, addresses) else { continue };
+        if available.unwrap_or(0) > 0 || current_addresses(ingress).next().is_some() {
+            plan.ingress_statuses.push((ingress.clone(), status));
+        } else if is_starting {
+            plan.is_provisional = true;
+        } else {
+            let message = format!(
+                "The Ingress has no address, because Deployment {NAMESPACE}/{proxy} has no available pod"
+            );
+            plan.warnings.push(warning(ingress, "ProxyUnavailable", message));
+        }
     }
 }
 
@@ -179,10 +207,13 @@ fn acme_requests(ingress: &Ingress, outcome: &Outcome) -> Vec<acme::Request> {
     spec.tls.iter().flatten().filter_map(request).collect()
 }
 
+fn current_addresses(ingress: &Ingress) -> impl Iterator<Item = &String> {
+    let old = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    old.into_iter().flatten().filter_map(|entry| entry.ip.as_ref().or(entry.hostname.as_ref()))
+}
+
 /// Returns the new list of addresses, if it differs.
 fn status(ingress: &Ingress, addresses: &[String]) -> Option<Value> {
-    let old = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-    let old = old.into_iter().flatten().filter_map(|entry| entry.ip.as_ref().or(entry.hostname.as_ref()));
     let entry = |address: &String| json!({if address.parse::<IpAddr>().is_ok() { "ip" } else { "hostname" }: address});
-    old.ne(addresses).then(|| addresses.iter().map(entry).collect())
+    current_addresses(ingress).ne(addresses).then(|| addresses.iter().map(entry).collect())
 }

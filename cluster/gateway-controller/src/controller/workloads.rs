@@ -3,9 +3,11 @@
 use super::{reports::message, secrets::put, watches::Watches};
 use crate::plan::{
     Removal,
-    secrets::{FORMAT, Files, ROUTES_KEY},
+    secrets::{Data, FORMAT, Files, ROUTES_KEY},
     workload::{LABEL, RELEASE, REPLICAS, Workload, is_managed},
 };
+use gateway::config::HOST_PORTS_FILE;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{Secret, Service},
@@ -41,8 +43,11 @@ impl Writer<'_> {
         }
         metadata.name = Some(name.clone());
         metadata.annotations = (!files.is_downgraded).then(|| [(FORMAT.into(), "2".into())].into());
-        let data = Some([(ROUTES_KEY.into(), k8s_openapi::ByteString(files.routes.clone()))].into());
-        let secret = json!(Secret { metadata, data, ..Secret::default() });
+        let mut data = Data::from([(ROUTES_KEY.into(), ByteString(files.routes.clone()))]);
+        if !files.host_ports.is_empty() {
+            data.insert(HOST_PORTS_FILE.into(), ByteString(json!(files.host_ports).to_string().into_bytes()));
+        }
+        let secret = json!(Secret { metadata, data: Some(data), ..Secret::default() });
         self.apply(workload, ApiResource::erase::<Secret>(&()), secret, json!(stored)).await.map(|()| true)
     }
 

@@ -27,6 +27,7 @@ pub type Data = BTreeMap<String, ByteString>;
 
 pub struct Files {
     pub routes: Vec<u8>,
+    pub host_ports: config::HostPorts,
     /// New contents of Secrets with parts, by name. Empty ones are deleted.
     pub parts: Vec<(String, Data)>,
     pub needs_parts_volume: bool,
@@ -82,7 +83,11 @@ pub fn encode(
     let placed = place(&parts, &in_use, &stored).or_else(|| place(&parts, &[], &stored));
     let parts =
         placed.ok_or_else(|| format!("the routing table exceeds the limit of {PART_SECRETS} Secrets"))?;
-    Ok((Files { routes, parts, needs_parts_volume, is_downgraded }, refused))
+    let published =
+        lookup.service(namespace, name).as_deref().map(rules::published::ports).unwrap_or_default();
+    let host_ports =
+        published.iter().filter(|port| !port.is_udp).map(|port| (port.port, port.host.port())).collect();
+    Ok((Files { routes, host_ports, parts, needs_parts_volume, is_downgraded }, refused))
 }
 
 pub fn data(secret: Option<&Secret>) -> &Data {

@@ -8,6 +8,7 @@ mod documented;
 mod gateways;
 mod ingresses;
 mod lab;
+mod local;
 mod objects;
 mod tables;
 mod tenants;

@@ -14,6 +14,11 @@ pub use downgrade::downgrade;
 pub use filters::*;
 pub use table::*;
 
+/// Ports on the host of a local cluster, by the TCP ports of listeners.
+pub type HostPorts = std::collections::BTreeMap<u16, u16>;
+/// File with the [`HostPorts`], beside that of the table. It is separate, so that proxies of release 0.3 can read the table.
+pub const HOST_PORTS_FILE: &str = "host-ports.json";
+
 /// Port of `/healthz` and `/metrics`. Listeners cannot use it.
 pub const ADMIN_PORT: u16 = 10254;
 /// Time that a terminating proxy gives to open connections, in seconds.

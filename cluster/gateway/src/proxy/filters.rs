@@ -6,6 +6,7 @@ use super::{
     cors,
     exchange::Outgoing,
     forward::Forward,
+    host_ports::is_localhost,
     response::{self, Response},
 };
 use crate::{
@@ -105,7 +106,10 @@ pub fn on_response(context: &Context<'_>, filters: &[Filter], headers: &mut Head
         match (config.filter(filter), &config.settings.hsts) {
             (Filter::ResponseHeaders(changes), _) => change(changes, headers),
             (Filter::Cors(cors), _) => cors::add_headers(cors, context.origin.as_ref(), headers),
-            (Filter::RequireTls, Some(policy)) if context.client.tls.is_some() => {
+            // HSTS covers all ports of a name, and so the other programs on the user's machine.
+            (Filter::RequireTls, Some(policy))
+                if context.client.tls.is_some() && !is_localhost(&context.target.host) =>
+            {
                 headers.insert(header::STRICT_TRANSPORT_SECURITY, HeaderValue::clone(policy));
             }
             _ => {}

@@ -4,6 +4,7 @@
 //!   `ports` listens; `admin` serves health, metrics and the endpoints in use; `metrics`, `access_log`, `record` observe requests
 //! - connections: `socket`, `connection` (TLS and HTTP of clients), `origin` (proxies in front), `tunnel`, `udp`
 //! - requests: `request` runs the steps `matching`, `filters`, `delivery` and `compression` on an `exchange` in its `context`
+//! - `host_ports` adapts requests and redirects to the host of a local cluster
 //! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`
 //! - delivery: `session` pins clients; `forward` retries; `pool` has the connections; `body` and `response` stream
 
@@ -20,6 +21,7 @@ mod delivery;
 mod exchange;
 mod filters;
 mod forward;
+mod host_ports;
 mod limits;
 mod logins;
 mod matching;

@@ -2,7 +2,7 @@
 
 use super::{routing::Routing, state::State};
 use crate::config::{
-    Address,
+    Address, HOST_PORTS_FILE,
     files::{self, EndpointChanges},
 };
 use parking_lot::Mutex;
@@ -75,6 +75,7 @@ impl Loader {
 
     fn load_table(&self) -> io::Result<bool> {
         let file = read(&self.routes)?;
+        self.load_host_ports();
         let previous = self.state.routing.load_full();
         let digest = files::digest(&file);
         if digest == previous.digest {
@@ -100,6 +101,16 @@ impl Loader {
         let endpoints: usize = routing.config.upstreams.iter().map(|upstream| upstream.endpoints.len()).sum();
         tracing::info!(rules = routing.config.rules.len(), endpoints, "routing table loaded");
         Ok(true)
+    }
+
+    fn load_host_ports(&self) {
+        match read(&self.routes.with_file_name(HOST_PORTS_FILE)).and_then(|bytes| files::decode(&bytes)) {
+            Ok(ports) => self.state.host_ports.store(Arc::new(ports)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.state.host_ports.store(Arc::default())
+            }
+            Err(error) => tracing::error!(%error, "cannot load the host ports"),
+        }
     }
 
     /// Applies the file of changed endpoints, if it exists. The work does not depend on the size of the table.

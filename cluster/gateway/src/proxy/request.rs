@@ -6,7 +6,7 @@ use super::{
     context::Context,
     delivery,
     exchange::{Outgoing, Target, requested_upgrade},
-    filters, matching,
+    filters, host_ports, matching,
     origin::Origin,
     record::{Client, Record},
     response::{self, Response, local},
@@ -52,7 +52,9 @@ async fn route(
     let routing = client.state.routing.load_full();
     let config = &routing.config;
     let target = Target::new(&parts, Origin::new(client, &config.settings, &parts.headers));
-    let target = target.ok_or(StatusCode::BAD_REQUEST)?;
+    let mut target = target.ok_or(StatusCode::BAD_REQUEST)?;
+    let host_port = host_ports::used_by(&target, &client.state.host_ports.load());
+    target.origin.port = host_port.unwrap_or(target.origin.port);
     (record.authority, record.address) = (Some(target.authority.clone()), target.origin.address);
     if let Some(answer) = acme_answer(config, &target) {
         return Ok(response::with_text(StatusCode::OK, answer));
@@ -98,6 +100,9 @@ async fn route(
             Some(value) => _ = response.headers_mut().append(name, value),
             None => _ = response.headers_mut().remove(name),
         }
+    }
+    if host_port.is_some() {
+        host_ports::correct_location(response.headers_mut(), &target, &client.state.host_ports.load());
     }
     if let Some((settings, is_accepted)) = gzip {
         compression::compress(settings, is_accepted, &mut response);

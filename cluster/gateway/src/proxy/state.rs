@@ -1,6 +1,7 @@
 //! State that all connections of a proxy share.
 
 use super::{access_log::AccessLog, limits::Limiter, logins::Logins, metrics::Metrics, routing::Routing};
+use crate::config::HostPorts;
 use arc_swap::ArcSwap;
 use std::sync::{Arc, atomic::AtomicBool};
 use tokio::sync::{Notify, Semaphore};
@@ -13,6 +14,7 @@ pub struct State {
     pub routing: ArcSwap<Routing>,
     /// Wakes all waiters after a new table or changed endpoints are in use.
     pub routing_changed: Notify,
+    pub host_ports: ArcSwap<HostPorts>,
     pub metrics: Metrics,
     pub access_log: Option<AccessLog>,
     /// Set at the termination signal: responses ask clients to reconnect.
@@ -32,6 +34,7 @@ impl State {
         Ok(Self {
             routing: ArcSwap::default(),
             routing_changed: Notify::new(),
+            host_ports: ArcSwap::default(),
             access_log: has_access_log.then(|| AccessLog::start(metrics.dropped_lines.clone())),
             metrics,
             is_draining: AtomicBool::new(false),

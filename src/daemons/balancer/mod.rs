@@ -1,11 +1,15 @@
 //! `trireme balancer`: forwards TCP connections to any reachable API server.
 //!
 //! It is also the only part of a local cluster that listens on the host. There it reaches the servers in the cluster's
-//! network namespace, and forwards image pulls of the nodes to the registries, from the host's.
+//! network namespace, and forwards image pulls of the nodes to the registries, from the host's. It also publishes the
+//! cluster's load balancers on the host (`publish`).
 
 mod gateway;
 mod namespace;
+mod publish;
 mod relay;
+
+pub use publish::{HTTP_PORT, HTTPS_PORT, PORTS_FILE};
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,6 +37,8 @@ pub struct Options {
     /// Secret that clients of the image gateway must send.
     #[arg(long, env = "TRIREME_GATEWAY_SECRET", hide = true)]
     gateway_secret: Option<Secret>,
+    #[command(flatten)]
+    publish: publish::Options,
 }
 
 /// Runs until a signal stops it.
@@ -43,17 +49,40 @@ pub fn run(options: Options) -> Result<()> {
 
 async fn serve(options: Options) -> Result<()> {
     let option = if options.netns.is_some() { "--port" } else { "--listen" };
-    let in_use = || format!("listen on {} (if the port is in use, set another {option})", options.listen);
-    let listener = TcpListener::bind(options.listen).await.with_context(in_use)?;
+    let addresses = match options.publish.listen_address {
+        Some(_) => options
+            .publish
+            .addresses()
+            .into_iter()
+            .map(|ip| SocketAddr::new(ip, options.listen.port()))
+            .collect(),
+        None => vec![options.listen],
+    };
+    let mut listeners = Vec::new();
+    for address in addresses {
+        let in_use = || format!("listen on {address} (if the port is in use, set another {option})");
+        listeners.push(TcpListener::bind(address).await.with_context(in_use)?);
+    }
     let namespace = Arc::new(namespace::Namespace::enter(options.netns.as_deref())?);
     if let Some((address, secret)) = options.gateway.zip(options.gateway_secret) {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
         tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed())));
     }
+    if let Some(dir) = options.publish.cluster_dir.clone() {
+        tokio::spawn(publish::run(
+            dir,
+            format!("https://{}", options.listen),
+            options.publish,
+            namespace.clone(),
+        ));
+    }
+    let relays = listeners
+        .into_iter()
+        .map(|listener| relay::serve(listener, namespace.clone(), options.servers.clone()));
     let mut stop = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     tracing::info!(listen = %options.listen, servers = ?options.servers, "ready");
     tokio::select! {
-        () = relay::serve(listener, namespace, options.servers) => {}
+        _ = futures::future::join_all(relays) => {}
         _ = stop.recv() => tracing::info!("stopping"),
     }
     Ok(())

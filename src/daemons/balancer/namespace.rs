@@ -3,13 +3,13 @@
 //! A socket belongs to the namespace of the thread that opened it. One thread runs in the other namespace and opens
 //! sockets on request; the async runtime of this namespace then uses them.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 
 /// Timeout of one connection attempt.
@@ -17,6 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 
 enum Request {
     Connect(SocketAddr, oneshot::Sender<std::io::Result<std::net::TcpStream>>),
+    ConnectUdp(SocketAddr, oneshot::Sender<std::io::Result<std::net::UdpSocket>>),
     Listen(SocketAddr, oneshot::Sender<std::io::Result<std::net::TcpListener>>),
 }
 
@@ -55,6 +56,10 @@ impl Namespace {
         TcpStream::from_std(self.request(|reply| Request::Connect(address, reply)).await?)
     }
 
+    pub async fn connect_udp(&self, address: SocketAddr) -> std::io::Result<UdpSocket> {
+        UdpSocket::from_std(self.request(|reply| Request::ConnectUdp(address, reply)).await?)
+    }
+
     pub async fn listen(&self, address: SocketAddr) -> std::io::Result<TcpListener> {
         TcpListener::from_std(self.request(|reply| Request::Listen(address, reply)).await?)
     }
@@ -79,6 +84,9 @@ async fn serve(requests: &mut mpsc::UnboundedReceiver<Request>) {
                     let _ = reply.send(connect(address).await);
                 });
             }
+            Request::ConnectUdp(address, reply) => {
+                let _ = reply.send(connect_udp(address).await);
+            }
             Request::Listen(address, reply) => {
                 let _ = reply.send(listen(address).await);
             }
@@ -90,6 +98,14 @@ async fn connect(address: SocketAddr) -> std::io::Result<std::net::TcpStream> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     stream.set_nodelay(true)?;
     stream.into_std()
+}
+
+async fn connect_udp(address: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
+    let any: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(address).await?;
+    socket.into_std()
 }
 
 async fn listen(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use base::Secret;
 use serde::{Deserialize, Serialize};
 
+use super::listen::Listen;
+use crate::daemons::balancer::PORTS_FILE;
 use crate::support::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
 
 /// Port of the API on a server's own address.
@@ -27,6 +29,8 @@ pub struct Cluster {
     pub nodes: u8,
     /// Port of the balancer on the host's loopback address.
     pub port: u16,
+    #[serde(default)]
+    pub listen: Listen,
     /// Connections of pods to outside networks, through NAT on the host.
     pub egress: bool,
     /// The host has an interface on the switch.
@@ -182,6 +186,10 @@ impl Files {
     pub fn contexts(&self) -> PathBuf {
         self.root.join("contexts.json")
     }
+    /// Host ports of load balancers, as recorded by the balancer.
+    pub fn ports(&self) -> PathBuf {
+        self.root.join(PORTS_FILE)
+    }
     /// Member records of the servers.
     pub fn members(&self) -> PathBuf {
         self.root.join("members")
@@ -211,6 +219,7 @@ impl Cluster {
             servers: 3,
             nodes: 2,
             port: 16443,
+            listen: Listen::default(),
             egress: false,
             connects_host: false,
             insecure_registries: vec![],

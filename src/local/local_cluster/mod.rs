@@ -1,6 +1,6 @@
 //! The local cluster of `trireme local up`: its configuration, processes, keys and network.
 //!
-//! - `layout`: names, addresses and files
+//! - `layout`: names, addresses and files; `listen`: its address and ports on the host
 //! - `lock`: prevents concurrent changes
 //! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
 //!   `host_link`: connection of the host to the switch
@@ -8,6 +8,7 @@
 pub mod egress;
 pub mod host_link;
 pub mod layout;
+pub mod listen;
 pub mod lock;
 pub mod switch;
 

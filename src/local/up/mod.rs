@@ -19,6 +19,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::host::privilege;
 use crate::local::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
+use crate::local::local_cluster::listen::Listen;
 use crate::local::local_cluster::{self, egress, host_link, lock, switch};
 use crate::local::{context, down};
 use crate::support::data_dir;
@@ -43,6 +44,8 @@ pub struct Options {
     /// or the cluster has a --name].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    #[command(flatten)]
+    listen: Listen,
     /// Address families of a new cluster [default: ipv4].
     #[arg(long, value_name = "FAMILY")]
     ip_family: Option<IpFamily>,
@@ -189,6 +192,7 @@ fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Clust
         down::nodes::refuse_volumes(files, &cluster, remaining)?;
     }
     runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
+    cluster.listen.check(cluster.port)?;
     if cluster.connects_host {
         host_link::check(&cluster)?;
     }
@@ -208,6 +212,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         servers: 3,
         nodes: 2,
         port: 6443,
+        listen: Listen::default(),
         egress: false,
         connects_host: false,
         insecure_registries: vec![],
@@ -236,6 +241,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         );
     }
     cluster.egress |= options.egress;
+    cluster.listen = options.listen.or(cluster.listen);
     cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
     for registry in &options.insecure_registry {
         if !cluster.insecure_registries.contains(registry) {
@@ -265,6 +271,7 @@ mod tests {
             nodes,
             delete_volumes: false,
             port: None,
+            listen: Listen::default(),
             ip_family: None,
             egress: false,
             connect_host: None,

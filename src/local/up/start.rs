@@ -80,13 +80,16 @@ pub fn write_kubeconfig(files: &Files, cluster: &Cluster) -> Result<PathBuf> {
 fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
     let name = "balancer";
     let servers: Vec<String> = cluster.api_addresses().iter().map(ToString::to_string).collect();
-    let arguments = vec![
+    let mut arguments = vec![
         name.into(),
         format!("--listen=127.0.0.1:{}", cluster.port),
         format!("--netns={}", cluster.netns_path("switch").display()),
         format!("--servers={}", servers.join(",")),
         format!("--gateway={}:{GATEWAY_PORT}", switch_address()),
+        format!("--cluster-dir={}", files.root.display()),
+        format!("--pool={}", cluster.ip_family.select(LOAD_BALANCER_ADDRESSES).join(",")),
     ];
+    arguments.extend(cluster.listen.arguments());
     let command = arguments.join(" ");
     if let Some(running) = Process::find(&files.process(name))? {
         if std::fs::read_to_string(files.config(name)).is_ok_and(|previous| previous == command) {
@@ -95,6 +98,11 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
         running.stop(Duration::from_secs(2))?;
     }
     refuse_busy_port(cluster.port)?;
+    if let Some(address) = cluster.listen.listen_address {
+        std::net::TcpListener::bind((address, cluster.port)).with_context(|| {
+            format!("cannot listen on port {} of {address}: set another --port", cluster.port)
+        })?;
+    }
     std::fs::write(files.config(name), command)?;
     let environment = vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.expose().clone())];
     let spawn = Spawn {
@@ -176,7 +184,7 @@ fn server_configuration(
         "listen": SocketAddr::new(address, API_PORT),
         "advertiseAddress": address,
         "peerListen": SocketAddr::new(address, 2380),
-        "tlsSan": ["127.0.0.1", "localhost"],
+        "tlsSan": cluster.listen.certificate_names(),
         "memberRecordDir": files.members(),
         "loadBalancerAddresses": cluster.ip_family.select(LOAD_BALANCER_ADDRESSES),
     });

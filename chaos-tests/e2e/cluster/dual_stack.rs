@@ -8,7 +8,7 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 use test_support::wait;
 
 use crate::cluster::local::{Cluster, program, text};
-use crate::cluster::{hello, tools};
+use crate::cluster::{hello, published, tools};
 
 pub fn all() {
     let ip = tools::iproute("ip");
@@ -33,6 +33,11 @@ pub fn all() {
             wait::check(response, |response| response.contains("hello-"))
         });
     }
+    cluster.apply(
+        "apiVersion: v1\nkind: Service\nmetadata: {name: six, namespace: hello}\nspec: {type: LoadBalancer, \
+         ipFamilies: [IPv6], selector: {app: hello}, ports: [{port: 80, targetPort: http}]}\n",
+    );
+    published::answers(&cluster, "Service", "six");
     let pod = hello::first_pod(&cluster);
     let addresses = cluster.field(&format!("pod/{pod} -n hello"), ".status.podIPs");
     assert!(addresses.contains("10.244.") && addresses.contains("fd00:10:244:"), "{addresses}");

@@ -6,6 +6,7 @@ use test_support::wait;
 
 use crate::cluster::local::{Cluster, text};
 use crate::cluster::network::{fetch, until_answered};
+use crate::cluster::published;
 
 const INGRESS: &str = "apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -64,6 +65,8 @@ pub fn all(cluster: &Cluster) {
     cluster.apply(ROUTE);
     answers(format!("{} 81", address("gateway web", ".status.addresses[0].value")));
     answers(format!("{} 80", address("ingress hello", ".status.loadBalancer.ingress[0].ip")));
+    published::answers(cluster, "Gateway", "web");
+    published::answers(cluster, "Ingress", "hello");
     cluster.k_until("-n hello get httproute hello -o jsonpath={.status}", |shown| {
         shown.contains("ResolvedRefs")
     });

@@ -35,6 +35,7 @@ mod oci;
 mod outages;
 mod pod_certificates;
 mod protection;
+mod published;
 mod rollouts;
 mod scheduling;
 mod secrets;

@@ -6,6 +6,7 @@ use test_support::wait;
 
 use crate::cluster::hello::first_pod;
 use crate::cluster::local::{Cluster, text};
+use crate::cluster::published;
 
 pub fn services(cluster: &Cluster) {
     let address = cluster.field("service/hello -n hello", ".spec.clusterIP");
@@ -62,6 +63,7 @@ pub fn load_balancers(cluster: &Cluster) {
     create("first", "");
     status("first", r#""ip":"10.200.0.201""#);
     answers();
+    published::answers(cluster, "Service", "first");
     let pod = cluster.field(&format!("pod/{} -n hello", first_pod(cluster)), ".status.podIP");
     for (address, reason) in [("10.200.0.201", "pool of load balancers"), (pod.trim(), "pod network")] {
         let patch = format!(r#"-n hello patch service hello -p {{"spec":{{"externalIPs":["{address}"]}}}}"#);
@@ -76,7 +78,7 @@ pub fn load_balancers(cluster: &Cluster) {
     status("second", r#""ip":"10.200.0.201""#);
     answers();
     cluster.k_until("-n hello get service first -o jsonpath={.status}", |shown| {
-        !shown.contains("AddressAssigned")
+        !shown.contains("AddressAssigned") && !shown.contains("Published")
     });
     cluster.k("-n hello delete service first second");
 }

@@ -14,7 +14,7 @@ use crate::support::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
 use crate::support::kubeconfig::Merged;
 
 /// Selects the cluster.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub struct Target {
     /// Kubeconfig of the cluster [default: $KUBECONFIG, else ~/.kube/config if it selects a local cluster, else that of
     /// root's local cluster or of the server on this machine, else ~/.kube/config].
@@ -38,6 +38,11 @@ pub struct Target {
 }
 
 impl Target {
+    /// Selects a cluster as `--kubeconfig` and `--context` do.
+    pub fn from_kubeconfig(kubeconfig: Option<PathBuf>, context: Option<String>) -> Self {
+        Self { kubeconfig, context, ..Self::default() }
+    }
+
     /// Returns a client of the cluster. Must be called within a tokio runtime.
     pub fn client(&self) -> Result<kube::Client> {
         Ok(client::connect(self.endpoints()?)?)

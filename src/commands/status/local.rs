@@ -7,7 +7,7 @@ use anyhow::Result;
 use client::kube::{Api, api::ListParams};
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Member, Report, State, backups, row, unfenced, with_timeout};
+use super::{Member, Report, State, backups, row, unfenced, urls, with_timeout};
 use crate::local::local_cluster::layout::{Cluster, Files, Host, Role};
 use crate::local::local_cluster::{self, is_running};
 use crate::support::data_dir;
@@ -17,6 +17,7 @@ use crate::support::data_dir;
 struct Reported {
     members: Vec<Member>,
     nodes: Vec<Node>,
+    urls: Vec<urls::PublishedUrl>,
     /// Lines about backups.
     backups: Vec<String>,
 }
@@ -52,15 +53,22 @@ pub(super) fn report(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<Re
     } else {
         messages.extend(unfenced::lines(runtime, None, || local_cluster::connect(&files, &cluster)));
     }
-    Ok(Report { data_dir: dir.to_owned(), processes, kubeconfig: Some(files.kubeconfig()), messages })
+    Ok(Report {
+        data_dir: dir.to_owned(),
+        processes,
+        urls: reported.urls,
+        kubeconfig: Some(files.kubeconfig()),
+        messages,
+    })
 }
 
 async fn fetch(files: &Files, cluster: &Cluster) -> Result<Reported> {
     let client = local_cluster::connect(files, cluster)?;
     let members = super::members(&client).await?.members;
     let backups = backups::lines(&client).await?;
+    let urls = urls::fetch(&client).await?;
     let nodes = Api::<Node>::all(client).list(&ListParams::default()).await?;
-    Ok(Reported { members, nodes: nodes.items, backups })
+    Ok(Reported { members, nodes: nodes.items, urls, backups })
 }
 
 fn state(host: &Host, address: IpAddr, reported: &Reported) -> State {

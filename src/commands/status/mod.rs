@@ -1,12 +1,15 @@
 //! `trireme status`: shows the servers and nodes on this machine, with their state and memory use.
 //!
 //! `local`: the servers and nodes of a local cluster; `machine`: this machine's server and agent of a real cluster;
-//! `backups`: the cluster's last backup; `unfenced`: pods that lack the fencing that they ask for.
+//! `backups`: the cluster's last backup; `unfenced`: pods that lack the fencing that they ask for;
+//! `urls`: the applications of a local cluster; `by_kubeconfig`: the same without its directory.
 
 mod backups;
+mod by_kubeconfig;
 mod local;
 mod machine;
 mod unfenced;
+mod urls;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,6 +38,12 @@ pub struct Options {
     /// Data directory of a local cluster, a server or an agent [default: all on this machine].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Show only the URLs of the applications of the local cluster with this kubeconfig.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "data_dir"])]
+    kubeconfig: Option<PathBuf>,
+    /// The same for a context of the kubeconfig.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["name", "data_dir"])]
+    context: Option<String>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -57,6 +66,7 @@ impl Options {
 struct Report {
     data_dir: PathBuf,
     processes: Vec<Row>,
+    urls: Vec<urls::PublishedUrl>,
     kubeconfig: Option<PathBuf>,
     /// Backups and problems.
     messages: Vec<String>,
@@ -85,6 +95,7 @@ impl Report {
         if !self.processes.is_empty() {
             println!("{table}");
         }
+        urls::print(&self.urls);
         self.kubeconfig.iter().for_each(|path| println!("\nKUBECONFIG={}", path.display()));
         self.messages.iter().for_each(|line| println!("{line}"));
     }
@@ -123,6 +134,9 @@ pub fn run(options: &Options) -> Result<()> {
             Defaults::default().existing().into_iter().chain(clusters).collect()
         }
     };
+    if let Some(endpoints) = by_kubeconfig::select(options, !found.is_empty())? {
+        return by_kubeconfig::print(options, endpoints);
+    }
     if found.is_empty() {
         bail!("{}{}", nothing_found(given.as_deref()), data_dir::other_clusters());
     }

@@ -58,6 +58,10 @@ pub struct RegistryConfig {
     pub only_mirrors: bool,
     /// Forward proxy `http://IP:PORT`: CONNECT for https, absolute-form requests for http. `NO_PROXY` applies.
     pub proxy: Option<Secret>,
+    /// Directory of a cache of pulled blobs, which other runtimes may share.
+    pub cache_dir: Option<PathBuf>,
+    /// Directory of the images that were loaded into a local cluster.
+    pub loaded_dir: Option<PathBuf>,
 }
 
 /// A host that serves images of other registries.

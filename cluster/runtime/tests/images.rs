@@ -268,6 +268,67 @@ async fn an_interrupted_pull_is_resumed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nodes_share_a_cache_that_grants_no_access_and_fails_no_pull() {
+    let registry = Registry::start("").await;
+    registry.push_image("demo", "latest", &layers()).await;
+    let guard = Gateway::start(registry.address, true).await;
+    let cache = tempfile::tempdir().expect("tempdir");
+    let cfg = RegistryConfig { cache_dir: Some(cache.path().to_owned()), ..RegistryConfig::default() };
+    let (first, _first_dir) = open(cfg.clone(), "cache-a").await;
+    let (second, _second_dir) = open(cfg, "cache-b").await;
+    let name = format!("{}/demo", guard.address);
+    let auth = [RegistryAuth { username: "user".into(), password: "secret".into(), token: None }];
+    let downloads =
+        || (guard.manifests.load(Ordering::SeqCst), usize::MAX - guard.blobs.load(Ordering::SeqCst));
+    let (one, other) = tokio::join!(first.pull(&name, &auth), second.pull(&name, &auth));
+    assert_eq!(one.expect("pull"), other.expect("pull"));
+    assert_eq!(downloads(), (1, 4));
+    let blobs = cache.path().join("pulled-blobs");
+    for entry in blobs.read_dir().expect("the cache") {
+        std::fs::write(entry.expect("entry").path(), "damaged").expect("write");
+    }
+    for node in [&first, &second] {
+        node.remove_image(&name, Removal::Forced).await.expect("remove");
+        node.pull(&name, &auth).await.expect("pull");
+        assert_eq!(downloads(), (2, 8), "the first pull repairs the cache");
+    }
+    first.remove_image(&name, Removal::Forced).await.expect("remove");
+    let error = first.pull(&name, &[]).await.expect_err("no credentials");
+    assert!(matches!(error.root(), PullError::Unauthorized { .. }), "{error}");
+    std::fs::remove_dir_all(&blobs).expect("remove");
+    std::fs::write(&blobs, "no directory").expect("write");
+    first.pull(&name, &auth).await.expect("pull with an unusable cache");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_loaded_name_means_the_image_that_was_loaded_last() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let loaded = image::LoadedImages::new(dir.path().to_owned());
+    let cfg = RegistryConfig { loaded_dir: Some(dir.path().to_owned()), ..RegistryConfig::default() };
+    let (runtime, root) = open(cfg, "loaded").await;
+    let archive = root.path().join("app.tar");
+    let id = async |name: &str| runtime.loaded_image(name).await.expect("unpack").map(|image| image.id);
+    let mut ids = Vec::new();
+    for file in ["old", "new"] {
+        let layer = tar_of(&[(file, tar::EntryType::Regular, 0o644, "", b"x")]);
+        std::fs::write(&archive, docker_archive(&layer, "localhost/app:latest")).expect("write");
+        assert_eq!(
+            loaded.add(&archive, None).expect("load"),
+            ["docker.io/library/app:latest", "localhost/app:latest"]
+        );
+        ids.push(id("app").await.expect("loaded"));
+    }
+    assert!(runtime.is_replaced_image(&ids[0]) && !runtime.is_replaced_image(&ids[1]));
+    std::fs::write(&archive, "junk").expect("write");
+    loaded.add(&archive, None).expect_err("no archive");
+    assert_eq!(dir.path().join("blobs").read_dir().expect("blobs").count(), 2, "only those of the new image");
+    runtime.remove_image(&ids[1], Removal::Forced).await.expect("remove");
+    assert_eq!(id("localhost/app").await.as_ref(), Some(&ids[1]), "it survives garbage collection");
+    loaded.remove(|image| image.is_selected_by(&ids[1])).expect("unload");
+    assert_eq!(id("localhost/app").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn archives_of_both_formats_are_imported() {
     let (runtime, dir) = open(RegistryConfig::default(), "archives").await;
     let layer = busybox_layer();

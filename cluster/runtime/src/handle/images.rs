@@ -114,6 +114,25 @@ impl Runtime {
         blocking(move || crate::image::import_archive(&store, &path)).await
     }
 
+    /// Returns the image that was loaded into this node's local cluster under a reference. Unpacks it if necessary.
+    pub async fn loaded_image(&self, reference: &str) -> Result<Option<ImageInfo>, ImageError> {
+        let Some(loaded) = self.loaded.clone() else { return Ok(None) };
+        let store = self.images.clone();
+        let reference = reference.to_owned();
+        blocking(move || loaded.provide(&store, &reference)).await
+    }
+
+    /// Lists the images that were loaded into this node's local cluster, whether they are unpacked or not.
+    pub async fn loaded_images(&self) -> Result<Vec<image::LoadedImage>, ImageError> {
+        let Some(loaded) = self.loaded.clone() else { return Ok(Vec::new()) };
+        blocking(move || loaded.list()).await
+    }
+
+    /// Returns whether this node takes loaded images, and the image has no name, as after a newer one was loaded.
+    pub fn is_replaced_image(&self, id: &str) -> bool {
+        self.loaded.is_some() && self.image(id).is_some_and(|image| image.names.is_empty())
+    }
+
     /// Returns the disk usage of images and layers.
     pub async fn image_fs_usage(&self) -> Result<FsUsage, ImageError> {
         let dir = self.cfg.root.join("images");

@@ -40,7 +40,7 @@ pub use stop_all::stop_all;
 
 use crate::cgroup::Layout;
 use crate::error::{OpenError, RuntimeError};
-use crate::image::{Puller, Store};
+use crate::image::{LoadedImages, Puller, Store};
 use crate::selinux::{SandboxLabels, Support};
 use crate::spec::RuntimeConfig;
 use crate::status::{Capacity, RuntimeEvent, VersionInfo};
@@ -63,6 +63,7 @@ pub struct Runtime {
     selinux: SandboxLabels,
     images: Arc<Store>,
     puller: Puller,
+    loaded: Option<Arc<LoadedImages>>,
     /// True once the gateway image has been built since the start. Locked during the build.
     has_gateway_image: tokio::sync::Mutex<bool>,
     trash: Arc<Trash>,

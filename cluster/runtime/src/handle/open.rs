@@ -69,6 +69,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
     });
     let images = opened.await.map_err(|e| root_error(&root)(io::Error::other(e)))??;
     let runtime = Arc::new(Runtime {
+        loaded: cfg.registries.loaded_dir.clone().map(crate::image::LoadedImages::new).map(Arc::new),
         puller: Puller::new(images.clone(), cfg.registries.clone()),
         cfg,
         sandboxes: SandboxTable::new(layout.clone()),

@@ -46,9 +46,10 @@ enum ExtractedFile {
     Link(String),
 }
 
-struct ExtractedArchive<'a> {
+/// The files of an archive. Those that were not moved are removed when this is dropped.
+pub struct ExtractedArchive<'a> {
     archive: &'a Path,
-    store: &'a Store,
+    temporary_path: &'a dyn Fn() -> PathBuf,
     files: HashMap<String, ExtractedFile>,
 }
 
@@ -63,28 +64,42 @@ impl Drop for ExtractedArchive<'_> {
 }
 
 fn remove_temporary_file(path: &Path) {
-    if let Err(e) = std::fs::remove_file(path) {
+    if let Err(e) = std::fs::remove_file(path)
+        && e.kind() != io::ErrorKind::NotFound
+    {
         tracing::warn!(path = %path.display(), error = %e, "cannot remove a temporary file of an import");
     }
 }
 
 /// Imports all images of an archive with their names.
 pub fn import(store: &Store, path: &Path) -> Result<Vec<ImageInfo>, ImageError> {
-    let extracted = ExtractedArchive::read(store, path)?;
-    let mut images = Vec::new();
-    if extracted.files.contains_key("manifest.json") {
-        images = extracted.docker_images()?;
-    } else if extracted.files.contains_key("index.json") {
-        let index = Manifest::parse(&extracted.bytes("index.json")?)?;
-        for descriptor in index.manifests.iter().flatten() {
-            images.extend(extracted.oci_image(descriptor, &names_of(descriptor)?, 0)?);
+    let temporary_path = || store.temporary_path();
+    let extracted = ExtractedArchive::read(&temporary_path, path)?;
+    let images = extracted.images()?;
+    images.iter().map(|image| image.add_to(store)).collect()
+}
+
+/// An image whose layers are files.
+pub struct ArchivedImage {
+    pub config: Vec<u8>,
+    pub manifest: Option<Vec<u8>>,
+    /// Digest of the uncompressed content and file of each layer, lowest first.
+    pub layers: Vec<(String, PathBuf)>,
+    pub names: Vec<ImageName>,
+    /// Full names with the digest of the manifest.
+    pub digests: Vec<String>,
+    /// Total size of the files and the configuration, in bytes.
+    pub size: u64,
+}
+
+impl ArchivedImage {
+    /// Unpacks the missing layers, and adds the image.
+    pub fn add_to(&self, store: &Store) -> Result<ImageInfo, ImageError> {
+        let _claim = store.claim(self.layers.iter().map(|(diff_id, _)| diff_id));
+        for (diff_id, path) in &self.layers {
+            store.unpack_layer(diff_id, || Ok(Box::new(File::open(path)?)))?;
         }
-    } else {
-        return Err(extracted.damaged(NOT_AN_IMAGE));
-    }
-    match images.is_empty() {
-        true => Err(extracted.damaged(format!("it contains no image for linux/{}", architecture()))),
-        false => Ok(images),
+        store.add_image(&self.config, self.manifest.as_deref(), &self.names, &self.digests, self.size)
     }
 }
 
@@ -96,8 +111,31 @@ fn names_of(descriptor: &Descriptor) -> Result<Vec<ImageName>, ImageError> {
 }
 
 impl<'a> ExtractedArchive<'a> {
-    fn read(store: &'a Store, archive: &'a Path) -> Result<ExtractedArchive<'a>, ImageError> {
-        let mut extracted = ExtractedArchive { archive, store, files: HashMap::new() };
+    /// Returns the images, of which there is at least one.
+    pub fn images(&self) -> Result<Vec<ArchivedImage>, ImageError> {
+        let mut images = Vec::new();
+        if self.files.contains_key("manifest.json") {
+            images = self.docker_images()?;
+        } else if self.files.contains_key("index.json") {
+            let index = Manifest::parse(&self.bytes("index.json")?)?;
+            for descriptor in index.manifests.iter().flatten() {
+                images.extend(self.oci_image(descriptor, &names_of(descriptor)?, 0)?);
+            }
+        } else {
+            return Err(self.damaged(NOT_AN_IMAGE));
+        }
+        match images.is_empty() {
+            true => Err(self.damaged(format!("it contains no image for linux/{}", architecture()))),
+            false => Ok(images),
+        }
+    }
+
+    /// Extracts each file to a new path from `temporary_path`.
+    pub fn read(
+        temporary_path: &'a dyn Fn() -> PathBuf,
+        archive: &'a Path,
+    ) -> Result<ExtractedArchive<'a>, ImageError> {
+        let mut extracted = ExtractedArchive { archive, temporary_path, files: HashMap::new() };
         let file =
             File::open(archive).map_err(|source| ImageError::Io { path: archive.to_path_buf(), source })?;
         let damaged =
@@ -136,7 +174,7 @@ impl<'a> ExtractedArchive<'a> {
 
     /// Extracts a file from the archive.
     fn save(&self, mut source: impl Read) -> Result<ExtractedFile, ImageError> {
-        let path = self.store.temporary_path();
+        let path = (self.temporary_path)();
         let io_error = |source| ImageError::Io { path: path.clone(), source };
         let mut file = File::create(&path).map_err(io_error)?;
         let mut hash = Sha256::new();
@@ -204,7 +242,7 @@ impl<'a> ExtractedArchive<'a> {
         Ok((path, size))
     }
 
-    fn docker_images(&self) -> Result<Vec<ImageInfo>, ImageError> {
+    fn docker_images(&self) -> Result<Vec<ArchivedImage>, ImageError> {
         let list: Vec<DockerImage> = serde_json::from_slice(&self.bytes("manifest.json")?)
             .map_err(|e| self.damaged(format!("manifest.json: {e}")))?;
         let mut images = Vec::new();
@@ -217,18 +255,18 @@ impl<'a> ExtractedArchive<'a> {
                 let (path, _, size) = self.file(layer)?;
                 layers.push((path, size));
             }
-            images.push(self.add_image(&config_bytes, None, &layers, &names, &[])?);
+            images.push(self.image(&config_bytes, None, &layers, &names, &[])?);
         }
         Ok(images)
     }
 
-    /// Imports the image of an index descriptor; `None` if it is for another platform.
+    /// Returns the image of an index descriptor; `None` if it is for another platform.
     fn oci_image(
         &self,
         descriptor: &Descriptor,
         names: &[ImageName],
         depth: usize,
-    ) -> Result<Option<ImageInfo>, ImageError> {
+    ) -> Result<Option<ArchivedImage>, ImageError> {
         if depth > MAX_NESTING {
             return Err(self.damaged("indexes are nested too deeply"));
         }
@@ -251,27 +289,30 @@ impl<'a> ExtractedArchive<'a> {
             layers.push((path, size));
         }
         let digests: Vec<String> = names.iter().map(|n| n.with_digest(&descriptor.digest)).collect();
-        self.add_image(&config_bytes, Some(&manifest_bytes), &layers, names, &digests).map(Some)
+        self.image(&config_bytes, Some(&manifest_bytes), &layers, names, &digests).map(Some)
     }
 
-    fn add_image(
+    fn image(
         &self,
         config_bytes: &[u8],
         manifest: Option<&[u8]>,
         layers: &[(&Path, u64)],
         names: &[ImageName],
         digests: &[String],
-    ) -> Result<ImageInfo, ImageError> {
+    ) -> Result<ArchivedImage, ImageError> {
         let config = Config::parse(config_bytes)?;
         if config.rootfs.diff_ids.len() != layers.len() {
             return Err(self.damaged("configuration and manifest have different numbers of layers"));
         }
-        let _claim = self.store.claim(&config.rootfs.diff_ids);
-        for (diff_id, (path, _)) in config.rootfs.diff_ids.iter().zip(layers) {
-            self.store.unpack_layer(diff_id, || Ok(Box::new(File::open(path)?)))?;
-        }
-        let size = layers.iter().map(|(_, size)| size).sum::<u64>() + config_bytes.len() as u64;
-        self.store.add_image(config_bytes, manifest, names, digests, size)
+        let files = layers.iter().map(|(path, _)| path.to_path_buf());
+        Ok(ArchivedImage {
+            config: config_bytes.to_vec(),
+            manifest: manifest.map(<[u8]>::to_vec),
+            layers: config.rootfs.diff_ids.into_iter().zip(files).collect(),
+            names: names.to_vec(),
+            digests: digests.to_vec(),
+            size: layers.iter().map(|(_, size)| size).sum::<u64>() + config_bytes.len() as u64,
+        })
     }
 }
 

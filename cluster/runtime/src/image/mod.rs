@@ -9,18 +9,20 @@
 //! blobs; `tarball` reads tar streams, `layer` unpacks them, `opaque` marks opaque directories, `implied` corrects directories that layers only
 //! imply, `archive` imports archives; `hosts` registry endpoints and mirrors, `registry` the HTTP client
 //! (with `challenge`, `tls`, `redirects` and `address`), `download` the download of a blob, `pull` the pull of
-//! an image;
+//! an image; `cache` the pulled blobs that nodes share, `loaded` the images that were loaded into a local cluster;
 //! `builtin` the images included in this program, `program` the image of the program itself.
 
 mod address;
 mod archive;
 mod builtin;
+mod cache;
 mod challenge;
 mod document;
 mod download;
 mod hosts;
 mod implied;
 mod layer;
+mod loaded;
 mod name;
 mod opaque;
 mod program;
@@ -33,8 +35,10 @@ mod tls;
 
 pub(crate) use archive::import as import_archive;
 pub(crate) use builtin::{NAMES as BUILT_IN, TOOLS, install as install_builtin};
+pub use cache::BlobCache;
 pub(crate) use document::architecture;
-pub use name::{normalize, redact_credentials, repository};
+pub use loaded::{LoadedImage, LoadedImages, is_id_prefix, stream_digest};
+pub use name::{is_digest, normalize, redact_credentials, repository};
 pub use program::NAME as GATEWAY_IMAGE;
 pub(crate) use program::install as install_program;
 pub(crate) use pull::Puller;

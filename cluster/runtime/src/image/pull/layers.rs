@@ -1,5 +1,6 @@
 //! Downloads and unpacks the layers of an image.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
@@ -8,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Attempt, PullProgress};
 use crate::error::{ImageError, PullError};
+use crate::image::cache::Slot;
 use crate::image::document::Descriptor;
 use crate::image::download::{Download, DownloadError};
 
@@ -73,14 +75,18 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Unpacks a layer while it is downloaded. An error is returned with whether the download had resumed an
-    /// earlier one.
+    /// Unpacks a layer from the cache, or while it is downloaded. An error is returned with whether the download had
+    /// resumed an earlier one.
     async fn download_and_unpack(
         &self,
         diff_id: &str,
         layer: &Descriptor,
         failed: &CancellationToken,
     ) -> Result<(), (PullError, bool)> {
+        let Some(slot) = failed.run_until_cancelled(self.cache_slot(layer)).await else { return Ok(()) };
+        if self.unpack_cached(diff_id, layer, slot.as_ref()).await {
+            return Ok(());
+        }
         let download = self.open_download(layer).await.map_err(|e| (e, false))?;
         let resumed_at = download.length();
         let reader =
@@ -89,7 +95,7 @@ impl Attempt<'_> {
         let store = self.inner.store.clone();
         let diff_id = diff_id.to_owned();
         let unpacking = self.blocking(move || store.unpack_layer(&diff_id, || Ok(Box::new(reader))));
-        let receiving = failed.run_until_cancelled(self.receive(download, layer));
+        let receiving = failed.run_until_cancelled(self.receive(download, layer, slot));
         let (unpacked, received) = tokio::join!(unpacking, receiving);
         let error = match (received, unpacked) {
             (None, _) => return Ok(()),
@@ -113,6 +119,23 @@ impl Attempt<'_> {
         Err((error, resumed_at > 0))
     }
 
+    async fn cache_slot(&self, layer: &Descriptor) -> Option<Slot> {
+        Some(self.inner.cache.as_ref()?.slot(&layer.digest).await)
+    }
+
+    /// Returns whether the layer was unpacked from the cache. Unpacking verifies its content.
+    async fn unpack_cached(&self, diff_id: &str, layer: &Descriptor, slot: Option<&Slot>) -> bool {
+        let Some(file) = slot.and_then(Slot::open) else { return false };
+        let store = self.inner.store.clone();
+        let diff_id = diff_id.to_owned();
+        let unpacked = self.blocking(move || store.unpack_layer(&diff_id, || Ok(Box::new(file)))).await;
+        match &unpacked {
+            Ok(()) => self.progress.send_modify(|p| p.bytes_done += layer.size),
+            Err(error) => tracing::warn!(%error, "cached layer not usable: downloading it"),
+        }
+        unpacked.is_ok()
+    }
+
     /// Opens the file into which a blob is downloaded.
     async fn open_download(&self, blob: &Descriptor) -> Result<Download, PullError> {
         let path = self.inner.store.partial_path(&blob.digest);
@@ -123,12 +146,30 @@ impl Attempt<'_> {
         self.blocking(move || Download::open(&path, &digest, size).map_err(io_error)).await
     }
 
-    async fn receive(&self, download: Download, blob: &Descriptor) -> Result<(), DownloadError> {
+    /// Completes a download, and adds it to the cache.
+    async fn receive(
+        &self,
+        download: Download,
+        blob: &Descriptor,
+        slot: Option<Slot>,
+    ) -> Result<(), DownloadError> {
         let registries = &self.inner.registries;
         let endpoint = self.endpoint;
         let auth = self.auth;
         let request = |from| registries.blob(endpoint, auth, &blob.digest, from);
-        download.finish(request, |count| self.progress.send_modify(|p| p.bytes_done += count)).await
+        let progress = |count: u64| {
+            self.progress.send_modify(|p| p.bytes_done += count);
+            slot.iter().for_each(Slot::report_progress);
+        };
+        download.finish(request, progress).await?;
+        if let Some(slot) = slot {
+            let file = self.inner.store.partial_path(&blob.digest);
+            let link = move |to: &Path| {
+                std::fs::hard_link(&file, to).or_else(|_| std::fs::copy(&file, to).map(drop))
+            };
+            slot.fill(blob.size, link).await;
+        }
+        Ok(())
     }
 
     fn download_error(&self, blob: &Descriptor, error: DownloadError) -> PullError {

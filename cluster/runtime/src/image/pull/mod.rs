@@ -1,7 +1,8 @@
 //! Pulls images: manifest, configuration and layers. Concurrent pulls share their downloads.
 //!
-//! `layers.rs` downloads and unpacks the layers.
+//! `documents.rs` fetches the manifests and the configuration; `layers.rs` downloads and unpacks the layers.
 
+mod documents;
 mod layers;
 
 use std::collections::{BTreeSet, HashMap};
@@ -13,12 +14,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::ImageInfo;
-use super::document::{
-    ACCEPTED, Config, Descriptor, MAX_CONFIG, MAX_MANIFEST, MAX_NESTING, Manifest, architecture, can_run,
-};
+use super::cache::BlobCache;
+use super::document::{Config, architecture, can_run};
 use super::hosts::{self, Endpoint};
 use super::name::ImageName;
-use super::registry::{Registries, RegistryError, read_limited};
+use super::registry::{Registries, RegistryError};
 use super::store::{Store, UnfinishedPulls, sha256_digest};
 use crate::error::{ImageError, PullError};
 use crate::spec::{RegistryAuth, RegistryConfig};
@@ -73,6 +73,7 @@ pub struct Puller {
 struct Inner {
     store: Arc<Store>,
     registries: Registries,
+    cache: Option<BlobCache>,
     /// Locks by layer digest, held while the layer is downloaded, because several images may share it.
     layer_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -89,7 +90,8 @@ struct Attempt<'a> {
 impl Puller {
     /// Creates a puller for `store`.
     pub fn new(store: Arc<Store>, cfg: RegistryConfig) -> Puller {
-        let inner = Inner { store, registries: Registries::new(cfg), layer_locks: Mutex::default() };
+        let cache = cfg.cache_dir.as_deref().map(BlobCache::below);
+        let inner = Inner { store, cache, registries: Registries::new(cfg), layer_locks: Mutex::default() };
         Puller { inner: Arc::new(inner), running: Arc::default() }
     }
 
@@ -216,38 +218,25 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns the stored image if the registry still has it under this name. Registries that limit the number of pulls
-    /// do not count this request.
-    async fn find_unchanged(&self) -> Result<Option<ImageInfo>, PullError> {
-        let store = &self.inner.store;
-        let name = self.name.to_string();
-        if store.find(&name).is_none() {
-            return Ok(None);
-        }
-        let registries = &self.inner.registries;
-        let reference = self.name.reference();
-        let digest = registries.manifest_digest(self.endpoint, self.auth, reference, ACCEPTED).await;
-        let digest = match digest {
-            Err(error @ RegistryError::Unreachable(_)) => return Err(self.registry_error(error)),
-            // After other errors, the request for the manifest returns the reason.
-            digest => digest.ok().flatten(),
-        };
-        let image = digest.and_then(|digest| store.find(&self.name.with_digest(&digest))).map(|r| r.info);
-        Ok(image.filter(|image| self.name.digest.is_some() || image.names.contains(&name)))
+    /// Returns the stored image of this name, if it has this digest.
+    fn find_unchanged(&self, digest: &str) -> Option<ImageInfo> {
+        let image = self.inner.store.find(&self.name.with_digest(digest))?.info;
+        (self.name.digest.is_some() || image.names.contains(&self.name.to_string())).then_some(image)
     }
 
     async fn run(&self) -> Result<ImageInfo, PullError> {
-        if let Some(image) = self.find_unchanged().await? {
+        let current = self.current_digest().await?;
+        if let Some(image) = current.as_deref().and_then(|digest| self.find_unchanged(digest)) {
             return Ok(image);
         }
-        let top = self.fetch_manifest(self.name.reference(), self.name.digest.as_deref()).await?;
+        let top = self.top_manifest(current.as_deref()).await?;
         let top_digest = sha256_digest(&top);
         let (bytes, manifest) = self.select_manifest(top).await?;
         let missing = || ImageError::Document("manifest without configuration".into());
         let descriptor = manifest.config.clone().ok_or_else(missing).map_err(|e| self.image_error(e))?;
         let digests = [sha256_digest(&bytes), descriptor.digest.clone()];
         let _documents = self.inner.store.claim(&digests);
-        let config_bytes = self.fetch_config(&descriptor).await?;
+        let config_bytes = self.config(&descriptor).await?;
         let config = Config::parse(&config_bytes).map_err(|e| self.image_error(e))?;
         if !can_run(&config.architecture) {
             let wanted = architecture();
@@ -270,22 +259,6 @@ impl Attempt<'_> {
         self.blocking(add).await
     }
 
-    /// Follows indexes to the manifest for this machine's platform.
-    async fn select_manifest(&self, mut bytes: Vec<u8>) -> Result<(Vec<u8>, Manifest), PullError> {
-        for _ in 0..=MAX_NESTING {
-            let manifest = Manifest::parse(&bytes).map_err(|e| self.image_error(e))?;
-            if !manifest.is_index() {
-                return Ok((bytes, manifest));
-            }
-            let found = manifest.for_this_machine().map_err(|e| self.image_error(e))?;
-            bytes = match self.inner.store.blob(&found.digest) {
-                Ok(known) => known,
-                Err(_) => self.fetch_manifest(&found.digest, Some(&found.digest)).await?,
-            };
-        }
-        Err(self.image_error(ImageError::Document("indexes are nested too deeply".into())))
-    }
-
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
@@ -294,36 +267,5 @@ impl Attempt<'_> {
         let result =
             result.unwrap_or_else(|e| Err(ImageError::Document(format!("unpacking was aborted: {e}"))));
         result.map_err(|e| self.image_error(e))
-    }
-
-    async fn fetch_manifest(&self, reference: &str, digest: Option<&str>) -> Result<Vec<u8>, PullError> {
-        let registries = &self.inner.registries;
-        let endpoint = self.endpoint;
-        let manifest = registries.manifest(endpoint, self.auth, reference, ACCEPTED, MAX_MANIFEST);
-        let bytes = manifest.await.map_err(|e| self.registry_error(e))?;
-        match digest {
-            Some(digest) => self.verify(digest, bytes),
-            None => Ok(bytes),
-        }
-    }
-
-    fn verify(&self, expected: &str, bytes: Vec<u8>) -> Result<Vec<u8>, PullError> {
-        match sha256_digest(&bytes) {
-            got if got == expected => Ok(bytes),
-            got => Err(self.image_error(ImageError::BadDigest { expected: expected.to_owned(), got })),
-        }
-    }
-
-    async fn fetch_config(&self, descriptor: &Descriptor) -> Result<Vec<u8>, PullError> {
-        if let Ok(bytes) = self.inner.store.blob(&descriptor.digest) {
-            return Ok(bytes);
-        }
-        if descriptor.size > MAX_CONFIG {
-            return Err(self.image_error(ImageError::TooLarge { what: "configuration", limit: MAX_CONFIG }));
-        }
-        let blob = self.inner.registries.blob(self.endpoint, self.auth, &descriptor.digest, 0);
-        let (response, _) = blob.await.map_err(|e| self.registry_error(e))?;
-        let bytes = read_limited(response, MAX_CONFIG as usize).await.map_err(|e| self.registry_error(e))?;
-        self.verify(&descriptor.digest, bytes)
     }
 }

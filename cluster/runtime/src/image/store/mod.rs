@@ -37,7 +37,7 @@ pub use garbage::UnfinishedPulls;
 /// complete digest is therefore stored for each layer, see [`Store::has_layer`].
 const LAYER_NAME_DIGITS: usize = 16;
 /// Minimum length of an id prefix.
-const MIN_ID_PREFIX: usize = 4;
+pub const MIN_ID_PREFIX: usize = 4;
 /// File with the boot id of the machine when the latest layers were unpacked.
 const BOOT_FILE: &str = "boot";
 
@@ -80,7 +80,7 @@ pub struct Store {
     unsynced: Mutex<BTreeSet<String>>,
 }
 
-fn io_error(path: &Path) -> impl FnOnce(io::Error) -> ImageError + '_ {
+pub fn io_error(path: &Path) -> impl FnOnce(io::Error) -> ImageError + '_ {
     move |source| ImageError::Io { path: path.to_path_buf(), source }
 }
 

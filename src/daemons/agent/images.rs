@@ -22,6 +22,13 @@ pub struct ImageOptions {
     /// Pull only from mirrors if a registry has any, never from the registry itself.
     #[arg(long)]
     disable_default_registry_endpoint: bool,
+    /// Directory of a cache of pulled blobs, which agents on one machine may share [default: no cache].
+    #[arg(long, value_name = "DIR")]
+    image_cache_dir: Option<PathBuf>,
+    /// Directory of the images that were loaded into a local cluster, which pods use whatever their pull policy.
+    /// `trireme local up` sets it.
+    #[arg(long, value_name = "DIR")]
+    loaded_images_dir: Option<PathBuf>,
     /// Maximum number of concurrent image pulls [default: no limit].
     #[arg(long, value_name = "N")]
     max_parallel_image_pulls: Option<u16>,
@@ -66,6 +73,8 @@ impl ImageOptions {
         let allowed = [self, file].map(|options| &options.preloaded_images_verification_allowlist);
         Self {
             registries: path(&self.registries, &file.registries),
+            image_cache_dir: path(&self.image_cache_dir, &file.image_cache_dir),
+            loaded_images_dir: path(&self.loaded_images_dir, &file.loaded_images_dir),
             image_credential_provider_config: path(
                 &self.image_credential_provider_config,
                 &file.image_credential_provider_config,
@@ -101,6 +110,8 @@ impl ImageOptions {
             mirrors,
             hosts,
             only_mirrors: self.disable_default_registry_endpoint,
+            cache_dir: self.image_cache_dir.clone(),
+            loaded_dir: self.loaded_images_dir.clone(),
             ..base
         })
     }

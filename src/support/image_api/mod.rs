@@ -1,4 +1,4 @@
-//! API of an agent for its images: JSON lines on a Unix socket, which only root can open.
+//! API of an agent for its images: JSON lines on a Unix socket, which only its owner can open.
 //!
 //! Each connection carries one request, then any number of [`Response::Progress`] and one other response.
 
@@ -18,10 +18,24 @@ pub use server::serve;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     List,
-    Pull { image: String, user: Option<(String, Secret)> },
-    Import { path: PathBuf },
-    Inspect { image: String },
-    Remove { image: String, force: bool },
+    Pull {
+        image: String,
+        user: Option<(String, Secret)>,
+    },
+    Import {
+        path: PathBuf,
+    },
+    /// Unpacks images that were loaded into the local cluster.
+    Load {
+        names: Vec<String>,
+    },
+    Inspect {
+        image: String,
+    },
+    Remove {
+        image: String,
+        force: bool,
+    },
     Prune,
 }
 

@@ -1,6 +1,6 @@
 //! Server side of an agent's image socket.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,6 +34,7 @@ pub fn serve(path: &Path, runtime: Arc<Runtime>, pods: Arc<PodImages>) -> Result
     }
     let listener = UnixListener::bind(path).with_context(|| format!("listen on {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    tokio::spawn(unpack_missed(runtime.clone()));
     Ok(tokio::spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else { continue };
@@ -46,6 +47,45 @@ pub fn serve(path: &Path, runtime: Arc<Runtime>, pods: Arc<PodImages>) -> Result
             });
         }
     }))
+}
+
+/// Unpacks the images that were loaded while the agent did not run. Pods do not depend on it: they unpack theirs.
+async fn unpack_missed(runtime: Arc<Runtime>) {
+    let images = match runtime.loaded_images().await {
+        Ok(images) => images,
+        Err(error) => return tracing::warn!(%error, "cannot list the loaded images"),
+    };
+    for image in images {
+        if let Err(error) = runtime.loaded_image(&image.name).await {
+            tracing::warn!(image = %image.name, %error, "cannot unpack a loaded image");
+        }
+    }
+}
+
+async fn load(names: &[String], runtime: &Runtime, pods: &PodImages) -> Result<Vec<ImageInfo>> {
+    let mut images = BTreeMap::new();
+    for name in names {
+        let image = runtime.loaded_image(name).await?.with_context(|| {
+            format!(
+                "{name} is not among the agent's loaded images: run `trireme local down`, then `up` again"
+            )
+        })?;
+        images.insert(image.id.clone(), image);
+    }
+    pods.retry_missing();
+    Ok(images.into_values().collect())
+}
+
+/// Removes an image. A loaded one that this node has not unpacked needs no removal.
+async fn remove(image: &str, removal: Removal<'_>, runtime: &Runtime) -> Result<()> {
+    let result = runtime.remove_image(image, removal).await;
+    if matches!(result, Err(ImageError::NotFound(_))) {
+        let loaded = runtime.loaded_images().await?;
+        if loaded.iter().any(|loaded| loaded.is_selected_by(image)) {
+            return Ok(());
+        }
+    }
+    Ok(result?)
 }
 
 async fn handle(stream: UnixStream, runtime: &Runtime, pods: &PodImages) -> Result<()> {
@@ -73,13 +113,14 @@ async fn execute(
         Request::List => runtime.images(),
         Request::Pull { image, user } => return pull(&image, user, runtime, writer).await,
         Request::Import { path } => runtime.import_archive(&path).await?,
+        Request::Load { names } => load(&names, runtime, pods).await?,
         Request::Inspect { image } => return Ok(Response::Details(runtime.image_details(&image)?)),
         Request::Remove { image, force } => {
             let before = runtime.images();
             if force {
-                runtime.remove_image(&image, Removal::Forced).await?;
+                remove(&image, Removal::Forced, runtime).await?;
             } else {
-                runtime.remove_image(&image, Removal::Unneeded(&pods.needed().await?)).await?;
+                remove(&image, Removal::Unneeded(&pods.needed().await?), runtime).await?;
             }
             removed(before, runtime, &image)
         }
@@ -107,7 +148,7 @@ async fn pull(
             result = &mut result => return match result {
                 Ok(pulled) => Ok(Response::Images(vec![summary(pulled.image)])),
                 Err(error @ PullError::Unreachable { .. }) => {
-                    bail!("{error}. Without a registry, use `trireme image import`")
+                    bail!("{error}. Without a registry, use `trireme image load`")
                 }
                 Err(error) => Err(error.into()),
             },

@@ -26,7 +26,7 @@ pub struct Policy {
     /// Images unused for this long are removed regardless of disk usage.
     pub maximum_age: Option<Duration>,
     /// The disk is shared with other software. Then only images and free space count as its capacity, and only images
-    /// are removed that this agent has pulled, and can pull again.
+    /// are removed that this agent has pulled, and can pull again, or that a newer loaded image has replaced.
     pub shared_disk: bool,
 }
 
@@ -159,7 +159,11 @@ pub async fn run(images: &ImageManager, policy: &Policy, kept: &KeptVolumes) {
     loop {
         let now = Timestamp::now();
         let mut unused = image_use.update(images, now);
-        unused.retain(|image| !policy.shared_disk || images.records.was_pulled(&image.id));
+        unused.retain(|image| {
+            !policy.shared_disk
+                || images.records.was_pulled(&image.id)
+                || images.runtime.is_replaced_image(&image.id)
+        });
         let disk = Disk::measure(&images.runtime, policy).await;
         let plan = plan(unused, disk, policy, image_use.began, now);
         if plan.to_free > 0 && kept.evict_oldest(images.runtime.root()).await {

@@ -222,20 +222,15 @@ impl ImageManager {
             self.events.object(about, EventType::Warning, "InspectFailed", message.clone());
             return Err(PullFailure { reason: "InvalidImageName", message });
         };
-        if runtime::image::normalize(image).is_ok_and(|name| name == runtime::image::GATEWAY_IMAGE)
-            && let Err(error) = self.runtime.make_gateway_image().await
-        {
-            let message = format!("Failed to make the built-in image \"{image}\": {error}");
-            self.events.object(about, EventType::Warning, "Failed", message.clone());
-            return Err(PullFailure { reason: "ErrImagePull", message });
-        }
-        let present = self.runtime.image(image);
-        let built_in = present.as_ref().is_some_and(is_built_in);
+        let loaded = self.provide_locally(image, &image_ref, about).await?;
+        let is_loaded = loaded.is_some() && self.records.may_use_preloaded(&image_ref);
+        let present = loaded.or_else(|| self.runtime.image(image));
+        let needs_no_registry = is_loaded || present.as_ref().is_some_and(is_built_in);
         let mut credentials = None;
         if let Some(info) = present
-            && (built_in || required.policy != PullPolicy::Always)
+            && (needs_no_registry || required.policy != PullPolicy::Always)
         {
-            let mut usable = built_in || self.records.may_use(&info, &image_ref, &[]);
+            let mut usable = needs_no_registry || self.records.may_use(&info, &image_ref, &[]);
             if !usable {
                 let own = self.credentials(pod, &image_ref.repository, secrets).await;
                 let sources: Vec<Source> = own.iter().map(|c| c.source.clone()).collect();
@@ -267,6 +262,24 @@ impl ImageManager {
                 failure.message += ". The image is on this node, but the pull policy Always asks the registry: use IfNotPresent";
             }
             failure
+        })
+    }
+
+    /// Makes the gateway's image, or unpacks and returns an image that was loaded into the local cluster.
+    async fn provide_locally(
+        &self,
+        image: &str,
+        image_ref: &ImageRef,
+        about: &ObjectReference,
+    ) -> Result<Option<ImageInfo>, PullFailure> {
+        let (action, result) = match image_ref.name == runtime::image::GATEWAY_IMAGE {
+            true => ("make the built-in", self.runtime.make_gateway_image().await.map(|()| None)),
+            false => ("read the loaded", self.runtime.loaded_image(image).await),
+        };
+        result.map_err(|error| {
+            let message = format!("Failed to {action} image \"{image}\": {error}");
+            self.events.object(about, EventType::Warning, "Failed", message.clone());
+            PullFailure { reason: "ErrImagePull", message }
         })
     }
 

@@ -10,6 +10,7 @@ use kube::api::ListParams;
 use parking_lot::Mutex;
 use runtime::NeededImages;
 
+use crate::pod::input::Input;
 use crate::pod::spec;
 use crate::pod::workers::PodWorkers;
 use crate::static_pods;
@@ -48,6 +49,13 @@ impl PodImages {
     pub(crate) fn follow(&self, workers: PodWorkers) {
         // Only one agent runs in a process.
         self.running.get_or_init(|| workers);
+    }
+
+    /// Ends the backoff of the containers that wait for an image.
+    pub fn retry_missing(&self) {
+        for worker in self.running.get().into_iter().flat_map(PodWorkers::all) {
+            worker.send(Input::ImagesLoaded);
+        }
     }
 
     /// Lists the node's pods with the API, so that a pod bound a moment ago is included. If no API server answers,

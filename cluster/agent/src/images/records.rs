@@ -136,6 +136,11 @@ impl ImageRecords {
         })
     }
 
+    /// Returns whether all pods may use an image that an administrator has provided under this name.
+    pub fn may_use_preloaded(&self, image_ref: &ImageRef) -> bool {
+        !self.verification.is_required(&image_ref.repository, false)
+    }
+
     /// Returns whether the agent has pulled the image. Others were imported, or pulled by other software.
     pub fn was_pulled(&self, image_id: &str) -> bool {
         self.records.lock().pulled.contains_key(image_id)

@@ -22,6 +22,8 @@ pub enum Input {
     SandboxLost,
     /// A ConfigMap or Secret of the pod changed.
     SourcesChanged,
+    /// Images were loaded into the local cluster.
+    ImagesLoaded,
     /// Result of `Effect::EnsureImage`: the image's reference for the container status.
     Image {
         container: usize,

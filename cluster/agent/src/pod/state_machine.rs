@@ -64,6 +64,18 @@ pub fn next_wake(state: &PodState) -> Option<Timestamp> {
     times.into_iter().min()
 }
 
+/// Makes the containers that wait for an image due.
+fn end_pull_backoff(state: &mut PodState) {
+    for c in &mut state.containers {
+        if matches!(
+            c.run,
+            Run::Waiting { reason: WaitReason::Pull { .. } | WaitReason::PullBackOff { .. }, .. }
+        ) {
+            c.run = Run::Waiting { reason: WaitReason::NotDue, until: None };
+        }
+    }
+}
+
 /// Updates the state by an input.
 fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect>) {
     match input {
@@ -87,6 +99,7 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
         }
         Input::SandboxLost => containers::sandbox_lost(state, now, fx),
         Input::SourcesChanged => sources_changed(state, now),
+        Input::ImagesLoaded => end_pull_backoff(state),
         Input::Image { container, result } => containers::image_result(state, container, result, now, fx),
         Input::PostStartHookStarted { container, attempt, instance } => {
             containers::post_start_hook_started(state, container, attempt, instance, now, fx)

@@ -353,6 +353,9 @@ fn failed_pulls_back_off() {
     let expected = "Back-off pulling image \"i\": ErrImagePull: no such host";
     assert_eq!(w.waiting(0), ("ImagePullBackOff".into(), expected.into()));
     assert_eq!((w.events("BackOff"), next_wake(&w.state)), (1, Some(at(10))));
+    let mut loaded = TestPod::with_state(w.state.clone(), 3);
+    loaded.input(Input::ImagesLoaded);
+    assert_eq!(loaded.running(), ["a"], "loading an image ends the backoff");
     w.now = 10;
     w.input(Input::Wake);
     assert_eq!(w.running(), ["a"]);

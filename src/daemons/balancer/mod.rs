@@ -5,6 +5,7 @@
 //! cluster's load balancers on the host (`publish`).
 
 mod gateway;
+pub mod image_registry;
 mod namespace;
 mod publish;
 mod relay;
@@ -34,6 +35,9 @@ pub struct Options {
     /// Address of the image gateway in that namespace.
     #[arg(long, value_name = "IP:PORT", hide = true, requires = "gateway_secret")]
     gateway: Option<SocketAddr>,
+    /// Directory of a local cluster's image registry.
+    #[arg(long, value_name = "DIR", hide = true)]
+    registry: Option<PathBuf>,
     /// Secret that clients of the image gateway must send.
     #[arg(long, env = "TRIREME_GATEWAY_SECRET", hide = true)]
     gateway_secret: Option<Secret>,
@@ -64,6 +68,9 @@ async fn serve(options: Options) -> Result<()> {
         listeners.push(TcpListener::bind(address).await.with_context(in_use)?);
     }
     let namespace = Arc::new(namespace::Namespace::enter(options.netns.as_deref())?);
+    if let Some(dir) = &options.registry {
+        image_registry::start(dir).await.context("start the image registry")?;
+    }
     if let Some((address, secret)) = options.gateway.zip(options.gateway_secret) {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
         tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed())));

@@ -24,7 +24,7 @@ pub fn remove(files: &Files, cluster: &Cluster) -> Result<Vec<PathBuf>> {
     // The files that list the cluster's parts are removed last, so that an interrupted `down --purge` can be
     // repeated.
     let last = [files.ports(), files.members(), files.kubeconfig(), files.contexts(), files.cluster(), files.lock()];
-    for path in hosts.chain(shared).chain(last) {
+    for path in hosts.chain([files.loaded_images(), files.pushed_images()]).chain(shared).chain(last) {
         mounts::remove_unmounted(&path, &mounts, &mut kept)
             .with_context(|| format!("remove {}", path.display()))?;
     }

@@ -38,6 +38,9 @@ pub struct Cluster {
     pub connects_host: bool,
     /// Registries that are accessed over HTTP, without TLS (`HOST:PORT`).
     pub insecure_registries: Vec<String>,
+    /// The balancer serves an image registry.
+    #[serde(default)]
+    pub has_registry: bool,
     /// Runtime handlers of all nodes (`NAME=PROGRAM[,ARG...]`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runtime_handlers: Vec<String>,
@@ -194,6 +197,14 @@ impl Files {
     pub fn members(&self) -> PathBuf {
         self.root.join("members")
     }
+    /// Images of `trireme image load`.
+    pub fn loaded_images(&self) -> PathBuf {
+        self.root.join("loaded-images")
+    }
+    /// Data of the image registry.
+    pub fn pushed_images(&self) -> PathBuf {
+        self.root.join("pushed-images")
+    }
     /// Data directory of one server or node.
     pub fn host(&self, name: &str) -> PathBuf {
         self.root.join(name)
@@ -223,6 +234,7 @@ impl Cluster {
             egress: false,
             connects_host: false,
             insecure_registries: vec![],
+            has_registry: false,
             runtime_handlers: vec![],
             server_arguments: vec![],
             agent_arguments: vec![],

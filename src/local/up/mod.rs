@@ -5,7 +5,9 @@
 //!
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
 //! - `port`: the port of a new cluster; `next_steps`: the last lines of the output
+//! - `images`: image settings of the nodes, and the address of the registry
 
+mod images;
 mod next_steps;
 mod port;
 mod ready;
@@ -58,6 +60,9 @@ pub struct Options {
     /// Registry to access over HTTP, without TLS (repeatable).
     #[arg(long, value_name = "HOST:PORT")]
     insecure_registry: Vec<String>,
+    /// Run an image registry on 127.0.0.1 for Tilt and Skaffold, open to all users of this machine; `=false` stops it.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    registry: Option<bool>,
     /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME (repeatable). Replaces the handlers
     /// of earlier runs; an empty value removes them.
     #[arg(long, value_name = "NAME=PROGRAM[,ARG...]")]
@@ -152,13 +157,6 @@ fn notes(previous: &Cluster, current: &Cluster) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let new: Vec<String> = current.node_hosts().skip(previous.nodes.into()).map(|node| node.name).collect();
-    if !new.is_empty() {
-        notes.push(format!(
-            "Previously imported images are not on {}: import them again with --node.\n",
-            new.join(", ")
-        ));
-    }
     notes
 }
 
@@ -216,6 +214,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         egress: false,
         connects_host: false,
         insecure_registries: vec![],
+        has_registry: false,
         runtime_handlers: vec![],
         server_arguments: vec![],
         agent_arguments: vec![],
@@ -248,6 +247,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
             cluster.insecure_registries.push(registry.clone());
         }
     }
+    cluster.has_registry = options.registry.unwrap_or(cluster.has_registry);
     for (kept, given) in [
         (&mut cluster.runtime_handlers, &options.runtime_handler),
         (&mut cluster.server_arguments, &options.server_arg),
@@ -276,6 +276,7 @@ mod tests {
             egress: false,
             connect_host: None,
             insecure_registry: vec!["127.0.0.1:5000".into()],
+            registry: None,
             runtime_handler: Vec::new(),
             server_arg: Vec::new(),
             agent_arg: Vec::new(),
@@ -327,6 +328,6 @@ mod tests {
         let previous = Cluster::sample();
         assert!(notes(&previous, &previous).is_empty());
         let notes = notes(&previous, &Cluster { port: 9443, nodes: 4, ..previous.clone() });
-        assert!(notes[0].contains("16443 to 9443") && notes[1].contains("node-3, node-4"), "{notes:?}");
+        assert!(notes[0].contains("16443 to 9443"), "{notes:?}");
     }
 }

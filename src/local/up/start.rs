@@ -48,7 +48,8 @@ pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
     }
     // A server is ready now and can issue tokens. The nodes start in parallel with the remaining servers.
     start_agents(files, cluster, true)?;
-    progress::step("all servers", || start_servers(files, cluster, &all, &notify, false))
+    progress::step("all servers", || start_servers(files, cluster, &all, &notify, false))?;
+    super::images::announce_registry(files, cluster)
 }
 
 fn remove_records(dir: &Path) -> Result<()> {
@@ -90,6 +91,7 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
         format!("--pool={}", cluster.ip_family.select(LOAD_BALANCER_ADDRESSES).join(",")),
     ];
     arguments.extend(cluster.listen.arguments());
+    arguments.extend(cluster.has_registry.then(|| format!("--registry={}", files.pushed_images().display())));
     let command = arguments.join(" ");
     if let Some(running) = Process::find(&files.process(name))? {
         if std::fs::read_to_string(files.config(name)).is_ok_and(|previous| previous == command) {
@@ -215,9 +217,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "resolvConf": resolv_conf,
             "cgroupParent": cluster.cgroup_parent(&node.name),
             "imageProxy": cluster.gateway_url(),
-            // The disk belongs to the user of this machine. Unused images are deleted when a node's images take up as
-            // much space as is free.
-            "images": {"imageGcSharedDisk": true, "imageGcHighThreshold": 50, "imageGcLowThreshold": 40},
+            "images": super::images::node_settings(files),
             "insecureRegistries": cluster.insecure_registries,
             "runtimeHandlers": cluster.runtime_handlers,
             "machine": {"evictionHard": EVICTION_HARD},

@@ -1,9 +1,13 @@
 //! `trireme image`: manages images of a node, or of all nodes of a local cluster at once.
+//!
+//! - `load`: adds images from archives and from an `engine`; `output`: tables and progress
 
+mod engine;
+mod load;
 mod output;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
@@ -14,6 +18,7 @@ use crate::support::data_dir::{self, AGENT_SOCKET, Defaults};
 use crate::support::errors;
 use crate::support::image_api::{self, Image, Request, Response};
 use crate::support::output::OutputFormat;
+use load::Destination;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
@@ -25,6 +30,17 @@ pub enum Action {
         /// terminal.
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Load images from Docker or Podman. Pods of a local cluster use them whatever their pull policy.
+    Load {
+        /// Name or ID of an image, or the path of an archive.
+        #[arg(value_name = "NAME", required = true)]
+        images: Vec<PathBuf>,
+        /// Engine to take the images from [default: the one with the newest image of that name].
+        #[arg(long, value_name = "PROGRAM", value_parser = engine::PROGRAMS)]
+        engine: Option<String>,
         #[command(flatten)]
         target: Target,
     },
@@ -65,6 +81,9 @@ pub enum Action {
     },
     /// Remove images that no pod uses.
     Prune {
+        /// Empty the cache of pulls that your local clusters share, and keep the images of the nodes.
+        #[arg(long)]
+        cache: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -97,18 +116,20 @@ pub fn run(action: Action) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match action {
-            Action::Pull { image, user, target } => {
-                let user =
-                    user.map(|user| Ok::<_, std::io::Error>((user, password()?.into()))).transpose()?;
-                change(&target, Request::Pull { image, user }, "pulled").await
+            Action::Pull { image, user, target } => pull(image, user, &target).await,
+            Action::Load { images, engine, target } => {
+                let destination = Destination::new(&target)?;
+                for image in &images {
+                    destination.load(image, engine.as_deref()).await?;
+                }
+                Ok(())
             }
-            Action::Import { archive, target } => import(&archive, &target).await,
+            Action::Import { archive, target } => Destination::new(&target)?.import(&archive).await,
             Action::List { output, target } => list(&target, output).await,
             Action::Inspect { image, target } => inspect(image, &target).await,
-            Action::Rm { image, force, target } => {
-                change(&target, Request::Remove { image, force }, "removed").await
-            }
-            Action::Prune { target } => change(&target, Request::Prune, "removed").await,
+            Action::Rm { image, force, target } => remove(image, force, &target).await,
+            Action::Prune { cache: true, .. } => clear_cache(),
+            Action::Prune { cache: false, target } => prune(&target).await,
         }
     })
 }
@@ -180,8 +201,12 @@ async fn send_all(target: &Target, request: &Request) -> Result<Vec<(String, Res
 
 /// Sends a request that changes images, and prints the result per node.
 async fn change(target: &Target, request: Request, done: &str) -> Result<()> {
+    report(send_all(target, &request).await?, done)
+}
+
+fn report(responses: Vec<(String, Result<Response>)>, done: &str) -> Result<()> {
     let mut failures = output::Failures::default();
-    for (node, response) in send_all(target, &request).await? {
+    for (node, response) in responses {
         match response {
             Ok(Response::Images(images)) if images.is_empty() => println!("{node}: no image {done}"),
             Ok(Response::Images(images)) => {
@@ -194,38 +219,32 @@ async fn change(target: &Target, request: Request, done: &str) -> Result<()> {
     if failures.is_empty() { Ok(()) } else { bail!("{failures}") }
 }
 
-async fn import(archive: &Path, target: &Target) -> Result<()> {
-    let mut copy = None;
-    let path = if archive == Path::new("-") {
-        // Agents import from a file, so standard input is copied to one in their directory.
-        let directory = directory(target)?;
-        let run = directory.join("run");
-        let file = copy_input(if run.is_dir() { &run } else { &directory })?;
-        copy.insert(file).0.clone()
-    } else {
-        archive.canonicalize().with_context(|| format!("open {}", archive.display()))?
-    };
-    change(target, Request::Import { path }, "imported").await
+async fn pull(image: String, user: Option<String>, target: &Target) -> Result<()> {
+    let destination = Destination::new(target)?;
+    let user = user.map(|user| Ok::<_, std::io::Error>((user, password()?.into()))).transpose()?;
+    change(target, Request::Pull { image: image.clone(), user }, "pulled").await?;
+    let name = runtime::image::normalize(&image)?;
+    destination.unload(|loaded| loaded.name == name)
 }
 
-/// Temporary file, deleted on drop.
-struct TemporaryFile(PathBuf);
-
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "deleting a temporary file failed");
-        }
-    }
+async fn remove(image: String, force: bool, target: &Target) -> Result<()> {
+    let destination = Destination::new(target)?;
+    change(target, Request::Remove { image: image.clone(), force }, "removed").await?;
+    destination.unload(|loaded| loaded.is_selected_by(&image))
 }
 
-/// Copies standard input to a file in `dir`.
-fn copy_input(dir: &Path) -> Result<TemporaryFile> {
-    let path = std::path::absolute(dir)?.join(format!(".import-{}", std::process::id()));
-    let mut file = std::fs::File::create_new(&path).with_context(|| format!("create {}", path.display()))?;
-    let temporary = TemporaryFile(path);
-    let copied = std::io::copy(&mut std::io::stdin().lock(), &mut file).context("read the archive")?;
-    if copied == 0 { bail!("standard input is empty") } else { Ok(temporary) }
+async fn prune(target: &Target) -> Result<()> {
+    let destination = Destination::new(target)?;
+    change(target, Request::Prune, "removed").await?;
+    destination.unload_absent().await
+}
+
+fn clear_cache() -> Result<()> {
+    let dir = data_dir::cache()?;
+    let cleared = runtime::image::BlobCache::below(&dir).clear();
+    let bytes = cleared.with_context(|| format!("empty the cache in {}", dir.display()))?;
+    println!("Removed {:.1} MB from the cache in {}.", bytes as f64 / 1e6, dir.display());
+    Ok(())
 }
 
 async fn list(target: &Target, format: OutputFormat) -> Result<()> {
@@ -263,6 +282,8 @@ async fn inspect(image: String, target: &Target) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::host::process::Process;
     use crate::local::local_cluster::layout::{Cluster, Files};

@@ -49,7 +49,9 @@ pub fn mount_disk(root: &Path, host: &str) -> Result<()> {
 
 /// Runs `trireme local up`, which starts all daemons that do not run.
 pub fn up(program: &Program, root: &Path, options: &[String]) -> Result<()> {
-    output(program.command().args(["local", "up", "--data-dir"]).arg(root).args(options)).map(drop)
+    let mut command = program.command();
+    command.env("TRIREME_CACHE_DIR", root.join("run"));
+    output(command.args(["local", "up", "--data-dir"]).arg(root).args(options)).map(drop)
 }
 
 /// Directory of a run, and everything that it has started. Removed when dropped.

@@ -91,6 +91,7 @@ impl Cluster {
         let (first, rest) =
             arguments.split_at(if arguments[0] == "node" || arguments[0] == "image" { 2 } else { 1 });
         let mut command = Command::new(&self.program);
+        command.env("TRIREME_CACHE_DIR", self.scratch("cache"));
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
         command
     }

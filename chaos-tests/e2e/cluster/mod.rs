@@ -33,6 +33,7 @@ mod nodes;
 mod observability;
 mod oci;
 mod outages;
+mod own_images;
 mod pod_certificates;
 mod protection;
 mod published;
@@ -122,6 +123,7 @@ pub fn tests() -> Vec<Trial> {
     tests.extend(rollouts::SLOW_STEPS.map(|(name, step)| group.step(name, step)));
     tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
     tests.push(steps::test("sandbox::an_interrupted_run_leaves_no_trace", interruption::leaves_no_trace));
+    tests.push(steps::test("own_images::load_and_push", own_images::load_and_push));
     tests.extend(undo::tests());
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));
     tests.extend(outages::tests());

@@ -99,13 +99,17 @@ impl Image {
         for blob in [&self.layer, &self.config] {
             let (status, head) = http(registry, "POST", &format!("/v2/{repository}/blobs/uploads/"), "", &[]);
             assert_eq!(status, 202, "{head}");
-            let location =
-                head.lines().find_map(|line| line.strip_prefix("Location: ")).expect("a location").trim();
+            let location = head
+                .lines()
+                .find_map(|line| line.strip_prefix("Location: ").or(line.strip_prefix("location: ")))
+                .expect("a location")
+                .trim();
             let path = location.split_once(registry).map_or(location, |(_, path)| path);
+            let separator = if path.contains('?') { '&' } else { '?' };
             let (status, head) = http(
                 registry,
                 "PUT",
-                &format!("{path}&digest={}", digest(blob)),
+                &format!("{path}{separator}digest={}", digest(blob)),
                 "application/octet-stream",
                 blob,
             );

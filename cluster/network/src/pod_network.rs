@@ -135,7 +135,7 @@ pub enum NetworkError {
     #[error(transparent)]
     Cni(#[from] CniError),
     #[error(
-        "{pods} pods of this node run with --pod-network={network}: start the agent with that option. To change it, drain \
+        "this node runs {pods} of its pods with --pod-network={network}: start the agent with that option. To change it, drain \
          the node and reboot it"
     )]
     OtherPodNetwork { network: &'static str, pods: usize },

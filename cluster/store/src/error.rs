@@ -332,6 +332,7 @@ pub enum MembershipError {
 
 fn describe_lag(behind: &Option<u64>) -> String {
     match behind {
+        Some(1) => "1 log entry behind".to_owned(),
         Some(entries) => format!("{entries} log entries behind"),
         None => "no response".to_owned(),
     }

@@ -7,6 +7,7 @@
 //! - `connection/` finds the rules that allow or deny a connection
 //! - `drain.rs` words the scheduler's prediction for the drain of a node
 //! - `dry_evictions.rs` asks admission about the evictions of a drain, with dry runs
+//! - `plural.rs` words numbers with their nouns, also for other commands
 //! - `reader.rs` reads the objects for connections and drains, and names missing permissions
 //! - `unfenced.rs` says why a pod that asks for fencing lacks it, also for `trireme status`
 
@@ -14,5 +15,6 @@ pub mod cause;
 pub mod connection;
 pub mod drain;
 mod dry_evictions;
+pub mod plural;
 mod reader;
 pub mod unfenced;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use import::{Imported, OldKeys};
 use pki::ImportedKeys;
+use why::plural::counted;
 
 use super::new_cluster::{NewCluster, now_ms};
 
@@ -45,7 +46,7 @@ pub fn run(options: &Options) -> Result<()> {
     let written = import::write(imported, &new.pki(), &new.store(), new.id, now_ms());
     let count = written.inspect_err(|_| new.remove_keys())?;
     new.finish()?;
-    println!("Imported {count} objects to {}.{notes}", options.data_dir.display());
+    println!("Imported {} to {}.{notes}", counted(count, "object", "objects"), options.data_dir.display());
     Ok(())
 }
 

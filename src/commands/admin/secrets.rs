@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use why::plural::counted;
 
 use super::connect::Target;
 use crate::support::output::{self, OutputFormat};
@@ -130,13 +131,19 @@ fn notes(status: &EncryptionStatus) -> Vec<String> {
         }
     }
     if status.in_the_clear > 0 {
-        notes.push(format!("{} objects are not encrypted.", status.in_the_clear));
+        notes.push(format!("{} not encrypted.", counted(status.in_the_clear, "object is", "objects are")));
     }
     if status.to_be_rewritten > 0 {
-        notes.push(format!("{} objects are waiting for re-encryption.", status.to_be_rewritten));
+        notes.push(format!(
+            "{} waiting for re-encryption.",
+            counted(status.to_be_rewritten, "object is", "objects are")
+        ));
     }
     if status.without_key > 0 {
-        notes.push(format!("{} objects cannot be decrypted: their keys are missing.", status.without_key));
+        notes.push(format!(
+            "{} cannot be decrypted: keys are missing.",
+            counted(status.without_key, "object", "objects")
+        ));
     }
     notes.extend(status.problem.iter().map(|problem| format!("{problem}.")));
     notes

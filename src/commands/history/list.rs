@@ -4,6 +4,7 @@ use anyhow::{Result, bail};
 use api::json::Value;
 use api::value::{flag, items, text};
 use undo::{Cluster, ObjectName, comparable};
+use why::plural::counted;
 
 use super::diff::{printable, unified};
 use super::object::{Selection, error, runtime};
@@ -121,7 +122,7 @@ fn print_reach(list: &Value) {
 
 async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
     let counts = cluster.send("DELETE", &object.view_path("history"), None).await.map_err(error)?;
-    println!("Purged {} entries from the history of {object}.", counts["purged"]);
+    println!("Purged {} from the history of {object}.", counted(&counts["purged"], "entry", "entries"));
     for volume in api::value::texts(&counts, "erased") {
         println!("Erased the data of persistentvolumes/{}.", printable(volume));
     }
@@ -147,7 +148,8 @@ fn purge_result(counts: &Value) -> Result<()> {
     let has_any = |list: &str| api::value::members(counts, list).next().is_some();
     let incomplete = text(counts, "incomplete");
     match counts["withheld"].as_u64() {
-        Some(left @ 1..) => bail!("{left} entries remain: you may not delete their objects"),
+        Some(1) => bail!("1 entry remains: you may not delete its object"),
+        Some(left @ 2..) => bail!("{left} entries remain: you may not delete their objects"),
         _ if !incomplete.is_empty() => bail!(
             "nodes may still keep data of its volumes: {}. To erase a volume, run: trireme history pv/NAME --purge",
             printable(incomplete)

@@ -112,7 +112,7 @@ async fn apply_file(
     let advice = foreign
         .map_or(String::new(), |kinds| format!(". Unless {} runs: {}", kinds.controller, kinds.advice));
     match apply_all(client, &objects, FIELD_MANAGER).await {
-        Ok(()) => Ok(format!("{} objects{advice}", objects.len())),
+        Ok(()) => Ok(format!("{}{advice}", why::plural::counted(objects.len(), "object", "objects"))),
         Err(error) => bail!("{error}{advice}"),
     }
 }

@@ -32,7 +32,8 @@ pub fn stop(grace: &GracePeriod, files: &Files, cluster: &Cluster) -> Result<()>
             let update = move |count| {
                 on_node.set(count);
                 let total: usize = running.iter().map(Cell::get).sum();
-                bar.set_message(format!("grace period: {total} containers are running"));
+                let containers = why::plural::counted(total, "container is", "containers are");
+                bar.set_message(format!("grace period: {containers} running"));
             };
             agent::stop_pods(root, grace_period, update)
         });

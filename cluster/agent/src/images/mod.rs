@@ -381,7 +381,8 @@ fn read_node_credentials(path: &Path) -> Result<Keyring, ImagesError> {
 
 fn progress_text(p: &PullProgress) -> String {
     let mb = |bytes: u64| bytes as f64 / 1e6;
-    format!("{:.1} of {:.1} MB, {} of {} layers", mb(p.bytes_done), mb(p.bytes), p.layers_done, p.layers)
+    let layers = if p.layers == 1 { "layer" } else { "layers" };
+    format!("{:.1} of {:.1} MB, {} of {} {layers}", mb(p.bytes_done), mb(p.bytes), p.layers_done, p.layers)
 }
 
 /// Formats a duration in milliseconds like Go: `350ms`, `1.2s`, `1m15.204s`.

@@ -182,6 +182,7 @@ fn warnings(measured: &BTreeMap<String, Measured>) -> Vec<String> {
     let mut warnings: Vec<String> = named.collect();
     match failed.count() {
         0 => {}
+        1 => warnings.push("no metrics of 1 more node".to_owned()),
         more => warnings.push(format!("no metrics of {more} more nodes")),
     }
     warnings

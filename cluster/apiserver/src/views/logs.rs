@@ -118,7 +118,7 @@ async fn search_all(sources: &LogSources, nodes: &[Node], query: &Query) -> Newe
     stream::iter(nodes.to_vec()).for_each_concurrent(MAX_CONCURRENT_NODES, ask).await;
     let mut results = results.into_inner();
     if let more @ 1.. = warnings.into_inner().saturating_sub(MAX_WARNINGS) {
-        results.warnings.push(format!("{more} more warnings about nodes"));
+        results.warnings.push(format!("{more} more warning{} about nodes", if more == 1 { "" } else { "s" }));
     }
     match &sources.archive {
         Some(archive) => archive::search(&**archive, query, results).await,

@@ -90,7 +90,7 @@ pub fn workloads(api: &Api) -> Result<()> {
             let ready = number(ready);
             let is_current = number("/status/observedGeneration") >= number("/metadata/generation");
             ensure!(is_current, "the controller has not seen the last change of {kind} {name}");
-            ensure!(ready == wanted, "{kind} {name} has {ready} ready pods instead of {wanted}");
+            ensure!(ready == wanted, "{kind} {name} has {ready}/{wanted} pods ready");
         }
     }
     for pod in api.list("/api/v1/pods")? {

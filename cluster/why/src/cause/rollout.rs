@@ -7,6 +7,7 @@ use rules::rolls::WAITING;
 
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, Object, STATEFUL_SET, text};
+use crate::plural::counted;
 
 /// Returns the answer for a workload with pods of an earlier template, or with pods that are not available yet.
 pub fn unfinished(workload: &Object, desired: i64) -> Option<Answer> {
@@ -20,7 +21,7 @@ pub fn unfinished(workload: &Object, desired: i64) -> Option<Answer> {
     let partition = strategy["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
     let min_ready = workload["spec"]["minReadySeconds"].as_i64().unwrap_or(0);
     let old = all - updated;
-    let pods = format!("{updated} new and {old} old pods");
+    let pods = format!("{updated} new and {}", counted(old, "old pod", "old pods"));
     let wait = format!("Wait: {}", workload.kubectl("get", "--watch"));
     let (state, help) = if old > 0 && strategy["type"] == "OnDelete" {
         let list = workload.kubectl_nearby("get pods -L controller-revision-hash");

@@ -8,6 +8,7 @@ use super::answer::Answer;
 use super::node::first_with_failed_trial;
 use super::objects::{ENDPOINT_SLICE, NETWORK_POLICY, Object, Objects, POD, items, text};
 use super::workload::first_held_up;
+use crate::plural::counted;
 
 pub fn examine(objects: &Objects, service: &Object) -> Result<Answer> {
     let spec = &service["spec"];
@@ -41,14 +42,12 @@ pub fn examine(objects: &Objects, service: &Object) -> Result<Answer> {
         let help = format!("Use a number, or name the container's port: {}", service.kubectl("edit", ""));
         return Ok(Answer::held_up(service, format!("no ready pod has a port with the name {name}"), help));
     }
+    let state = format!("has {}", counted(ready.len(), "ready pod", "ready pods"));
     let own = match isolation(objects, service, &ready)? {
-        Isolation::Open => Answer::fine(service, format!("has {} ready pods", ready.len())),
+        Isolation::Open => Answer::fine(service, state),
         Isolation::Partial(names) => Answer::fine(
             service,
-            format!(
-                "has {} ready pods, for the clients that these NetworkPolicies allow: {names}",
-                ready.len()
-            ),
+            format!("{state}, for the clients that these NetworkPolicies allow: {names}"),
         ),
         Isolation::Complete(policy) => {
             let help = format!(
@@ -86,7 +85,9 @@ fn without_selector(objects: &Objects, service: &Object) -> Result<Answer> {
                 format!("Create an EndpointSlice, or: {}", service.kubectl("set selector", "KEY=VALUE"));
             Answer::held_up(service, "has neither a selector nor ready endpoints", help)
         }
-        count => Answer::fine(service, format!("has {count} ready endpoints")),
+        count => {
+            Answer::fine(service, format!("has {}", counted(count, "ready endpoint", "ready endpoints")))
+        }
     })
 }
 

@@ -6,6 +6,7 @@ use kube::api::ListParams;
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, text};
 use super::{failover, node, pod, rollout};
+use crate::plural::counted;
 
 /// Number of unready pods that are examined for a cause.
 const EXAMINED_PODS: usize = 10;
@@ -33,14 +34,15 @@ fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
         return Ok(Answer::held_up(workload, format!("has failed: {}", text(&failed["message"])), describe));
     }
     let (desired, ready) = counts(workload);
-    let state = format!("{ready} of {desired} pods are ready");
+    let pods = counted(desired, "pod", "pods");
+    let state = format!("{ready} of {pods} {} ready", if ready == 1 || desired == 1 { "is" } else { "are" });
     if ready < desired {
         return Ok(Answer::held_up(workload, state, describe));
     }
     Ok(match in_ready_pods(objects, workload)?.or_else(|| rollout::unfinished(workload, desired)) {
         Some(answer) => answer,
         None if ready > desired => {
-            Answer::held_up(workload, format!("is scaling down from {ready} to {desired} pods"), describe)
+            Answer::held_up(workload, format!("is scaling down from {ready} to {pods}"), describe)
         }
         None => Answer::fine(workload, state),
     })

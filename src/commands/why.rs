@@ -11,7 +11,8 @@ use crate::commands::admin::connect::Target;
 /// Options of `trireme why`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Object as KIND/NAME. Kinds: pod, deployment, replicaset, statefulset, daemonset, job, service, pvc, node, namespace.
+    /// Object as KIND/NAME. Kinds: pod, deployment, replicaset, statefulset, daemonset, job, service, ingress, httproute,
+    /// grpcroute, gateway, pvc, node, namespace.
     #[arg(value_name = "KIND/NAME", required_unless_present = "if_drained")]
     object: Option<String>,
     /// Name of the object, if the first argument is only its kind.

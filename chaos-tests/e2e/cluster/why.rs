@@ -59,6 +59,7 @@ pub fn broken_objects(cluster: &Cluster) {
     }
     cluster.k("-n why delete pod finalizer --wait=false");
     ANSWERS.iter().for_each(|expected| expect(cluster, *expected));
+    log_lines_need_their_permission(cluster);
 
     let budget = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "healthy"}}});
     cluster.k_create("-n why", &object("policy/v1", "PodDisruptionBudget", "all", budget));
@@ -76,6 +77,25 @@ pub fn broken_objects(cluster: &Cluster) {
     expect(cluster, ("ns/why", "example.com/hold", "kubectl -n why edit pods"));
     cluster.k(r#"-n why patch pod/finalizer --type=merge -p '{"metadata":{"finalizers":null}}'"#);
     cluster.k("delete namespace why --ignore-not-found --timeout=120s");
+}
+
+fn log_lines_need_their_permission(cluster: &Cluster) {
+    let request = "get --raw /trireme/v1/namespaces/why/pods/crashes/why";
+    cluster.k_until(request, |answer| answer.contains(r#""log":["no database"]"#));
+    cluster.k("-n why create role no-logs --verb=get,list --resource=pods,events");
+    cluster.k("-n why create rolebinding no-logs --role=no-logs --user=no-logs");
+    let issued = program()
+        .args(["admin", "kubeconfig", "--user=no-logs", "--kubeconfig"])
+        .arg(cluster.kubeconfig())
+        .output()
+        .expect("trireme runs");
+    assert!(issued.status.success(), "{issued:?}");
+    let kubeconfig = cluster.scratch("no-logs.kubeconfig");
+    std::fs::write(&kubeconfig, issued.stdout).expect("a file");
+    cluster.k_until(&format!("{request} --kubeconfig {}", kubeconfig.display()), |answer| {
+        assert!(!answer.contains("no database"), "{answer}");
+        answer.contains("you may not get pods/log")
+    });
 }
 
 /// The rule rejects only the node's own trial of a Service, so that later steps find the pods and the other node unaffected.
@@ -134,7 +154,7 @@ fn expect(cluster: &Cluster, (object, cause, help): Expected) {
     wait::until(&format!("why {object} names {cause:?} and {help:?}"), || {
         wait::check(
             ask(cluster, object),
-            |answer| matches!(answer.lines().collect::<Vec<_>>()[..], [first, second] if first.contains(cause) && second.contains(help)),
+            |answer| matches!(answer.lines().collect::<Vec<_>>()[..], [first, second, ..] if first.contains(cause) && second.contains(help)),
         )
     });
 }
@@ -179,7 +199,7 @@ fn pods() -> Vec<Value> {
         ("no-image", absent_image()),
         ("no-secret", json!({"envFrom": [{"secretRef": {"name": "absent"}}]})),
         ("no-program", json!({"command": ["/absent"]})),
-        ("crashes", json!({"command": ["sh", "-c", "exit 3"]})),
+        ("crashes", json!({"command": ["sh", "-c", "echo no database; exit 3"]})),
         ("unready", json!({"readinessProbe": failing})),
         ("killed", json!({"livenessProbe": failing})),
     ];

@@ -84,6 +84,12 @@ fn parse_others<'p>(segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)>
             &[resource @ ("deployments" | "replicasets" | "statefulsets" | "daemonsets"), name, "why"],
         ) => (View::Why, ["apps", resource, name, ""]),
         (true, &[resource @ "persistentvolumes", name, "data"]) => (View::Data, ["", resource, name, ""]),
+        (false, &[resource @ "ingresses", name, "why"]) => {
+            (View::Why, ["networking.k8s.io", resource, name, ""])
+        }
+        (false, &[resource @ ("gateways" | "httproutes" | "grpcroutes"), name, "why"]) => {
+            (View::Why, ["gateway.networking.k8s.io", resource, name, ""])
+        }
         (false, &[resource @ "jobs", name, "why"]) => (View::Why, ["batch", resource, name, ""]),
         _ => return None,
     };

@@ -11,11 +11,14 @@ pub struct Answer {
     state: String,
     /// `None` if nothing is wrong.
     help: Option<String>,
+    /// The last lines of the container that has ended, without control characters.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    log: Vec<String>,
 }
 
 impl Answer {
     pub fn fine(object: &Object, state: impl Into<String>) -> Answer {
-        Answer { chain: vec![object.to_string()], state: state.into(), help: None }
+        Answer { chain: vec![object.to_string()], state: state.into(), help: None, log: Vec::new() }
     }
 
     pub fn held_up(object: &Object, cause: impl Into<String>, help: impl Into<String>) -> Answer {
@@ -29,6 +32,15 @@ impl Answer {
     /// Appends a sentence to the state.
     pub fn with_note(self, note: &str) -> Answer {
         Answer { state: format!("{}. {note}", self.state.trim_end().trim_end_matches('.')), ..self }
+    }
+
+    /// Adds the last lines of a log, or the reason why they are missing.
+    pub fn with_log(self, lines: anyhow::Result<Vec<String>>) -> Answer {
+        match lines {
+            Ok(log) if log.is_empty() => self.with_note("Its log is empty"),
+            Ok(log) => Answer { log, ..self },
+            Err(error) => self.with_note(&format!("Its log is not shown: {error}")),
+        }
     }
 
     /// Adds a second cause with its help. It replaces an answer that has no cause.
@@ -60,10 +72,11 @@ impl Answer {
     }
 }
 
-/// Two lines.
+/// Two lines, and then those of the log.
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}: {}", self.chain.join(" > "), printable(&self.state))?;
-        write!(f, "{}", printable(self.help.as_deref().unwrap_or("Nothing holds it up.")))
+        write!(f, "{}", printable(self.help.as_deref().unwrap_or("Nothing holds it up.")))?;
+        self.log.iter().try_for_each(|line| write!(f, "\n  | {line}"))
     }
 }

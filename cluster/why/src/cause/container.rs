@@ -21,9 +21,9 @@ pub fn examine_all(objects: &Objects, pod: &Object) -> Result<Option<Answer>> {
     if let Some(answer) = container.start_failure() {
         Ok(Some(answer))
     } else if state["terminated"].is_object() {
-        container.exit(objects, &state["terminated"], "").map(Some)
+        container.exit(objects, &state["terminated"], false).map(Some)
     } else if state["waiting"]["reason"] == "CrashLoopBackOff" {
-        container.exit(objects, &status["lastState"]["terminated"], "--previous").map(Some)
+        container.exit(objects, &status["lastState"]["terminated"], true).map(Some)
     } else if state["running"].is_object() {
         container.running(objects).map(Some)
     } else {
@@ -86,7 +86,8 @@ impl Container<'_> {
         Some(Answer::held_up(pod, cause, help))
     }
 
-    fn exit(&self, objects: &Objects, terminated: &Value, log_options: &str) -> Result<Answer> {
+    fn exit(&self, objects: &Objects, terminated: &Value, is_previous: bool) -> Result<Answer> {
+        let log_options = if is_previous { "--previous" } else { "" };
         let pod = self.pod;
         let label = &self.label;
         let describe = pod.kubectl("describe", "");
@@ -111,7 +112,11 @@ impl Container<'_> {
                 }
             },
         };
-        Ok(Answer::held_up(pod, cause, help))
+        let answer = Answer::held_up(pod, cause, help);
+        if terminated["reason"] == "StartError" {
+            return Ok(answer);
+        }
+        Ok(answer.with_log(objects.log_tail(pod, text(&self.status["name"]), is_previous)))
     }
 
     fn running(&self, objects: &Objects) -> Result<Answer> {

@@ -2,7 +2,7 @@
 //!
 //! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
 //! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
-//! `failover` has their answers about fencing, `rollout` those about unfinished rollouts.
+//! `route` leads to `service`. `failover` has the answers about fencing, `rollout` those about unfinished rollouts.
 
 mod answer;
 mod claim;
@@ -13,6 +13,7 @@ mod node;
 mod objects;
 mod pod;
 mod rollout;
+mod route;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -26,13 +27,12 @@ use futures::future::BoxFuture;
 use answer::Answer;
 use objects::{Lookup, Object, Objects};
 
-pub(crate) use objects::Kind;
-pub use objects::printable;
+pub use objects::{Kind, printable};
 
 type Examine = fn(&Objects, &Object) -> Result<Answer>;
 
 /// Kinds with their short names in kubectl.
-const KINDS: [(Kind, &str, Examine); 10] = [
+const KINDS: [(Kind, &str, Examine); 14] = [
     (objects::POD, "po", pod::examine),
     (objects::DEPLOYMENT, "deploy", workload::examine),
     (objects::REPLICA_SET, "rs", workload::examine),
@@ -40,6 +40,10 @@ const KINDS: [(Kind, &str, Examine); 10] = [
     (objects::DAEMON_SET, "ds", workload::examine),
     (objects::JOB, "job", workload::examine),
     (objects::SERVICE, "svc", service::examine),
+    (objects::INGRESS, "ing", route::examine_ingress),
+    (objects::HTTP_ROUTE, "httproute", route::examine_route),
+    (objects::GRPC_ROUTE, "grpcroute", route::examine_route),
+    (objects::GATEWAY, "gtw", route::examine_gateway),
     (objects::CLAIM, "persistentvolumeclaim", claim::examine),
     (objects::NODE, "no", node::examine),
     (objects::NAMESPACE, "ns", namespace::examine),
@@ -94,7 +98,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 }
 
 /// Returns the kind with this name or short name.
-pub(crate) fn parse_kind(text: &str) -> Result<Kind> {
+pub fn parse_kind(text: &str) -> Result<Kind> {
     find_kind(text).map(|(kind, _)| kind)
 }
 

@@ -4,11 +4,17 @@ use std::fmt;
 use std::ops::Deref;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use api::json::Value;
+use futures::AsyncReadExt;
 use kube::api::ListParams;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// A slow node must not delay the rest of the answer.
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+const LOG_LINES: usize = 10;
+const LOG_BYTES: u64 = 256 << 10;
+const LOG_LINE_CHARACTERS: usize = 300;
 
 /// A kind of object, and its place in the API.
 #[derive(Clone, Copy, PartialEq)]
@@ -43,6 +49,11 @@ pub const JOB: Kind = namespaced("apis/batch/v1", "job", "jobs");
 pub const BUDGET: Kind = namespaced("apis/policy/v1", "pdb", "poddisruptionbudgets");
 pub const ENDPOINT_SLICE: Kind = namespaced("apis/discovery.k8s.io/v1", "endpointslice", "endpointslices");
 pub const NETWORK_POLICY: Kind = namespaced("apis/networking.k8s.io/v1", "networkpolicy", "networkpolicies");
+pub const INGRESS: Kind = namespaced("apis/networking.k8s.io/v1", "ingress", "ingresses");
+pub const INGRESS_CLASS: Kind = cluster_scoped("apis/networking.k8s.io/v1", "ingressclass", "ingressclasses");
+pub const GATEWAY: Kind = namespaced("apis/gateway.networking.k8s.io/v1", "gateway", "gateways");
+pub const HTTP_ROUTE: Kind = namespaced("apis/gateway.networking.k8s.io/v1", "httproute", "httproutes");
+pub const GRPC_ROUTE: Kind = namespaced("apis/gateway.networking.k8s.io/v1", "grpcroute", "grpcroutes");
 pub const STORAGE_CLASS: Kind = cluster_scoped("apis/storage.k8s.io/v1", "storageclass", "storageclasses");
 
 /// An object of the API. Dereferences to its JSON, and is displayed as `KIND/NAME`.
@@ -111,6 +122,31 @@ impl Objects {
         Ok(newest.map(|event| text(&event["message"]).to_owned()))
     }
 
+    /// Returns the last lines of a container's log, shortened and without control characters.
+    ///
+    /// Invariant: the request is the user's own for `pods/log`, so an answer has no line that its reader may not read.
+    pub fn log_tail(&self, pod: &Object, container: &str, is_previous: bool) -> Result<Vec<String>> {
+        // The name comes from the pod's status, and becomes a part of the URL.
+        ensure!(api::names::subdomain(container).is_empty(), "invalid container name");
+        let query = format!("container={container}&previous={is_previous}&tailLines={LOG_LINES}");
+        let path = format!("{}/{}/log?{query}", POD.path(pod.namespace()), pod.name());
+        let request = http::Request::get(path).body(Vec::new())?;
+        let read = async {
+            let body = self.client.request_stream(request).await.map_err(|error| match error {
+                kube::Error::Api(status) if status.code == 403 => anyhow!("you may not get pods/log"),
+                kube::Error::Api(status) => anyhow!("{}", status.message),
+                error => error.into(),
+            })?;
+            let mut bytes = Vec::new();
+            Box::pin(body).take(LOG_BYTES).read_to_end(&mut bytes).await?;
+            anyhow::Ok(bytes)
+        };
+        let limited = async { tokio::time::timeout(LOG_TIMEOUT, read).await };
+        let bytes = self.runtime.block_on(limited).context("the node does not respond")??;
+        ensure!((bytes.len() as u64) < LOG_BYTES, "its last lines are too long");
+        Ok(String::from_utf8_lossy(&bytes).lines().take(LOG_LINES).map(log_line).collect())
+    }
+
     fn send(&self, kind: Kind, request: http::Request<Vec<u8>>) -> Result<Lookup> {
         let response = async { tokio::time::timeout(TIMEOUT, self.client.request(request)).await };
         match self.runtime.block_on(response).context("the API server does not respond")? {
@@ -126,7 +162,13 @@ impl Objects {
 }
 
 impl Kind {
-    fn path(self, namespace: &str) -> String {
+    /// Returns whether its objects have a template and a selector of pods.
+    pub fn is_workload(self) -> bool {
+        [DEPLOYMENT, REPLICA_SET, STATEFUL_SET, DAEMON_SET, JOB].contains(&self)
+    }
+
+    /// Returns the path of the objects in a namespace, or in all if it is empty.
+    pub fn path(self, namespace: &str) -> String {
         match self.is_namespaced && !namespace.is_empty() {
             true => format!("/{}/namespaces/{namespace}/{}", self.prefix, self.plural),
             false => format!("/{}/{}", self.prefix, self.plural),
@@ -211,6 +253,20 @@ impl fmt::Display for Object {
 /// Replaces control characters: messages come from other users and programs, and go to a terminal.
 pub fn printable(text: &str) -> String {
     text.trim().replace(char::is_control, " ")
+}
+
+/// Removes colours and control characters from a line, and shortens it. Its indentation remains.
+fn log_line(line: &str) -> String {
+    let mut parts = line.split("\x1b[");
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|character: char| character.is_ascii_digit() || character == ';');
+        plain.push_str(rest.strip_prefix('m').unwrap_or(part));
+    }
+    if let Some((end, _)) = plain.char_indices().nth(LOG_LINE_CHARACTERS) {
+        plain.replace_range(end.., "...");
+    }
+    plain.replace(char::is_control, " ")
 }
 
 /// Returns a string, or an empty one for other values.

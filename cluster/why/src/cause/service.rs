@@ -11,10 +11,15 @@ use super::workload::first_held_up;
 use crate::plural::counted;
 
 pub fn examine(objects: &Objects, service: &Object) -> Result<Answer> {
-    let spec = &service["spec"];
     if let Some(answer) = Answer::for_finalizers(service).or_else(|| without_address(service)) {
         return Ok(answer);
     }
+    examine_endpoints(objects, service)
+}
+
+/// Examines a Service for clients inside the cluster, which need no external address.
+pub fn examine_endpoints(objects: &Objects, service: &Object) -> Result<Answer> {
+    let spec = &service["spec"];
     if spec["type"] == "ExternalName" {
         return Ok(Answer::fine(service, format!("is another name for {}", text(&spec["externalName"]))));
     }

@@ -1,4 +1,4 @@
-//! Answers about fencing and rollouts, from an API with fixed objects.
+//! Answers about fencing, rollouts, routes and crashes, from an API with fixed objects.
 
 use rules::fencing_conditions::{FENCED, REQUESTED};
 use serde_json::{Value, json};
@@ -35,11 +35,17 @@ fn answer(kind: &str, node_ready: &str, conditions: &[Value], events: &[Value]) 
     describe(kind, objects)
 }
 
-/// Returns the answer for the object `shop/a`. `objects` has the responses by path.
+/// Returns the answer for the object `shop/a`. `objects` has the responses by path: JSON, a text or a status code.
 fn describe(kind: &str, objects: Value) -> String {
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let body = kube::client::Body::from(objects[request.uri().path()].to_string().into_bytes());
-        std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(body)))
+        let (code, body) = match &objects[request.uri().path()] {
+            Value::Number(code) => (code.to_string(), json!({"status": "Failure", "code": code}).to_string()),
+            Value::String(text) => ("200".to_owned(), text.clone()),
+            object => ("200".to_owned(), object.to_string()),
+        };
+        let response = http::Response::builder().status(code.as_str());
+        let response = response.body(kube::client::Body::from(body.into_bytes())).unwrap();
+        std::future::ready(Ok::<_, std::convert::Infallible>(response))
     });
     super::describe(&|| Ok(client::in_process(service.clone())), kind, "shop", "a").unwrap()
 }
@@ -161,6 +167,63 @@ fn a_failed_trial_is_named_for_the_node_and_its_pods() {
                     "message": "no DNS. Remedy: open it"},
                 {"type": "Ready", "status": "True", "lastHeartbeatTime": reported},
             ]}},
+        });
+        let found = describe(kind, objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_crash_has_its_last_lines_if_the_user_may_read_them() {
+    for (log, expected) in [
+        (json!("\x1b[1;31mpanic\x1b[0m\n  at\x07main\n"), "--previous\n  | panic\n  |   at main"),
+        (json!("é".repeat(400)), "é..."),
+        (json!(""), "Its log is empty\n"),
+        (json!(403), "code 3 (restarts: 2). Its log is not shown: you may not get pods/log\n"),
+    ] {
+        let status = json!({"name": "c", "restartCount": 2, "lastState": {"terminated": {"exitCode": 3}},
+            "state": {"waiting": {"reason": "CrashLoopBackOff"}}});
+        let objects = json!({
+            "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}},
+            "/api/v1/namespaces/shop/pods/a/log": log,
+            "/api/v1/namespaces/shop/pods/a": {
+                "metadata": {"name": "a", "namespace": "shop"},
+                "spec": {"nodeName": "a", "containers": []},
+                "status": {"phase": "Failed", "containerStatuses": [status]},
+            },
+        });
+        let found = describe("pod", objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_route_is_followed_to_its_service_and_its_class_or_gateway() {
+    let address = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    let none = json!({});
+    for (kind, service, port, status, expected) in [
+        ("svc", "a", 80, &none, "has 1 ready endpoint\n"),
+        ("ing", "a", 80, &address, "is served at 192.0.2.1\nNothing holds it up"),
+        ("ingress", "a", 80, &none, "its IngressClass nginx does not exist"),
+        ("ingress", "a", 81, &address, "its Service a has no port 81"),
+        ("ingress", "absent", 80, &address, "its Service absent does not exist"),
+        ("httproute", "absent", 80, &none, "its Service absent does not exist"),
+        ("httproute", "a", 80, &none, "httproute/a > gateway/a: waits for the controller of the class other"),
+    ] {
+        let metadata = json!({"name": "a", "namespace": "shop"});
+        let backend = json!({"service": {"name": service, "port": {"number": port}}});
+        let rule = json!({"backendRefs": [{"name": service, "port": port}]});
+        let objects = json!({
+            "/api/v1/namespaces/shop/services/absent": 404,
+            "/api/v1/namespaces/shop/services/a": {"metadata": metadata, "spec": {"ports": [{"port": 80}]}},
+            "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices": {"items": [{"endpoints": [{}]}]},
+            "/apis/networking.k8s.io/v1/ingressclasses/nginx": 404,
+            "/apis/networking.k8s.io/v1/namespaces/shop/ingresses/a":
+                {"metadata": metadata, "spec": {"ingressClassName": "nginx", "defaultBackend": backend}, "status": status},
+            "/apis/gateway.networking.k8s.io/v1/namespaces/shop/httproutes/a":
+                {"metadata": metadata, "spec": {"parentRefs": [{"name": "a"}], "rules": [rule]}},
+            "/apis/gateway.networking.k8s.io/v1/namespaces/shop/gateways/a":
+                {"metadata": metadata, "spec": {"gatewayClassName": "other"}},
         });
         let found = describe(kind, objects);
         assert!(found.contains(expected), "{found}");

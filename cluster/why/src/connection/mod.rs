@@ -39,8 +39,8 @@ pub fn describe(
     to: &Destination,
 ) -> Result<String> {
     let kind = parse_kind(kind)?;
-    let has_pods = kind.name == "pod" || kind.prefix.starts_with("apis/");
-    ensure!(has_pods, "a {} opens no connections: with --to, name a pod or a workload", kind.name);
+    let has_pods = kind.name == "pod" || kind.is_workload();
+    ensure!(has_pods, "the kind {} opens no connections: with --to, name a pod or a workload", kind.name);
     [name, namespace].into_iter().try_for_each(check_name)?;
     let reader = Reader::connect(connect)?;
     let owners = owners(&reader, kind, namespace, name)?;

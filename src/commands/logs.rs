@@ -2,10 +2,12 @@
 
 use std::io::Write;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::json::Value;
 use futures::{AsyncBufReadExt, TryStreamExt};
 use jiff::Timestamp;
 use observe::logs::{Entry, Line, MAX_LIMIT, Query};
+use why::cause::{Kind, parse_kind};
 
 use crate::commands::admin::connect::Target;
 use crate::support::requests::request;
@@ -15,6 +17,9 @@ const RECONNECT_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 /// Options of `trireme logs`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
+    /// Pod, workload, Service or node whose logs are searched, such as deploy/web. Other text is taken as the pattern.
+    #[arg(value_name = "KIND/NAME")]
+    object: Option<String>,
     /// Regular expression that lines must match; `(?i)` at its start ignores case [default: all lines].
     pattern: Option<String>,
     /// Namespace of the pods [default: that of the kubeconfig's context, else all].
@@ -63,13 +68,23 @@ pub fn run(mut options: Options) -> Result<()> {
         "all namespaces",
     )?;
     options.namespace = namespace.map(str::to_owned);
+    let object = options.object.as_deref().and_then(parse_object);
+    if object.is_none() {
+        options.use_object_as_pattern("is not the KIND/NAME of a pod, workload, Service or node")?;
+    }
     options.path(now)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let client = options.target.client()?;
+        if let Some((kind, name)) = object {
+            options.select(&client, kind, name).await?;
+        }
         loop {
             let last_time = print(&client, &options, &options.path(now)?).await?;
             if !options.follow {
+                if let (None, Some(pattern)) = (&last_time, &options.pattern) {
+                    eprintln!("No line matches the regular expression {pattern:?}.");
+                }
                 return Ok(());
             }
             // Servers end the response after some minutes.
@@ -82,13 +97,8 @@ pub fn run(mut options: Options) -> Result<()> {
 
 /// Prints one response. Returns the newest time of its lines.
 async fn print(client: &kube::Client, options: &Options, path: &str) -> Result<Option<String>> {
-    let body = client.request_stream(request("GET", path, None)?).await.map_err(|error| match error {
-        kube::Error::Api(status) if status.code == 403 && options.namespace.is_none() => {
-            anyhow!("{}. Select a namespace with -n", status.message)
-        }
-        kube::Error::Api(status) => anyhow!("{}", status.message),
-        error => error.into(),
-    })?;
+    let body =
+        client.request_stream(request("GET", path, None)?).await.map_err(|error| options.refusal(error))?;
     let mut lines = std::pin::pin!(body.lines());
     let mut newest = None;
     while let Some(text) = lines.try_next().await.context("the connection to the server broke")? {
@@ -108,7 +118,72 @@ async fn print(client: &kube::Client, options: &Options, path: &str) -> Result<O
     Ok(newest)
 }
 
+/// Returns the kind and the name, if the text names an object that has logs.
+fn parse_object(text: &str) -> Option<(Kind, String)> {
+    let is_name = |name: &str| api::names::subdomain(name).is_empty();
+    let (kind, name) =
+        text.split_once('/').filter(|(kind, name)| is_name(&kind.to_lowercase()) && is_name(name))?;
+    let kind = parse_kind(kind).ok()?;
+    (kind.is_workload() || matches!(kind.name, "pod" | "service" | "node")).then(|| (kind, name.to_owned()))
+}
+
 impl Options {
+    /// Fails with `reason` if there is a pattern already.
+    fn use_object_as_pattern(&mut self, reason: &str) -> Result<()> {
+        if let (Some(object), Some(_)) = (&self.object, &self.pattern) {
+            bail!("{object:?} {reason}");
+        }
+        self.pattern = self.object.take();
+        Ok(())
+    }
+
+    /// Narrows the search to the pods of an object. A pod or node need not exist, because its logs outlive it.
+    async fn select(&mut self, client: &kube::Client, kind: Kind, name: String) -> Result<()> {
+        if matches!(kind.name, "pod" | "node") {
+            let option = if kind.name == "pod" { &mut self.pod } else { &mut self.node };
+            if option.is_some() {
+                return self.use_object_as_pattern(&format!("conflicts with --{}", kind.name));
+            }
+            *option = Some(name);
+            return Ok(());
+        }
+        let label = format!("{}/{name}", kind.name);
+        let collection = kind.path(self.namespace.as_deref().unwrap_or_default());
+        let path = format!("{collection}?fieldSelector=metadata.name%3D{name}");
+        let list: Value =
+            client.request(request("GET", &path, None)?).await.map_err(|error| self.refusal(error))?;
+        let found = api::value::items(&list, "items");
+        let namespaces =
+            Vec::from_iter(found.iter().map(|own| api::value::text(&own["metadata"], "namespace")));
+        let selector = match found {
+            [] => {
+                self.use_object_as_pattern("was not found")?;
+                eprintln!("{label} was not found: searching for the argument as text.");
+                return Ok(());
+            }
+            [workload] if kind.is_workload() => api::selector::format_value(&workload["spec"]["selector"]),
+            [service] => api::selector::format_map(&service["spec"]["selector"]),
+            _ => bail!("{label} exists in the namespaces {}. Select one with -n", namespaces.join(", ")),
+        };
+        ensure!(selector != "<none>", "{label} has no selector of pods");
+        self.namespace = Some(namespaces[0].to_owned());
+        self.selector = Some(match &self.selector {
+            Some(own) => format!("{selector},{own}"),
+            None => selector,
+        });
+        Ok(())
+    }
+
+    fn refusal(&self, error: kube::Error) -> anyhow::Error {
+        match error {
+            kube::Error::Api(status) if status.code == 403 && self.namespace.is_none() => {
+                anyhow!("{}. Select a namespace with -n", status.message)
+            }
+            kube::Error::Api(status) => anyhow!("{}", status.message),
+            error => error.into(),
+        }
+    }
+
     fn path(&self, now: Timestamp) -> Result<String> {
         let time = |flag: &str, text: &Option<String>| {
             let parse = |text: &String| {

@@ -1,7 +1,8 @@
 //! `hello`: a small web server that reports the pod it runs in.
 //!
 //! `GET /` returns pod, node, namespace and address; `/config/` lists and `/config/NAME` serves the files of
-//! `$CONFIG_DIR`; `/healthz` and `/readyz` return `ok`. Each request is logged as a line on standard output.
+//! `$CONFIG_DIR`; `/healthz` and `/readyz` return `ok`. Each request is logged as a line on standard output, except for
+//! successful probes.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -48,17 +49,22 @@ fn answer(stream: TcpStream) -> io::Result<()> {
         let method = words.next().unwrap_or("");
         let target = words.next().unwrap_or("/");
         let mut close = words.next() != Some("HTTP/1.1");
+        let mut is_probe = false;
         for count in 0.. {
             match read_line(&mut reader)? {
                 Some(header) if !header.is_empty() && count < MAX_HEADERS => {
-                    close |= header.to_ascii_lowercase().replace(' ', "") == "connection:close";
+                    let header = header.to_ascii_lowercase().replace(' ', "");
+                    close |= header == "connection:close";
+                    is_probe |= header.starts_with("user-agent:kube-probe/");
                 }
                 _ => break,
             }
         }
         let path = target.split('?').next().unwrap_or("/");
         let (status, body) = respond(method, path);
-        println!("{} {method} {target} {}", peer.ip(), &status[..3]);
+        if !is_probe || !status.starts_with("200") {
+            println!("{} {method} {target} {}", peer.ip(), &status[..3]);
+        }
         let connection = if close { "close" } else { "keep-alive" };
         let head = format!(
             "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\nConnection: {connection}\r\n\r\n",

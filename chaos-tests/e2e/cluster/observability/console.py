@@ -61,7 +61,7 @@ def find_a_pod_with_the_keyboard():
 
 
 def search_the_logs_of_a_deleted_pod():
-    go("logs", "GET /readyz")
+    go("logs", "listening on port")
     page.review("logs")
     page.press("/", *"order of c", "Enter")
     page.wait("document.querySelector('.log').children.length === 1")

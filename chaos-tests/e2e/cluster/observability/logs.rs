@@ -57,6 +57,12 @@ pub fn search(cluster: &Cluster) {
     finds(cluster, "-l app=cart", &["order of cart failed", "hello from cart"]);
     finds(cluster, "-n shop --limit=1 --since=1h", &["order of till failed"]);
     finds(cluster, "-n hello order.of", &[]);
+    finds(cluster, "pod/cart order", &["order of cart failed"]);
+    for object in ["deploy/hello", "-n hello svc/hello"] {
+        finds(cluster, &format!("{object} --limit=1 listening"), &["hello: listening on port 8080"]);
+    }
+    finds(cluster, "deploy/hello order.of|readyz", &[]);
+    assert!(finds(cluster, "deploy/absent", &[]).contains("deployment/absent was not found"));
 
     let followed = Follow::start(logs(cluster, "-n shop --follow hello"));
     followed.wait_for(|line| line.ends_with("shop/till/c hello from till"));

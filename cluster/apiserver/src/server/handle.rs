@@ -78,7 +78,7 @@ pub(super) async fn handle(
     peer: Arc<Peer>,
     upgrade: Option<hyper::upgrade::OnUpgrade>,
 ) -> Reply {
-    if let Some(file) = console::serve(&stages.console, &parts.method, parts.uri.path()) {
+    if let Some(file) = console::serve_request(&stages.console, &parts) {
         return file;
     }
     let start = Instant::now();

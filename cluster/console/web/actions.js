@@ -2,8 +2,9 @@
 
 import {json, patch, pathOf, pause, query, resources, selectorText} from './api.js';
 import {confirm, h} from './dom.js';
-
-const ROLLOUTS = ['deployments.apps', 'statefulsets.apps', 'daemonsets.apps'];
+import {ROLLOUTS} from './health.js';
+import {may} from './permissions.js';
+import {plural} from './units.js';
 
 async function scale(path, {metadata}) {
   const {spec} = await json(`${path}/scale`);
@@ -18,10 +19,12 @@ function restart(path, {metadata, spec}) {
   confirm(`Restart ${metadata.name}`, h('p', null, 'All its pods are replaced, as in a rollout.'), 'Restart', () => patch(path, change()));
 }
 
+const revisionsOf = resource => resource.id === 'deployments.apps' ? 'replicasets.apps' : 'controllerrevisions.apps';
+
 async function rollBack(path, {metadata, spec}, resource) {
   if (spec.paused) throw new Error('The rollout is paused: resume it first.');
   const isDeployment = resource.id === 'deployments.apps';
-  const history = resources.get(isDeployment ? 'replicasets.apps' : 'controllerrevisions.apps');
+  const history = resources.get(revisionsOf(resource));
   const {items} = await json(`${pathOf(history, {namespace: metadata.namespace})}?${query({labelSelector: selectorText(spec.selector)})}`);
   const number = item => +(item.revision ?? item.metadata.annotations?.['deployment.kubernetes.io/revision']);
   const earlier = items.filter(item => item.metadata.ownerReferences?.some(owner => owner.uid === metadata.uid))
@@ -45,7 +48,7 @@ async function drain(path, {metadata}) {
   const leaving = async () => (await json(`${pathOf(pods)}?${query({fieldSelector: `spec.nodeName=${metadata.name}`})}`)).items.filter(pod => !stays(pod));
   const first = await leaving();
   const warn = (text, isAffected) => first.some(isAffected) && h('p.bad', null, `${text}: ${first.filter(isAffected).map(pod => pod.metadata.name).join(', ')}`);
-  const content = [h('p', null, `The node is cordoned, and ${first.length} pods are evicted within their disruption budgets.`),
+  const content = [h('p', null, `This cordons the node, and evicts ${plural(first.length, 'pod')} within the disruption budgets.`),
     warn('Not replaced, as they have no controller', pod => !pod.metadata.ownerReferences?.some(owner => owner.controller)),
     warn('Lose the data of emptyDir volumes', pod => pod.spec.volumes?.some(volume => volume.emptyDir))];
   confirm(`Drain ${metadata.name}`, content, 'Drain', async (show, closed) => {
@@ -62,7 +65,7 @@ async function drain(path, {metadata}) {
           else if (![404, 409].includes(error.code)) throw error;
         });
       }
-      show(`${left.length} pods are left. ${reason}`);
+      show(`${plural(left.length, 'pod')} left. ${reason}`);
     }
   });
 }
@@ -75,18 +78,25 @@ function remove(path, {metadata}, resource) {
   });
 }
 
-/** Returns the buttons for an object. `current` returns its newest version, and `error` shows failures. */
-export function actions(resource, current, error) {
-  const [isNode, isCordoned, rollsOut] = [resource.id === 'nodes', current().spec?.unschedulable, ROLLOUTS.includes(resource.id)];
-  const all = {
-    'Scale': resource.canScale && scale,
-    'Restart': rollsOut && restart,
-    'Roll back': rollsOut && rollBack,
-    [isCordoned ? 'Uncordon' : 'Cordon']: isNode && (path => cordon(path, !isCordoned)),
-    'Drain': isNode && drain,
-    'Delete': resource.verbs.includes('delete') && remove,
-  };
+/** Returns a function that creates the buttons of the permitted actions. `current` returns the newest object, and `error` shows failures. */
+export async function actions(resource, current, error) {
+  const [{id}, {metadata}, isNode, rollsOut] = [resource, current(), resource.id === 'nodes', ROLLOUTS.includes(resource.id)];
+  const [mayScale, mayPatch, mayListRevisions, mayEvict, mayDelete] = await Promise.all([
+    resource.canScale && may('patch', `${id}/scale`, metadata),
+    (rollsOut || isNode) && may('patch', id, metadata),
+    rollsOut && may('list', revisionsOf(resource), {namespace: metadata.namespace}),
+    isNode && may('create', 'pods/eviction'),
+    resource.verbs.includes('delete') && may('delete', id, metadata),
+  ]);
+  const all = (isCordoned = current().spec?.unschedulable) => ({
+    'Scale': mayScale && scale,
+    'Restart': rollsOut && mayPatch && restart,
+    'Roll back': mayPatch && mayListRevisions && rollBack,
+    [isCordoned ? 'Uncordon' : 'Cordon']: isNode && mayPatch && (path => cordon(path, !isCordoned)),
+    'Drain': mayPatch && mayEvict && drain,
+    'Delete': mayDelete && remove,
+  });
   const run = async action => action(pathOf(resource, current().metadata), current(), resource);
-  return Object.entries(all).filter(([, action]) => action)
+  return () => Object.entries(all()).filter(([, action]) => action)
     .map(([label, action]) => h('button', {onclick: () => run(action).catch(failure => { error.textContent = failure.message; })}, label));
 }

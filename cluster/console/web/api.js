@@ -90,6 +90,9 @@ export function resourceOf({apiVersion, kind}) {
   return [...resources.values()].find(own => own.kind === kind && own.group === group);
 }
 
+/** Returns the resource with a name, short name or kind in lower case. */
+export const findResource = name => [...resources.values()].find(own => [own.id, own.resource, own.kind.toLowerCase(), ...own.shortNames].includes(name));
+
 /** Returns the path of a collection or an object. `prefix` replaces that of its API group. */
 export function pathOf(resource, {namespace, name} = {}, prefix = resource.prefix) {
   const parts = [resource.isNamespaced && namespace && ['namespaces', namespace], resource.resource, name];

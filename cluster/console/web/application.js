@@ -1,10 +1,11 @@
 // Draws applications, from their routes to Services, pods and volumes, and keeps them current.
 
-import {json, linkTo, resourceOf, resources, watch} from './api.js';
+import {linkTo, resourceOf, resources, watch} from './api.js';
 import {findApplications} from './application_graph.js';
 import {errorBox, fill, h, section, throttled} from './dom.js';
 import {problemOf} from './health.js';
 import {plural} from './units.js';
+import {pollUrls, urlLinks} from './urls.js';
 
 /**
  * @typedef {import('./application_graph.js').Box} Box
@@ -97,17 +98,19 @@ export function applications(namespace, signal, focus) {
       [...list.rows.values()].map(row => ({object: row.object, problem: problemOf(resource, list.columns, row)})) : undefined]));
     const all = findApplications(lists, focus).sort((a, b) => isBroken(b) - isBroken(a) || titleOf(a).localeCompare(titleOf(b)));
     const visible = all.slice(0, SHOWN_APPLICATIONS);
-    const content = JSON.stringify([all.length, visible]);
+    const content = JSON.stringify([all.length, visible, urls.value]);
     if (content === shown) return;
     shown = content;
     const focused = document.activeElement instanceof HTMLAnchorElement && element.contains(document.activeElement) && document.activeElement.hash;
     pictures = visible.map(application => picture(application, namespace, focus));
-    fill(element, pictures.map((own, index) => section(titleOf(visible[index]), own.element)),
+    fill(element, pictures.map((own, index) => section(titleOf(visible[index]),
+      urlLinks(visible[index].boxes.flatMap(box => urls.value?.[box.id] ?? [])), own.element)),
       !all.length && h('p.muted', null, focus ? 'No workload uses this object.' : `The namespace ${namespace} has no routes, Services or workloads.`),
       all.length > visible.length && h('p.muted', null, `${all.length - visible.length} more: each Service and workload has its picture in the tab Application.`));
     draw();
     if (focused) [...element.querySelectorAll('a')].find(link => link.hash === focused)?.focus({preventScroll: true});
   }, 300);
+  const urls = pollUrls(namespace, signal, render);
   watched.forEach((_, resource) => {
     const selection = {namespace, labelSelector: '', fieldSelector: '', isWhole: PARTS.includes(resource.id)};
     watch(resource, selection, signal, (/** @type {any} */ list) => { watched.set(resource, list); render(); });
@@ -116,13 +119,4 @@ export function applications(namespace, signal, focus) {
   sizes.observe(element);
   signal.addEventListener('abort', () => sizes.disconnect());
   return [error, forbidden, element];
-}
-
-/** @param {{namespace: string, signal: AbortSignal}} context */
-export async function applicationsPage({namespace, signal}) {
-  if (namespace) return [h('h1', null, `Applications in ${namespace}`), applications(namespace, signal)];
-  /** @type {{items: any[]}} */
-  const {items} = await json('/api/v1/namespaces', {signal}).catch(error => error.code === 403 ? {items: []} : Promise.reject(error));
-  return [h('h1', null, 'Applications'), h('p.muted', null, items.length ? 'Choose a namespace.' : 'You may not list namespaces: enter one above.'),
-    h('div.cards.names', null, items.map(({metadata}) => h('a.panel', {href: linkTo(resources.get('namespaces'), metadata, 'applications')}, metadata.name)))];
 }

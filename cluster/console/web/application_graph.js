@@ -1,6 +1,6 @@
 // Finds the applications of a namespace: routes, Services, workloads with their pods, and volumes that are connected.
 
-import {readable} from './units.js';
+import {plural, readable} from './units.js';
 
 /**
  * @typedef {object} Item An object with its problem in the columns of `kubectl get`.
@@ -150,7 +150,7 @@ function addService(graph, {metadata, spec}) {
   const ready = pods?.filter(isReady).length;
   const ports = (spec.ports ?? []).map((/** @type {any} */ own) => own.port).join(', ');
   const facts = spec.externalName ? {state: `alias of ${spec.externalName}`} : !Object.keys(spec.selector ?? {}).length ? {state: 'no selector'} :
-    pods && condition(!pods.length ? 'selects no pod' : !ready && 'no pod is ready', `${ready}/${pods.length} pods ready`);
+    pods && condition(!pods.length ? 'selects no pod' : !ready && 'no pod is ready', `${ready}/${plural(pods.length, 'pod')} ready`);
   boxOf(graph, SERVICES, {apiVersion: 'v1', kind: 'Service', name: metadata.name}, {...facts, detail: [spec.type, ports].filter(Boolean).join(' ')});
 }
 
@@ -183,7 +183,7 @@ function addRoute(graph, kind, route) {
     const to = boxOf(graph, SERVICES, {apiVersion: 'v1', kind: 'Service', name, namespace}, isKnown ? MISSING : {state: namespace ? `in ${namespace}` : ''});
     const spec = isKnown && find(graph.lists, 'Service', name)?.object.spec;
     const lacksPort = spec && !spec.externalName && !spec.ports?.some((/** @type {any} */ own) => [own.port, own.name].includes(port));
-    return {to, problem: lacksPort ? `${name} has no port ${port}` : to.health === 'bad' && `${name}: ${to.state}`};
+    return {to, problem: lacksPort ? `${name} has no port ${port}` : to.health === 'bad' && `Service ${name}${to.isMissing ? '' : ':'} ${to.state}`};
   });
   const found = problem || targets.find(own => own.problem)?.problem;
   const address = route.status?.loadBalancer?.ingress?.map((/** @type {any} */ own) => own.ip ?? own.hostname).join(', ');

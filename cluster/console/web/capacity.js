@@ -3,12 +3,11 @@
 import {json, query} from './api.js';
 import {bytes, h, section} from './dom.js';
 import {notice, poll, update} from './poll.js';
-import {cores, count, quantity} from './units.js';
+import {cores, count, plural, quantity} from './units.js';
+import {METRICS, TIMING, used} from './usage.js';
 
 /** Requests are summed only up to this number of pods, as that needs their whole objects. */
 const MAX_PODS = 1000;
-const TIMING = {interval: 15000, timeout: 60000};
-const METRICS = '/apis/metrics.k8s.io/v1beta1';
 
 /**
  * @param {any[]} items
@@ -16,6 +15,16 @@ const METRICS = '/apis/metrics.k8s.io/v1beta1';
  * @returns {number}
  */
 const sum = (items, amountOf) => items.reduce((total, item) => total + amountOf(item), 0);
+
+/**
+ * Returns one item for each machine. Nodes with the same boot ID, as in a local cluster, all report the same CPUs and memory.
+ * @param {any[]} items nodes, or their metrics
+ * @param {any[]} nodes
+ */
+function perMachine(items, nodes) {
+  const bootIds = new Map(nodes.map(node => [node.metadata.name, node.status.nodeInfo?.bootID]));
+  return [...new Map(items.map(item => [bootIds.get(item.metadata.name) || item, item])).values()];
+}
 
 /**
  * Returns the amount of a resource that the scheduler reserves for a pod.
@@ -73,13 +82,15 @@ export function capacity(namespace, signal) {
     /** @type {any[] | undefined} */
     const ready = nodes.value?.items.filter((/** @type {any} */ node) =>
       node.status.conditions?.some((/** @type {any} */ own) => own.type === 'Ready' && own.status === 'True'));
+    const machines = perMachine(ready ?? [], ready ?? []);
+    const measured = metrics.value && (namespace ? metrics.value.items : perMachine(metrics.value.items, nodes.value?.items ?? []));
     const isPartial = !!pods.value?.metadata.continue;
     const all = isPartial ? undefined : pods.value?.items;
     /** @param {string} resource */
-    const total = resource => ready && sum(ready, node => quantity(node.status.allocatable?.[resource] ?? 0));
+    const total = resource => ready && sum(resource === 'pods' ? ready : machines, node => quantity(node.status.allocatable?.[resource] ?? 0));
     /** @param {string} resource */
     const amounts = resource => ({
-      used: metrics.value && sum(metrics.value.items, item => sum(item.containers ?? [item], own => quantity(own.usage[resource] ?? 0))),
+      used: measured && sum(measured, item => used(item, resource)),
       requested: all && sum(all, pod => requested(pod.spec, resource)),
     });
     const notices = [notice(nodes, 'the capacity', 'list nodes'), notice(pods, 'the requests', 'list pods'),
@@ -88,6 +99,7 @@ export function capacity(namespace, signal) {
       h('div.cards.wide', null, card('CPU', cores, total('cpu'), amounts('cpu')), card('Memory', bytes, total('memory'), amounts('memory')),
         card('Pods', count, total('pods'), {'on nodes': all?.length})),
       notices.filter((_, index) => [nodes, pods, metrics][index].error),
+      ready && machines.length < ready.length && h('p.muted', null, `${ready.length} nodes share the CPU and memory of ${plural(machines.length, 'machine')}.`),
       isPartial && h('p.muted', null, `Requests are not summed for more than ${count(MAX_PODS)} pods.`));
   }
   return element;

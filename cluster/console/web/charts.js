@@ -4,24 +4,30 @@ import {json, pathOf, pause} from './api.js';
 import {bytes, fill, h, section} from './dom.js';
 import {cores} from './units.js';
 
+const roundUp = peak => [1, 2, 4, 10].map(factor => factor * 10 ** Math.floor(Math.log10(peak))).find(top => top >= peak);
+const powerOfTwo = peak => 2 ** Math.ceil(Math.log2(Math.max(peak, 2)));
+
+/** Title, fields, format of a value, and the top of the scale for a peak. */
 const CHARTS = [
-  ['CPU', ['cpu'], cores],
-  ['Memory', ['memory'], bytes],
-  ['Network', ['received', 'sent'], rate => `${bytes(rate)}/s`],
+  ['CPU', ['cpu'], cores, peak => roundUp(Math.max(peak, 0.001))],
+  ['Memory', ['memory'], bytes, powerOfTwo],
+  ['Network', ['received', 'sent'], rate => `${bytes(rate)}/s`, powerOfTwo],
 ];
 
-function chart(points, [title, fields, format]) {
+function chart(points, [title, fields, format, topOf]) {
   const [first, last] = [points[0], points.at(-1)];
   const peak = Math.max(...points.flatMap(point => fields.map(field => point[field])));
-  const position = (point, field) => `${100 * (point.time - first.time) / (last.time - first.time || 1)},${99 - 85 * point[field] / (peak || 1)}`;
+  const top = topOf(peak);
+  const position = (point, field) => `${100 * (point.time - first.time) / (last.time - first.time || 1)},${100 - 100 * point[field] / top}`;
   // A single point is drawn as a level line.
   const line = field => h('polyline', {points: points.map(point => position(point, field)).join(' ') + ` 100,${position(last, field).split(',')[1]}`});
   const now = fields.map(field => format(last[field]) + (fields.length > 1 ? ` ${field}` : '')).join(', ');
   const clock = ({time}) => new Date(time * 1000).toLocaleString([], {weekday: 'short', hour: '2-digit', minute: '2-digit'});
   return section(title, h('p', null, now), h('p.muted', null, `Peak: ${format(peak)}`),
-    h('svg.chart', {viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}: now ${now}, peak ${format(peak)}`},
-      [14, 56.5, 99].map(y => h('line', {x1: 0, x2: 100, y1: y, y2: y})), fields.map(line)),
-    h('div.bar.muted', null, h('span.grow', null, clock(first)), clock(last)));
+    h('div.plot', null, h('div.scale.muted', null, [top, top / 2, 0].map(value => h('span', null, value && format(value)))),
+      h('svg.chart', {viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}: now ${now}, peak ${format(peak)}`},
+        [0, 50, 100].map(y => h('line', {x1: 0, x2: 100, y1: y, y2: y})), fields.map(line)),
+      h('div.bar.muted', null, h('span.grow', null, clock(first)), clock(last))));
 }
 
 export function charts(resource, metadata, signal) {

@@ -3,6 +3,7 @@
 import {discover, linkTo, pathOf, resourceOf, send} from './api.js';
 import {diff, merge} from './diff.js';
 import {errorBox, fill, h} from './dom.js';
+import {topField, yamlView} from './yaml_view.js';
 
 const YAML = 'application/yaml';
 const CONTEXT_LINES = 2;
@@ -20,9 +21,11 @@ export function showDiff(element, lines) {
  * `request` returns the path and method for a text, and `saved` gets the stored object, and `read` returns its newest text. Returns the
  * elements, and a function that sets the stored text.
  */
-function form(request, saved, read) {
+function form(request, saved, read, mayWrite = true) {
   const [error, changes, status] = [errorBox(), h('pre.diff.panel', {hidden: true, tabindex: 0, 'aria-label': 'Changes'}), h('span.good', {role: 'status'})];
-  const text = h('textarea.fill', {spellcheck: 'false', 'aria-label': 'YAML', oninput: () => { save.disabled = changes.hidden = true; status.textContent = ''; }});
+  const text = h('textarea', {spellcheck: 'false', wrap: 'off', readonly: !mayWrite, 'aria-label': 'YAML',
+    oninput: () => { save.disabled = changes.hidden = true; status.textContent = ''; }});
+  const view = yamlView(text);
   let stored = '';
   const submit = async (body, dryRun, accept) => {
     const {path, method} = await request(body);
@@ -34,7 +37,8 @@ function form(request, saved, read) {
     const newest = withoutManagedFields(await read());
     const merged = merge(stored, text.value, newest);
     if (!merged) throw failure;
-    [stored, text.value] = [newest, merged];
+    stored = newest;
+    view.setText(merged);
     return merging(work, attempts - 1);
   });
   const guarded = work => () => merging(work).then(() => { error.textContent = ''; }, failure => {
@@ -52,27 +56,27 @@ function form(request, saved, read) {
     save.disabled = changes.hidden = true;
     status.textContent = 'Saved.';
   })}, 'Save');
-  text.addEventListener('keydown', event => { if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) preview(); });
-  const elements = [text, changes, error, h('div.bar', null, h('button', {onclick: preview}, 'Preview changes'), save, status)];
-  return [elements, yaml => { text.value = stored = withoutManagedFields(yaml); }];
+  text.addEventListener('keydown', event => { if (mayWrite && event.key === 'Enter' && (event.ctrlKey || event.metaKey)) preview(); });
+  const controls = mayWrite ? [h('button', {onclick: preview}, 'Preview changes'), save, status] : h('span.muted', null, 'You may not change this object.');
+  const elements = [view.elements, changes, error, h('div.bar', null, controls)];
+  return [elements, yaml => view.setText(stored = withoutManagedFields(yaml))];
 }
 
-export async function editor(path, signal) {
+export async function editor(path, mayWrite, signal) {
   const read = async () => (await send(path, {accept: YAML, signal})).text();
   const load = async () => setText(await read());
-  const [elements, setText] = form(() => ({path, method: 'PUT'}), load, read);
+  const [elements, setText] = form(() => ({path, method: 'PUT'}), load, read, mayWrite);
   await load();
   return elements;
 }
 
 export function creator({namespace}) {
   const request = async text => {
-    const field = (indent, name) => text.match(new RegExp(`^${indent}${name}:[ \\t]*["']?([^"'\\s]+)`, 'm'))?.[1];
     if (/\S[^]*^---/m.test(text)) throw new Error('Enter one object at a time.');
     await discover();
-    const resource = resourceOf({apiVersion: field('', 'apiVersion'), kind: field('', 'kind')});
+    const resource = resourceOf({apiVersion: topField(text, 'apiVersion'), kind: topField(text, 'kind')});
     if (!resource) throw new Error('The cluster has no resource with this apiVersion and kind.');
-    const version = field('', 'apiVersion');
+    const version = topField(text, 'apiVersion');
     const metadata = text.match(/^metadata:.*\n?(?:[ \t].*\n?)*/m)?.[0] ?? '';
     const own = metadata.match(/[\s{,]namespace:[ \t]*["']?([\w-]+)/)?.[1];
     return {path: pathOf(resource, {namespace: own || namespace || 'default'}, `/${resource.group ? 'apis' : 'api'}/${version}`), method: 'POST'};

@@ -2,8 +2,10 @@
 
 import {linkTo, watch} from './api.js';
 import {age, errorBox, fill, h, throttled} from './dom.js';
-import {problemOf} from './health.js';
+import {ROLLOUTS, problemOf} from './health.js';
+import {rowMenu} from './row_menu.js';
 import {quantity, readable} from './units.js';
+import {usageColumns} from './usage.js';
 
 /** In pixels, as `--row` in the style sheet. */
 const ROW_HEIGHT = 34;
@@ -13,7 +15,7 @@ const QUANTITIES = new Map([['capacity', 'storage'], ['cpu', 'cpu'], ['memory', 
 const collator = new Intl.Collator('en', {numeric: true});
 
 /** Returns the columns, each with its text in a row and the value to sort by. */
-function columnsOf(resource, definitions, namespace) {
+function columnsOf(resource, definitions, namespace, usage) {
   const columns = definitions.map(({name, priority}, index) => {
     const created = row => row.object.metadata.creationTimestamp;
     if (name === 'Age') return {name, text: row => age(created(row)), order: row => -Date.parse(created(row))};
@@ -23,6 +25,7 @@ function columnsOf(resource, definitions, namespace) {
     return (!priority || name === 'Node') && {name, text: row => `${row.cells[index] ?? ''}`};
   }).filter(Boolean);
   if (resource.isNamespaced && !namespace) columns.splice(1, 0, {name: 'Namespace', text: row => row.object.metadata.namespace});
+  if (columns.length) columns.splice(columns.findIndex(column => column.name === 'Age'), 0, ...usage);
   return columns;
 }
 
@@ -33,6 +36,8 @@ export function list(resource, {namespace, signal}) {
   const filter = h('input', {type: 'search', placeholder: 'Filter by text or label (/)', size: 26, 'aria-label': 'Filter', oninput: () => update()});
   let [state, columns, rows, sort, selected] = [null, [], [], {index: 0, sign: 1}, null];
   const idOf = row => linkTo(resource, row.object.metadata);
+  const actionError = errorBox();
+  const openMenu = row => rowMenu(resource, row.object.metadata, actionError);
 
   function update() {
     if (!state) return;
@@ -60,9 +65,10 @@ export function list(resource, {namespace, signal}) {
     };
     const rowOf = (row, offset) => {
       const isBad = problemOf(resource, state.columns, row);
-      const cell = ({name, text}, index) => h(isBad && ['Status', 'Ready'].includes(name) ? 'td.bad' : 'td', {title: text(row)},
+      const cell = ({name, text}, index) => h(isBad && ['Status', 'Ready'].includes(name) ? 'td.bad' : 'td', {title: (name === 'Ready' && isBad) || text(row)},
         index === 0 ? h('a', {href: idOf(row), onfocus: () => { selected = idOf(row); }}, text(row)) : text(row));
-      return h(idOf(row) === selected ? 'tr.selected' : 'tr', {'aria-rowindex': first + offset + 2}, columns.map(cell));
+      const menu = h('button', {'aria-label': `Actions of ${row.object.metadata.name}`, title: 'Actions (a)', onclick: () => openMenu(row)}, '…');
+      return h(idOf(row) === selected ? 'tr.selected' : 'tr', {'aria-rowindex': first + offset + 2}, columns.map(cell), h('td.actions', null, menu));
     };
     fill(body, spacer(first), shown.map(rowOf), spacer(rows.length - first - shown.length));
     if (takesFocus) body.querySelector('.selected a')?.focus({preventScroll: true});
@@ -74,7 +80,9 @@ export function list(resource, {namespace, signal}) {
     const step = (isTyping ? {ArrowDown: event.target === filter ? 1 : 0} :
       {j: 1, ArrowDown: 1, k: -1, ArrowUp: -1, PageDown: page, PageUp: -page, End: rows.length, Home: -rows.length})[event.key];
     if (event.key === 'Enter' && event.target === filter && rows.length) location.hash = idOf(rows[0]);
-    if (!step || !rows.length || event.ctrlKey || event.metaKey || document.querySelector('dialog')) return;
+    if (event.ctrlKey || event.metaKey || document.querySelector('dialog')) return;
+    if (event.key === 'a' && !isTyping) rows.filter(row => idOf(row) === selected).forEach(openMenu);
+    if (!step || !rows.length) return;
     event.preventDefault();
     const index = Math.max(0, Math.min(rows.findIndex(row => idOf(row) === selected) + step, rows.length - 1));
     selected = idOf(rows[index]);
@@ -83,17 +91,19 @@ export function list(resource, {namespace, signal}) {
   }
 
   const updateSoon = throttled(update, 250);
-  watch(resource, {namespace}, signal, changed => {
+  const usage = usageColumns(resource, {namespace}, signal, updateSoon);
+  watch(resource, {namespace, isWhole: ROLLOUTS.includes(resource.id)}, signal, changed => {
     state = changed;
     if (columns.length) return updateSoon();
-    columns = columnsOf(resource, state.columns, namespace);
+    columns = columnsOf(resource, state.columns, namespace, usage);
     const sortBy = index => { sort = {index, sign: sort.index === index ? -sort.sign : 1}; update(); };
-    fill(head, columns.map(({name}, index) => h('th', {scope: 'col'}, h('button', {onclick: () => sortBy(index)}, name))));
+    fill(head, columns.map(({name}, index) => h('th', {scope: 'col'}, h('button', {onclick: () => sortBy(index)}, name))),
+      h('th.actions', {scope: 'col', 'aria-label': 'Actions'}));
     update();
   });
   const timer = setInterval(() => draw(), 10000);
   signal.addEventListener('abort', () => clearInterval(timer));
   addEventListener('keydown', move, {signal});
   addEventListener('resize', () => draw(), {signal});
-  return [h('div.bar', null, h('h1', null, resource.resource[0].toUpperCase() + resource.resource.slice(1)), count, h('span.grow'), filter), error, scroller];
+  return [h('div.bar', null, h('h1', null, resource.resource[0].toUpperCase() + resource.resource.slice(1)), count, h('span.grow'), filter), error, actionError, scroller];
 }

@@ -2,6 +2,7 @@
 
 import {lines, pause, query, send} from './api.js';
 import {errorBox, fill, h, throttled} from './dom.js';
+import {plural} from './units.js';
 
 const LIMIT = 500;
 const MAX_LINES = 2000;
@@ -31,7 +32,7 @@ export function logs({namespace, ...source}, signal) {
       isFollowed ? output.prepend(...added.reverse()) : output.append(...added);
       while (output.children.length > MAX_LINES) output.lastChild.remove();
       const count = output.children.length;
-      status.textContent = count >= LIMIT ? `The newest ${count} lines` : `${count} lines`;
+      status.textContent = count >= LIMIT ? `The newest ${count} lines` : plural(count, 'line');
     }, 150);
     [error.textContent, status.textContent] = ['', 'Searching…'];
     try {

@@ -1,20 +1,23 @@
 // The frame of the console: navigation, keyboard shortcuts, and the page for each address.
 //
-// Pages: overview.js, list.js, object.js (with summary.js, charts.js, actions.js), editor.js (diff.js), logs.js, terminal.js (screen.js),
-// control_plane.js (certificates.js), application.js (application_graph.js), history.js (undo.js, changes.js).
-// Shared: api.js, dom.js, health.js, poll.js, units.js, capacity.js. Signing in: sign_in.js, credentials.js.
+// Pages: overview.js, list.js (row_menu.js), object.js (with summary.js, charts.js, actions.js), editor.js (diff.js, yaml_view.js),
+// logs.js, terminal.js (screen.js), namespaces.js, control_plane.js (certificates.js), application.js (application_graph.js),
+// history.js (undo.js, changes.js).
+// Shared: api.js, dom.js, health.js (advice.js), problems.js, permissions.js, usage.js, urls.js, poll.js, units.js, capacity.js.
+// Signing in: sign_in.js, credentials.js.
 // A page gets a signal that aborts when the user leaves it, which ends its requests.
 
-import {discover, json, resources, signOut, token} from './api.js';
-import {applicationsPage} from './application.js';
+import {discover, findResource, json, resources, signOut, token} from './api.js';
 import {controlPlane} from './control_plane.js';
 import {confirm, errorBox, fill, h, table} from './dom.js';
 import {creator} from './editor.js';
 import {deleted} from './history.js';
 import {list} from './list.js';
 import {logs} from './logs.js';
+import {applicationsPage} from './namespaces.js';
 import {objectPage} from './object.js';
 import {overview} from './overview.js';
+import {mayCreate} from './permissions.js';
 import {redeemTicket, signIn, userName} from './sign_in.js';
 
 const MENU = {
@@ -38,7 +41,8 @@ const PAGES = {
   },
 };
 const SHORTCUTS = [[':', 'Go to a resource, by its name or short name'], ['/', 'Filter or search'], ['n', 'Choose a namespace'],
-  ['j, k, arrows', 'Move in a list'], ['Enter', 'Open'], ['1 to 6', 'Tabs of an object'], ['Ctrl+Enter', 'Preview changes of YAML'], ['?', 'This list']];
+  ['j, k, arrows', 'Move in a list'], ['Enter', 'Open'], ['a', 'Actions of the selected row'],
+  ['1 to 6', 'Tabs of an object'], ['Ctrl+Enter', 'Preview changes of YAML'], ['?', 'This list']];
 
 const main = h('main.stack', {tabindex: -1});
 const side = h('nav.side', {'aria-label': 'Main'});
@@ -61,6 +65,7 @@ async function show() {
   const [{signal}, parts] = [leaving, location.hash.slice(2).split('/').map(decodeURIComponent)];
   const link = ([label, id]) => (id in PAGES || resources.has(id)) && h('a', {href: `#/${id}`, 'aria-current': id === parts[0] && 'page'}, label);
   fill(side, Object.entries(MENU).map(([title, links]) => [title && h('h2', null, title), Object.entries(links).map(link)]));
+  mayCreate(namespace.value.trim() || 'default').then(isAllowed => signal.aborted || side.classList.toggle('may-create', isAllowed));
   side.parentElement.classList.remove('open');
   document.title = `${parts[2] || parts[0] || 'Overview'} · Trireme`;
   fill(main, h('p.muted', null, 'Loading…')).focus();
@@ -74,7 +79,7 @@ function goTo() {
   confirm('Go to', h('label', null, 'Resource, such as pods or deploy', input, options), 'Go', async () => {
     await discover();
     const name = input.value.trim().toLowerCase();
-    const found = [...resources.values()].find(own => [own.id, own.resource, own.kind.toLowerCase(), ...own.shortNames].includes(name));
+    const found = findResource(name);
     if (!found && !Object.hasOwn(PAGES, name)) throw new Error(`The cluster has no resource ${name}.`);
     location.hash = `#/${found?.id ?? name}`;
   });

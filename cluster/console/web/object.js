@@ -7,6 +7,7 @@ import {errorBox, fill, h, throttled} from './dom.js';
 import {editor} from './editor.js';
 import {history, missingObject} from './history.js';
 import {logs} from './logs.js';
+import {may} from './permissions.js';
 import {summary} from './summary.js';
 import {terminal} from './terminal.js';
 
@@ -19,6 +20,15 @@ function podsOf(resource, {metadata, spec}) {
   return labelSelector && {namespace: metadata.namespace, labelSelector};
 }
 
+/** Returns the tabs that an object has and the user may open. */
+export async function tabNames(resource, object) {
+  const [{metadata}, isPod] = [object, resource.id === 'pods'];
+  const [Logs, Terminal] = await Promise.all([
+    (isPod || podsOf(resource, object)) && may('get', 'pods/log', {namespace: metadata.namespace}), isPod && may('create', 'pods/exec', metadata)]);
+  const tabs = {Summary: true, YAML: true, Logs, Terminal, Application: PARTS.includes(resource.id), Applications: resource.id === 'namespaces', History: true};
+  return Object.keys(tabs).filter(name => tabs[name]);
+}
+
 export async function objectPage(resource, key, tab, signal) {
   const target = {resource: resource.id, ...key};
   let object = await json(pathOf(resource, key), {signal}).catch(failure => failure.code === 404 ? null : Promise.reject(failure));
@@ -28,17 +38,17 @@ export async function objectPage(resource, key, tab, signal) {
   const source = isPod ? {namespace: key.namespace, pod: key.name} : resource.id === 'nodes' ? {node: key.name} : pods;
   const tabs = {
     Summary: () => summary(resource, object, pods, listeners, signal),
-    YAML: () => editor(pathOf(resource, key), signal),
-    Logs: source && (() => logs(source, signal)),
-    Terminal: isPod && (() => terminal(object, signal)),
-    Application: PARTS.includes(resource.id) && (() => applications(key.namespace, signal, `${resource.kind}/${key.name}`)),
-    Applications: resource.id === 'namespaces' && (() => applications(key.name, signal)),
+    YAML: async () => editor(pathOf(resource, key), resource.verbs.includes('update') && await may('update', resource.id, key), signal),
+    Logs: () => logs(source, signal),
+    Terminal: () => terminal(object, signal),
+    Application: () => applications(key.namespace, signal, `${resource.kind}/${key.name}`),
+    Applications: () => applications(key.name, signal),
     History: () => history(target, listeners, signal),
   };
-  const names = Object.keys(tabs).filter(name => tabs[name]);
+  const [names, createButtons] = await Promise.all([tabNames(resource, object), actions(resource, () => object, error)]);
   const current = names.find(name => name.toLowerCase() === tab) ?? 'Summary';
   const showActions = () => {
-    const all = actions(resource, () => object, error);
+    const all = createButtons();
     if (all.map(button => button.textContent).join('') !== buttons.textContent) fill(buttons, all);
   };
   const render = throttled(() => { showActions(); listeners.forEach(listener => listener(object)); }, 300);

@@ -5,6 +5,8 @@ import {charts} from './charts.js';
 import {age, fill, h, section, table, throttled} from './dom.js';
 import {canExplain, problemOf, why} from './health.js';
 import {readable, resourceList} from './units.js';
+import {WITH_URLS, urlSection} from './urls.js';
+import {usageColumns} from './usage.js';
 
 const SHOWN_EVENTS = 15;
 const SHOWN_PODS = 50;
@@ -32,19 +34,20 @@ export function eventTable(element, selection, signal, namesObjects) {
 
 function podTable(selection, signal) {
   const [element, pods] = [h('div'), resources.get('pods')];
-  const headings = ['Name', 'Ready', 'Status', 'Restarts', 'Node', 'Age'];
+  const headings = ['Name', 'Ready', 'Status', 'Restarts', 'CPU', 'Memory', 'Node', 'Age'];
   let list;
   const render = throttled(() => {
     const isBad = row => +!!problemOf(pods, list.columns, row);
     const rows = [...list.rows.values()].sort((a, b) => isBad(b) - isBad(a) || a.cells[0].localeCompare(b.cells[0]));
     const cells = row => headings.map(name => {
-      const text = row.cells[list.columns.findIndex(column => column.name === name)];
+      const text = usage.find(column => column.name === name)?.text(row) ?? row.cells[list.columns.findIndex(column => column.name === name)];
       if (name === 'Name') return h('a', {href: linkTo(pods, row.object.metadata)}, text);
       return name === 'Age' ? age(row.object.metadata.creationTimestamp) : h(isBad(row) && name === 'Status' ? 'span.bad' : 'span', null, text);
     });
     fill(element, rows.length ? table(headings, rows.slice(0, SHOWN_PODS).map(cells)) : h('p.muted', null, list.error?.message ?? 'None.'),
-      rows.length > SHOWN_PODS && h('p.muted', null, `${rows.length - SHOWN_PODS} more are in the list of pods.`));
+      rows.length > SHOWN_PODS && h('p.muted', null, `The list of pods has ${rows.length - SHOWN_PODS} more.`));
   }, 300);
+  const usage = usageColumns(pods, selection, signal, () => list && render());
   watch(pods, selection, signal, changed => { list = changed; render(); });
   return element;
 }
@@ -100,6 +103,7 @@ export function summary(resource, first, pods, listeners, signal) {
   const {namespace, name, uid} = first.metadata;
   // Agents report events about their node with its name in place of its uid.
   const fieldSelector = resource.id === 'nodes' ? `involvedObject.kind=Node,involvedObject.name=${name}` : `involvedObject.uid=${uid}`;
-  return [canExplain(resource) && section('State', cause), top, ['pods', 'nodes'].includes(resource.id) && charts(resource, first.metadata, signal),
+  return [canExplain(resource) && section('State', cause), WITH_URLS.includes(resource.id) && urlSection(resource.kind, first.metadata, signal),
+    top, ['pods', 'nodes'].includes(resource.id) && charts(resource, first.metadata, signal),
     pods && section('Pods', podTable(pods, signal)), bottom, section('Events', eventTable(h('div'), {namespace, fieldSelector}, signal))];
 }

@@ -6,7 +6,8 @@ import {Screen} from './screen.js';
 
 // Channels of the protocol.
 const [STDIN, STATUS, RESIZE] = [0, 3, 4];
-const SHELL = ['sh', '-c', 'export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh'];
+// A shell without `command` reports that on its own standard error, so the search runs in a second one.
+const SHELL = ['sh', '-c', 'export TERM=xterm-256color; sh -c "command -v bash" >/dev/null 2>/dev/null && exec bash; exec sh'];
 const KEYS = {Enter: '\r', Backspace: '\x7f', Tab: '\t', Escape: '\x1b', Delete: '\x1b[3~', PageUp: '\x1b[5~', PageDown: '\x1b[6~'};
 const CURSOR_KEYS = {ArrowUp: 'A', ArrowDown: 'B', ArrowRight: 'C', ArrowLeft: 'D', Home: 'H', End: 'F'};
 const encoder = new TextEncoder();

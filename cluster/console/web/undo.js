@@ -3,6 +3,7 @@
 import {json, linkTo, resources} from './api.js';
 import {changeView} from './changes.js';
 import {confirm, fill, h, throttled} from './dom.js';
+import {may} from './permissions.js';
 import {plural, timeAndAge} from './units.js';
 
 /**
@@ -185,16 +186,17 @@ async function undo(target, {revision, verb}, report, done) {
 }
 
 /**
- * Returns a button that starts an undo.
+ * Returns a button that starts an undo. It appears if the user may write the object.
  * @param {string} label
  * @param {Parameters<typeof undo>} request
  */
 export function undoButton(label, ...request) {
-  const [, , report] = request;
-  const button = h('button', {onclick: async () => {
+  const [{resource, namespace, name}, {verb}, report] = request;
+  const button = h('button', {hidden: true, onclick: async () => {
     button.disabled = true;
     await undo(...request).catch(error => fill(report, h('p.error', null, error.message)).scrollIntoView({block: 'nearest'}));
     button.disabled = false;
   }}, label);
+  (verb === 'delete' ? may('create', resource, {namespace}) : may('update', resource, {namespace, name})).then(isAllowed => { button.hidden = !isAllowed; });
   return button;
 }

@@ -34,7 +34,7 @@ def confirm(label):
 
 
 def sign_in_with_a_kubeconfig():
-    page.call("Page.navigate", url=f"{SERVER}/console")
+    page.call("Page.navigate", url=f"{SERVER}/")
     page.fill("[type=password]", "wrong")
     page.press("Enter")
     page.sees("does not accept these credentials")
@@ -54,10 +54,19 @@ def find_a_pod_with_the_keyboard():
     page.review("pods")
     page.press("/", *"app=hello")
     page.wait("document.querySelectorAll('.list a').length === 3")
-    page.press("ArrowDown", "j", "Enter")
+    page.sees("CPU", "Memory", "iB")
+    page.press("ArrowDown", "j", "a")
+    page.sees("Terminal", "Delete")
+    page.review("row")
+    confirm("Close")
+    page.press("k", "Enter")
     page.sees("Pod in hello", "Containers")
     page.wait("document.querySelectorAll('.chart polyline').length === 4")
+    page.wait("document.querySelectorAll('.scale span').length === 9")
     page.review("pod")
+    page.click("Terminal")
+    page.wait("/[#$] /.test(document.querySelector('.terminal').innerText)")
+    assert "not found" not in page.evaluate("document.querySelector('.terminal').innerText")
 
 
 def search_the_logs_of_a_deleted_pod():
@@ -90,6 +99,9 @@ def scale_a_deployment():
 def edit_yaml_with_a_preview():
     page.click("YAML")
     text = page.wait("document.querySelector('textarea').value")
+    assert page.evaluate("document.querySelector('.yaml .copy').textContent") == text + "\n"
+    page.click("replicas", ".yaml .key")
+    page.sees("status.replicas (integer) Total number")
     page.fill("textarea", text.replace("periodSeconds: 1\n", "periodSecond: 2\n"))
     page.click("Preview changes")
     page.sees("unknown field", "periodSecond")
@@ -170,10 +182,11 @@ def sign_in_with_oidc_and_see_one_namespace():
     page.press("n", *"shop", "Enter")
     page.click("Pod shop/report")
     page.sees("Containers")
-    page.click("Delete")
-    page.wait("!!document.querySelector('dialog')")
-    page.click("Delete")
-    page.sees('User "oidc:ada" cannot delete')
+    offered = "[...document.querySelectorAll('main button, .tabs a')].map(own => own.textContent)"
+    assert page.evaluate(offered) == ["Summary", "YAML", "Logs", "Application", "History"]
+    page.click("YAML", ".tabs a")
+    page.sees("You may not change this object.")
+    assert "Create an object" not in page.evaluate("document.body.innerText")
 
 
 def sign_in_with_the_command():

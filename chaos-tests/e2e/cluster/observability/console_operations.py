@@ -64,6 +64,16 @@ def convert_quantities_and_objects():
         ],
         "overhead": {"cpu": "500m"},
     }
+    balancer = {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}
+    published = {**balancer, "conditions": [{"type": "trireme.io/Published", "message": "80/TCP at 127.0.0.1:18080"}]}
+    rule = {"host": "demo.localhost", "http": {"paths": [{"path": "/a(/|$)", "backend": {"service": {"name": "web"}}}]}}
+    routing = {
+        "services": [{"metadata": {"namespace": "kube-system"}, "status": published}],
+        "ingresses": [{"metadata": {"name": "demo"}, "spec": {"rules": [rule]}, "status": balancer}],
+        "gateways": [],
+        "routes": [],
+    }
+    urls = ["http://demo.localhost:18080/a"]
     for module, function, arguments, expected in [
         ("units", "readable", ["memory", "24681184Ki"], "23.5 GiB"),
         ("units", "readable", ["requests.storage", "1e9"], "954 MiB"),
@@ -71,6 +81,7 @@ def convert_quantities_and_objects():
         ("units", "readable", ["limits.cpu", "10m"], "10 millicores"),
         ("units", "readable", ["pods", "2k"], "2,000"),
         ("units", "readable", ["storage", "<unset>"], "<unset>"),
+        ("urls", "findUrls", ["market", routing], {"Ingress/demo": urls, "Service/web": urls}),
         ("capacity", "requested", [pod, "cpu"], 6.5),
         ("capacity", "requested", [{**pod, "resources": {"requests": {"cpu": "8"}}}, "cpu"], 8.5),
         ("changes", "changedFields", [{"a": [{"b": 1}], "c": 1}, {"a": [{"b": 2}], "c": 1, "d": {}}], ["a[0].b", "d"]),
@@ -82,6 +93,7 @@ def convert_quantities_and_objects():
 
 def see_capacity_and_usage():
     page.sees("cores allocatable", "GiB allocatable", "iB requested", "iB used", "220 allocatable")
+    page.sees("2 nodes share the CPU and memory of 1 machine", "Ingress market/market", "Service search does not exist")
     page.review("capacity")
     go("nodes/-/node-1", "Allocatable", "GiB")
     assert field("node/node-1", ".status.capacity.memory") not in text()
@@ -99,6 +111,7 @@ def see_an_application():
     go("ingresses.networking.k8s.io/market/market/application", "Ingress in market", "market.example")
     kubectl("delete", "service", "web")
     has_health({"Service/web": "bad"})
+    go("ingresses.networking.k8s.io/market/market", "Its Service web does not exist", "YAML of ingress/market")
 
 
 def restore_a_deleted_object():
@@ -184,6 +197,20 @@ def hide_the_values_of_a_secret():
     page.click("Cancel")
 
 
+def see_a_crash_in_a_stuck_rollout():
+    """The old pods stay ready, because the new one never passes its init container."""
+    crash = {"name": "setup", "image": "trireme/hello", "command": ["sh", "-c", "echo no database; exit 3"]}
+    kubectl("patch", "deploy/web", "-p", json.dumps({"spec": {"template": {"spec": {"initContainers": [crash]}}}}))
+    go("applications", "Deployment web: unfinished rollout, 2 old pods", "2 workloads")
+    page.review("namespaces")
+    page.wait("import('./api.js').then(api => api.json('/trireme/v1/namespaces/market/deployments/web/why')).then(own => own.log)")
+    go("", "Deployment market/web", "no database")
+    page.wait("!document.body.innerText.includes('Pod market/web')")
+    page.review("crash")
+    page.wait("([...document.links].find(link => link.text.startsWith('logs of pod/web')).click(), true)")
+    page.sees("Pod in market", "setup no database")
+
+
 def make_server_2_lead():
     members = json.loads(kubectl("get", "--raw", "/trireme/v1/members"))["members"]
     member = next(own for own in members if own["addr"].startswith("10.200.0.12:"))
@@ -232,6 +259,7 @@ try:
         undo_a_change,
         see_a_gap_and_the_reach,
         hide_the_values_of_a_secret,
+        see_a_crash_in_a_stuck_rollout,
         watch_a_failover,
         see_which_rights_are_missing,
     ):

@@ -10,6 +10,7 @@ use crate::commands::{
     admin, check, config, console, envtest, history, image, logs, node, reset, status, upgrade, why,
 };
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
+use crate::local::local_cluster::user_namespace::members;
 use crate::local::{chaos, down, list, shell, up};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
@@ -88,6 +89,9 @@ enum Command {
     /// Alias of `trireme --version`.
     #[command(hide = true)]
     Version,
+    /// Hold the namespaces of a local cluster without root. The commands of `trireme local` start it.
+    #[command(hide = true)]
+    HoldNamespaces(members::HolderOptions),
     /// Print the completion script for a shell.
     Completion {
         /// Name of the shell.
@@ -180,6 +184,7 @@ impl Arguments {
             Command::Server(options) => with_agent::run_server(&options, &self.log),
             Command::Agent(options) => agent::run(&options, &self.log),
             Command::Dns(options) => agent::dns::run(&options),
+            Command::HoldNamespaces(options) => members::hold(&options),
             Command::Gateway(options) => gateway::run(options),
             Command::Admin(action) => admin::run(action),
             Command::Balancer(options) => balancer::run(options),

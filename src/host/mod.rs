@@ -1,5 +1,5 @@
 //! Interfaces to the host: its address, network namespaces, processes and their inherited state, capabilities, readiness
-//! notification, the caller of sudo.
+//! notification, the caller of sudo, a private `/run`.
 
 pub mod address;
 pub mod caller;
@@ -7,6 +7,7 @@ pub mod inherited;
 pub mod mounts;
 pub mod netns;
 pub mod notify;
+pub mod private_run;
 pub mod privilege;
 pub mod process;
 pub mod process_record;

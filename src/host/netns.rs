@@ -39,6 +39,11 @@ pub fn is_namespace(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|stat| stat.f_type as u64 == NSFS_MAGIC)
 }
 
+/// Returns whether the network namespace of this process belongs to an outer user namespace, and so cannot be changed.
+pub fn is_foreign() -> bool {
+    runtime::rootless::is_rootless() && run_in(Path::new("/proc/self/ns/net"), || Ok(())).is_err()
+}
+
 /// Moves the calling thread into a namespace.
 pub fn enter(namespace: BorrowedFd<'_>) -> io::Result<()> {
     Ok(move_into_link_name_space(namespace, Some(LinkNameSpaceType::Network))?)

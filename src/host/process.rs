@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -72,9 +72,13 @@ impl Process {
 
     /// Starts this program as a background process in a new session.
     pub fn start(spawn: &Spawn<'_>) -> Result<Process> {
+        Self::start_program(&std::env::current_exe().context("find the path of this program")?, spawn)
+    }
+
+    /// Like [`Process::start`], for any program.
+    pub fn start_program(program: &Path, spawn: &Spawn<'_>) -> Result<Process> {
         let log = open_log(spawn.log).with_context(|| format!("open {}", spawn.log.display()))?;
-        let program = std::env::current_exe().context("find the path of this program")?;
-        let mut command = Command::new(&program);
+        let mut command = Command::new(program);
         command.args(&spawn.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(spawn.environment.iter().map(|(name, value)| (name, value)));
         let namespace = spawn.namespace.map(File::open).transpose().context("open a network namespace")?;
@@ -103,6 +107,11 @@ impl Process {
         Ok(())
     }
 
+    /// Waits for the process to exit, and returns whether it has.
+    pub fn exits_within(&self, timeout: Duration) -> Result<bool> {
+        self.handle()?.map_or(Ok(true), |handle| exits_within(&handle, timeout))
+    }
+
     /// Returns when the process has exited.
     pub async fn exited(&self) -> Result<()> {
         let Some(handle) = self.handle()? else { return Ok(()) };
@@ -127,6 +136,11 @@ impl Process {
             Err(error) => Err(error).with_context(|| format!("open process {}", self.pid)),
         }
     }
+}
+
+/// Returns the path of a program on the `PATH`.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
 /// Opens a log file with mode 0600, also if it exists.

@@ -7,7 +7,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::host::netns;
-use crate::local::local_cluster;
+use crate::local::local_cluster::user_namespace::members::SHELL_VARIABLE;
+use crate::local::local_cluster::{self, user_namespace};
 use crate::support::data_dir;
 
 /// Options of `trireme local shell`.
@@ -26,12 +27,12 @@ pub struct Options {
 /// Replaces this process with the command.
 pub fn run(options: Options) -> Result<()> {
     let Options { name, selection, command } = options;
-    crate::host::privilege::check()?;
-    let (_, cluster) = local_cluster::load(&selection.directory()?)?;
+    let (files, cluster) = local_cluster::load(&selection.directory()?)?;
     let names: Vec<String> = cluster.hosts().into_iter().map(|host| host.name).collect();
     if name != "switch" && !names.contains(&name) {
         bail!("{name:?} does not exist: the servers and nodes are {}", names.join(", "));
     }
+    user_namespace::enter(&files.root)?;
     let path = cluster.netns_path(&name);
     if !netns::is_namespace(&path) {
         bail!("{name} has no network namespace: start the cluster with `trireme local up`");
@@ -39,7 +40,7 @@ pub fn run(options: Options) -> Result<()> {
     let namespace = std::fs::File::open(&path).with_context(|| format!("open {}", path.display()))?;
     netns::enter(namespace.as_fd()).context("enter the network namespace")?;
     let command = if command.is_empty() { vec![default_shell()] } else { command };
-    let error = Command::new(&command[0]).args(&command[1..]).env("TRIREME_NODE", &name).exec();
+    let error = Command::new(&command[0]).args(&command[1..]).env(SHELL_VARIABLE, &name).exec();
     Err(error).with_context(|| format!("run {}", command[0]))
 }
 

@@ -14,6 +14,7 @@ use runtime::{ContainerState, ContainerStatus, DirectSandbox};
 use serde_json::json;
 
 use crate::daemons::installation::ConfigFiles;
+use crate::local::local_cluster::user_namespace;
 use crate::local::shell;
 use crate::support::data_dir::{self, Kind};
 use crate::support::output::{self, OutputFormat};
@@ -78,7 +79,11 @@ pub struct Node {
 
 impl Node {
     fn runtime_root(&self) -> Result<PathBuf> {
-        crate::host::privilege::check()?;
+        let given = self.data_dir.as_ref().and_then(|dir| dir.canonicalize().ok());
+        match given.as_deref().and_then(Path::parent) {
+            Some(root) if data_dir::kind(root) == Some(Kind::LocalCluster) => user_namespace::enter(root)?,
+            _ => crate::host::privilege::check()?,
+        }
         let dir = match &self.data_dir {
             Some(dir) => dir.clone(),
             None => ConfigFiles::default().directories()?.1.data_dir,

@@ -19,8 +19,7 @@ use faults::report::{Journal, Report};
 use faults::run::{Executor, execute};
 use faults::{Clock, Injection, LocalCluster, Problem, StopRequest, inject, schedule};
 
-use crate::host::privilege;
-use crate::local::local_cluster::{self, lock};
+use crate::local::local_cluster::{self, lock, user_namespace};
 use crate::support::report::ReportOptions;
 use crate::support::{data_dir, duration};
 
@@ -71,7 +70,6 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let kinds = schedule::select(&Vec::from_iter(inject::KINDS), &options.fault)?;
     let manifests = applications::read(&options.filename)?;
-    privilege::check()?;
     let (files, layout) = local_cluster::load(&options.selection.directory()?)?;
     let seed = options.seed.unwrap_or_else(|| rand::random_range(1..100_000));
     let schedule = schedule::draw(
@@ -91,6 +89,7 @@ pub fn run(options: &Options) -> Result<()> {
         }
         return Ok(());
     }
+    user_namespace::enter(&files.root)?;
     faults::programs::check_installed()?;
     options.report.prepare()?;
     let _lock = lock::take(&files)?;

@@ -13,10 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::host::privilege;
 use crate::host::process::Process;
 use crate::local::local_cluster::layout::{Cluster, Files};
-use crate::local::local_cluster::{self, egress, host_link, lock, switch};
+use crate::local::local_cluster::{self, egress, host_link, lock, switch, user_namespace};
 use crate::support::data_dir;
 use crate::support::progress;
 
@@ -37,13 +36,14 @@ pub struct Options {
 
 /// Stops the cluster. Idempotent.
 pub fn run(options: &Options) -> Result<()> {
-    privilege::check()?;
     let root = options.selection.directory()?;
+    user_namespace::check_access(&root)?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         println!("There is no local cluster in {}{}.", root.display(), data_dir::other_clusters());
         return Ok(());
     }
     let (files, cluster) = local_cluster::load(&root)?;
+    user_namespace::enter(&files.root)?;
     let lock = lock::take(&files)?;
     let nodes: Vec<String> = cluster.node_hosts().map(|node| node.name).collect();
     let servers: Vec<String> = cluster.server_hosts().map(|server| server.name).collect();
@@ -53,6 +53,7 @@ pub fn run(options: &Options) -> Result<()> {
     progress::step("servers", || stop_all(&files, &servers))?;
     progress::step("balancer", || stop_all(&files, &["balancer".to_owned()]))?;
     progress::step("network", || remove_network(&files, &cluster))?;
+    user_namespace::kill_remaining(&files)?;
     progress::step("mounts", || leftovers::unmount(&files, &cluster))?;
     if options.purge {
         crate::local::context::remove(&files);

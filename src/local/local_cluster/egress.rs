@@ -1,6 +1,6 @@
 //! Optional egress for pods: a veth pair between the host and the virtual switch, with NAT at both ends.
 //!
-//! It changes the host's network; `remove` undoes it.
+//! It changes the host's network; `remove` undoes it. Without root, `user_egress` takes the place of the veth pair.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,30 @@ use network::nat;
 
 use super::layout::{Cluster, Files, PREFIX_LENGTH, switch_address};
 use super::switch::{Links, in_namespace};
+use super::user_egress;
 use crate::host::netns;
 
 /// Name of the interface in the switch's namespace.
 const SWITCH_INTERFACE: &str = "outside";
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
+/// Returns an error if the cluster asks for egress, and the user cannot have it.
+pub fn check(cluster: &Cluster) -> Result<()> {
+    if cluster.egress && netns::is_foreign() { user_egress::program().map(drop) } else { Ok(()) }
+}
+
 /// Creates the missing parts of the egress path.
 pub fn ensure(files: &Files, cluster: &Cluster) -> Result<()> {
     let switch = cluster.netns_path("switch");
+    let table = table(cluster);
+    let hosts = Ipv4Net::new(switch_address(), PREFIX_LENGTH)?.trunc();
+    netns::run_in(&switch, move || {
+        std::fs::write(IP_FORWARD, "1").context("enable IP forwarding in the switch")?;
+        nat::masquerade(table, hosts).context("set up NAT in the switch")
+    })?;
+    if netns::is_foreign() {
+        return user_egress::ensure(files, &switch);
+    }
     let name = host_interface(cluster);
     let target = switch.clone();
     let [host_end, switch_end] = addresses(cluster);
@@ -33,12 +48,6 @@ pub fn ensure(files: &Files, cluster: &Cluster) -> Result<()> {
         links.address(index, switch_end, 30).await?;
         links.default_route(host_end).await
     })?;
-    let table = table(cluster);
-    let hosts = Ipv4Net::new(switch_address(), PREFIX_LENGTH)?.trunc();
-    netns::run_in(&switch, move || {
-        std::fs::write(IP_FORWARD, "1").context("enable IP forwarding in the switch")?;
-        nat::masquerade(table, hosts).context("set up NAT in the switch")
-    })?;
     enable_host_forwarding(files)?;
     nat::masquerade(table, Ipv4Net::new(host_end, 30)?.trunc()).context("set up NAT on the host")
 }
@@ -47,6 +56,9 @@ pub fn ensure(files: &Files, cluster: &Cluster) -> Result<()> {
 pub fn remove(files: &Files, cluster: &Cluster) -> Result<()> {
     if !cluster.egress {
         return Ok(());
+    }
+    if netns::is_foreign() {
+        return user_egress::remove(files);
     }
     let name = host_interface(cluster);
     on_host(move |links| async move { links.delete(&name).await })?;

@@ -7,6 +7,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use super::layout::{Cluster, IpFamily, PREFIX_LENGTH, host_address, ipv6_address};
 use super::switch::in_namespace;
+use crate::host::netns;
 
 /// Name of the interface in the switch's namespace.
 const SWITCH_INTERFACE: &str = "host";
@@ -14,6 +15,12 @@ const HOST_NAMESPACE: &str = "/proc/self/ns/net";
 
 /// Checks that the host has no other route into the cluster's network, whose traffic the link would take.
 pub fn check(cluster: &Cluster) -> Result<()> {
+    if netns::is_foreign() {
+        bail!(
+            "--connect-host needs root, because it adds an interface to the host. Use `trireme local shell` or \
+             `kubectl port-forward` instead"
+        );
+    }
     let name = interface(cluster);
     let network = Ipv4Net::new(host_address(), PREFIX_LENGTH)?.trunc();
     in_namespace(Path::new(HOST_NAMESPACE), move |links| async move {
@@ -50,6 +57,9 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
 
 /// Removes the link, and with it the host's addresses and routes.
 pub fn remove(cluster: &Cluster) -> Result<()> {
+    if netns::is_foreign() {
+        return Ok(());
+    }
     let name = interface(cluster);
     in_namespace(Path::new(HOST_NAMESPACE), move |links| async move { links.delete(&name).await })
 }

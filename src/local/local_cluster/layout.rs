@@ -182,6 +182,10 @@ impl Files {
     pub fn lock(&self) -> PathBuf {
         self.root.join("up.lock")
     }
+    /// Exists only for a cluster without root.
+    pub fn user_namespace(&self) -> PathBuf {
+        self.root.join("user-namespace.json")
+    }
     pub fn kubeconfig(&self) -> PathBuf {
         self.root.join(KUBECONFIG_FILE)
     }

@@ -4,6 +4,7 @@
 //! - `lock`: prevents concurrent changes
 //! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
 //!   `host_link`: connection of the host to the switch
+//! - `user_namespace`: namespaces of a cluster without root; `user_egress`: its egress
 
 pub mod egress;
 pub mod host_link;
@@ -11,6 +12,8 @@ pub mod layout;
 pub mod listen;
 pub mod lock;
 pub mod switch;
+mod user_egress;
+pub mod user_namespace;
 
 use std::path::Path;
 
@@ -24,10 +27,7 @@ use layout::{Cluster, Files};
 
 /// Reads the configuration of the local cluster in `dir`.
 pub fn load(dir: &Path) -> Result<(Files, Cluster)> {
-    let opened = std::fs::File::open(dir.join(data_dir::CLUSTER_FILE));
-    if opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
-        bail!("{} belongs to another user: run this command as that user, for root with sudo", dir.display());
-    }
+    user_namespace::check_access(dir)?;
     if !dir.join(data_dir::CLUSTER_FILE).exists() {
         bail!(
             "no local cluster in {}: `trireme local up{}` creates one{}",

@@ -19,10 +19,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
-use crate::host::privilege;
 use crate::local::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
 use crate::local::local_cluster::listen::Listen;
-use crate::local::local_cluster::{self, egress, host_link, lock, switch};
+use crate::local::local_cluster::{self, egress, host_link, lock, switch, user_namespace};
 use crate::local::{context, down};
 use crate::support::data_dir;
 use crate::support::progress;
@@ -79,11 +78,11 @@ pub struct Options {
 /// Creates or repairs the cluster. Returns when all nodes are ready.
 pub fn run(options: &Options) -> Result<()> {
     let begun = Instant::now();
-    privilege::check()?;
     let root = options.selection.directory()?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         data_dir::refuse_shared(&root)?;
     }
+    user_namespace::enter(&root)?;
     let files = create_dirs(&root)?;
     let _lock = lock::take(&files)?;
     options.selection.link(&files.root)?;
@@ -96,6 +95,7 @@ pub fn run(options: &Options) -> Result<()> {
     if cluster.nodes < recorded.nodes {
         down::nodes::remove(&files, recorded, cluster.nodes, options.delete_volumes)?;
     }
+    user_namespace::print_restrictions();
     context::publish(&files, true);
     println!("\nThe cluster is ready after {:.1} s.", begun.elapsed().as_secs_f64());
     for note in previous.iter().flat_map(|previous| notes(previous, &cluster)) {
@@ -191,6 +191,8 @@ fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Clust
     }
     runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
     cluster.listen.check(cluster.port)?;
+    user_namespace::check_file_system(files, &cluster)?;
+    egress::check(&cluster)?;
     if cluster.connects_host {
         host_link::check(&cluster)?;
     }

@@ -79,7 +79,12 @@ pub fn of_node(cgroup: &str, netns: &Path) -> Result<Vec<NodeProcess>> {
     let network = std::fs::metadata(netns).with_context(|| format!("read {}", netns.display()))?.ino();
     let pids =
         std::fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut found: Vec<NodeProcess> = pids.filter_map(|pid| classify(pid, cgroup, network)).collect();
+    // Only the initial user namespace has all IDs. In others, nodes may have no cgroups.
+    let is_rootless =
+        std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !map.contains("4294967295"));
+    let by_shim = |pid| if is_rootless { classify_by_shim(pid, cgroup) } else { None };
+    let mut found: Vec<NodeProcess> =
+        pids.filter_map(|pid| classify(pid, cgroup, network).or_else(|| by_shim(pid))).collect();
     found.sort_by_key(|found| (found.process.started_ticks, found.process.pid));
     Ok(found)
 }
@@ -90,7 +95,7 @@ fn classify(pid: i32, cgroup: &str, network: u64) -> Option<NodeProcess> {
     };
     let groups = read("cgroup")?;
     let group =
-        groups.lines().find_map(|line| line.split_once(&format!(":/{cgroup}/"))).map(|(_, below)| below);
+        groups.lines().find_map(|line| line.split_once(&format!("/{cgroup}/"))).map(|(_, below)| below);
     if group.is_none() && std::fs::metadata(format!("/proc/{pid}/ns/net")).ok()?.ino() != network {
         return None;
     }
@@ -115,6 +120,40 @@ fn classify(pid: i32, cgroup: &str, network: u64) -> Option<NodeProcess> {
         _ => return None,
     };
     Some(NodeProcess { process, role, pod: pod.to_owned() })
+}
+
+/// Classifies a process by its ancestors. A shim adopts the orphans of its pod, so it is an ancestor of all its processes.
+fn classify_by_shim(pid: i32, cgroup: &str) -> Option<NodeProcess> {
+    let process = Process::of(pid).filter(|process| process.is_running())?;
+    let ancestors = std::iter::successors(Some(pid), |pid| stat(*pid)?.get(1)?.parse::<i32>().ok());
+    let (depth, pod) =
+        ancestors.enumerate().find_map(|(depth, pid)| pod_of_shim(pid, cgroup).map(|pod| (depth, pod)))?;
+    let read = |file: &str| std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let role = match depth {
+        0 if read("comm") == b"trireme-guard\n" => Role::Guard,
+        0 => Role::Shim,
+        1 if read("cmdline").starts_with(b"/bin/trireme\0gateway") => Role::Proxy,
+        1 if !has_shim_arguments(pid) => Role::Container,
+        _ => Role::Other,
+    };
+    Some(NodeProcess { process, role, pod })
+}
+
+fn has_shim_arguments(pid: i32) -> bool {
+    let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    String::from_utf8_lossy(&arguments).split('\0').nth(1) == Some("shim")
+}
+
+/// Returns the UID of the pod if the process is a shim or guard of the node. It works in `DIR/NODE/runtime/sandboxes/UID`.
+fn pod_of_shim(pid: i32, cgroup: &str) -> Option<String> {
+    let (id, node) = cgroup.strip_prefix("trireme-")?.split_once('/')?;
+    let sandbox = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
+    if !sandbox.parent()?.ends_with(format!("{node}/runtime/sandboxes")) || !has_shim_arguments(pid) {
+        return None;
+    }
+    let settings = std::fs::read(sandbox.ancestors().nth(4)?.join("cluster.json")).ok()?;
+    let settings: serde_json::Value = serde_json::from_slice(&settings).ok()?;
+    sandbox.file_name()?.to_str().filter(|_| settings["id"] == id).map(str::to_owned)
 }
 
 /// Returns the UID in the path of a pod's cgroup.

@@ -24,16 +24,17 @@ mod tiers;
 use libtest_mimic::Arguments;
 
 test_support::sandbox!(
-    "cluster::" => "start a local cluster",
-    "dual_stack::" => "start a local cluster",
-    "faults::" => "start a local cluster",
-    "observability::" => "start a local cluster",
-    "sandbox::" => "start a local cluster",
-    "undo::" => "start a local cluster",
+    "cluster::invalid_arguments" => "unmount the cgroups",
+    "cluster::pod_features" => "give a container several groups",
+    "faults::" => "create disks and cgroups",
+    "observability::" => "install packages and read cgroups",
+    "rootless::" => "change to another user",
+    "undo::data_of_the_previous_release" => "run the previous release",
     "install::" => "create machines",
     "kubelet::" => "create machines",
     "machine::" => "create machines",
-    "matrix::" => "create machines",
+    "matrix::" => "create machines";
+    rootless: ["cluster::", "dual_stack::", "names::", "own_images::", "sandbox::", "saved::", "undo::"]
 );
 
 fn main() -> std::process::ExitCode {

@@ -4,11 +4,18 @@
 //! Python, Chromium and QEMU.
 
 use std::ffi::OsString;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{cache_dir, lock_cache, run};
+
+/// Socket of the sandbox's supervisor, which unpacks packages for tests in a user namespace. There apt cannot change its
+/// user, and a thread cannot return to the machine's network.
+const UNPACKER: &str = "TRIREME_TEST_UNPACKER";
 
 static MAY_INSTALL: AtomicBool = AtomicBool::new(true);
 
@@ -91,11 +98,50 @@ fn unpack(package: &str) -> PathBuf {
     if !is_complete() {
         let _lock = lock_cache("unpack");
         if !is_complete() {
-            let script = crate::root().join("chaos-tests/support/unpack.sh");
-            run(on_machine_network("sh").arg(script).arg(cache_dir()).arg(package));
+            let output = match std::env::var_os(UNPACKER) {
+                Some(socket) => request(Path::new(&socket), package).expect("the supervisor answers"),
+                None => run(&mut unpack_command(package)),
+            };
+            assert!(is_complete(), "cannot unpack {package}: {output}");
         }
     }
     root
+}
+
+fn unpack_command(package: &str) -> Command {
+    let mut command = on_machine_network("sh");
+    command.arg(crate::root().join("chaos-tests/support/unpack.sh")).arg(cache_dir()).arg(package);
+    command
+}
+
+/// Opens the socket of [`UNPACKER`] in `dir`, and passes it to the `tests`.
+pub(crate) fn listen(dir: &Path, tests: &mut Command) -> io::Result<UnixListener> {
+    let path = dir.join("unpack");
+    tests.env(UNPACKER, &path);
+    let listener = UnixListener::bind(&path)?;
+    std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Unpacks the package that each connection names, and answers with the output. The supervisor reaps the script.
+pub(crate) fn serve(listener: &UnixListener) {
+    let start = |stream: UnixStream| {
+        let package = io::read_to_string(&stream)?;
+        let output = OwnedFd::from(stream);
+        unpack_command(&package).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()
+    };
+    for stream in listener.incoming() {
+        if let Err(error) = stream.and_then(start) {
+            eprintln!("Cannot unpack a package: {error}");
+        }
+    }
+}
+
+fn request(socket: &Path, package: &str) -> io::Result<String> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.write_all(package.as_bytes())?;
+    stream.shutdown(std::net::Shutdown::Write)?;
+    io::read_to_string(stream)
 }
 
 /// Returns a command that runs in the network namespace of the main thread. The thread of a test may have left it.

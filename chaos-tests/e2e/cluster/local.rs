@@ -1,5 +1,6 @@
 //! Cluster under test, started by `trireme local up` and removed at the end, also after a failure.
 
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -17,6 +18,8 @@ pub struct Cluster {
     pub port: u16,
     /// The program that starts and stops it.
     program: PathBuf,
+    /// User and group of that program, if they are not those of the test.
+    user: Option<u32>,
 }
 
 /// Port of the test's registry on the host's loopback address.
@@ -45,12 +48,29 @@ impl Cluster {
     /// Like [`Cluster::up_with`], for any program. Calls `prepare` before anything is started.
     pub fn up_after(program: PathBuf, options: &[&str], prepare: impl FnOnce(&Cluster)) -> Cluster {
         let dir = tempfile::tempdir().expect("a directory");
-        let cluster = Cluster { dir, port: free_port(), program };
+        let cluster = Cluster { dir, port: free_port(), program, user: None };
         prepare(&cluster);
         let begun = Instant::now();
         let output = cluster.run_up_with(options);
         assert!(output.status.success(), "up failed: {}{}", text(&output), cluster.logs());
         println!("up to Ready: {:.2} s", begun.elapsed().as_secs_f64());
+        cluster
+    }
+
+    /// Runs `trireme local up`, and all later commands, as another user.
+    pub fn up_as(user: u32) -> Cluster {
+        // The user may have no access to the checkout, or to root's TMPDIR.
+        let is_open = |dir: &Path| dir.metadata().is_ok_and(|found| found.mode() & 0o001 != 0);
+        let parent = Some(std::env::temp_dir()).filter(|dir| dir.ancestors().all(is_open));
+        let dir = tempfile::tempdir_in(parent.unwrap_or_else(|| "/var/tmp".into())).expect("a directory");
+        let program = dir.path().join("trireme");
+        std::fs::copy(cluster_program(), &program).expect("a copy of the program");
+        for path in [dir.path(), program.as_path()] {
+            std::os::unix::fs::chown(path, Some(user), Some(user)).expect("the test is root");
+        }
+        let cluster = Cluster { dir, port: free_port(), program, user: Some(user) };
+        let output = cluster.run_up();
+        assert!(output.status.success(), "up failed: {}", text(&output));
         cluster
     }
 
@@ -93,6 +113,10 @@ impl Cluster {
         let mut command = Command::new(&self.program);
         command.env("TRIREME_CACHE_DIR", self.scratch("cache"));
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
+        if let Some(user) = self.user {
+            let home = self.dir.path();
+            command.uid(user).gid(user).current_dir(home).env_clear().env("HOME", home);
+        }
         command
     }
 

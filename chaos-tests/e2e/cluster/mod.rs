@@ -38,6 +38,7 @@ mod pod_certificates;
 mod protection;
 mod published;
 mod rollouts;
+mod rootless;
 mod scheduling;
 mod secrets;
 mod storage;
@@ -124,6 +125,7 @@ pub fn tests() -> Vec<Trial> {
     tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
     tests.push(steps::test("sandbox::an_interrupted_run_leaves_no_trace", interruption::leaves_no_trace));
     tests.push(steps::test("own_images::load_and_push", own_images::load_and_push));
+    tests.push(steps::test("rootless::a_user_runs_a_cluster", rootless::all));
     tests.extend(undo::tests());
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));
     tests.extend(outages::tests());

@@ -9,10 +9,12 @@
 //! | `mounts.rs` | the mount namespace |
 //! | `leftovers.rs` | removal of processes, cgroups, loop devices and files |
 //! | `privileges.rs` | the tests that are left out without root |
+//! | `user_namespace.rs` | the namespace in which other tests run without root |
 
 mod leftovers;
 mod mounts;
 mod privileges;
+mod user_namespace;
 
 use std::ffi::OsString;
 use std::fs::Permissions;
@@ -35,13 +37,16 @@ const SIGNALS: [i32; 5] = [libc::SIGCHLD, libc::SIGINT, libc::SIGTERM, libc::SIG
 
 /// Runs this test program in the [sandbox](mod@crate::sandbox). Each argument has the form `"PREFIX" => "REASON"`: the
 /// tests whose names begin with the prefix need root, for this reason.
+///
+/// After a semicolon, `rootless: ["PREFIX", ...]` names the tests for which root of a user namespace suffices. Without
+/// root, the whole program then runs in one. They are left out only if the machine forbids that.
 #[macro_export]
 macro_rules! sandbox {
-    ($($prefix:literal => $reason:literal),* $(,)?) => {
+    ($($prefix:literal => $reason:literal),* $(,)? $(; rootless: [$($rootless:literal),* $(,)?])?) => {
         const _: () = {
             extern "C" fn enter() {
                 // SAFETY: constructors run before `main`, when the process has one thread.
-                unsafe { $crate::sandbox::enter(&[$($crate::sandbox::NeedsRoot { prefix: $prefix, reason: $reason }),*]) }
+                unsafe { $crate::sandbox::enter(&[$($crate::sandbox::NeedsRoot { prefix: $prefix, reason: $reason }),*], &[$($($rootless),*)?]) }
             }
             #[used]
             #[unsafe(link_section = ".init_array")]
@@ -54,7 +59,7 @@ macro_rules! sandbox {
 ///
 /// # Safety
 /// The process must have one thread, because its environment changes.
-pub unsafe fn enter(needs_root: &[NeedsRoot]) {
+pub unsafe fn enter(needs_root: &[NeedsRoot], rootless: &[&'static str]) {
     if std::env::var_os(INSIDE).is_some() || std::env::args_os().any(|argument| argument == "--list") {
         return;
     }
@@ -66,7 +71,7 @@ pub unsafe fn enter(needs_root: &[NeedsRoot]) {
     if std::env::var_os(KEEP).is_some() {
         return;
     }
-    let status = supervise(needs_root).unwrap_or_else(|error| {
+    let status = supervise(needs_root, rootless).unwrap_or_else(|error| {
         eprintln!("The sandbox of the tests failed: {error}");
         1
     });
@@ -74,15 +79,23 @@ pub unsafe fn enter(needs_root: &[NeedsRoot]) {
 }
 
 /// Runs the tests and cleans up after them. Returns their exit status.
-fn supervise(needs_root: &[NeedsRoot]) -> io::Result<i32> {
+fn supervise(needs_root: &[NeedsRoot], rootless: &[&'static str]) -> io::Result<i32> {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let mut command = Command::new(std::env::current_exe()?);
     let mut left_out = Vec::new();
+    let is_rootless = !privileges::has_root() && !rootless.is_empty() && user_namespace::is_available();
     if privileges::has_root() {
         // SAFETY: this process has one thread, so its child may call any function.
         unsafe { command.pre_exec(mounts::isolate) };
-    } else {
+    } else if is_rootless {
+        // SAFETY: as above.
+        unsafe { command.pre_exec(user_namespace::enter) };
         left_out = privileges::select(needs_root, &arguments)?;
+    } else {
+        let reason = "create namespaces, which this machine forbids other users";
+        let mut groups = needs_root.to_vec();
+        groups.extend(rootless.iter().map(|&prefix| NeedsRoot { prefix, reason }));
+        left_out = privileges::select(&groups, &arguments)?;
     }
     command.args(left_out.iter().flat_map(|test| ["--skip", &test.name])).args(arguments);
 
@@ -92,7 +105,11 @@ fn supervise(needs_root: &[NeedsRoot]) -> io::Result<i32> {
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?;
     let scratch = scratch_directory()?;
+    let unpacker = is_rootless.then(|| crate::debian::listen(scratch.path(), &mut command)).transpose()?;
     let tests = Pid::from_child(&command.env("TMPDIR", scratch.path()).spawn()?);
+    if let Some(listener) = unpacker {
+        std::thread::spawn(move || crate::debian::serve(&listener));
+    }
     // Outside of cargo's process group, the supervisor survives a SIGKILL for that group.
     if rustix::process::getpgrp() != rustix::process::getpid() {
         rustix::process::setpgid(None, None)?;
@@ -100,6 +117,10 @@ fn supervise(needs_root: &[NeedsRoot]) -> io::Result<i32> {
 
     let status = wait_for(tests);
     leftovers::remove(tests, scratch.path())?;
+    if is_rootless {
+        // Outside of the namespace, the owner needs permissions, which the work directories of overlays lack.
+        Command::new("chmod").args(["-R", "u+rwX"]).arg(scratch.path()).status()?;
+    }
     scratch.close()?;
     privileges::report(&left_out);
     status

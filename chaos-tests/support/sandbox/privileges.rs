@@ -7,6 +7,7 @@ use std::process::Command;
 use rustix::thread::{CapabilitySet, capabilities};
 
 /// Tests that need root.
+#[derive(Clone, Copy)]
 pub struct NeedsRoot {
     /// Beginning of their names.
     pub prefix: &'static str,

@@ -33,6 +33,12 @@ pub enum RequestError {
     Rejected { sequence: u32, source: io::Error, detail: Option<String> },
     #[error("no response from the kernel")]
     NoResponse,
+    /// A transaction is never split: between its parts, packets would pass that a policy forbids.
+    #[error(
+        "a transaction of {0} bytes exceeds the send buffer: remove Services or NetworkPolicies. For a node without \
+         root, run `sudo sysctl net.core.wmem_max={SEND_BUFFER_BYTES}` and restart it"
+    )]
+    TooLarge(usize),
 }
 
 impl RequestError {
@@ -40,7 +46,7 @@ impl RequestError {
     pub fn errno(&self) -> Option<i32> {
         match self {
             RequestError::Io(e) | RequestError::Rejected { source: e, .. } => e.raw_os_error(),
-            RequestError::NoResponse => None,
+            RequestError::NoResponse | RequestError::TooLarge(_) => None,
         }
     }
 }
@@ -73,8 +79,8 @@ impl Socket {
         raw.connect(&SocketAddr::new(0, 0))?;
         raw.set_ext_ack(true)?;
         raw.set_cap_ack(true)?;
-        set_option(&raw, libc::SO_SNDBUFFORCE, &SEND_BUFFER_BYTES)?;
-        set_option(&raw, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER_BYTES)?;
+        set_buffer(&raw, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER_BYTES)?;
+        set_buffer(&raw, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER_BYTES)?;
         Ok(Self { raw })
     }
 
@@ -128,8 +134,11 @@ impl Socket {
         }
     }
 
-    fn send(&self, requests: &Message) -> io::Result<()> {
-        let sent = self.raw.send(requests.as_bytes(), 0)?;
+    fn send(&self, requests: &Message) -> Result<(), RequestError> {
+        let sent = self.raw.send(requests.as_bytes(), 0).map_err(|error| match error.raw_os_error() {
+            Some(libc::EMSGSIZE) => RequestError::TooLarge(requests.len()),
+            _ => RequestError::Io(error),
+        })?;
         debug_assert_eq!(sent, requests.len());
         Ok(())
     }
@@ -139,7 +148,7 @@ impl Socket {
 pub fn open_for_events(protocol: isize, groups: &[u32]) -> io::Result<RawSocket> {
     let mut raw = RawSocket::new(protocol)?;
     raw.bind_auto()?;
-    set_option(&raw, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER_BYTES)?;
+    set_buffer(&raw, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER_BYTES)?;
     // A filter in the kernel, so that large transactions of this process do not overflow the buffer.
     let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
     let upper_half_of_port = if cfg!(target_endian = "little") { 14 } else { 12 };
@@ -179,6 +188,19 @@ fn acknowledgement(flags: u16, body: &[u8]) -> Result<(), RequestError> {
     })
 }
 
+/// Sets the size of a buffer. Only the machine's root may exceed `net.core.wmem_max` and `rmem_max`, with the option `forced`.
+fn set_buffer(
+    socket: &RawSocket,
+    forced: libc::c_int,
+    capped: libc::c_int,
+    bytes: libc::c_int,
+) -> io::Result<()> {
+    match set_option(socket, forced, &bytes) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => set_option(socket, capped, &bytes),
+        result => result,
+    }
+}
+
 fn set_option<T>(socket: &RawSocket, option: libc::c_int, value: &T) -> io::Result<()> {
     // SAFETY: the descriptor is open, and the value outlives the call.
     let result = unsafe {
@@ -212,6 +234,23 @@ mod tests {
         assert_eq!(error.errno(), Some(libc::EEXIST));
         assert!(error.to_string().contains("message 42"), "{error}");
         assert!(error.to_string().contains("File exists"), "{error}");
+    }
+
+    #[test]
+    fn a_socket_opens_without_capabilities_and_names_its_limit() {
+        use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+        let open = || {
+            let mut own = capabilities(None).unwrap();
+            own.effective = CapabilitySet::empty();
+            set_capabilities(None, own).unwrap();
+            Socket::open_generic().unwrap()
+        };
+        let socket = std::thread::spawn(open).join().unwrap();
+        set_option(&socket.raw, libc::SO_SNDBUF, &4096_i32).unwrap();
+        let mut request = Message::default();
+        request.raw(&[0; 16384]);
+        let error = socket.transact(&request).unwrap_err().to_string();
+        assert!(error.contains("16384 bytes") && error.contains("net.core.wmem_max"), "{error}");
     }
 
     #[test]

@@ -24,6 +24,7 @@ use tonic::{Request, Status, Streaming};
 use tower::service_fn;
 
 use crate::codec::Encoded;
+use crate::socket_path::SocketPath;
 
 /// Maximum length of an error message, in characters.
 const MAX_MESSAGE: usize = 512;
@@ -180,7 +181,7 @@ fn connect_lazily(socket: &Path) -> Channel {
 
 async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let Some(name) = socket.to_str().and_then(|name| name.strip_prefix('@')) else {
-        return UnixStream::connect(socket).await;
+        return UnixStream::connect(SocketPath::new(socket)?.as_path()).await;
     };
     let address = SocketAddr::from_abstract_name(name)?;
     // Connecting to an abstract socket of this machine does not block.

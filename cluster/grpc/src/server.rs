@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use crate::authority;
 use crate::client::RpcError;
 use crate::codec::Encoded;
+use crate::socket_path::SocketPath;
 
 /// Pause after a failed `accept`, for example for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
@@ -43,13 +44,13 @@ pub fn unimplemented(method: &str) -> RpcError {
 /// Creates a socket that only its owner can use, and its directory. Replaces the socket of an earlier process.
 ///
 /// # Errors
-/// I/O errors; a path of more than 107 bytes.
+/// I/O errors.
 pub fn listen(socket: &Path) -> io::Result<UnixListener> {
     socket.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     if socket.exists() {
         std::fs::remove_file(socket)?;
     }
-    let listener = UnixListener::bind(socket)?;
+    let listener = UnixListener::bind(SocketPath::new(socket)?.as_path())?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
     Ok(listener)
 }

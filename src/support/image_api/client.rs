@@ -12,7 +12,7 @@ use super::{Request, Response};
 /// Sends a request and returns the final response; `progress` receives the earlier ones. An error response is an
 /// error.
 pub async fn send(socket: &Path, request: &Request, progress: impl Fn(PullProgress)) -> Result<Response> {
-    let stream = UnixStream::connect(socket)
+    let stream = async { UnixStream::connect(grpc::SocketPath::new(socket)?.as_path()).await }
         .await
         .with_context(|| format!("connect to the agent at {} (is it running?)", socket.display()))?;
     let (reader, mut writer) = stream.into_split();

@@ -32,7 +32,8 @@ pub fn serve(path: &Path, runtime: Arc<Runtime>, pods: Arc<PodImages>) -> Result
         }
         _ => {}
     }
-    let listener = UnixListener::bind(path).with_context(|| format!("listen on {}", path.display()))?;
+    let listener = UnixListener::bind(grpc::SocketPath::new(path)?.as_path())
+        .with_context(|| format!("listen on {}", path.display()))?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     tokio::spawn(unpack_missed(runtime.clone()));
     Ok(tokio::spawn(async move {

@@ -37,7 +37,7 @@ async fn respond(listener: &UnixListener, network: &dyn PodNetwork) -> io::Resul
 
 /// Has the agent with this data directory try its pod network.
 pub async fn try_network(data_dir: &Path) -> io::Result<Vec<Trial>> {
-    let mut stream = UnixStream::connect(data_dir.join(SOCKET)).await?;
+    let mut stream = UnixStream::connect(grpc::SocketPath::new(&data_dir.join(SOCKET))?.as_path()).await?;
     let mut response = Vec::new();
     tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await??;
     Ok(serde_json::from_slice(&response)?)

@@ -34,6 +34,7 @@
 //! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
 //! | `selinux` | SELinux settings of pods, and the node condition about them |
+//! | `rootless` | refusals, owners of files and reports of a node without root |
 //! | `env`, `env_files`, `downward_text`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
 //! | `offline` | copies on disk, for the start of pods without a server |
 //! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
@@ -78,6 +79,7 @@ mod pod_cleanup;
 mod pod_worker;
 mod pressure;
 mod probe;
+mod rootless;
 mod run;
 mod runtime_class;
 mod security;
@@ -95,10 +97,14 @@ mod volumes;
 
 #[cfg(test)]
 test_support::sandbox!(
-    "volumes::empty_dir::tests::memory_volumes_are_sticky" => "mount a file system",
-    "volumes::layout::tests::secrets_are_not_swapped" => "mount a file system",
-    "volumes::path::tests::another_device" => "create a device",
-    "volumes::path::tests::mount_points_need_a_mount" => "mount a file system",
+    "volumes::path::tests::another_device" => "create a device";
+    rootless: [
+        "volumes::empty_dir::tests::memory_volumes_are_sticky",
+        "volumes::layout::tests::secrets_are_not_swapped",
+        "volumes::ownership::tests::programs_keep_setuid",
+        "volumes::ownership::tests::storage_that_refuses",
+        "volumes::path::tests::mount_points_need_a_mount",
+    ]
 );
 
 pub use blocking::may_wait_for_disk;
@@ -119,6 +125,7 @@ pub use node::{
     CloudProvider, Heartbeat, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd, WriteSchedule,
 };
 pub use pressure::{Eviction, EvictionOptions};
+pub use rootless::LIMITS_ADVICE;
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;

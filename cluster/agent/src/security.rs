@@ -23,6 +23,10 @@ pub struct SecurityConfig {
 pub enum SecurityError {
     #[error("Cannot enforce AppArmor: AppArmor is not enabled on the host")]
     NoAppArmor,
+    #[error(
+        "Cannot enforce AppArmor on a node without root: remove appArmorProfile, or create the cluster with sudo"
+    )]
+    AppArmorNeedsRoot,
     #[error("forbidden sysctl: {0}")]
     ForbiddenSysctl(String),
 }
@@ -31,7 +35,7 @@ impl SecurityError {
     /// Reason in the pod's status.
     pub fn reason(&self) -> &'static str {
         match self {
-            SecurityError::NoAppArmor => "AppArmor",
+            SecurityError::NoAppArmor | SecurityError::AppArmorNeedsRoot => "AppArmor",
             SecurityError::ForbiddenSysctl(_) => "SysctlForbidden",
         }
     }
@@ -52,6 +56,14 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+
+/// Runs [`check`] for this node.
+pub fn check_on_node(pod: &Pod, cfg: &SecurityConfig) -> Result<(), SecurityError> {
+    if requires_apparmor(pod) && runtime::rootless::is_rootless() {
+        return Err(SecurityError::AppArmorNeedsRoot);
+    }
+    check(pod, cfg, runtime::requirements::has_apparmor())
+}
 
 /// Checks the pod's AppArmor profiles and sysctls against kernel and configuration.
 pub fn check(pod: &Pod, cfg: &SecurityConfig, has_apparmor: bool) -> Result<(), SecurityError> {

@@ -14,7 +14,7 @@ mod policies;
 mod probe;
 mod repairs;
 
-test_support::sandbox!("" => "create network namespaces");
+test_support::sandbox!(; rootless: [""]);
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -11,6 +11,8 @@ pub const MACHINE_PROBLEM: &str = "MachineProblem";
 pub const POD_NETWORK_PROBLEM: &str = "PodNetworkProblem";
 /// Separates the cause from the remedy in the messages of these conditions.
 pub const REMEDY_SEPARATOR: &str = ". Remedy: ";
+/// Condition of a Node that runs without root. It is no problem; its message names the limits that are not enforced.
+pub const ROOTLESS: &str = "Rootless";
 
 /// Names of the trials of the pod network.
 pub const DNS: &str = "pod DNS";

@@ -68,6 +68,11 @@ fn module(feature: &str, modules: &str, trial: Result<(), impl std::fmt::Display
 fn cgroups() -> Finding {
     match requirements::missing_controllers() {
         Ok(missing) if missing.is_empty() => Finding::ok("cgroups", "cpu, memory and pids are available"),
+        Ok(missing) if runtime::rootless::is_rootless() => Finding::warning(
+            "cgroups",
+            format!("limits of {} are not enforced without root", missing.join(", ")),
+            agent::LIMITS_ADVICE,
+        ),
         Ok(missing) => Finding::error(
             "cgroups",
             format!("missing controllers: {}", missing.join(", ")),
@@ -84,6 +89,7 @@ fn cgroups() -> Finding {
 /// `default_profile` is `None` without AppArmor.
 fn apparmor(default_profile: Option<Result<(), String>>) -> Finding {
     match default_profile {
+        None if runtime::rootless::is_rootless() => Finding::ok("AppArmor", "not used without root"),
         None => Finding::ok("AppArmor", "not enabled in this kernel"),
         Some(Ok(())) => Finding::ok("AppArmor", "confines unprivileged containers"),
         Some(Err(reason)) => Finding::warning(

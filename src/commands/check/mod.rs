@@ -59,7 +59,11 @@ pub fn run(options: &Options) -> Result<()> {
         return ingress::run(options);
     }
     let findings = match crate::host::privilege::check() {
-        Err(error) => vec![Finding::error("privileges", error.to_string(), "")],
+        Err(error) => vec![Finding::error(
+            "privileges",
+            error.to_string(),
+            "A local cluster needs no root: `trireme local up` makes its own checks",
+        )],
         Ok(()) => match settings(&options.files) {
             Err(error) => vec![Finding::error("configuration", errors::with_causes(&error), "")],
             Ok((installation, source)) => {

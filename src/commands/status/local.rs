@@ -45,6 +45,7 @@ pub(super) fn report(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<Re
         &State::default(),
     ));
     let mut messages = reported.backups;
+    messages.extend(super::rootless::lines(&reported.nodes));
     let up = format!("`trireme local up{}`", data_dir::option(&files.root));
     if !running {
         messages.push(format!("The cluster is stopped. Start it with {up}."));

@@ -1,6 +1,7 @@
 //! `trireme status`: shows the servers and nodes on this machine, with their state and memory use.
 //!
 //! `local`: the servers and nodes of a local cluster; `machine`: this machine's server and agent of a real cluster;
+//! `rootless`: the limits of nodes without root;
 //! `backups`: the cluster's last backup; `unfenced`: pods that lack the fencing that they ask for;
 //! `urls`: the applications of a local cluster; `by_kubeconfig`: the same without its directory.
 
@@ -8,6 +9,7 @@ mod backups;
 mod by_kubeconfig;
 mod local;
 mod machine;
+mod rootless;
 mod unfenced;
 mod urls;
 

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::mount::MountPropagationFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +58,11 @@ pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let settings = options.resolve()?;
     validate_for_start(&settings)?;
+    if runtime::rootless::is_rootless() {
+        // `mountPropagation` needs shared mounts. The kernel lets none propagate out of a user namespace.
+        rustix::mount::mount_change("/", MountPropagationFlags::SHARED | MountPropagationFlags::REC)
+            .context("share the mounts of the user namespace")?;
+    }
     // The allocator keeps a part of the heap per thread. A limit keeps memory use low on large machines, and after
     // the simultaneous start of a hundred pods.
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);

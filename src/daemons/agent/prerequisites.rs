@@ -15,7 +15,10 @@ pub fn check(settings: &Settings, runtime_root: &std::path::Path) -> Result<()> 
     }
     // The directory also identifies a node whose certificate has expired.
     let is_new = !has_joined(&settings.data_dir) && !settings.data_dir.join("pods").exists();
-    if let Err(error) = check_controllers() {
+    // A node without root reports its limits in a condition.
+    if !runtime::rootless::is_rootless()
+        && let Err(error) = check_controllers()
+    {
         ensure!(
             !is_new || settings.machine.allows_missing_cgroups(),
             "{error:#}. To run without these limits, set `allowMissingCgroups: true` in agent.yaml, or for a local \

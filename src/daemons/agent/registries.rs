@@ -71,6 +71,17 @@ pub fn read(given: Option<&Path>) -> Result<Registries> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && given.is_none() => {
             return Ok(Registries::default());
         }
+        Err(error)
+            if error.kind() == std::io::ErrorKind::PermissionDenied
+                && given.is_none()
+                && runtime::rootless::is_rootless() =>
+        {
+            tracing::warn!(
+                path = DEFAULT_FILE,
+                "registry configuration not used: it is not readable without root"
+            );
+            return Ok(Registries::default());
+        }
         text => text.with_context(|| format!("read {}", path.display()))?,
     };
     parse(&text).with_context(|| format!("invalid registry configuration {}", path.display()))

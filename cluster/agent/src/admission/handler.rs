@@ -65,7 +65,7 @@ impl AdmissionHandler {
             allocatable: &self.allocatable,
             pods,
             pressures: *self.pressures.borrow(),
-            security: security::check(pod, &self.security, runtime::requirements::has_apparmor()),
+            security: security::check_on_node(pod, &self.security),
             shutting_down: *self.shutting_down.borrow(),
         };
         decide(pod, state)

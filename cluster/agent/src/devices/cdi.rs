@@ -41,6 +41,10 @@ impl DeviceNode {
         let (Some(kind @ ("b" | "c" | "u")), Some(major)) = (self.r#type.as_deref(), self.major) else {
             return Ok(());
         };
+        // Only the machine's root can create devices. Without it, the container gets the machine's device at that path.
+        if runtime::rootless::is_rootless() {
+            return Ok(());
+        }
         let minor = self.minor.unwrap_or(0);
         let path = dir.join(format!("{kind}-{major}-{minor}"));
         let kind = if kind == "b" { FileType::BlockDevice } else { FileType::CharacterDevice };

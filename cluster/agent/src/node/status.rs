@@ -121,6 +121,7 @@ impl NodeObject {
             capacity.insert(name.clone(), count(resource.devices.len()));
             allocatable.insert(name.clone(), count(resource.allocatable().count()));
         }
+        let rootless = crate::rootless::condition(known, now);
         let selinux = crate::selinux::condition(&self.runtime.selinux_support(), known, now);
         NodeStatus {
             addresses: (!self.cloud.owns_addresses(known)).then(|| {
@@ -129,7 +130,9 @@ impl NodeObject {
             }),
             capacity: Some(capacity),
             allocatable: Some(allocatable),
-            conditions: Some(selinux.into_iter().chain(conditions(&health, known, now)).collect()),
+            conditions: Some(
+                selinux.into_iter().chain(rootless).chain(conditions(&health, known, now)).collect(),
+            ),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
             }),
@@ -156,7 +159,8 @@ fn runtime_handlers(external: &[Handler]) -> Vec<NodeRuntimeHandler> {
             user_namespaces: Some(user_namespaces),
         }),
     };
-    let built_in = BUILT_IN_HANDLERS.into_iter().map(|name| describe(name, true));
+    let built_in =
+        BUILT_IN_HANDLERS.into_iter().map(|name| describe(name, !runtime::rootless::is_rootless()));
     built_in.chain(external.iter().map(|handler| describe(&handler.name, false))).collect()
 }
 

@@ -65,6 +65,12 @@ impl SandboxManager {
             let message = "seLinuxOptions has no effect: the node or runtime handler sets no SELinux labels";
             self.events.pod(pod, None, true, "SELinuxOptionsIgnored", message.to_owned());
         }
+        if current.is_none() {
+            // These are no warnings, which would make each healthy pod of such a node look broken.
+            for (reason, message) in crate::rootless::pod_events(pod) {
+                self.events.pod(pod, None, false, reason, message);
+            }
+        }
         let ips = if in_host {
             self.node_ips.clone()
         } else if created.handler.as_ref().is_some_and(Handler::has_own_network_stack) {

@@ -26,7 +26,7 @@ const DISK_REMEDY: &str = "Set dataDir to a local disk (ext4, XFS, Btrfs) with f
 type Attempt<T> = Result<T, Box<dyn Error>>;
 
 /// Tries a container. Removes the directory and the cgroup of `config` before and afterwards. Blocking; must not be called
-/// within a tokio runtime. Without `needs_limits`, missing limits are no failure.
+/// within a tokio runtime. Without `needs_limits` or without root, missing limits are no failure.
 pub fn try_container(config: &RuntimeConfig, needs_limits: bool) -> Vec<Trial> {
     let started = Instant::now();
     let mut trials = remove(config).and_then(|()| run(config)).unwrap_or_else(|error| {
@@ -129,9 +129,16 @@ fn judge_limits(found: &Counters, needs_quota: bool) -> Trial {
     if missing.is_empty() {
         return Trial::passed(LIMITS, "the kernel has the limits of a container");
     }
+    let message = format!("containers have no limit of {}", missing.join(", "));
+    if runtime::rootless::is_rootless() {
+        return Trial {
+            outcome: Outcome::Limited,
+            ..Trial::failed(LIMITS, message, crate::rootless::LIMITS_ADVICE)
+        };
+    }
     Trial::failed(
         LIMITS,
-        format!("containers have no limit of {}", missing.join(", ")),
+        message,
         format!("{CONTROLLERS_ADVICE}. On a kernel without CONFIG_CFS_BANDWIDTH, set `cpuCFSQuota: false`"),
     )
 }

@@ -104,8 +104,9 @@ impl TrialMonitor {
         let path = config.runtime.root.with_extension("passed");
         let has_passed = tokio::fs::read_to_string(&path).await.is_ok_and(|epoch| epoch == self.epoch);
         let mut rounds = Rounds::default();
-        if has_passed && runtime::requirements::missing_controllers().is_ok_and(|missing| missing.is_empty())
-        {
+        let has_limits =
+            || runtime::requirements::missing_controllers().is_ok_and(|missing| missing.is_empty());
+        if has_passed && (runtime::rootless::is_rootless() || has_limits()) {
             return self.publish(&mut rounds, &[], |report| &mut report.machine);
         }
         let mut backoff = MACHINE_BACKOFF;

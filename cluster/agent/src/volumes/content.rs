@@ -183,7 +183,7 @@ fn project(
 }
 
 /// The common user of all containers, if there is one. It owns tokens, certificates and trust bundles.
-fn common_user(pod: &Pod) -> Option<u32> {
+pub(super) fn common_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let of_pod = spec.security_context.as_ref().and_then(|s| s.run_as_user);
     let mut users = spec

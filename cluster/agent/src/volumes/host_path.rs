@@ -12,11 +12,21 @@ pub enum HostPathError {
     WrongType { path: String, what: &'static str },
     #[error("hostPath {path}: {source}")]
     Io { path: String, source: io::Error },
+    #[error(
+        "hostPath {0}: permission denied on a node without root: use a path that your user can write to, or a claim, \
+         or create the cluster with sudo"
+    )]
+    NeedsRoot(String),
 }
 
 /// Checks `path` against the volume's `type`. Blocking.
 pub fn check(path: &str, kind: &str) -> Result<(), HostPathError> {
-    let io = |source| HostPathError::Io { path: path.to_owned(), source };
+    let io = |source: io::Error| match source.kind() {
+        io::ErrorKind::PermissionDenied if runtime::rootless::is_rootless() => {
+            HostPathError::NeedsRoot(path.to_owned())
+        }
+        _ => HostPathError::Io { path: path.to_owned(), source },
+    };
     let wrong = |what| Err(HostPathError::WrongType { path: path.to_owned(), what });
     match kind {
         // Other runtimes create missing directories, and many manifests rely on it.

@@ -1,6 +1,7 @@
 //! Pod volumes: set up before the first container starts, updated while the pod lives, and removed with it.
 //!
-//! - `set_up`: set-up of one volume, by its type; `external`: sources that are resolved first
+//! - `set_up`: set-up of one volume, by its type; `external`: sources that are resolved first; `needs_root`: volumes that
+//!   a node without root refuses
 //! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
@@ -42,6 +43,7 @@ pub mod layout;
 mod local;
 mod local_device;
 mod local_volume;
+mod needs_root;
 mod nested;
 mod nfs;
 mod ownership;
@@ -126,6 +128,8 @@ pub enum VolumeError {
     Csi(#[from] CsiError),
     #[error(transparent)]
     Path(#[from] PathError),
+    #[error(transparent)]
+    Rootless(#[from] crate::rootless::RootlessError),
     #[error("failed to fetch token: {0}")]
     Token(#[from] TokenError),
     #[error("{path}: {source}")]
@@ -259,7 +263,9 @@ impl PodVolumes {
         volume: &Volume,
         work: &mut Work,
     ) -> Result<Option<ResolvedVolume>, VolumeError> {
-        match self.external_source(pod, volume).await? {
+        let source = self.external_source(pod, volume).await?;
+        needs_root::check(pod, volume, source.as_ref())?;
+        match source {
             Some(ExternalSource::Csi { mount, is_exclusive }) => {
                 work.next_run = Some(Timestamp::now() + CHECK_INTERVAL);
                 let path = self.manager.csi.mount(pod, &mount, &mut work.tokens).await?;

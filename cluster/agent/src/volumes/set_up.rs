@@ -13,7 +13,7 @@ use super::external::ResolvedVolume;
 use super::layout::Layout;
 use super::ownership::fs_group;
 use super::path::VolumePath;
-use super::{VolumeError, at, atomic, empty_dir, host_path, nested};
+use super::{VolumeError, at, atomic, empty_dir, host_path, needs_root, nested};
 use crate::pod::spec;
 
 /// Writes the files of a volume that come from the API.
@@ -76,7 +76,10 @@ pub(super) fn set_up(
             host_path::check(path, kind)?;
             PathBuf::from(path)
         }
-        Backing::Local(source) => source.set_up(layout, input.pod, &volume.name, *read_only)?,
+        Backing::Local(source) => {
+            needs_root::check_local(source)?;
+            source.set_up(layout, input.pod, &volume.name, *read_only)?
+        }
         Backing::Nfs(_) => return Err(VolumeError::Unsupported("nfs")),
         Backing::Iscsi(_) => return Err(VolumeError::Unsupported("iscsi")),
         Backing::Csi(_) => return Err(VolumeError::Unsupported("csi")),

@@ -54,7 +54,8 @@ async fn claimed_volumes_keep_their_files() {
     fs::create_dir(&dir).unwrap();
     node.api.wait(&path, |p| crate::support::phase(p) == "Succeeded").await;
     let file = fs::metadata(dir.join("file")).unwrap();
-    assert_eq!((file.gid(), fs::read_to_string(dir.join("file")).unwrap().as_str()), (4242, "kept\n"));
+    let group = if runtime::rootless::has_one_user() { 0 } else { 4242 };
+    assert_eq!((file.gid(), fs::read_to_string(dir.join("file")).unwrap().as_str()), (group, "kept\n"));
     node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
 

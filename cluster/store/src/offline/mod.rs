@@ -2,10 +2,11 @@
 //! objects of another store, or from the remains of a cluster that lost its quorum.
 //!
 //! The new cluster has one member, with a new id and data directory: members of the old cluster can neither reach
-//! it nor connect to it, and so cannot damage it later.
+//! it nor connect to it, and so cannot damage it later. Only `rewind` keeps the members, for copies of a whole cluster.
 
 mod convert;
 mod read_only;
+mod rewind;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,6 +17,7 @@ use openraft::vote::RaftLeaderId;
 
 pub use self::convert::convert_snapshot;
 use self::read_only::ReadOnlyDisk;
+pub use self::rewind::rewind;
 use crate::blocking::BlockingExecutor;
 use crate::config::Limits;
 use crate::disk::{Disk, HostDisk, Layout};

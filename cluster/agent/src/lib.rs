@@ -131,4 +131,4 @@ pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
 pub use trial::{TrialConfig, try_container, try_network};
 pub use volumes::iscsi::IscsiHost;
-pub use volumes::{Layout, VOLUME_RETENTION};
+pub use volumes::{Layout, Treatment, VOLUME_RETENTION, copy_selected};

@@ -26,21 +26,48 @@ pub fn copy_tree(from: &Path, scratch: &Path, check: &dyn Fn() -> io::Result<()>
     let links = scratch.join("links");
     let to = scratch.join("data");
     fs::create_dir(&links)?;
-    TreeCopy { links: &links, check }.copy(from, &to, 0)?;
+    TreeCopy { links: &links, check, select: &|_| Treatment::Copy }.copy(from, &to, Path::new(""))?;
     runtime::remove_tree(&links)?;
     rustix::fs::syncfs(disk)?;
     Ok(to)
+}
+
+/// Treatment of one path by [`copy_selected`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Treatment {
+    Copy,
+    /// The file never changes: it gets a hard link where that is possible. A directory is copied.
+    Link,
+    /// The path is not accessed.
+    Skip,
+}
+
+/// Copies `from` to the new path `to`, without a sync. `select` gets paths relative to `from`. Blocking.
+///
+/// # Errors
+/// A file cannot be read or written. The caller removes the remains, which are at `to` and beside it.
+pub fn copy_selected(from: &Path, to: &Path, select: &dyn Fn(&Path) -> Treatment) -> io::Result<()> {
+    let links = to.with_extension("links");
+    fs::create_dir(&links)?;
+    TreeCopy { links: &links, check: &|| Ok(()), select }.copy(from, to, Path::new(""))?;
+    runtime::remove_tree(&links)
 }
 
 struct TreeCopy<'a> {
     /// Directory with a hard link to each copied file that has several names.
     links: &'a Path,
     check: &'a dyn Fn() -> io::Result<()>,
+    select: &'a dyn Fn(&Path) -> Treatment,
 }
 
 impl TreeCopy<'_> {
-    fn copy(&self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
+    fn copy(&self, from: &Path, to: &Path, relative: &Path) -> io::Result<()> {
         (self.check)()?;
+        match (self.select)(relative) {
+            Treatment::Skip => return Ok(()),
+            Treatment::Link if fs::hard_link(from, to).is_ok() => return Ok(()),
+            Treatment::Link | Treatment::Copy => {}
+        }
         let meta = fs::symlink_metadata(from)?;
         let has_links = !meta.is_dir() && meta.nlink() > 1;
         let link = self.links.join(format!("{}-{}", meta.dev(), meta.ino()));
@@ -51,7 +78,7 @@ impl TreeCopy<'_> {
             }
         }
         match FileType::from_raw_mode(meta.mode()) {
-            FileType::Directory => self.copy_directory(from, to, depth)?,
+            FileType::Directory => self.copy_directory(from, to, relative)?,
             FileType::RegularFile => self.copy_file(from, to, meta.len())?,
             FileType::Symlink => symlink(fs::read_link(from)?, to)?,
             kind => rustix::fs::mknodat(CWD, to, kind, Mode::empty(), meta.rdev())?,
@@ -62,8 +89,8 @@ impl TreeCopy<'_> {
         copy_attributes(from, to, &meta)
     }
 
-    fn copy_directory(&self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
-        if depth > MAX_DEPTH {
+    fn copy_directory(&self, from: &Path, to: &Path, relative: &Path) -> io::Result<()> {
+        if relative.iter().count() > MAX_DEPTH {
             return Err(io::Error::other(format!("directories are nested deeper than {MAX_DEPTH} levels")));
         }
         fs::create_dir(to)?;
@@ -72,7 +99,7 @@ impl TreeCopy<'_> {
             dirs.each_ref().map(|dir| PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())));
         for entry in fs::read_dir(&from)? {
             let name = entry?.file_name();
-            self.copy(&from.join(&name), &to.join(&name), depth + 1)?;
+            self.copy(&from.join(&name), &to.join(&name), &relative.join(&name))?;
         }
         Ok(())
     }

@@ -25,6 +25,21 @@ pub fn volume_dir(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
     Ok(layout.local_volumes().join(volume))
 }
 
+/// Returns the place on this node of the volume at `path`. A node of a local cluster never uses a volume of the node with its
+/// name in another directory: that is the original of a copy, whose paths can return with a backup or a manifest. Blocking.
+pub fn own_path(layout: &Layout, path: &Path) -> PathBuf {
+    let own = layout.local_volumes();
+    let moved = || {
+        let cluster = own.parent()?.parent()?;
+        let in_cluster = own.strip_prefix(cluster).ok()?;
+        let other =
+            path.ancestors().find(|dir| dir.ends_with(in_cluster)).filter(|dir| *dir != own.as_path())?;
+        let inner = path.strip_prefix(other).ok()?;
+        cluster.join("cluster.json").exists().then(|| own.join(inner))
+    };
+    moved().unwrap_or_else(|| path.to_owned())
+}
+
 /// Creates a volume's directory, writable for all users, and returns its path. Blocking.
 pub fn create(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
     let dir = volume_dir(layout, volume)?;
@@ -124,6 +139,18 @@ mod tests {
         remove(&layout, "pvc-1").unwrap();
         remove(&layout, "pvc-1").unwrap();
         assert_eq!(fs::read_dir(layout.local_volumes()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn only_nodes_of_local_clusters_replace_the_path_of_an_original() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("node-1")).unwrap();
+        let layout = layout(&root.path().join("node-1"));
+        let original = Path::new("/original/node-1/local-volumes/v");
+        assert_eq!(own_path(&layout, original), original);
+        fs::write(root.path().join("cluster.json"), "").unwrap();
+        assert_eq!(own_path(&layout, original), layout.local_volumes().join("v"));
+        assert_eq!(own_path(&layout, Path::new("/mnt/v")), Path::new("/mnt/v"));
     }
 
     #[test]

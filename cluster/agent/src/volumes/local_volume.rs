@@ -48,7 +48,7 @@ impl LocalVolume {
         name: &str,
         read_only: bool,
     ) -> Result<PathBuf, LocalVolumeError> {
-        let mut path = self.path.clone();
+        let mut path = local::own_path(layout, &self.path);
         local::link(layout, spec::uid(pod), name, &path).map_err(at(&path))?;
         if self.has_own_file_system() {
             path = layout.local_devices(spec::uid(pod)).join(name);

@@ -79,6 +79,7 @@ pub use certificates::CertificateRequests;
 use certificates::PodCertificates;
 use claims::{Backing, ClaimError, ClaimedVolume};
 use content::{ContentError, ContentInput, is_api_data};
+pub use copy_tree::{Treatment, copy_selected};
 use csi::{Csi, CsiError, CsiMount};
 use empty_dir::EmptyDirError;
 use external::{ExternalSource, ResolvedVolume};

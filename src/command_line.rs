@@ -11,7 +11,7 @@ use crate::commands::{
 };
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::local_cluster::user_namespace::members;
-use crate::local::{chaos, down, list, shell, up};
+use crate::local::{chaos, down, list, saved, shell, up};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
 use crate::support::tips;
@@ -114,6 +114,14 @@ enum Local {
     Status(status::Options),
     /// Run a command, or a shell, in the network namespace of a server or node.
     Shell(shell::Options),
+    /// Save the objects, images and volume data of the local cluster.
+    Save(saved::save::Options),
+    /// Return the local cluster to a saved state, and discard all later changes.
+    Reset(saved::reset::Options),
+    /// Start a second cluster with the objects, images and volume data of the local cluster.
+    Clone(saved::clone::Options),
+    /// List or delete the saved states of the local cluster.
+    States(saved::list::Options),
     /// Inject random faults while your applications run, and report gaps, restarts and failed calls.
     Chaos(chaos::Options),
 }
@@ -167,6 +175,10 @@ impl Arguments {
             Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()),
             Command::Local(Local::Shell(options)) => shell::run(options),
+            Command::Local(Local::Save(options)) => saved::save::run(&options),
+            Command::Local(Local::Reset(options)) => saved::reset::run(&options),
+            Command::Local(Local::Clone(options)) => saved::clone::run(&options),
+            Command::Local(Local::States(options)) => saved::list::run(&options),
             Command::Local(Local::Chaos(options)) => chaos::run(&options),
             Command::Check(options) => check::run(&options),
             Command::Config(action) => config::run(&action),

@@ -40,7 +40,7 @@ pub fn remove_unmounted(path: &Path, mounts: &[PathBuf], kept: &mut Vec<PathBuf>
 
 /// Returns whether the agent or the containers of the node with this data directory created the mount. Mounts at the
 /// data directory itself, or at other directories in it, belong to the user.
-fn is_node_mount(mount: &Path, node: &Path) -> bool {
+pub fn is_node_mount(mount: &Path, node: &Path) -> bool {
     let Ok(inner) = mount.strip_prefix(node) else { return false };
     let mut parts = inner.iter();
     match parts.next().and_then(|first| first.to_str()) {

@@ -6,5 +6,7 @@ pub mod context;
 pub mod down;
 pub mod list;
 pub mod local_cluster;
+pub mod saved;
 pub mod shell;
+pub mod states;
 pub mod up;

@@ -40,6 +40,12 @@ pub fn cluster_program() -> PathBuf {
 }
 
 impl Cluster {
+    /// Returns a cluster whose data directory the test is going to create.
+    pub fn absent() -> Cluster {
+        let dir = tempfile::tempdir().expect("a directory");
+        Cluster { dir, port: free_port(), program: cluster_program(), user: None }
+    }
+
     /// Runs `trireme local up` with these options, which later calls of `up` keep.
     pub fn up_with(options: &[&str]) -> Cluster {
         Cluster::up_after(cluster_program(), options, |_| {})

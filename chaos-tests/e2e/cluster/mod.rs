@@ -39,6 +39,7 @@ mod protection;
 mod published;
 mod rollouts;
 mod rootless;
+mod saved;
 mod scheduling;
 mod secrets;
 mod storage;
@@ -129,6 +130,7 @@ pub fn tests() -> Vec<Trial> {
     tests.extend(undo::tests());
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));
     tests.extend(outages::tests());
+    tests.push(steps::test("saved::reset_clone_and_copy", saved::reset_clone_and_copy));
     // In a thread of its own, which enters another network namespace.
     let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");
     tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", dual_stack));

@@ -20,6 +20,7 @@ pub fn remove(files: &Files, cluster: &Cluster) -> Result<Vec<PathBuf>> {
     let named = data_dir::name_of(&files.root).map(|name| data_dir::named(&name)).transpose()?;
     let mut kept = Vec::new();
     let hosts = cluster.hosts().into_iter().map(|host| files.host(&host.name));
+    let hosts = hosts.chain([files.states(), crate::local::local_cluster::origin::marker(files)]);
     let shared = ["log", "run"].map(|name| files.root.join(name));
     // The files that list the cluster's parts are removed last, so that an interrupted `down --purge` can be
     // repeated.

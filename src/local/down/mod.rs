@@ -42,6 +42,7 @@ pub fn run(options: &Options) -> Result<()> {
         println!("There is no local cluster in {}{}.", root.display(), data_dir::other_clusters());
         return Ok(());
     }
+    local_cluster::origin::detach(&root)?;
     let (files, cluster) = local_cluster::load(&root)?;
     user_namespace::enter(&files.root)?;
     let lock = lock::take(&files)?;
@@ -66,6 +67,20 @@ pub fn run(options: &Options) -> Result<()> {
     }
     drop(lock);
     Ok(())
+}
+
+/// Removes the remains of a cluster whose processes were killed, so that its files can be replaced. The caller holds the lock.
+pub fn clean_up(files: &Files, cluster: &Cluster) -> Result<()> {
+    let names = cluster.hosts().into_iter().map(|host| host.name).chain(["balancer".to_owned()]);
+    stop_all(files, &Vec::from_iter(names))?;
+    remove_containers(files, cluster)?;
+    remove_network(files, cluster)?;
+    leftovers::unmount(files, cluster)
+}
+
+/// Deletes a cluster that has never been started. The caller holds the lock.
+pub fn remove_files(files: &Files, cluster: &Cluster) -> Result<()> {
+    leftovers::remove(files, cluster).map(drop)
 }
 
 /// Stops the named processes concurrently.

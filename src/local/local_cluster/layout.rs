@@ -213,6 +213,9 @@ impl Files {
     pub fn host(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
+    pub fn states(&self) -> PathBuf {
+        self.root.join("saved-states")
+    }
     pub fn log(&self, name: &str) -> PathBuf {
         self.root.join("log").join(format!("{name}.log"))
     }

@@ -1,4 +1,4 @@
-//! Lock that prevents concurrent runs of `up`, `down` and `chaos`.
+//! Lock that prevents concurrent runs of the commands that change a cluster.
 
 use std::fs::File;
 
@@ -15,7 +15,7 @@ pub fn take(files: &Files) -> Result<File> {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => {
             bail!(
-                "another `trireme local up`, `down` or `chaos` is running for {}: wait until it has ended",
+                "another `trireme local up`, `down`, `save`, `reset`, `clone` or `chaos` is running for {}: wait until it has ended",
                 files.root.display()
             )
         }

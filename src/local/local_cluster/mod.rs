@@ -1,7 +1,7 @@
 //! The local cluster of `trireme local up`: its configuration, processes, keys and network.
 //!
 //! - `layout`: names, addresses and files; `listen`: its address and ports on the host
-//! - `lock`: prevents concurrent changes
+//! - `lock`: prevents concurrent changes; `origin`: copied and moved directories
 //! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
 //!   `host_link`: connection of the host to the switch
 //! - `user_namespace`: namespaces of a cluster without root; `user_egress`: its egress
@@ -11,6 +11,7 @@ pub mod host_link;
 pub mod layout;
 pub mod listen;
 pub mod lock;
+pub mod origin;
 pub mod switch;
 mod user_egress;
 pub mod user_namespace;
@@ -40,6 +41,7 @@ pub fn load(dir: &Path) -> Result<(Files, Cluster)> {
     let path = files.cluster();
     let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
     let cluster = parse(&path, &bytes)?;
+    origin::refuse_copy(&files, &cluster)?;
     Ok((files, cluster))
 }
 

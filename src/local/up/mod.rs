@@ -79,12 +79,14 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let begun = Instant::now();
     let root = options.selection.directory()?;
+    local_cluster::origin::detach(&root)?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         data_dir::refuse_shared(&root)?;
     }
     user_namespace::enter(&root)?;
     let files = create_dirs(&root)?;
     let _lock = lock::take(&files)?;
+    crate::local::states::restore::settle(&files)?;
     options.selection.link(&files.root)?;
     let (previous, recorded) = configure(&files, options)?;
     let cluster = Cluster { nodes: options.nodes.unwrap_or(recorded.nodes), ..recorded.clone() };

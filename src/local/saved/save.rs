@@ -1,0 +1,69 @@
+//! `trireme local save`: saves the objects, images and volumes of a running or stopped cluster.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use agent::Treatment;
+use anyhow::{Context, Result};
+
+use crate::local::local_cluster::layout::Files;
+use crate::local::local_cluster::{self, lock, origin, user_namespace};
+use crate::local::states::catalog::{self, DEFAULT_STATE, State};
+use crate::local::states::{hosts, processes, restore};
+use crate::support::data_dir::{self, Selection};
+use crate::support::progress;
+use crate::support::release::RELEASE;
+
+/// Options of `trireme local save`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Name of the state. An earlier state of that name is replaced.
+    #[arg(default_value = DEFAULT_STATE, value_parser = catalog::parse_name)]
+    state: String,
+    #[command(flatten)]
+    selection: Selection,
+    /// Directory of the clone that receives the state. `trireme local clone` sets it.
+    #[arg(long, hide = true)]
+    for_clone: Option<PathBuf>,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    let (files, _lock) = open(&options.selection)?;
+    restore::settle(&files)?;
+    let (_, cluster) = local_cluster::load(&files.root)?;
+    hosts::refuse_outside_data(&files, &cluster)?;
+    let loaded_images = File::open(files.loaded_images()).ok();
+    loaded_images.iter().try_for_each(File::lock_shared).context("wait for `trireme image load`")?;
+    let state = State {
+        saved: jiff::Timestamp::now(),
+        release: RELEASE.to_owned(),
+        root: files.root.clone(),
+        cluster,
+    };
+    let target = Files { root: options.for_clone.as_ref().unwrap_or(&files.root).clone() };
+    catalog::add(&target, &options.state, &state, |dir| {
+        let copy = || hosts::copy(&files.root, dir, &state.cluster, Treatment::Link);
+        progress::step("pause and copy", || processes::while_paused(&files, &state.cluster, copy))?;
+        // This proves that the copy can be read, and spares each reset the replay of the log.
+        progress::step("store", || restore::rewind(dir, &state.cluster, 0, |_| Vec::new())).map(drop)
+    })?;
+    if options.for_clone.is_none() {
+        println!(
+            "\nSaved. `trireme local reset {}{}` returns to it.",
+            options.state,
+            data_dir::option(&files.root)
+        );
+    }
+    Ok(())
+}
+
+/// Enters the namespaces of an existing cluster, and takes its lock.
+pub(super) fn open(selection: &Selection) -> Result<(Files, File)> {
+    let root = selection.directory()?;
+    user_namespace::check_access(&root)?;
+    origin::detach(&root)?;
+    let (files, _) = local_cluster::load(&root)?;
+    user_namespace::enter(&files.root)?;
+    let lock = lock::take(&files)?;
+    Ok((files, lock))
+}

@@ -14,6 +14,7 @@
 //! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
+//! | `local.rs` | times of the commands of a local cluster |
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
@@ -33,6 +34,7 @@ mod gateway;
 mod grpc;
 mod history;
 mod load;
+mod local;
 mod measure;
 mod member;
 mod node;
@@ -82,6 +84,8 @@ enum Command {
     Scheduler(scheduling::Benchmark),
     /// Measures a node: latency of pods and containers, memory, CPU, leftovers.
     Node(node::Args),
+    /// Measures up, image load, save, reset, clone and down of a local cluster.
+    Local(local::Args),
     /// Measures the proxy of Ingresses and Gateways beside nginx and HAProxy.
     Gateway(gateway::Args),
     /// Runs one member of the store. Started by the benchmarks.
@@ -127,6 +131,7 @@ fn main() -> Result<()> {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))
         }
         Command::Node(args) => runtime(Builder::new_multi_thread())?.block_on(node::run(args)),
+        Command::Local(args) => runtime(Builder::new_current_thread())?.block_on(local::run(args)),
         Command::Gateway(args) => gateway::run(&args),
         Command::Store(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(store_bench::run(benchmark))

@@ -7,6 +7,7 @@ use base::Secret;
 use serde::{Deserialize, Serialize};
 
 use super::listen::Listen;
+use super::server_options::ServerOptions;
 use crate::daemons::balancer::PORTS_FILE;
 use crate::support::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
 
@@ -44,6 +45,8 @@ pub struct Cluster {
     /// Runtime handlers of all nodes (`NAME=PROGRAM[,ARG...]`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runtime_handlers: Vec<String>,
+    #[serde(default)]
+    pub server_options: ServerOptions,
     /// Further command-line options of all servers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub server_arguments: Vec<String>,
@@ -243,6 +246,7 @@ impl Cluster {
             insecure_registries: vec![],
             has_registry: false,
             runtime_handlers: vec![],
+            server_options: ServerOptions::default(),
             server_arguments: vec![],
             agent_arguments: vec![],
             ip_family: IpFamily::Ipv4,

@@ -1,6 +1,7 @@
 //! The local cluster of `trireme local up`: its configuration, processes, keys and network.
 //!
 //! - `layout`: names, addresses and files; `listen`: its address and ports on the host
+//! - `server_options`: certificate names and manifests
 //! - `lock`: prevents concurrent changes; `origin`: copied and moved directories
 //! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
 //!   `host_link`: connection of the host to the switch
@@ -12,6 +13,7 @@ pub mod layout;
 pub mod listen;
 pub mod lock;
 pub mod origin;
+pub mod server_options;
 pub mod switch;
 mod user_egress;
 pub mod user_namespace;

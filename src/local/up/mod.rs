@@ -21,6 +21,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::local::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
 use crate::local::local_cluster::listen::Listen;
+use crate::local::local_cluster::server_options::ServerOptions;
 use crate::local::local_cluster::{self, egress, host_link, lock, switch, user_namespace};
 use crate::local::{context, down};
 use crate::support::data_dir;
@@ -66,6 +67,8 @@ pub struct Options {
     /// of earlier runs; an empty value removes them.
     #[arg(long, value_name = "NAME=PROGRAM[,ARG...]")]
     runtime_handler: Vec<String>,
+    #[command(flatten)]
+    server_options: ServerOptions,
     /// Option for every `trireme server`, such as --server-arg=--console=false (repeatable). Replaces those of earlier runs; an
     /// empty value removes them.
     #[arg(long, value_name = "OPTION")]
@@ -151,8 +154,8 @@ fn notes(previous: &Cluster, current: &Cluster) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if (&previous.server_arguments, &previous.agent_arguments)
-        != (&current.server_arguments, &current.agent_arguments)
+    if (&previous.server_options, &previous.server_arguments, &previous.agent_arguments)
+        != (&current.server_options, &current.server_arguments, &current.agent_arguments)
     {
         notes.push(
             "Running servers and agents keep their options: run `trireme local down`, then `up` again.\n"
@@ -220,6 +223,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         insecure_registries: vec![],
         has_registry: false,
         runtime_handlers: vec![],
+        server_options: ServerOptions::default(),
         server_arguments: vec![],
         agent_arguments: vec![],
         ip_family: options.ip_family.unwrap_or_default(),
@@ -246,6 +250,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
     cluster.egress |= options.egress;
     cluster.listen = options.listen.or(cluster.listen);
     cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
+    cluster.server_options.update(&options.server_options)?;
     for registry in &options.insecure_registry {
         if !cluster.insecure_registries.contains(registry) {
             cluster.insecure_registries.push(registry.clone());
@@ -282,6 +287,7 @@ mod tests {
             insecure_registry: vec!["127.0.0.1:5000".into()],
             registry: None,
             runtime_handler: Vec::new(),
+            server_options: ServerOptions::default(),
             server_arg: Vec::new(),
             agent_arg: Vec::new(),
         }

@@ -180,17 +180,21 @@ fn server_configuration(
     creates_cluster: bool,
 ) -> Result<serde_json::Value> {
     let address = cluster.addresses(server)[0];
+    let names = [cluster.listen.certificate_names(), cluster.server_options.tls_san.clone()].concat();
     let mut configuration = serde_json::json!({
         "name": server.name,
         "dataDir": files.host(&server.name),
         "listen": SocketAddr::new(address, API_PORT),
         "advertiseAddress": address,
         "peerListen": SocketAddr::new(address, 2380),
-        "tlsSan": cluster.listen.certificate_names(),
+        "tlsSan": names,
         "memberRecordDir": files.members(),
         "loadBalancerAddresses": cluster.ip_family.select(LOAD_BALANCER_ADDRESSES),
     });
     set_families(&mut configuration, cluster);
+    if let Some(dir) = &cluster.server_options.manifests_dir {
+        configuration["manifestsDir"] = serde_json::to_value(dir)?;
+    }
     if !creates_cluster && !server::has_state(&files.host(&server.name)) {
         configuration["join"] = join_urls(cluster).into();
         if !server::has_keys(&files.host(&server.name)) {

@@ -6,11 +6,13 @@
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
 //! - `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `images`: image settings of the nodes, and the address of the registry
+//! - `resolver`: the name servers of the nodes
 
 mod images;
 mod next_steps;
 mod port;
 mod ready;
+mod resolver;
 mod start;
 mod tokens;
 

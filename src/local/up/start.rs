@@ -19,7 +19,7 @@ use crate::local::local_cluster::layout::{
 use crate::local::local_cluster::load_pki;
 use crate::support::data_dir::Defaults;
 use crate::support::families::{CLUSTER_CIDRS, PerFamily};
-use crate::support::{config, private_files, progress};
+use crate::support::{private_files, progress};
 
 /// Timeout for the servers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,6 +90,7 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
         format!("--cluster-dir={}", files.root.display()),
         format!("--pool={}", cluster.ip_family.select(LOAD_BALANCER_ADDRESSES).join(",")),
     ];
+    arguments.extend(super::resolver::relayed(cluster)?.map(|server| format!("--resolver={server}")));
     arguments.extend(cluster.listen.arguments());
     arguments.extend(cluster.has_registry.then(|| format!("--registry={}", files.pushed_images().display())));
     let command = arguments.join(" ");
@@ -206,8 +207,7 @@ fn server_configuration(
 
 /// Starts the agents that do not run. Agents that have not joined yet are started only with `may_join`.
 fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> {
-    // A node has its own network namespace: a resolver of this machine on a loopback address is not there.
-    let resolv_conf = config::resolv_conf();
+    let resolv_conf = super::resolver::resolv_conf(files, cluster)?;
     for node in cluster.node_hosts() {
         let joins = agent::may_need_token(&files.host(&node.name));
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {

@@ -22,6 +22,7 @@ const CI: &[&str] = &[
     "cluster::undo_deletions",
     "cluster::why",
     "faults::",
+    "foreground::",
     "names::",
     "passive::",
     "undo::",

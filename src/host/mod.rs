@@ -1,8 +1,9 @@
 //! Interfaces to the host: its address, network namespaces, processes and their inherited state, capabilities, readiness
-//! notification, the caller of sudo, a private `/run`.
+//! notification, the caller of sudo, a private `/run`, the container around a local cluster.
 
 pub mod address;
 pub mod caller;
+pub mod container;
 pub mod inherited;
 pub mod mounts;
 pub mod netns;

@@ -58,7 +58,7 @@ fn mounts_below(table: &str, root: &Path) -> Vec<PathBuf> {
 }
 
 /// Decodes the octal escapes of space, tab, newline and backslash.
-fn unescape(point: &str) -> String {
+pub fn unescape(point: &str) -> String {
     [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
         .iter()
         .fold(point.to_owned(), |text, (escape, plain)| text.replace(escape, plain))

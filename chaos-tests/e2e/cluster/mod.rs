@@ -17,6 +17,7 @@ mod errors;
 mod examples;
 mod failover;
 mod files;
+mod foreground;
 mod gateways;
 mod governance;
 mod hello;
@@ -131,6 +132,7 @@ pub fn tests() -> Vec<Trial> {
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));
     tests.extend(outages::tests());
     tests.push(steps::test("saved::reset_clone_and_copy", saved::reset_clone_and_copy));
+    tests.push(steps::test("foreground::restarts_processes_and_stops_at_a_signal", foreground::all));
     // In a thread of its own, which enters another network namespace.
     let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");
     tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", dual_stack));

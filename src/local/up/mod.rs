@@ -6,8 +6,9 @@
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
 //! - `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `images`: image settings of the nodes, and the address of the registry
-//! - `resolver`: the name servers of the nodes
+//! - `resolver`: the name servers of the nodes; `foreground`: supervises the cluster
 
+mod foreground;
 mod images;
 mod next_steps;
 mod port;
@@ -35,6 +36,12 @@ pub use port::free_port;
 pub struct Options {
     #[command(flatten)]
     selection: data_dir::Selection,
+    /// Keep running: restart processes of the cluster that exit, and stop the cluster at SIGTERM or Ctrl-C.
+    #[arg(long)]
+    foreground: bool,
+    /// Only restart missing processes, and keep the current context. `--foreground` runs this.
+    #[arg(long, hide = true, conflicts_with = "foreground")]
+    repair: bool,
     /// Number of API servers, each a Raft member (1 to 9) [default: 3].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(SERVERS_MAX)))]
     servers: Option<u8>,
@@ -82,6 +89,9 @@ pub struct Options {
 
 /// Creates or repairs the cluster. Returns when all nodes are ready.
 pub fn run(options: &Options) -> Result<()> {
+    if options.foreground {
+        return foreground::run(&options.selection.directory()?);
+    }
     let begun = Instant::now();
     let root = options.selection.directory()?;
     local_cluster::origin::detach(&root)?;
@@ -91,6 +101,9 @@ pub fn run(options: &Options) -> Result<()> {
     user_namespace::enter(&root)?;
     let files = create_dirs(&root)?;
     let _lock = lock::take(&files)?;
+    if options.repair && !foreground::needs_repair(&files)? {
+        return Ok(());
+    }
     crate::local::states::restore::settle(&files)?;
     options.selection.link(&files.root)?;
     let (previous, recorded) = configure(&files, options)?;
@@ -103,7 +116,7 @@ pub fn run(options: &Options) -> Result<()> {
         down::nodes::remove(&files, recorded, cluster.nodes, options.delete_volumes)?;
     }
     user_namespace::print_restrictions();
-    context::publish(&files, true);
+    context::publish(&files, !options.repair);
     println!("\nThe cluster is ready after {:.1} s.", begun.elapsed().as_secs_f64());
     for note in previous.iter().flat_map(|previous| notes(previous, &cluster)) {
         println!("{note}");
@@ -278,6 +291,8 @@ mod tests {
     fn options(servers: Option<u8>, nodes: Option<u8>) -> Options {
         Options {
             selection: data_dir::Selection::default(),
+            foreground: false,
+            repair: false,
             servers,
             nodes,
             delete_volumes: false,

@@ -74,10 +74,14 @@ blob() {
 oci_image() {
     mkdir -p "$work/image/blobs/sha256"
     install -D -m 755 "$program" "$work/layer/usr/bin/trireme"
-    pack "$work/layer" usr >"$work/layer.tar"
+    (cd "$work/layer" && mkdir -p etc/trireme/manifests run var/lib/trireme && mkdir -m 1777 tmp var/tmp && ln -s ../run var/run)
+    pack "$work/layer" etc run tmp usr var >"$work/layer.tar"
     layer=$(gzip -n "-$((level > 0 ? level : 1))" <"$work/layer.tar" | blob layer.v1.tar+gzip)
     platform="\"architecture\":\"$architecture\",\"os\":\"linux\""
-    config=$(printf '{%s,"config":{"Entrypoint":["/usr/bin/trireme"],"Env":["PATH=/usr/bin"]},"rootfs":%s}' "$platform" \
+    run='"Entrypoint":["/usr/bin/trireme"],"Cmd":["local","up","--foreground"],"Env":["PATH=/usr/bin","TRIREME_IN_CONTAINER=1"]'
+    # The writable layers of pods cannot be on the container's overlayfs.
+    run=$run',"Volumes":{"/var/lib/trireme":{}},"ExposedPorts":{"6443/tcp":{},"18080/tcp":{},"18443/tcp":{}}'
+    config=$(printf '{%s,"config":{%s},"rootfs":%s}' "$platform" "$run" \
         "{\"type\":\"layers\",\"diff_ids\":[\"sha256:$(sha256sum <"$work/layer.tar" | cut -d' ' -f1)\"]}" | blob config.v1+json)
     manifest=$(printf '{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":{%s},"layers":[{%s}]}' \
         "$config" "$layer" | blob manifest.v1+json)

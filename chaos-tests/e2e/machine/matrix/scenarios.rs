@@ -20,10 +20,9 @@ fn install_and_start(machine: Machine, checks: &Checks) -> Node {
     start(machine, checks)
 }
 
-/// The network works again after `reload` has replaced the firewall's rules.
+/// The network works again after a reload of the firewall, which is complete when the script `reload` succeeds.
 fn reload_firewall(node: &Node, checks: &Checks, reload: &str) {
     checks.require_all();
-    // On a slow machine, calls of firewall-cmd time out.
     node.machine.until(reload);
     application::check_network(node, checks);
 }
@@ -49,7 +48,10 @@ pub fn firewalld(machine: Machine, checks: &Checks) {
         machine.until("firewall-cmd --add-port=6443/tcp");
     }
     let node = start(machine, checks);
-    reload_firewall(&node, checks, "firewall-cmd --reload");
+    // On a slow machine, `firewall-cmd --reload` times out. The reload is complete when this temporary port is closed again.
+    node.machine.until("firewall-cmd --add-port=9/tcp");
+    node.machine.sh("systemctl reload firewalld");
+    reload_firewall(&node, checks, r#"[ "$(firewall-cmd --query-port=9/tcp)" = no ]"#);
     application::reboot(&node, checks);
 }
 

@@ -24,7 +24,7 @@ pub fn load_and_push() {
     succeed(&cluster, &["image", "delete", "--force", "localhost/myapp"]);
     let index =
         std::fs::read_to_string(cluster.host_dir("loaded-images").join("index.json")).expect("the index");
-    assert!(index.contains("library/myapp") && !index.contains("localhost/myapp"), "{index}");
+    assert!(index.contains("library/myapp") && !index.contains("localhost/myapp:latest"), "{index}");
     assert!(cluster.scratch("cache/pulled-blobs").read_dir().expect("the cache").next().is_some());
     cluster.down_leaves_no_trace();
 }

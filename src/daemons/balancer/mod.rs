@@ -95,6 +95,7 @@ async fn serve(options: Options) -> Result<()> {
         .map(|listener| relay::serve(listener, namespace.clone(), options.servers.clone()));
     let mut stop = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     tracing::info!(listen = %options.listen, servers = ?options.servers, "ready");
+    crate::host::notify::ready("balancer");
     tokio::select! {
         _ = futures::future::join_all(relays) => {}
         _ = stop.recv() => tracing::info!("stopping"),

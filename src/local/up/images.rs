@@ -48,7 +48,7 @@ pub fn announce_registry(files: &Files, cluster: &Cluster) -> Result<()> {
             if result.is_ok() || Instant::now() > deadline {
                 return result;
             }
-            // A balancer that was just started may not listen yet.
+            // The servers may be electing a leader.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });

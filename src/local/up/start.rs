@@ -21,7 +21,7 @@ use crate::support::data_dir::Defaults;
 use crate::support::families::{CLUSTER_CIDRS, PerFamily};
 use crate::support::{private_files, progress};
 
-/// Timeout for the servers to become ready.
+/// Timeout for the servers or the balancer to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The nodes share a disk with the user's other data, which may be almost full permanently. Therefore pressure begins
 /// only when little space is left in bytes.
@@ -29,8 +29,8 @@ const EVICTION_HARD: [&str; 3] = ["memory.available<100Mi", "nodefs.available<1G
 
 /// Starts all processes that do not run, and waits until the servers are ready.
 pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
-    progress::step("balancer", || start_balancer(files, cluster))?;
     let notify = Listener::open(&PathBuf::from(format!("/run/trireme-{}/notify.sock", cluster.id)))?;
+    progress::step("balancer", || start_balancer(files, cluster, &notify))?;
     let all: Vec<Host> = cluster.server_hosts().collect();
     let has_state = |host: &Host| server::has_state(&files.host(&host.name));
     if all.iter().any(has_state) {
@@ -78,7 +78,8 @@ pub fn write_kubeconfig(files: &Files, cluster: &Cluster) -> Result<PathBuf> {
     Ok(path)
 }
 
-fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
+/// Starts the balancer, and waits until it listens: the next steps reach the servers through it.
+fn start_balancer(files: &Files, cluster: &Cluster, notify: &Listener) -> Result<()> {
     let name = "balancer";
     let servers: Vec<String> = cluster.api_addresses().iter().map(ToString::to_string).collect();
     let mut arguments = vec![
@@ -107,7 +108,8 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
         })?;
     }
     std::fs::write(files.config(name), command)?;
-    let environment = vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.expose().clone())];
+    let environment =
+        vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.expose().clone()), notify.variable()];
     let spawn = Spawn {
         arguments,
         environment,
@@ -116,7 +118,8 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
         log: &files.log(name),
         record: &files.process(name),
     };
-    Process::start(&spawn).map(drop)
+    Process::start(&spawn)?;
+    wait_until_ready(files, BTreeSet::from([name.to_owned()]), notify)
 }
 
 /// Returns an error if another program listens on the port.
@@ -146,6 +149,10 @@ fn start_servers(
         launch(files, cluster, server, "server", &configuration, Some(notify))?;
         waiting.insert(server.name.clone());
     }
+    wait_until_ready(files, waiting, notify)
+}
+
+fn wait_until_ready(files: &Files, mut waiting: BTreeSet<String>, notify: &Listener) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     while !waiting.is_empty() {
         // The wait is short, so that a server that has exited is noticed.
@@ -164,7 +171,7 @@ fn start_servers(
         if Instant::now() > deadline {
             let names: Vec<&str> = waiting.iter().map(String::as_str).collect();
             bail!(
-                "servers not ready after {} s: {}. See {}",
+                "not ready after {} s: {}. See {}",
                 READY_TIMEOUT.as_secs(),
                 names.join(", "),
                 files.log(names[0]).display()

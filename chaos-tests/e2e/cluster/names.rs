@@ -35,7 +35,13 @@ pub fn all() {
     };
     run(cluster.command(&["up"]), "--nodes=2", true);
     assert_eq!(std::fs::read_to_string(&config).expect("a file"), FOREIGN, "it has no name yet");
-    assert!(run(cluster.command(&["up"]), "--name NAME", true).ends_with("    trireme console\n"));
+    let admin = cluster.host_dir("admin.kubeconfig");
+    let mut status = program();
+    status.arg("status").env("KUBECONFIG", &admin).env_remove("SUDO_UID");
+    let shown = text(&status.output().expect("the program runs"));
+    assert!(shown.contains(&format!("KUBECONFIG={}", admin.display())), "{shown}");
+    let shown = run(cluster.command(&["up"]), "--name NAME", true);
+    assert!(shown.contains("    trireme console\n"), "{shown}");
     assert!(run(program(), "local list", true).contains(&cluster.id()));
     run(program(), "admin member list", true);
     run(program(), "admin member list --name NAME", true);

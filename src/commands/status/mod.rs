@@ -13,6 +13,7 @@ mod rootless;
 mod unfenced;
 mod urls;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -125,6 +126,13 @@ struct Members {
     members: Vec<Member>,
 }
 
+/// Returns the directory of the local cluster that kubectl uses, if it belongs to this user and has no name.
+fn unnamed_current_cluster() -> Option<PathBuf> {
+    let dir = context::current()?;
+    let owner = dir.join(data_dir::CLUSTER_FILE).metadata().ok()?.uid();
+    (owner == rustix::process::geteuid().as_raw() && data_dir::name_of(&dir).is_none()).then_some(dir)
+}
+
 /// Prints a table for each data directory.
 pub fn run(options: &Options) -> Result<()> {
     let given =
@@ -132,7 +140,10 @@ pub fn run(options: &Options) -> Result<()> {
     let found: Vec<(PathBuf, Kind)> = match &given {
         Some(dir) => data_dir::kind(dir).map(|kind| (dir.clone(), kind)).into_iter().collect(),
         None => {
-            let clusters = data_dir::clusters().into_values().map(|dir| (dir, Kind::LocalCluster));
+            let clusters = data_dir::clusters()
+                .into_values()
+                .chain(unnamed_current_cluster())
+                .map(|dir| (dir, Kind::LocalCluster));
             Defaults::default().existing().into_iter().chain(clusters).collect()
         }
     };

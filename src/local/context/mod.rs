@@ -83,6 +83,13 @@ pub fn current() -> Option<PathBuf> {
     caller::with_rights(caller::sudo_user(), || Ok(find())).ok()?.filter(|dir| may_exist(dir))
 }
 
+/// Returns whether the caller's kubectl has a context for the cluster with this name and directory.
+pub fn exists(cluster: &str, root: &Path) -> bool {
+    let Ok(listed) = listed() else { return false };
+    let has_it = |config: &Value| entries::owner(config, &name(cluster)) == Some(root);
+    caller::with_rights(caller::sudo_user(), || Ok(readable(&listed).iter().any(has_it))).unwrap_or(false)
+}
+
 /// Returns the named cluster for commands without options: that of the current context, else `local`, else the only one.
 pub fn default_cluster() -> Option<PathBuf> {
     let clusters = data_dir::clusters();

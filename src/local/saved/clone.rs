@@ -66,7 +66,7 @@ pub fn run(options: &Options) -> Result<()> {
     })?;
     reset::start(&files, &awaited, &options.wait)?;
     println!("\nThe clone runs at {}. Use it:\n", cluster.url());
-    match &options.new {
+    match options.new.as_ref().filter(|name| crate::local::context::exists(name, &files.root)) {
         Some(name) => println!("    kubectl --context {} get pods -A", crate::local::context::name(name)),
         None => println!("    export KUBECONFIG={}", data_dir::quoted(&files.kubeconfig())),
     }

@@ -258,6 +258,7 @@ mod tests {
             ("t statsu", "'status'"),
             ("t rest", "--help"),
             ("t help rest", "--help"),
+            ("t local rest", "--help"),
             ("t local resume", "--help"),
             ("t image prnue", "--help"),
             ("t admin member delte", "--help"),
@@ -267,7 +268,7 @@ mod tests {
             let error = Arguments::from_words(&words).unwrap_err().to_string();
             assert!(error.contains(expected), "{line}: {error}");
             assert!(
-                !["reset", "prune", "delete", "purge"].iter().any(|word| error.contains(word)),
+                !["reset", "prune", "delete", "purge", "'get'"].iter().any(|word| error.contains(word)),
                 "{line}: {error}"
             );
         }

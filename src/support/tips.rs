@@ -38,6 +38,10 @@ pub fn correct(mut error: clap::Error, command: Option<&str>) -> clap::Error {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     if let Some(ContextValue::Strings(mut similar)) = error.remove(ContextKind::SuggestedSubcommand) {
+        // The best match is the last. If it is withheld, the others would only mislead.
+        if similar.last().is_some_and(|name| has(DESTRUCTIVE, name)) {
+            similar.clear();
+        }
         similar.retain(|name| !has(DESTRUCTIVE, name));
         if !similar.is_empty() {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(similar));

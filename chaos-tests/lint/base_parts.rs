@@ -25,6 +25,8 @@ const RENAMES: &[(&str, &str)] = &[
     ("cluster/apiserver/src/audit/file.rs", "rotates a log"),
     ("cluster/network/src/dns/process.rs", "replaces a socket"),
     ("cluster/observe/src/logs/retention.rs", "moves logs"),
+    ("cluster/runtime/src/image/cache.rs", "publishes a blob that its caller creates by path"),
+    ("cluster/runtime/src/image/loaded.rs", "moves an extracted layer to the name of its digest"),
     ("cluster/runtime/src/image/store/garbage.rs", "moves a directory before its removal"),
     ("cluster/runtime/src/image/store/layers.rs", "publishes a directory"),
     ("cluster/runtime/src/requirements.rs", "tries a rename in an overlay"),
@@ -34,6 +36,8 @@ const RENAMES: &[(&str, &str)] = &[
     ("cluster/store/src/disk.rs", "the simulator replaces this layer, to crash between any two operations"),
     ("src/commands/envtest.rs", "replaces a symbolic link"),
     ("src/daemons/agent/kubelet_dir.rs", "replaces a directory by a symbolic link"),
+    ("src/daemons/balancer/image_registry/storage.rs", "publishes an upload that spans several requests"),
+    ("src/local/states/catalog.rs", "publishes and moves directories"),
 ];
 
 /// Fields that are only named like secrets, each with its content.

@@ -6,6 +6,7 @@
 //! - `placement.rs` node selectors, node affinity, taints and tolerations
 //! - `volumes.rs` binding of claims to persistent volumes; `keep_data.rs` the data of deleted local volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
+//! - `volume_space.rs` space of nodes for local volumes; `volume_usage.rs` usage of these volumes
 //! - `eviction/` disruption budgets, and replacement before eviction
 //! - `rolls.rs` annotations of rolls for changes of configuration
 //! - `published.rs` ports of Services on the host of a local cluster
@@ -24,4 +25,6 @@ pub mod published;
 pub mod resource_claims;
 pub mod rolls;
 pub mod trials;
+pub mod volume_space;
+pub mod volume_usage;
 pub mod volumes;

@@ -59,7 +59,12 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), AgentError>> {
     Box::pin(async move {
         let (allocation, requests) = mpsc::unbounded_channel();
-        let agent = Agent::new(cfg, client, runtime, network, pod_images, allocation, shutdown)?;
+        let mut agent = Agent::new(cfg, client, runtime, network, pod_images, allocation, shutdown)?;
+        let space = agent
+            .kept_volumes
+            .node_annotations()
+            .map_err(|source| AgentError::File { path: agent.layout.local_volumes(), source })?;
+        agent.cfg.annotations.extend(space);
         agent.run(requests).await
     })
 }

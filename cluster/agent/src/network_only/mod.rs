@@ -6,6 +6,7 @@
 mod files;
 mod plugin;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -74,22 +75,23 @@ impl NetworkOnly {
             let kept = KeptVolumes::new(&layout, self.volume_retention, &self.registry)?;
             let server =
                 NetworkServer { auth, pods, kept_volumes: kept.clone(), registry: self.registry.clone() };
+            let space = kept.node_annotations().map_err(failed(layout.local_volumes()))?;
             let serving = server.start(self.listen, self.tls.clone(), shutdown.clone()).await?;
             tokio::select! {
                 () = serving => Ok(()),
                 () = kept.run() => Err(AgentError::PartEnded("kept volumes")),
                 () = plugin.serve(listener) => Err(AgentError::PartEnded("CNI plugin")),
-                () = self.publish_port() => Err(AgentError::PartEnded("node annotation")),
+                () = self.annotate_node(space) => Err(AgentError::PartEnded("node annotation")),
                 error = self.keep_files(socket) => Err(error),
             }
         })
     }
 
-    /// Keeps the port of this agent in an annotation of the Node, as soon as the kubelet has registered it.
-    async fn publish_port(&self) {
+    /// Keeps `annotations` and the port of this agent on the Node, as soon as the kubelet has registered it.
+    async fn annotate_node(&self, mut annotations: BTreeMap<String, String>) {
         let name = &self.node_name;
-        let port = self.listen.port().to_string();
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {NETWORK_AGENT_PORT: port}}}));
+        annotations.insert(NETWORK_AGENT_PORT.to_owned(), self.listen.port().to_string());
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         let api = Api::<Node>::all(self.client.clone());
         let mut changes =
             self.nodes.changes().filter(|change| std::future::ready(*change.key.name == **name));
@@ -101,11 +103,9 @@ impl NetworkOnly {
             );
         }
         while changes.next().await.is_some() {
-            while self
-                .nodes
-                .get("", name)
-                .is_some_and(|node| node.annotations().get(NETWORK_AGENT_PORT) != Some(&port))
-            {
+            while self.nodes.get("", name).is_some_and(|node| {
+                annotations.iter().any(|(key, value)| node.annotations().get(key) != Some(value))
+            }) {
                 let Err(error) = api.patch(name, &PatchParams::default(), &patch).await else { break };
                 tracing::warn!(%error, "cannot annotate the Node, retrying");
                 tokio::time::sleep(RETRY).await;

@@ -1,6 +1,7 @@
 //! Directories of local volumes, for the cluster's provisioner.
 //!
 //! - `PUT /localVolumes/NAME` creates one, and returns its `path`.
+//! - `PUT /localVolumes/.sizes` takes the sizes of volumes, sets their quotas, and returns their usage.
 //! - `DELETE /localVolumes/NAME` removes it; with `keep=true`, its data is kept for a time. With `withdraw=true`, it only
 //!   takes back an unfinished restore or copy.
 //! - `PUT /localVolumes/NAME/restore` moves kept data back, or returns the reason in `missing`. It has a path of its own, because
@@ -16,6 +17,7 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::{get, put};
 use http::{StatusCode, Uri};
+use rules::volume_usage::SIZES_ROUTE;
 use serde_json::{Value, json};
 
 use super::response::{self, Query, text};
@@ -25,6 +27,7 @@ use crate::volumes::{CopyProgress, KeptVolumes};
 pub fn router<S>(volumes: KeptVolumes) -> Router<S> {
     Router::new()
         .route("/{name}", put(create).delete(delete))
+        .route(&format!("/{SIZES_ROUTE}"), put(apply_sizes))
         .route("/{name}/restore", put(restore))
         .route("/{name}/copy", put(copy))
         .route("/{name}/kept", get(report).delete(purge))
@@ -33,6 +36,13 @@ pub fn router<S>(volumes: KeptVolumes) -> Router<S> {
 
 async fn create(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
     respond(volumes.create(&name).await.map(|path| json!({ "path": path })))
+}
+
+async fn apply_sizes(volumes: State<KeptVolumes>, body: bytes::Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(sizes) => respond(volumes.apply_sizes(sizes).await.map(|reports| json!(reports))),
+        Err(error) => text(StatusCode::BAD_REQUEST, &error.to_string()),
+    }
 }
 
 async fn delete(volumes: State<KeptVolumes>, name: Path<String>, uri: Uri) -> Response {

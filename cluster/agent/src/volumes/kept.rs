@@ -65,6 +65,8 @@ pub struct KeptVolumes {
     count: IntGauge,
     /// A path on the disk that the eviction manager monitors, and the reserve of that disk.
     monitored: Option<(PathBuf, DiskReserve)>,
+    /// Held while sizes are applied.
+    pub(super) sizes_turn: Arc<Mutex<()>>,
     /// Held while a copy runs.
     pub(super) copy_turn: Arc<Mutex<()>>,
     /// Reasons of failed copies that have not been reported yet, by volume.
@@ -85,6 +87,7 @@ impl KeptVolumes {
             changed: Arc::default(),
             count,
             monitored: None,
+            sizes_turn: Arc::default(),
             copy_turn: Arc::default(),
             copy_failures: Arc::default(),
         })
@@ -350,7 +353,7 @@ impl KeptVolumes {
     }
 
     /// Returns the reserve of the eviction manager, if it monitors the disk of the volumes.
-    fn monitored_reserve(&self) -> io::Result<Option<&DiskReserve>> {
+    pub(super) fn monitored_reserve(&self) -> io::Result<Option<&DiskReserve>> {
         let Some((path, reserve)) = &self.monitored else { return Ok(None) };
         Ok(self.is_on_disk_of(path)?.then_some(reserve))
     }

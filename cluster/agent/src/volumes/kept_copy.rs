@@ -12,7 +12,7 @@ use runtime::{remove_tree, tree_usage};
 use super::copy_tree::copy_tree;
 use super::kept::{KeptVolumes, now_ms};
 use super::kept_entry::{Entry, Location};
-use super::local;
+use super::{local, quota};
 
 /// Name prefix of copies. An existing directory with such a name is a complete copy.
 const COPY_PREFIX: &str = "copy-";
@@ -103,6 +103,7 @@ impl KeptVolumes {
 
     fn run_copy(&self, from: &Path, scratch: &Path, to: &Path) -> io::Result<()> {
         self.check_room_for(from)?;
+        quota::limit_like(from, scratch)?;
         let check = || {
             check_uninterrupted(&self.layout.local.lock())?;
             self.check_room(0, 0)

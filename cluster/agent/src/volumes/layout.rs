@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use runtime::{Mount, Propagation};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
+use super::meter::Meter;
+
 /// Directory of the kubelet in most clusters.
 const KUBELET_DIR: &str = "/var/lib/kubelet";
 
@@ -29,11 +31,13 @@ pub struct Layout {
     /// Held while pods start to use local volumes, and while one is removed. Contains the directories of the running
     /// copy, until it is interrupted.
     pub local: Arc<Mutex<Vec<PathBuf>>>,
+    /// Sizes and usage of the local volumes.
+    pub meter: Arc<Meter>,
 }
 
 impl Layout {
     pub fn new(data_dir: &Path) -> Self {
-        Layout { data_dir: data_dir.to_owned(), local: Arc::default() }
+        Layout { data_dir: data_dir.to_owned(), local: Arc::default(), meter: Arc::default() }
     }
 
     /// Creates the directories, and mounts the tmpfs for Secrets if necessary. Blocking.

@@ -50,6 +50,9 @@ impl LocalVolume {
     ) -> Result<PathBuf, LocalVolumeError> {
         let mut path = local::own_path(layout, &self.path);
         local::link(layout, spec::uid(pod), name, &path).map_err(at(&path))?;
+        if let Ok(size) = api::quantity::Quantity::parse(&self.size) {
+            layout.meter.set_size(&path, size.value().try_into().unwrap_or(0));
+        }
         if self.has_own_file_system() {
             path = layout.local_devices(spec::uid(pod)).join(name);
             let wanted = FileSystem {

@@ -14,6 +14,7 @@
 //! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it; `copy_tree`:
 //!   copies files
 //! - `by_claim`: persistent volumes under their own names, for backup programs
+//! - `sizes`: space and usage of local volumes, for the cluster; `meter`: their measurement; `quota`: their limits
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
 //!
@@ -43,6 +44,7 @@ pub mod layout;
 mod local;
 mod local_device;
 mod local_volume;
+mod meter;
 mod needs_root;
 mod nested;
 mod nfs;
@@ -50,10 +52,12 @@ mod ownership;
 mod path;
 mod pem;
 mod programs;
+mod quota;
 mod record;
 mod removal;
 mod set_up;
 mod signing_key;
+mod sizes;
 pub mod stats;
 mod token;
 mod trust_bundle;

@@ -1,6 +1,7 @@
 //! Usage of pod volumes, for `/stats/summary` and the `kubelet_volume_stats_*` metrics.
 //!
-//! CSI drivers report the usage of their volumes. Local, NFS and iSCSI volumes report that of their file system. Files from
+//! CSI drivers report the usage of their volumes. Volumes of the node's own provisioner report their files and their size.
+//! Other local volumes, and those of NFS and iSCSI, report their file system. Files from
 //! the API are counted here, `emptyDir` volumes with the rest of a pod's disk usage (see `disk_usage`). As in Kubernetes,
 //! hostPath volumes are not reported.
 
@@ -102,7 +103,7 @@ fn usage_of_volumes(
                 // `by_claim` renames a link with the name of a PersistentVolume.
                 [local.join(name), local.join(format!(".{name}")), iscsi.join(name)]
                     .iter()
-                    .find_map(|link| fs_usage(link))
+                    .find_map(|link| linked_usage(layout, link))
             }
         }
     };
@@ -115,6 +116,19 @@ fn usage_of_volumes(
         Some(VolumeStats { name: volume.name.clone(), claim, usage: usage? })
     };
     spec::spec(pod).volumes.iter().flatten().filter_map(one).collect()
+}
+
+/// Usage of the volume that `link` leads to.
+fn linked_usage(layout: &Layout, link: &Path) -> Option<VolumeUsage> {
+    let mut usage = fs_usage(link)?;
+    let own = fs::read_link(link).ok().filter(|dir| dir.parent() == Some(layout.local_volumes().as_path()));
+    let Some(dir) = own else { return Some(usage) };
+    // An agent that has not reached a server since its start has no size.
+    let size = layout.meter.size(&dir).unwrap_or(usage.bytes[1]);
+    let files = layout.meter.usage(&[dir]).pop()??;
+    usage.bytes = [size.saturating_sub(files.used_bytes).min(usage.bytes[0]), size, files.used_bytes];
+    usage.inodes[2] = files.inodes;
+    Some(usage)
 }
 
 /// Usage of the whole file system, or size of a block device; `None` if `path` does not exist.
@@ -143,6 +157,24 @@ fn dir_usage(dir: &Path) -> Option<VolumeUsage> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_local_volume_reports_its_own_files_and_size() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let dir = layout.local_volumes().join("v");
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("f"), vec![1; 1 << 16]).unwrap();
+        let link = root.path().join("link");
+        std::os::unix::fs::symlink(&dir, &link).unwrap();
+        test_support::wait::until("the volume is measured", || linked_usage(&layout, &link).is_some());
+        for size in [1000, 1 << 20] {
+            layout.meter.set_size(&dir, size);
+            let [available, capacity, used] = linked_usage(&layout, &link).unwrap().bytes;
+            assert!((65_536..200_000).contains(&used), "{used}");
+            assert_eq!((available, capacity), (size.saturating_sub(used), size));
+        }
+    }
 
     #[test]
     fn usage_of_directories_and_file_systems() {

@@ -43,6 +43,7 @@ pub(crate) enum Reason {
 pub(crate) enum Unbindable {
     NoMatch,
     Capacity,
+    Quotas,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +99,10 @@ impl Reason {
                         "node(s) didn't find available persistent volumes to bind",
                     ),
                     (unbindable == Some(Unbindable::Capacity), "node(s) did not have enough free storage"),
+                    (
+                        unbindable == Some(Unbindable::Quotas),
+                        "node(s) had no project quotas to enforce the volume's size",
+                    ),
                     (is_missing, "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
                 ];
                 return texts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect();

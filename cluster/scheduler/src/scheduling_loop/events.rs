@@ -24,7 +24,8 @@ use k8s_openapi::api::{
 use kube::{Resource, ResourceExt};
 use rules::{
     resource_claims::{allocation, claim_names},
-    volumes::claim_ref,
+    volume_space::{awaited_node, promising_nodes},
+    volumes::{claim_ref, volume_name},
 };
 use tokio::time::Instant;
 
@@ -72,10 +73,27 @@ impl SchedulingLoop {
             }
         }
         self.queue.wake(Instant::now(), "PersistentVolumeClaimUpdate", VOLUME_PLUGINS, uses);
+        // A claim that gives up its node without a volume frees space there.
+        let has_no_space =
+            |claim: &PersistentVolumeClaim| awaited_node(claim).is_none() && volume_name(claim).is_empty();
+        if change.old.as_deref().and_then(awaited_node).is_some()
+            && change.new.as_deref().is_none_or(has_no_space)
+        {
+            self.wake("PersistentVolumeClaimUpdate", Plugin::VolumeBinding);
+        }
     }
 
     pub(super) fn on_volume(&mut self, change: &Change<PersistentVolume>) {
         self.cluster.storage.set_volume(&change.key.name, change.new.clone(), &mut self.cluster.nodes);
+        // A local volume that leaves a node frees space there.
+        let nodes = change.new.as_deref().map(promising_nodes).unwrap_or_default();
+        if change
+            .old
+            .as_deref()
+            .is_some_and(|old| promising_nodes(old).iter().any(|node| !nodes.contains(node)))
+        {
+            self.wake("PersistentVolumeUpdate", Plugin::VolumeBinding);
+        }
         let Some(volume) = &change.new else { return };
         // A bound volume is relevant only to the pods of its claim.
         let text = |field: &Option<String>| field.clone().unwrap_or_default();

@@ -99,7 +99,9 @@ impl NodeTable {
         let status = node.status.as_ref();
         self.set_allocatable(id, amounts(status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()))))
             || placement_differs
-            || old.is_some_and(|old| features(&old) != features(&node))
+            || old.is_some_and(|old| {
+                features(&old) != features(&node) || volume_space(&old) != volume_space(&node)
+            })
     }
 
     /// Removes a node. Its pods are counted until they are removed, too.
@@ -243,6 +245,10 @@ fn placement(node: &Node) -> impl PartialEq {
 fn features(node: &Node) -> impl PartialEq {
     let status = node.status.as_ref();
     status.map(|own| (&own.declared_features, own.node_info.as_ref().map(|info| &info.kubelet_version)))
+}
+
+fn volume_space(node: &Node) -> (Option<u64>, bool) {
+    (rules::volume_space::node_space(node), rules::volume_space::has_quotas(node))
 }
 
 fn images(node: &Node) -> &[k8s_openapi::api::core::v1::ContainerImage] {

@@ -11,6 +11,7 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 use kube::ResourceExt;
+use rules::volume_space::Promises;
 use rules::volumes::{NO_PROVISIONER, claim_ref, class_of_claim, class_of_volume, volume_name};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -22,6 +23,8 @@ use std::{
 pub(crate) struct StorageObjects {
     pub drivers: HashMap<String, Arc<CSIDriver>>,
     pub capacities: BTreeMap<ObjectKey, Arc<CSIStorageCapacity>>,
+    /// Space of nodes that local volumes have, or are about to get.
+    pub promises: Promises,
     claims: HashMap<ObjectKey, Arc<PersistentVolumeClaim>>,
     volumes: HashMap<String, Arc<PersistentVolume>>,
     classes: HashMap<String, Arc<StorageClass>>,
@@ -112,19 +115,24 @@ impl StorageObjects {
         claim: Option<Arc<PersistentVolumeClaim>>,
         nodes: &mut NodeTable,
     ) {
-        match claim {
-            Some(claim) => self.claims.insert(key.clone(), claim),
-            None => self.claims.remove(key),
-        };
+        if let Some(old) = self.claims.remove(key) {
+            self.promises.set_claim(&old, false);
+        }
+        if let Some(claim) = claim {
+            self.promises.set_claim(&claim, true);
+            self.claims.insert(key.clone(), claim);
+        }
         self.touch_users(key, nodes);
     }
 
     pub fn set_volume(&mut self, name: &str, volume: Option<Arc<PersistentVolume>>, nodes: &mut NodeTable) {
         if let Some(old) = self.volumes.remove(name) {
+            self.promises.set_volume(&old, false);
             self.touch_users(&claim_or_class(&old), nodes);
             self.by_claim_or_class.remove(&(claim_or_class(&old), name.to_owned()));
         }
         if let Some(volume) = volume {
+            self.promises.set_volume(&volume, true);
             self.touch_users(&claim_or_class(&volume), nodes);
             self.by_claim_or_class.insert((claim_or_class(&volume), name.to_owned()));
             self.volumes.insert(name.to_owned(), volume);
@@ -133,6 +141,7 @@ impl StorageObjects {
     }
 
     pub fn set_class(&mut self, name: &str, class: Option<Arc<StorageClass>>, nodes: &mut NodeTable) {
+        self.promises.set_class(name, class.as_deref());
         set(&mut self.classes, name, class);
         nodes.volume_changes.touch_all();
     }

@@ -21,6 +21,7 @@ use crate::{
 };
 use client::ObjectKey;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use rules::volume_space::{Promises, SpaceError};
 use rules::volumes::{
     PROVISIONING_FAILURE, SELECTED_NODE, claim_of, class_of_claim, fits_node, is_bound, is_made_for,
     requested, volume_name, waits_for_consumer,
@@ -48,6 +49,7 @@ pub(crate) fn provisioning_failure(
 /// Persistent volumes and claims of a pod.
 pub(crate) struct PodVolumes<'a> {
     nodes: &'a NodeTable,
+    promises: &'a Promises,
     /// For each bound volume that restricts nodes: whether they violate its node affinity, and its zone labels.
     bound: Vec<Arc<Column<NodeMatch>>>,
     unbound: Vec<UnboundClaim<'a>>,
@@ -70,8 +72,15 @@ impl<'a> PodVolumes<'a> {
         }
         let bound = Vec::new();
         let unbound = Vec::new();
-        let mut volumes =
-            Self { nodes: &cluster.nodes, bound, unbound, is_missing: false, checks_binding, checks_zone };
+        let mut volumes = Self {
+            nodes: &cluster.nodes,
+            promises: &cluster.storage.promises,
+            bound,
+            unbound,
+            is_missing: false,
+            checks_binding,
+            checks_zone,
+        };
         for (name, own) in pod.spec().volumes.iter().flatten().filter_map(|volume| claim_of(&pod.pod, volume))
         {
             let Some(claim) = cluster.storage.claim(&ObjectKey::new(pod.namespace(), name.as_str())) else {
@@ -131,8 +140,17 @@ impl<'a> PodVolumes<'a> {
 
     fn sources(&self, node: &Node) -> Result<Vec<Source<'a>>, Unbindable> {
         let mut sources = Vec::new();
+        let mut new_bytes = 0_u64;
         for claim in &self.unbound {
-            sources.push(claim.source(node, &sources)?);
+            let source = claim.source(node, &sources)?;
+            if let (Source::New, Some((policy, bytes))) = (source, claim.space) {
+                new_bytes = new_bytes.saturating_add(bytes);
+                self.promises.check_new(node, policy, new_bytes).map_err(|error| match error {
+                    SpaceError::NoQuotas => Unbindable::Quotas,
+                    _ => Unbindable::Capacity,
+                })?;
+            }
+            sources.push(source);
         }
         Ok(sources)
     }

@@ -3,7 +3,8 @@ use crate::{
     decision::Decision,
     testing::{filter_message, node, plan, pod, put_storage},
 };
-use rules::volumes::{BIND_COMPLETED, NO_PROVISIONER, claim_ref};
+use rules::volume_space::{VOLUME_SIZE, VOLUME_SPACE};
+use rules::volumes::{BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, annotate, claim_ref};
 use serde_json::{Value, json};
 
 const REASON_NO_MATCH: &str = "node(s) didn't find available persistent volumes to bind";
@@ -223,4 +224,37 @@ fn the_smallest_volume_is_selected_even_with_more_access_modes() {
         put_storage(&mut cluster, "volume", volume);
     }
     assert!(decide(&cluster).ends_with("bind small"));
+}
+
+#[test]
+fn the_space_of_a_node_is_promised_once() {
+    let mut cluster = ClusterState::default();
+    let mut small = Node::clone(&node("n1", json!({})));
+    cluster.put_node(Arc::new(small.clone()));
+    annotate(&mut small.metadata, VOLUME_SPACE, "10");
+    assert!(cluster.put_node(Arc::new(small)), "new space wakes pods");
+    let class = |policy: &str| {
+        json!({ "metadata": { "name": "local", "annotations": { VOLUME_SIZE: policy } },
+            "provisioner": LOCAL_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer" })
+    };
+    put_storage(&mut cluster, "class", class("reserved"));
+    for name in ["b", "c"] {
+        let claim = json!({ "metadata": { "name": name, "namespace": "ns", "uid": name },
+            "spec": { "storageClassName": "local", "resources": { "requests": { "storage": "6" } } } });
+        put_storage(&mut cluster, "claim", claim);
+    }
+    let volume = |name: &str| json!({ "name": name, "persistentVolumeClaim": { "claimName": name } });
+    let both = pod("both", json!({ "spec": { "volumes": [volume("b"), volume("c")] } }));
+    assert!(matches!(plan(&cluster, &both), Decision::Unschedulable(_)));
+    let first = pod("first", json!({ "spec": { "volumes": [volume("b")] } }));
+    let Decision::BindVolumes { steps, .. } = plan(&cluster, &first) else { panic!("one claim fits") };
+    let revert = cluster.storage.assume(&steps[0], &mut cluster.nodes).unwrap();
+    for (policy, expected) in
+        [("advisory", "provision on n1"), ("enforced", "no project quotas"), ("reserved", REASON_CAPACITY)]
+    {
+        put_storage(&mut cluster, "class", class(policy));
+        assert!(decide(&cluster).contains(expected), "{policy}: {}", decide(&cluster));
+    }
+    cluster.storage.assume(&revert, &mut cluster.nodes);
+    assert_eq!(decide(&cluster), "volumes on n1: provision on n1");
 }

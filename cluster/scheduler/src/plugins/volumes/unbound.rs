@@ -10,6 +10,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::ResourceExt;
+use rules::volume_space::{SizePolicy, claim_bytes};
 use rules::volumes::{
     NO_PROVISIONER, PROVISIONING_FAILURE, SELECTED_NODE, annotate, best_match, bind_volume, fits_node,
 };
@@ -28,6 +29,8 @@ pub(super) struct UnboundClaim<'a> {
     by_host: HashMap<Option<&'a str>, Vec<usize>>,
     /// Topology segments with room for a new volume; `None` if the driver does not track capacity.
     segments: Option<capacity::Segments>,
+    /// Policy and bytes of a new local volume; `None` if it needs no promise of space, or has one.
+    pub space: Option<(SizePolicy, u64)>,
 }
 
 /// Origin of a claim's volume on one node.
@@ -56,7 +59,11 @@ impl<'a> UnboundClaim<'a> {
         }
         let selected_node = claim.annotations().get(SELECTED_NODE);
         let segments = capacity::Segments::new(storage, class, claim);
-        Self { claim, class, selected_node, volumes, by_host, segments }
+        // The provisioner reports an invalid policy.
+        let policy = SizePolicy::from_class(class).unwrap_or_default();
+        let space =
+            (policy != SizePolicy::Advisory && selected_node.is_none()).then(|| (policy, claim_bytes(claim)));
+        Self { claim, class, selected_node, volumes, by_host, segments, space }
     }
 
     /// Finds a volume on the node, other than those in `taken`.

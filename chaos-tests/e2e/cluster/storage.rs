@@ -46,6 +46,7 @@ pub fn keeps_data(cluster: &Cluster) {
     );
     cluster.k_until("-n disks exec db-0 -- cat /data/starts", |starts| starts == "db-0\ndb-0\n");
     assert_backup_programs_find(cluster, &node, &volume);
+    assert_grows_within_its_node(cluster);
 
     // A claim in use is not deleted before its pod. Its volume is deleted with it.
     cluster.k("-n disks delete pvc data-db-0 --wait=false");
@@ -55,6 +56,20 @@ pub fn keeps_data(cluster: &Cluster) {
     cluster.k("delete namespace disks --wait=true --timeout=120s");
     cluster.k_until("get pv -o name", |left| !left.contains(&volume));
     assert!(!std::path::Path::new(&dir).exists(), "{dir}");
+}
+
+fn assert_grows_within_its_node(cluster: &Cluster) {
+    const DESCRIBE: &str = "-n disks describe pvc data-db-0";
+    cluster.k_until(DESCRIBE, |text| text.contains("of 1Gi used (0%)"));
+    for (size, expected, capacity) in
+        [("1Ei", "not enough free storage", "1Gi"), ("1536Mi", "of 1.5Gi used", "1536Mi")]
+    {
+        let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+        cluster.k(&format!("-n disks patch pvc data-db-0 -p {patch}"));
+        cluster.k_until(DESCRIBE, |text| text.contains(expected));
+        cluster.k_until("-n disks get pvc data-db-0", |text| text.contains(capacity));
+    }
+    assert!(!cluster.k(DESCRIBE).contains("ControllerResizeError"));
 }
 
 /// Velero mounts the node's directory `pods`, and looks for `UID/volumes/*/PERSISTENT-VOLUME`.

@@ -40,7 +40,7 @@ use std::time::Duration;
 
 /// Index of pods with the finalizer of a Job by `NAMESPACE/JOB`.
 pub(crate) const BY_JOB: &str = "job";
-/// Index of pods and volume attachments by node.
+/// Index of pods, local volumes and volume attachments by node.
 pub(crate) const BY_NODE: &str = "node";
 /// Index of the pods that could ask for fencing, by namespace.
 pub(crate) const MAY_BE_FENCED: &str = "may-be-fenced";
@@ -190,7 +190,10 @@ impl SharedCaches {
             nodes: Cache::start(Api::all(client.clone())),
             namespaces: Cache::start(Api::all(client.clone())),
             claims: Cache::builder(Api::all(client.clone())).index(UNBOUND, unbound).start(),
-            volumes: Cache::builder(Api::all(client.clone())).index(BY_CLAIM, claim_of_volume).start(),
+            volumes: Cache::builder(Api::all(client.clone()))
+                .index(BY_CLAIM, claim_of_volume)
+                .index(BY_NODE, rules::volume_space::promising_nodes)
+                .start(),
             classes: Cache::start(Api::all(client.clone())),
             attachments: Cache::builder(Api::all(client.clone()))
                 .index(BY_CLAIM, volume_of_attachment)

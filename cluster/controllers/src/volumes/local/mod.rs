@@ -1,7 +1,8 @@
 //! Built-in provisioner: a volume is a directory on the node of the claim's first pod.
 //!
 //! The node's agent creates and removes the directory (`nodes/NAME/proxy/localVolumes/DIRECTORY`); the node affinity
-//! of the volume restricts it to that node. Its size is not enforced: all volumes of a node share its disk.
+//! of the volume restricts it to that node. All volumes of a node share its disk: `space` guards the promises of it,
+//! `expansion` grows a volume, and `usage` reports how full each one is.
 //!
 //! A directory has the name of its volume, with the UID of the claim. So no other claim ever gets it, and an attempt that a failover
 //! interrupts leaves no second one. The object of a volume is kept until its directory is removed, even while its node is unavailable.
@@ -9,7 +10,10 @@
 //! The node keeps the data of a deleted volume for a time. A volume that is created again asks for it with the annotation
 //! [`RESTORE_DATA`]. Nodes may neither watch nor write volumes, so this controller passes on the request and the answer.
 
+mod expansion;
 mod plan;
+mod space;
+mod usage;
 
 use super::{LOCAL_PROVISIONER, keep_data};
 use crate::{
@@ -25,7 +29,7 @@ use kube::api::{Api, PostParams};
 use plan::{ClaimStep, VolumeStep};
 use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
 use serde::Deserialize;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Interval at which a node is asked about a running copy.
 const COPY_POLL: Duration = Duration::from_secs(1);
@@ -44,7 +48,8 @@ pub(crate) async fn run(context: ControllerContext) {
     });
     let sources = vec![changed_keys(&context.caches.claims), changed_keys(&context.caches.volumes), nodes];
     let recorder = context.recorder(LOCAL_PROVISIONER);
-    run_controller(context.clone(), LocalVolumeProvisioner { context, recorder }, sources).await;
+    let provisioner = LocalVolumeProvisioner { context: context.clone(), recorder, space: Arc::default() };
+    tokio::join!(run_controller(context.clone(), provisioner, sources), usage::run(context));
 }
 
 /// The agent's response after creating a directory.
@@ -67,6 +72,7 @@ struct Restoration {
 struct LocalVolumeProvisioner {
     context: ControllerContext,
     recorder: Recorder,
+    space: Arc<space::SpaceGate>,
 }
 
 impl Controller for LocalVolumeProvisioner {
@@ -97,7 +103,8 @@ impl Controller for LocalVolumeProvisioner {
             ClaimStep::Create { node } => self.create_volume(&claim, &node).await?,
             ClaimStep::Expand => {
                 if let Some(volume) = volume {
-                    self.expand(&claim, &volume).await?;
+                    return expansion::expand(&self.context, &self.recorder, &self.space, &claim, &volume)
+                        .await;
                 }
             }
         }
@@ -116,14 +123,20 @@ impl LocalVolumeProvisioner {
             return self.report_failure(claim, &format!("node \"{node}\" not found")).await;
         };
         let Some(class) = caches.classes.get("", class_of_claim(claim)) else { return Ok(()) };
+        let on_node = |why: String| format!("node \"{}\": {why}", name(&node.metadata));
+        let planned = plan::new_volume(claim, &class, &node, String::new());
+        let _turns = match self.space.reserve(&self.context, &planned).await {
+            Ok(turns) => turns,
+            Err(error) => return self.report_failure(claim, &on_node(error.to_string())).await,
+        };
         let path = match self.send_to_agent::<Directory>(&node, &volume, http::Method::PUT).await {
             Ok(created) => created.path,
-            Err(error) => {
-                let why = format!("node \"{}\": {}", name(&node.metadata), error_message(&error));
-                return self.report_failure(claim, &why).await;
-            }
+            Err(error) => return self.report_failure(claim, &on_node(error_message(&error))).await,
         };
         let created = plan::new_volume(claim, &class, &node, path);
+        if let Some(problem) = usage::quota_problem(&self.context.client, &created).await {
+            return self.report_failure(claim, &on_node(problem)).await;
+        }
         let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
         match api.create(&PostParams::default(), &created).await {
             Ok(created) => {
@@ -276,28 +289,5 @@ impl LocalVolumeProvisioner {
         let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{path}", name(&node.metadata));
         let request = http::Request::builder().method(method).uri(path).body(Vec::new());
         self.context.client.request(request.map_err(kube::Error::HttpError)?).await
-    }
-
-    /// Updates the size of the volume; no action is required on the node.
-    async fn expand(
-        &self,
-        claim: &PersistentVolumeClaim,
-        volume: &PersistentVolume,
-    ) -> Result<(), kube::Error> {
-        let size = claim.spec.as_ref().and_then(|s| s.resources.as_ref()).and_then(|r| r.requests.clone());
-        let params = PostParams::default();
-        let mut expanded = volume.clone();
-        expanded.spec.get_or_insert_default().capacity.clone_from(&size);
-        if expanded != *volume {
-            self.update_volume(&expanded).await?;
-        }
-        let mut updated = claim.clone();
-        updated.status.get_or_insert_default().capacity = size;
-        let api: Api<PersistentVolumeClaim> = api_in(&self.context.client, namespace(&claim.metadata));
-        let written = api.replace_status(name(&claim.metadata), &params, &updated).await?;
-        self.context.caches.claims.record_write(written);
-        let message = "Resize volume succeeded";
-        self.recorder.event_for(claim, EventType::Normal, "VolumeResizeSuccessful", message);
-        Ok(())
     }
 }

@@ -19,6 +19,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::{Resource, api::ObjectMeta};
+use rules::volume_space::{ENFORCED, SizePolicy, VOLUME_SIZE};
 use rules::volumes::{
     PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,
     volume_name, waits_for_consumer,
@@ -68,6 +69,9 @@ pub(super) fn plan_claim(
              the node of its first pod",
             name(&class.metadata)
         ));
+    }
+    if let Err(error) = SizePolicy::from_class(class) {
+        return ClaimStep::Reject(error.to_string());
     }
     let Some(node) = annotation(&claim.metadata, SELECTED_NODE) else { return ClaimStep::None };
     let spec = claim.spec.clone().unwrap_or_default();
@@ -210,6 +214,9 @@ pub(super) fn new_volume(
     };
     annotate(&mut metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
     annotate(&mut metadata, VOLUME_NODE, name(&node.metadata));
+    if SizePolicy::from_class(class) == Ok(SizePolicy::Enforced) {
+        annotate(&mut metadata, VOLUME_SIZE, ENFORCED);
+    }
     // Ephemeral volumes cannot be restored without their pod, but a protected claim outlives its pod.
     let is_protected = annotation(&claim.metadata, DELETE_PROTECTION).is_some_and(|value| value != "false");
     if !is_protected && controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
@@ -299,6 +306,19 @@ mod tests {
         }
         let other: StorageClass = object(json!({ "provisioner": "example.com/disk" }));
         assert_eq!(plan_claim(&a_claim(json!({}), json!({})), Some(&other), None), ClaimStep::None);
+    }
+
+    #[test]
+    fn the_class_decides_whether_a_new_volume_has_a_quota() {
+        let claim = a_claim(json!({ SELECTED_NODE: "n1" }), json!({}));
+        let mut class = class("WaitForFirstConsumer");
+        for (policy, expected) in [("reserved", None), (ENFORCED, Some(2 << 30))] {
+            annotate(&mut class.metadata, VOLUME_SIZE, policy);
+            let volume = new_volume(&claim, &class, &node(), "/d".into());
+            assert_eq!(rules::volume_space::quota_bytes(&volume), expected);
+        }
+        annotate(&mut class.metadata, VOLUME_SIZE, "true");
+        assert!(matches!(plan_claim(&claim, Some(&class), None), ClaimStep::Reject(_)));
     }
 
     #[test]

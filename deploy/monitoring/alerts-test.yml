@@ -110,6 +110,16 @@ tests:
         exp_samples: [{labels: 'ALERTS{alertname="TriremeLogArchiveBehind",alertstate="firing",instance="bad",severity="warning"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'kubelet_volume_stats_available_bytes{instance="bad"}', values: 9x120}
+      - {series: 'kubelet_volume_stats_used_bytes{instance="bad"}', values: 91x120}
+      - {series: 'kubelet_volume_stats_available_bytes{instance="good"}', values: 11x120}
+      - {series: 'kubelet_volume_stats_used_bytes{instance="good"}', values: 89x120}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 2h
+        exp_samples: [{labels: 'ALERTS{alertname="TriremeVolumeAlmostFull",alertstate="firing",instance="bad",severity="warning"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'trireme_fencing_withdrawn_pods{instance="bad"}', values: 0x110 2x9}
       - {series: 'trireme_fencing_withdrawn_pods{instance="good"}', values: 2x110 0x9}
     promql_expr_test:

@@ -73,6 +73,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} cannot fence its pods, so they do not fail over. `trireme status` shows the reason."
+      - alert: TriremeVolumeAlmostFull
+        expr: kubelet_volume_stats_available_bytes < kubelet_volume_stats_used_bytes / 9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} uses over 90 % of its size, or of the room on its disk. See `kubectl describe pvc`."
       - alert: TriremeLogArchiveBehind
         expr: time() - (trireme_log_archive_timestamp_seconds > 0) > 600
         for: 5m

@@ -92,7 +92,7 @@ export function list(resource, {namespace, signal}) {
 
   const updateSoon = throttled(update, 250);
   const usage = usageColumns(resource, {namespace}, signal, updateSoon);
-  watch(resource, {namespace, isWhole: ROLLOUTS.includes(resource.id)}, signal, changed => {
+  watch(resource, {namespace, isWhole: [...ROLLOUTS, 'persistentvolumeclaims'].includes(resource.id)}, signal, changed => {
     state = changed;
     if (columns.length) return updateSoon();
     columns = columnsOf(resource, state.columns, namespace, usage);

@@ -1,4 +1,4 @@
-// The columns CPU and Memory in lists of pods and nodes.
+// The columns CPU and Memory in lists of pods and nodes, and Used in lists of claims.
 
 import {json, pathOf, query} from './api.js';
 import {bytes} from './dom.js';
@@ -20,6 +20,15 @@ export const used = (metrics, resource) =>
 const keyOf = ({metadata}) => `${metadata.namespace}/${metadata.name}`;
 
 /**
+ * Returns the bytes in the local volume of a claim, or -1. The message of the condition starts with them.
+ * @param {any} row
+ */
+function usedByClaim(row) {
+  const usage = row.object.status?.conditions?.find((/** @type {any} */ own) => own.type === 'trireme.io/Usage');
+  return usage?.message ? quantity(usage.message.split(' ')[0]) : -1;
+}
+
+/**
  * Returns the columns, each with its text in a row and the value to sort by. Calls `changed` when they have new values.
  * @param {any} resource
  * @param {{namespace?: string, labelSelector?: string}} selection
@@ -27,6 +36,9 @@ const keyOf = ({metadata}) => `${metadata.namespace}/${metadata.name}`;
  * @param {() => void} changed
  */
 export function usageColumns(resource, {namespace, labelSelector}, signal, changed) {
+  if (resource.id === 'persistentvolumeclaims') {
+    return [{name: 'Used', order: usedByClaim, text: (/** @type {any} */ row) => usedByClaim(row) < 0 ? '–' : bytes(usedByClaim(row))}];
+  }
   if (!['pods', 'nodes'].includes(resource.id)) return [];
   const path = `${pathOf(resource, {namespace}, METRICS)}?${query({labelSelector})}`;
   const state = poll(async own => new Map((await json(path, {signal: own})).items.map((/** @type {any} */ item) => [keyOf(item), item])), TIMING, signal, changed);

@@ -11,10 +11,7 @@ pub fn examine(objects: &Objects, claim: &Object) -> Result<Answer> {
         return Ok(answer);
     }
     if claim["status"]["phase"] == "Bound" {
-        return Ok(Answer::fine(
-            claim,
-            format!("is bound to the volume {}", text(&claim["spec"]["volumeName"])),
-        ));
+        return Ok(super::volume_size::of_bound(claim));
     }
     let help = match user(objects, claim)? {
         Some(pod) => format!("Ask for that pod: trireme why -n {} {pod}", pod.namespace()),

@@ -3,6 +3,7 @@
 //! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
 //! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
 //! `route` leads to `service`. `failover` has the answers about fencing, `rollout` those about unfinished rollouts.
+//! `volume_size` has those about the sizes of local volumes.
 
 mod answer;
 mod claim;
@@ -17,6 +18,7 @@ mod route;
 mod service;
 #[cfg(test)]
 mod tests;
+mod volume_size;
 mod workload;
 
 use anyhow::{Context, Result, bail};

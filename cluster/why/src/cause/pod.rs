@@ -102,12 +102,14 @@ fn unscheduled(objects: &Objects, pod: &Object) -> Result<Answer> {
         let help = format!("Check the controller of the gate, or: {patch}");
         return Ok(Answer::held_up(pod, format!("waits for its scheduling gate {}", gates.join(", ")), help));
     }
+    let mut size_advice = None;
     for name in claim::names_in(pod) {
         match objects.get(CLAIM, pod.namespace(), &name)? {
             Lookup::Found(claim) => {
                 if let Some(answer) = claim::unusable(objects, &claim)? {
                     return Ok(answer.via(pod));
                 }
+                size_advice = size_advice.or(super::volume_size::scheduling_advice(objects, pod, &claim)?);
             }
             Lookup::Missing => {
                 let help = format!("Create it, or use another one: {}", pod.kubectl_nearby("get pvc"));
@@ -137,5 +139,7 @@ fn unscheduled(objects: &Objects, pod: &Object) -> Result<Answer> {
     // The rest is about preemption.
     let filters = message.split(" preemption: ").next().unwrap_or(message);
     let cause = format!("cannot be scheduled: {}", filters.trim_end_matches("no new claims to deallocate,"));
-    Ok(Answer::held_up(pod, cause, format!("{} Details: kubectl describe nodes", advice.unwrap_or_default())))
+    let help = size_advice
+        .unwrap_or_else(|| format!("{} Details: kubectl describe nodes", advice.unwrap_or_default()));
+    Ok(Answer::held_up(pod, cause, help))
 }

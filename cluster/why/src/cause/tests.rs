@@ -110,6 +110,38 @@ fn an_unfinished_rollout_and_a_waiting_roll_are_named() {
 }
 
 #[test]
+fn sizes_of_local_volumes_are_explained() {
+    const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/a";
+    let metadata = json!({"name": "a", "namespace": "shop", "uid": "u"});
+    let spec = json!({"storageClassName": "c", "resources": {"requests": {"storage": "9Ti"}}});
+    for (kind, reason, expected) in [
+        ("trireme.io/Usage", "Measured", "with TEXT"),
+        ("trireme.io/Usage", "OverSize", "request more"),
+        ("ControllerResizeError", "", "cannot grow: TEXT"),
+    ] {
+        let conditions = json!([{"type": kind, "status": "True", "reason": reason, "message": "TEXT"}]);
+        let claim = json!({"metadata": metadata, "spec": spec, "status": {"phase": "Bound", "conditions": conditions}});
+        let found = describe("pvc", json!({CLAIM: claim}));
+        assert!(found.contains(expected), "{found}");
+    }
+    for (message, expected) in
+        [("did not have enough free storage", "=advisory"), ("had no project quotas", "prjquota")]
+    {
+        let conditions = json!([{"type": "PodScheduled", "status": "False", "message": message}]);
+        let objects = json!({
+            CLAIM: {"metadata": metadata, "spec": spec},
+            "/api/v1/namespaces/shop/events": {"items": []},
+            "/api/v1/namespaces/shop/pods/a": {"metadata": metadata, "status": {"conditions": conditions},
+                "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}},
+            "/apis/storage.k8s.io/v1/storageclasses/c": {"metadata": {"name": "c"},
+                "provisioner": "trireme.io/local-path", "volumeBindingMode": "WaitForFirstConsumer"},
+        });
+        let found = describe("pod", objects);
+        assert!(found.contains("pvc/a requests 9Ti") && found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn only_fencing_that_is_requested_and_missing_is_a_problem() {
     for (conditions, expected) in [
         (vec![], "Nothing holds it up"),

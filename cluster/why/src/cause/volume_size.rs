@@ -1,0 +1,54 @@
+//! Sizes of local volumes: claims that are full, that cannot grow, or that no node has the space for.
+
+use anyhow::Result;
+use rules::volume_space::VOLUME_SIZE;
+use rules::volume_usage::{RESIZE_ERROR, USAGE};
+use rules::volumes::LOCAL_PROVISIONER;
+
+use super::answer::Answer;
+use super::objects::{Lookup, Object, Objects, STORAGE_CLASS, text};
+
+/// Returns the answer for a bound claim.
+pub fn of_bound(claim: &Object) -> Answer {
+    let resize = claim.kubectl("patch", r#"-p '{"spec":{"resources":{"requests":{"storage":"SIZE"}}}}'"#);
+    if let Some(refusal) = claim.condition(RESIZE_ERROR, "True") {
+        let cause = format!("cannot grow: {}", text(&refusal["message"]));
+        return Answer::held_up(claim, cause, format!("Make room for it, or request less: {resize}"));
+    }
+    let bound = format!("is bound to the volume {}", text(&claim["spec"]["volumeName"]));
+    let Some(usage) = claim.condition(USAGE, "True") else { return Answer::fine(claim, bound) };
+    let state = format!("{bound}, with {}", text(&usage["message"]));
+    match text(&usage["reason"]) {
+        "AlmostFull" | "OverSize" => {
+            Answer::held_up(claim, state, format!("Delete files, or request more: {resize}"))
+        }
+        _ => Answer::fine(claim, state),
+    }
+}
+
+/// Returns advice if the scheduler has refused nodes to `pod` for the size of a new local volume, such as that of `claim`.
+pub fn scheduling_advice(objects: &Objects, pod: &Object, claim: &Object) -> Result<Option<String>> {
+    let message = pod.condition("PodScheduled", "False").map_or("", |condition| text(&condition["message"]));
+    let (advice, policy) = if message.contains("enough free storage") {
+        (
+            "Other local volumes count with their sizes, not their usage. Request less, delete claims, or stop counting",
+            "advisory",
+        )
+    } else if message.contains("no project quotas") {
+        (
+            "Mount local-volumes/ of a node from XFS or ext4 with prjquota and restart its agent, or stop enforcing",
+            "reserved",
+        )
+    } else {
+        return Ok(None);
+    };
+    let name = text(&claim["spec"]["storageClassName"]);
+    if name.is_empty() || claim["status"]["phase"] == "Bound" {
+        return Ok(None);
+    }
+    let Lookup::Found(class) = objects.get(STORAGE_CLASS, "", name)? else { return Ok(None) };
+    let size = text(&claim["spec"]["resources"]["requests"]["storage"]);
+    let command = format!("kubectl annotate --overwrite storageclass {name} {VOLUME_SIZE}={policy}");
+    Ok((class["provisioner"] == LOCAL_PROVISIONER)
+        .then(|| format!("{claim} requests {size}. {advice}: {command}")))
+}

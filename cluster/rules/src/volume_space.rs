@@ -105,10 +105,9 @@ pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
 
 /// Returns the nodes on which a volume has its size promised: its own, and the target of its transfer, sorted by name.
 pub fn promising_nodes(volume: &PersistentVolume) -> Vec<String> {
-    let Some(own) = node_of(volume) else { return Vec::new() };
     let target =
         Transfer::read(volume).filter(Transfer::is_open).and_then(|transfer| Some(transfer.target()?.node));
-    let nodes: BTreeSet<String> = std::iter::once(own.to_owned()).chain(target).collect();
+    let nodes: BTreeSet<String> = node_of(volume).map(str::to_owned).into_iter().chain(target).collect();
     nodes.into_iter().collect()
 }
 

@@ -29,7 +29,7 @@ use kube::api::{Api, PostParams};
 use plan::{ClaimStep, VolumeStep};
 use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
 use serde::Deserialize;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// Interval at which a node is asked about a running copy.
 const COPY_POLL: Duration = Duration::from_secs(1);
@@ -48,7 +48,8 @@ pub(crate) async fn run(context: ControllerContext) {
     });
     let sources = vec![changed_keys(&context.caches.claims), changed_keys(&context.caches.volumes), nodes];
     let recorder = context.recorder(LOCAL_PROVISIONER);
-    let provisioner = LocalVolumeProvisioner { context: context.clone(), recorder, space: Arc::default() };
+    let provisioner =
+        LocalVolumeProvisioner { context: context.clone(), recorder, space: space::SpaceGate::default() };
     tokio::join!(run_controller(context.clone(), provisioner, sources), usage::run(context));
 }
 
@@ -72,7 +73,7 @@ struct Restoration {
 struct LocalVolumeProvisioner {
     context: ControllerContext,
     recorder: Recorder,
-    space: Arc<space::SpaceGate>,
+    space: space::SpaceGate,
 }
 
 impl Controller for LocalVolumeProvisioner {

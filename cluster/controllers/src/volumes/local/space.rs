@@ -1,4 +1,4 @@
-//! Writes that promise space of a node: a new volume, a larger one, and the start of a transfer.
+//! Writes that promise space of a node: a new volume, and a larger one. The scheduler places transfers.
 //!
 //! The writes for one node take turns, and each is in the cache before the next is checked. So they do not get the same space,
 //! whatever the scheduler has seen, and also if a tenant selects a node.
@@ -9,7 +9,7 @@ use rules::volume_space::{Promises, SpaceError, promising_nodes};
 use std::{collections::HashMap, sync::Arc};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// Turns by node. One instance serves all writers of promises.
+/// Turns by node.
 #[derive(Default)]
 pub(super) struct SpaceGate(parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>);
 
@@ -26,7 +26,7 @@ impl SpaceGate {
         for name in promising_nodes(volume) {
             turns.push(self.turn(&name).lock_owned().await);
             let Some(node) = caches.nodes.get("", &name) else { continue };
-            // Scheduled claims come before growth and transfers. Among themselves, the first one wins.
+            // Scheduled claims come before growth. Among themselves, the first one wins.
             let is_new = volume.metadata.uid.is_none();
             let claims = if is_new { Vec::new() } else { caches.claims.list() };
             let volumes = caches.volumes.by_index(BY_NODE, &name);

@@ -80,6 +80,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "trireme-fencing",
             "trireme-runtime",
             "trireme-network",
+            "trireme-volume-data",
             "trireme-grpc",
             "trireme-observe",
         ],

@@ -130,5 +130,6 @@ pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
 pub use trial::{TrialConfig, try_container, try_network};
+pub use volume_data::tree::{Treatment, copy_selected};
 pub use volumes::iscsi::IscsiHost;
-pub use volumes::{Layout, Treatment, VOLUME_RETENTION, copy_selected};
+pub use volumes::{Layout, VOLUME_RETENTION};

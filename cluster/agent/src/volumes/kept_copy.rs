@@ -8,8 +8,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use runtime::{remove_tree, tree_usage};
+use volume_data::tree::{Control, Mirrored, Pass, mirror};
 
-use super::copy_tree::copy_tree;
 use super::kept::{KeptVolumes, now_ms};
 use super::kept_entry::{Entry, Location};
 use super::{local, quota};
@@ -104,11 +104,11 @@ impl KeptVolumes {
     fn run_copy(&self, from: &Path, scratch: &Path, to: &Path) -> io::Result<()> {
         self.check_room_for(from)?;
         quota::limit_like(from, scratch)?;
-        let check = || {
-            check_uninterrupted(&self.layout.local.lock())?;
-            self.check_room(0, 0)
+        let control = Control {
+            check: &|_| check_uninterrupted(&self.layout.local.lock()),
+            has_room: &|bytes, inodes| self.has_room(bytes, inodes),
         };
-        let copied = copy_tree(from, scratch, &check);
+        let copied = mirror(from, scratch, Pass::Exact, control).and_then(Mirrored::finish);
         let copy = self.layout.local.lock();
         check_uninterrupted(&copy)?;
         fs::rename(copied?, to)

@@ -11,8 +11,7 @@
 //!   volumes in use, as reported to the cluster
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
-//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it; `copy_tree`:
-//!   copies files
+//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it
 //! - `by_claim`: persistent volumes under their own names, for backup programs
 //! - `sizes`: space and usage of local volumes, for the cluster; `meter`: their measurement; `quota`: their limits
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
@@ -26,7 +25,6 @@ mod by_claim;
 mod certificates;
 mod claims;
 pub mod content;
-mod copy_tree;
 pub mod csi;
 mod empty_dir;
 mod expand;
@@ -83,7 +81,6 @@ pub use certificates::CertificateRequests;
 use certificates::PodCertificates;
 use claims::{Backing, ClaimError, ClaimedVolume};
 use content::{ContentError, ContentInput, is_api_data};
-pub use copy_tree::{Treatment, copy_selected};
 use csi::{Csi, CsiError, CsiMount};
 use empty_dir::EmptyDirError;
 use external::{ExternalSource, ResolvedVolume};

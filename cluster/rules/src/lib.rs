@@ -7,7 +7,8 @@
 //! - `volumes.rs` binding of claims to persistent volumes; `keep_data.rs` the data of deleted local volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `volume_space.rs` space of nodes for local volumes; `volume_usage.rs` usage of these volumes
-//! - `eviction/` disruption budgets, and replacement before eviction
+//! - `eviction/` disruption budgets, and replacements and moves before an eviction
+//! - `volume_transfer.rs` moves and restores of local volumes
 //! - `rolls.rs` annotations of rolls for changes of configuration
 //! - `published.rs` ports of Services on the host of a local cluster
 //! - `nodes.rs` which nodes run an agent, its address and its intervals
@@ -27,4 +28,5 @@ pub mod rolls;
 pub mod trials;
 pub mod volume_space;
 pub mod volume_usage;
+pub mod volume_transfer;
 pub mod volumes;

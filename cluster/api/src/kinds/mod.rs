@@ -52,6 +52,7 @@ mod volume_attachment;
 mod volume_claim;
 mod volume_source;
 mod volume_spec;
+mod volume_transfer;
 mod warn;
 mod webhook;
 mod workload;

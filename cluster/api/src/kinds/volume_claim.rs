@@ -9,7 +9,7 @@ use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use super::{pod_spec, volume_spec, warn};
+use super::{pod_spec, volume_spec, volume_transfer, warn};
 use crate::columns::{age_cell, name_cell, text_cell};
 use crate::meta;
 use crate::names;
@@ -299,7 +299,8 @@ impl Strategy for Volume {
 
     fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        volume_spec::validate_update(get(new, "spec"), get(old, "spec"), &mut errors);
+        let allowed = volume_transfer::validate_update(new, old, &mut errors);
+        volume_spec::validate_update(get(new, "spec"), &allowed, &mut errors);
         errors.0
     }
 

@@ -11,7 +11,7 @@ use crate::{
         pod_affinity::{self, PodAffinity},
         topology_spread::{RequiredConstraint, Spreading},
         volume_limits::{self, VolumeLimits},
-        volumes::PodVolumes,
+        volumes::{PodVolumes, spec_for_return},
     },
     reason::Reason,
     state::{columns::NodeId, pod_info::PodInfo},
@@ -71,7 +71,7 @@ impl<'a> Filters<'a> {
         } else {
             Ok(None)
         };
-        let taints = Taints::new(pod.spec(), cluster);
+        let taints = Taints::new(spec_for_return(pod, cluster).as_ref().unwrap_or(pod.spec()), cluster);
         let selection = NodeSelection::new(pod.spec(), profile, cluster);
         let spreading = Spreading { pod, profile, cluster, taints: &taints, selection: &selection };
         let has = |plugin| profile.has(plugin);

@@ -26,6 +26,7 @@
 //! | `plugins/` | each filter and score |
 //! | `devices/` | allocation of devices to ResourceClaims; claims for extended resources |
 //! | `gang/` | pods of a PodGroup: all or none |
+//! | `transfers/` | target nodes for moves and restores of local volumes |
 //! | `extenders/` | filters, scores and bindings over HTTP |
 //! | `reason.rs`, `diagnosis.rs`, `condition.rs` | why a node does not fit; messages and advice; conditions |
 //! | `simulator.rs` | decisions without an API server; `drain/` predicts a drain with them |
@@ -56,6 +57,7 @@ mod state;
 #[cfg(test)]
 mod testing;
 mod trace;
+mod transfers;
 
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced};
 use futures::future::BoxFuture;

@@ -1,6 +1,6 @@
 //! Eviction: a deletion that respects the pod's disruption budget. The transaction that deletes the pod also updates
-//! the budget and sets the pod's condition `DisruptionTarget`. A pod may have to wait for its replacement first.
-//! The decision is made by [`rules::eviction`].
+//! the budget and sets the pod's condition `DisruptionTarget`. A pod may have to wait for its replacement first,
+//! or for the move of its local volumes. The decision is made by [`rules::eviction`].
 
 use std::time::Duration;
 
@@ -10,11 +10,14 @@ use api::codec::{OwnKind, decode_as};
 use api::delete::{DeleteOptions, Deletion, before_delete};
 use api::json::{Value, json};
 use api::status::Cause;
+use api::value::{has, items, text};
 use http::StatusCode;
 use registry::write::{Stored, TxnAdditions, Write, encoded};
 use rules::eviction::{
-    BUDGET_CAUSE, Budget, Decision, Kind, Objects, Refusal, SEVERAL_BUDGETS, Verdict, decide,
+    BUDGET_CAUSE, Budget, Decision, Hold, Kind, Moves, Objects, Refusal, SEVERAL_BUDGETS, STOPPED_CAUSE,
+    Verdict, decide, decide_moves,
 };
+use rules::volume_transfer::{MOVE_FINALIZER, TRANSFER, Transfer};
 use store::Op;
 
 use crate::reply::{self, Reply};
@@ -24,6 +27,7 @@ use registry::failure::Failure;
 use registry::storage::View;
 
 const BUDGET_PREFIX: &str = "/policy/poddisruptionbudgets/";
+const VOLUME_PREFIX: &str = "/core/persistentvolumes/";
 
 const KIND: OwnKind<'_> = OwnKind { group: "policy", version: "v1", kind: "Eviction" };
 
@@ -47,11 +51,12 @@ pub(crate) async fn evict(call: &Call, replaces_by_default: bool) -> Result<Repl
     write.dry_run |= options.dry_run;
     let write = &write;
     let options = &options;
-    let decision =
+    let (decision, hold) =
         call.writer().attempt(|view| try_eviction(call, replaces_by_default, write, options, view)).await?;
     let name = call.name();
+    let about_moves = report_moves(hold, write, name)?;
     let warning = match decision {
-        Decision::Evict => None,
+        Decision::Evict => about_moves,
         Decision::EvictUnreplaced(reason) => {
             Some(format!("pod {name} is evicted before a replacement is available: {reason}"))
         }
@@ -75,11 +80,27 @@ async fn try_eviction(
     write: &Write<'_>,
     options: &DeleteOptions,
     view: View,
-) -> Result<Decision, Failure> {
+) -> Result<(Decision, Hold), Failure> {
     let writer = call.writer();
     let name = call.name();
     let ctx = write.ctx();
-    let pod = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
+    let pod = Stored::read(&view, &write.key(name))?;
+    let key = format!("{}/{name}", call.namespace());
+    let value = pod.as_ref().map(|pod| &pod.value).unwrap_or_default();
+    let Moves { hold, records } = decide_moves(&StoredObjects(&view), &key, value, ctx.now)?;
+    let pod = match pod {
+        Some(pod) => pod,
+        None if hold == Hold::None => return Err(write.not_found(name).into()),
+        None => return Ok((Decision::Evict, hold)),
+    };
+    if !matches!(hold, Hold::None | Hold::Stop(_)) {
+        if !records.is_empty() {
+            before_delete(write.storage, &pod.value, options, &ctx)?;
+            let additions = with_records(call, &view, &records, TxnAdditions::default())?;
+            writer.overwrite_with(write, &pod.object, pod.value.clone(), additions).await?;
+        }
+        return Ok((Decision::Evict, hold));
+    }
     let Verdict { decision, budget } =
         decide(&StoredObjects(&view), &pod.value, replaces_by_default, ctx.now)?;
     let mut updated = pod.value.clone();
@@ -91,17 +112,69 @@ async fn try_eviction(
             // Like a status, the mark is written even if the store is full, so that its time limit begins.
             writer.overwrite(&Write { subresource: Some("status"), ..*write }, &pod.object, updated).await?;
         }
-        return Ok(decision);
+        return Ok((decision, hold));
     }
-    let budget_update = budget_update(call, &view, budget, ctx.now)?;
+    let mut additions = with_records(call, &view, &records, budget_update(call, &view, budget, ctx.now)?)?;
+    if items(&pod.value, "spec.volumes").iter().any(|volume| has(volume, "persistentVolumeClaim")) {
+        // A view from before the cordon would leave the volumes behind.
+        let node = Stored::read(&view, &format!("/core/nodes/{}", text(&pod.value, "spec.nodeName")))?;
+        additions.guards.extend(node.map(|node| node.guard()));
+    }
+    if hold != Hold::None {
+        add_move_finalizer(&mut updated);
+    }
     set_disruption_target(&mut updated, ctx.now);
     match before_delete(write.storage, &updated, options, &ctx)? {
-        Deletion::Remove => _ = writer.remove_with(write, &view, &pod, budget_update).await?,
-        Deletion::Update(next) => _ = writer.overwrite_with(write, &pod.object, next, budget_update).await?,
+        Deletion::Remove => _ = writer.remove_with(write, &view, &pod, additions).await?,
+        Deletion::Update(next) => _ = writer.overwrite_with(write, &pod.object, next, additions).await?,
         Deletion::Pending if updated == pod.value => {}
-        Deletion::Pending => _ = writer.overwrite_with(write, &pod.object, updated, budget_update).await?,
+        Deletion::Pending => _ = writer.overwrite_with(write, &pod.object, updated, additions).await?,
     }
-    Ok(decision)
+    Ok((decision, hold))
+}
+
+/// Returns the refusal for a move of volumes, or the warning of a dry run.
+fn report_moves(hold: Hold, write: &Write<'_>, name: &str) -> Result<Option<String>, Status> {
+    let (reason, message) = match hold {
+        Hold::None => return Ok(None),
+        _ if write.dry_run => {
+            return Ok(Some(format!("the eviction of pod {name} would wait for the move of local volumes")));
+        }
+        Hold::Replaced => return Err(write.not_found(name)),
+        Hold::Failed(why) => return Err(Status::failure(500, "", format!("Cannot evict pod: {why}."))),
+        Hold::Wait(why) => ("VolumeMovePending", format!("Cannot evict pod yet: {why}.")),
+        Hold::Stop(why) => (STOPPED_CAUSE, format!("The pod is stopping, and {why}.")),
+    };
+    let cause = Cause { reason: reason.into(), message: message.clone(), field: String::new() };
+    Err(Status::too_many_requests(message, 0).with_cause(cause))
+}
+
+/// Adds the updates of the volumes that get these records.
+fn with_records(
+    call: &Call,
+    view: &View,
+    records: &[Transfer],
+    mut additions: TxnAdditions,
+) -> Result<TxnAdditions, Status> {
+    for record in records {
+        let serving = call.writer().served.get();
+        let kind = serving.registry.get("", "v1", "persistentvolumes").ok_or_else(Status::no_such_path)?;
+        let key = format!("{VOLUME_PREFIX}{}", record.volume);
+        let mut stored = Stored::read(view, &key)?.expect("the volume was found in this view");
+        stored.value["metadata"]["annotations"][TRANSFER] = record.encode().into();
+        additions.guards.push(stored.guard());
+        additions.ops.push(Op::Put(encoded(kind, key, &stored.value)?));
+    }
+    Ok(additions)
+}
+
+/// Keeps the pod's object on its node, for tools that drain until a node has no pods.
+fn add_move_finalizer(pod: &mut Value) {
+    let mut finalizers = items(pod, "metadata.finalizers").to_vec();
+    if finalizers.iter().all(|own| own.as_str() != Some(MOVE_FINALIZER)) {
+        finalizers.push(MOVE_FINALIZER.into());
+        pod["metadata"]["finalizers"] = finalizers.into();
+    }
 }
 
 /// Returns the refusal while a replacement starts. Because of `Retry-After`, client-go repeats the request ten times by itself.
@@ -211,6 +284,16 @@ impl Objects for StoredObjects<'_> {
 
     fn pods(&self, namespace: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Status> {
         self.list(&format!("/core/pods/{namespace}/"), label)
+    }
+
+    fn volumes(&self, text: &str) -> Result<Vec<Value>, Status> {
+        let mut found = Vec::new();
+        for object in self.0.range(VOLUME_PREFIX, None) {
+            if object.contains_text(text)? {
+                found.push(Stored::parse(object)?.value);
+            }
+        }
+        Ok(found)
     }
 
     fn budgets(&self, namespace: &str) -> Result<Vec<Value>, Status> {

@@ -1,9 +1,11 @@
 //! Decides about the eviction of a pod that admission has allowed. The API server acts on the verdict, and the prediction of
 //! a drain simulates it.
 //!
-//! `replacement` lets a pod wait for its replacement; `budget` applies PodDisruptionBudgets; `objects` is the input of both.
+//! `replacement` lets a pod wait for its replacement, and `moves` for its local volumes; `budget` applies
+//! PodDisruptionBudgets; `objects` is their input.
 
 mod budget;
+mod moves;
 mod objects;
 mod replacement;
 
@@ -11,6 +13,7 @@ use api::json::Value;
 use k8s_openapi::jiff::Timestamp;
 
 pub use budget::{BUDGET_CAUSE, Budget, Refusal, SEVERAL_BUDGETS, disruptions_allowed, selects};
+pub use moves::{Hold, Moves, STOPPED_CAUSE, decide_moves};
 pub use objects::{Kind, Objects, ready_since};
 pub use replacement::{CREATION_LIMIT, Decision, requested_at};
 

@@ -8,6 +8,9 @@ use k8s_openapi::jiff::Timestamp;
 pub(super) const NAMESPACE: Kind = Kind { name: "Namespace", resource: "core/namespaces" };
 pub(super) const CLAIM: Kind =
     Kind { name: "PersistentVolumeClaim", resource: "core/persistentvolumeclaims" };
+pub(super) const NODE: Kind = Kind { name: "Node", resource: "core/nodes" };
+pub(super) const VOLUME: Kind = Kind { name: "PersistentVolume", resource: "core/persistentvolumes" };
+pub(super) const CLASS: Kind = Kind { name: "StorageClass", resource: "storage.k8s.io/storageclasses" };
 pub(super) const DEPLOYMENT: Kind = Kind { name: "Deployment", resource: "apps/deployments" };
 pub(super) const REPLICA_SET: Kind = Kind { name: "ReplicaSet", resource: "apps/replicasets" };
 
@@ -21,7 +24,7 @@ pub struct Kind {
 
 impl Kind {
     /// The kinds that [`Objects::object`] is called with.
-    pub const ALL: [Self; 4] = [NAMESPACE, CLAIM, DEPLOYMENT, REPLICA_SET];
+    pub const ALL: [Self; 7] = [NAMESPACE, CLAIM, NODE, VOLUME, CLASS, DEPLOYMENT, REPLICA_SET];
 }
 
 /// One state of a cluster: a view of the store, or a simulation.
@@ -33,6 +36,9 @@ pub trait Objects {
 
     /// Returns the pods of a namespace. It may leave out those without this key and value of a label.
     fn pods(&self, namespace: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Self::Error>;
+
+    /// Returns the PersistentVolumes. It may leave out those whose JSON does not contain this text.
+    fn volumes(&self, text: &str) -> Result<Vec<Value>, Self::Error>;
 
     /// Returns the PodDisruptionBudgets of a namespace.
     fn budgets(&self, namespace: &str) -> Result<Vec<Value>, Self::Error>;

@@ -4,8 +4,9 @@
 //! A replacement is a copy of its pod with the same name and uid. It is assumed to become ready if the pod is ready.
 //!
 //! `objects` has the input of the eviction rules; `obstacles` says why a pod stays; `owners` has the controllers; `replacement`
-//! builds and places a replacement; `remarks` names the data that a pod loses.
+//! builds and places a replacement; `remarks` names the data that a pod loses; `moves` takes local volumes along.
 
+mod moves;
 mod objects;
 mod obstacles;
 mod owners;
@@ -161,6 +162,7 @@ impl Drain {
                 taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));
                 object["spec"]["taints"] = taints.into();
                 object["spec"]["unschedulable"] = true.into();
+                self.objects.add(object.clone().into());
             }
             _ => self.owners.add(&object),
         }
@@ -235,21 +237,33 @@ impl Drain {
     /// Simulates one request for an eviction. Returns whether it has changed something.
     fn evict(&mut self, pod: &Arc<PodInfo>) -> bool {
         let Verdict { decision, budget } = self.verdict(pod);
-        let remark = match (decision, budget) {
-            (Decision::Wait(_), _) | (_, Budget::Refuses(_)) => return false,
-            (Decision::Request(_), _) => {
+        if matches!(budget, Budget::Refuses(_)) {
+            return false;
+        }
+        let moved =
+            match moves::take_along(&mut self.simulator, &mut self.objects, &self.owners, pod, self.now) {
+                Ok(moved) => moved,
+                Err(reason) => {
+                    self.remaining.retain(|other| other.uid() != pod.uid());
+                    self.record(pod, Fate::Blocks, Some(reason.0));
+                    return true;
+                }
+            };
+        let remark = match decision {
+            Decision::Wait(_) => return false,
+            Decision::Request(_) => {
                 let old = replacement::keep_running(&mut self.simulator.cluster, pod, &self.node);
                 self.objects.add_marked(pod, old.uid(), self.now);
                 self.replaced_first.insert(old.uid().to_owned());
                 self.remaining.push(old);
                 Some("its eviction waits for the replacement".to_owned())
             }
-            (Decision::EvictUnreplaced(reason), _) => {
+            Decision::EvictUnreplaced(reason) => {
                 Some(format!("it is evicted before a replacement is available: {reason}"))
             }
-            (Decision::Evict, _) => None,
+            Decision::Evict => None,
         };
-        self.delete(pod, None).remarks.extend(remark);
+        self.delete(pod, None).remarks.extend(moved.into_iter().chain(remark));
         true
     }
 

@@ -107,6 +107,13 @@ impl Objects for DrainObjects {
         Ok(self.pods.values().filter(|pod| meta::namespace(pod) == namespace).cloned().collect())
     }
 
+    fn volumes(&self, _: &str) -> Result<Vec<Value>, Infallible> {
+        let volumes = self.named.iter().filter(|((kind, _), _)| *kind == "PersistentVolume");
+        let mut volumes: Vec<_> = volumes.map(|(_, volume)| volume.clone()).collect();
+        volumes.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
+        Ok(volumes)
+    }
+
     fn budgets(&self, namespace: &str) -> Result<Vec<Value>, Infallible> {
         Ok(self.budgets.get(namespace).cloned().unwrap_or_default())
     }

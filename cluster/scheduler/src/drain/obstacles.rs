@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use rules::{
     eviction::{JOB_FINALIZER, Refusal},
     nodes::ready_condition,
+    volume_transfer::MOVE_FINALIZER,
 };
 
 /// Time after a pod's grace period in which the built-in controllers remove their finalizers.
@@ -30,8 +31,9 @@ pub(super) fn finalizers(pod: &PodInfo, now: Timestamp) -> Option<String> {
     let deadline = pod.pod.metadata.deletion_timestamp.as_ref();
     let is_overdue = deadline.is_some_and(|time| now.duration_since(time.0).as_secs() > FINALIZER_MARGIN_S);
     let names = pod.pod.finalizers().iter().map(String::as_str);
-    let names: Vec<_> =
-        names.filter(|name| is_overdue || ![JOB_FINALIZER, FOREGROUND, ORPHAN].contains(name)).collect();
+    let names: Vec<_> = names
+        .filter(|name| is_overdue || ![JOB_FINALIZER, MOVE_FINALIZER, FOREGROUND, ORPHAN].contains(name))
+        .collect();
     (!names.is_empty()).then(|| format!("its deletion waits for the finalizer {}", names.join(" and ")))
 }
 

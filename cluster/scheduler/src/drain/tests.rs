@@ -304,3 +304,66 @@ fn devices_are_freed_and_allocated_again() {
         &["a Moves([n2])", "b Pending n2: cannot allocate"],
     );
 }
+
+/// The claim `ns/NAME` with a local volume of 2 bytes on `n1`.
+fn local_claim(name: &str, moves: &str) -> [Value; 2] {
+    let mut claim = object("PersistentVolumeClaim", name, json!({"volumeName": name}));
+    claim["metadata"]["annotations"] =
+        json!({rules::volumes::BIND_COMPLETED: "yes", "trireme.io/move-on-drain": moves});
+    let mut volume = serde_json::from_value(json!({
+        "metadata": {"name": name, "annotations": {"pv.kubernetes.io/provisioned-by": "trireme.io/local-path"}},
+        "spec": {"local": {"path": "/v"}, "capacity": {"storage": "2"}, "claimRef": {"namespace": "ns", "name": name, "uid": name}},
+    }))
+    .unwrap();
+    rules::volume_transfer::set_node(&mut volume, &testing::node("n1", json!({})));
+    [claim, json!(volume)]
+}
+
+fn pod_with_claims(cpu: &str, claims: &[&str]) -> Value {
+    let volumes: Vec<_> = claims
+        .iter()
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
+        .collect();
+    pod("a", "n1", json!({"cpu": cpu, "spec": {"volumes": volumes}}))
+}
+
+#[test]
+fn the_volumes_of_a_pod_move_to_one_node_with_room_for_both() {
+    let agent = |name: &str, cpu: &str, space: &str| {
+        changed(node(name, cpu), |own| {
+            own["metadata"]["annotations"] = json!({"trireme.io/volume-space": space});
+            own["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+            own["status"]["nodeInfo"] = json!(k8s_openapi::api::core::v1::NodeSystemInfo::default());
+            own["status"]["nodeInfo"]["containerRuntimeVersion"] = "trireme://1".into();
+        })
+    };
+    for (cpu, claims, second_moves, expected) in [
+        ("3", &["x", "y"][..], "true", "a Moves([n4]) its eviction waits until pvc/x has moved to n4; its"),
+        ("5", &["x", "y"][..], "true", "a Blocks pvc/x cannot move: node n3: not enough free storage"),
+        ("3", &["x", "y"][..], "false", "a Blocks pvc/x cannot move: the pod also uses pvc/y"),
+        ("5", &[][..], "false", "a Moves([n3]) its eviction waits until pvc/x has moved to n4"),
+    ] {
+        let others = [agent("n3", "8", "3"), agent("n4", "4", "4"), pod_with_claims(cpu, claims)];
+        check(
+            others.into_iter().chain(local_claim("x", "true")).chain(local_claim("y", second_moves)),
+            &[expected],
+        );
+    }
+}
+
+#[test]
+fn a_pod_waits_for_the_last_copy_and_returns_to_its_cordoned_node_after_a_failure() {
+    for (phase, returns, expected) in
+        [("Failed", true, true), ("Failed", false, false), ("Finishing", true, false)]
+    {
+        let [claim, mut volume] = local_claim("x", "true");
+        let record = json!({"volume": "x", "phase": phase, "podsReturn": returns});
+        volume["metadata"]["annotations"]["trireme.io/transfer"] = record.to_string().into();
+        let mut simulator = Simulator::new(Config::default());
+        for object in [json!(testing::node("n1", json!({"unschedulable": true}))), claim, volume] {
+            simulator.put(object).unwrap();
+        }
+        let nodes = simulator.best_nodes(testing::object(pod_with_claims("1", &["x"])));
+        assert_eq!(nodes == ["n1"], expected, "{phase} {returns}");
+    }
+}

@@ -203,6 +203,10 @@ impl SchedulingQueue {
         self.pods.get(self.by_uid.get(uid)?)
     }
 
+    pub fn all_pods(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.pods.values().map(|queued| &queued.pod)
+    }
+
     pub fn get_mut(&mut self, uid: &str) -> Option<&mut QueuedPod> {
         self.entry(uid).map(|(_, queued)| queued)
     }

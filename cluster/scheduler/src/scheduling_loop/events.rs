@@ -94,6 +94,7 @@ impl SchedulingLoop {
         {
             self.wake("PersistentVolumeUpdate", Plugin::VolumeBinding);
         }
+        self.track_transfer(&change.key.name);
         let Some(volume) = &change.new else { return };
         // A bound volume is relevant only to the pods of its claim.
         let text = |field: &Option<String>| field.clone().unwrap_or_default();

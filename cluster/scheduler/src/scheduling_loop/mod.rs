@@ -7,6 +7,7 @@
 //! | `attempt.rs` | decides for a pod or for its gang |
 //! | `execute.rs` | executes decisions and applies their results; `report.rs` reports failures |
 //! | `claims.rs` | writes of ResourceClaims, and their results |
+//! | `transfers.rs` | target nodes of local volumes, and room for their pods |
 //! | `requests.rs` | API requests |
 
 mod attempt;
@@ -19,6 +20,7 @@ mod requests;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 use crate::{
     caches::Caches,
@@ -64,6 +66,7 @@ pub(crate) struct SchedulingLoop {
     gated: HashMap<String, Arc<PodInfo>>,
     /// Pods without a node whose `schedulerName` is that of no profile, by uid. A new configuration may add it.
     foreign: HashMap<String, Arc<PodInfo>>,
+    transfers: transfers::OpenTransfers,
     bindings: JoinSet<Outcome>,
     reports: JoinSet<()>,
 }
@@ -79,6 +82,7 @@ impl SchedulingLoop {
             offers: CapacityOffers::default(),
             gated: HashMap::new(),
             foreign: HashMap::new(),
+            transfers: transfers::OpenTransfers::default(),
             bindings: JoinSet::new(),
             reports: JoinSet::new(),
             config,
@@ -133,6 +137,9 @@ impl SchedulingLoop {
         // Scheduling before all pending events are applied, above all those of the initial lists, would overcommit nodes.
         let mut is_caught_up = false;
         loop {
+            if is_caught_up {
+                self.place_transfer(caches).await;
+            }
             let has_work = !is_caught_up || self.schedule_batch().await;
             self.metrics.update(&mut self.queue, self.gated.len(), &self.cluster);
             self.metrics.framework.set_binding_tasks(self.bindings.len());
@@ -140,6 +147,7 @@ impl SchedulingLoop {
                 tokio::task::yield_now().await;
             }
             let deadline = self.queue.next_deadline().filter(|_| self.has_free_tasks());
+            let deadline = deadline.into_iter().chain(self.transfers.next_deadline()).min();
             let timer = async {
                 match deadline {
                     _ if has_work => {}

@@ -73,6 +73,19 @@ impl StorageObjects {
         )
     }
 
+    /// Returns the volumes that are reserved for the claims of a namespace.
+    pub fn volumes_in(&self, namespace: &str) -> Vec<Arc<PersistentVolume>> {
+        let rest = self.by_claim_or_class.range((ObjectKey::new(namespace, ""), String::new())..);
+        rest.take_while(|(own, _)| &*own.namespace == namespace)
+            .filter_map(|(_, name)| self.volumes.get(name).cloned())
+            .collect()
+    }
+
+    /// Returns the nodes with pods that use the claim.
+    pub fn user_nodes(&self, claim: &ObjectKey) -> Vec<NodeId> {
+        self.users.get(claim).iter().flat_map(|users| users.iter()).map(|(node, _)| node).collect()
+    }
+
     /// Returns the number of pods that use the claim.
     pub fn user_count(&self, claim: &ObjectKey) -> i64 {
         self.users.get(claim).map_or(0, |users| users.iter().map(|(_, count)| count).sum())

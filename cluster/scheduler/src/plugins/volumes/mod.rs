@@ -1,9 +1,11 @@
 //! Volume binding: filters nodes by a pod's PersistentVolumes, and binds or provisions volumes on the selected node for
 //! claims of classes with `volumeBindingMode: WaitForFirstConsumer`.
 //!
-//! `unbound` finds a volume for one claim; `capacity` checks the room for new volumes; `zone` reads zone labels.
+//! `unbound` finds a volume for one claim; `capacity` checks the room for new volumes; `zone` reads zone labels;
+//! `transfer` has the effects of moves and restores.
 
 mod capacity;
+mod transfer;
 mod unbound;
 mod zone;
 
@@ -28,6 +30,9 @@ use rules::volumes::{
 };
 use std::sync::Arc;
 use unbound::{Source, UnboundClaim};
+
+pub(crate) use transfer::spec_for_return;
+pub(crate) use unbound::topology_allows;
 
 /// Returns why provisioning on the selected node failed, if the update from `old` to `new` reports a failure: the
 /// provisioner removes the `selected-node` annotation and may add an annotation with the reason.
@@ -99,6 +104,9 @@ impl<'a> PodVolumes<'a> {
     }
 
     fn add(&mut self, claim: &'a PersistentVolumeClaim, cluster: &'a ClusterState) -> Result<(), String> {
+        if let Some(reason) = transfer::reason_to_wait(claim, cluster) {
+            return Err(reason);
+        }
         if is_bound(claim) {
             match cluster.storage.volume(volume_name(claim)) {
                 Some(volume) => self.bound.extend(topology(volume, cluster)),

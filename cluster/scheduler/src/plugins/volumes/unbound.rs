@@ -132,7 +132,7 @@ fn only_host(volume: &PersistentVolume) -> Option<&str> {
 }
 
 /// Returns whether the class's `allowedTopologies` include the node.
-fn topology_allows(class: &StorageClass, node: &Node) -> bool {
+pub(crate) fn topology_allows(class: &StorageClass, node: &Node) -> bool {
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));
     let fits = |term: &TopologySelectorTerm| {
         let mut rules = term.match_label_expressions.iter().flatten();

@@ -242,7 +242,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("storage-version-migrator", |context, _| Box::pin(storage_version_migrator::run(context))),
     ("attach-detach", |context, _| Box::pin(volumes::attach::run(context))),
     ("volume-binder", |context, _| Box::pin(volumes::binder::run(context))),
-    ("local-volumes", |context, _| Box::pin(volumes::local::run(context))),
+    ("local-volumes", |context, _| Box::pin(volumes::run_local(context))),
     ("ephemeral-volumes", |context, _| Box::pin(volumes::ephemeral::run(context))),
     ("volume-protection", |context, inputs| {
         Box::pin(volumes::protection::run(context, inputs.options.selection.clone()))

@@ -4,13 +4,14 @@
 //! of the volume restricts it to that node. All volumes of a node share its disk: `space` guards the promises of it,
 //! `expansion` grows a volume, and `usage` reports how full each one is.
 //!
-//! A directory has the name of its volume, with the UID of the claim. So no other claim ever gets it, and an attempt that a failover
+//! A new directory has the name of its volume, with the UID of the claim. So no other claim ever gets it, and an attempt that a failover
 //! interrupts leaves no second one. The object of a volume is kept until its directory is removed, even while its node is unavailable.
 //!
 //! The node keeps the data of a deleted volume for a time. A volume that is created again asks for it with the annotation
 //! [`RESTORE_DATA`]. Nodes may neither watch nor write volumes, so this controller passes on the request and the answer.
 
 mod expansion;
+mod from_backup;
 mod plan;
 mod space;
 mod usage;
@@ -27,12 +28,15 @@ use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, PostParams};
 use plan::{ClaimStep, VolumeStep};
+use rules::volume_transfer::BackupRef;
 use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
 use serde::Deserialize;
 use std::time::Duration;
 
 /// Interval at which a node is asked about a running copy.
 const COPY_POLL: Duration = Duration::from_secs(1);
+/// Delay before a missing backup is looked up again. The servers may still be reading their target.
+const BACKUP_RECHECK: Duration = Duration::from_secs(30);
 /// Delay before the next check of a released volume that has a claim again.
 const RELEASE_RECHECK: Duration = Duration::from_secs(5);
 
@@ -100,6 +104,7 @@ impl Controller for LocalVolumeProvisioner {
         let volume = caches.volumes.get("", volume_name(&claim));
         match plan::plan_claim(&claim, class.as_deref(), volume.as_deref()) {
             ClaimStep::None => {}
+            ClaimStep::Restore(backup) => return self.create_from_backup(&claim, backup).await,
             ClaimStep::Reject(why) => self.report_failure(&claim, &why).await?,
             ClaimStep::Create { node } => self.create_volume(&claim, &node).await?,
             ClaimStep::Expand => {
@@ -157,6 +162,25 @@ impl LocalVolumeProvisioner {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    async fn create_from_backup(
+        &self,
+        claim: &PersistentVolumeClaim,
+        backup: BackupRef,
+    ) -> Result<Option<Duration>, kube::Error> {
+        let caches = &self.context.caches;
+        let is_new = caches.volumes.get("", &plan::volume_name_for(claim)).is_none();
+        let Some(class) = caches.classes.get("", class_of_claim(claim)).filter(|_| is_new) else {
+            return Ok(None);
+        };
+        let Some(volume) = from_backup::volume(&self.context.client, claim, &class, backup).await? else {
+            self.report_failure(claim, "the dataSourceRef names no backup of this namespace").await?;
+            return Ok(Some(BACKUP_RECHECK));
+        };
+        let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
+        caches.volumes.record_write(api.create(&PostParams::default(), &volume).await?);
+        Ok(None)
     }
 
     /// Reports in an event and on the claim why provisioning failed, and lets the scheduler select a node again.

@@ -1,7 +1,7 @@
 //! Next step of the local volume provisioner.
 
 use crate::{
-    objects::{annotation, controller_of, labels, name, uid},
+    objects::{annotation, controller_of, name, uid},
     volumes::{
         LOCAL_PROVISIONER,
         keep_data::{inherit, keeps_data},
@@ -12,14 +12,12 @@ use api::annotations::{
     VOLUME_NODE,
 };
 use k8s_openapi::api::{
-    core::v1::{
-        LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
-        PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
-    },
+    core::v1::{LocalVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec},
     storage::v1::StorageClass,
 };
 use kube::{Resource, api::ObjectMeta};
 use rules::volume_space::{ENFORCED, SizePolicy, VOLUME_SIZE};
+use rules::volume_transfer::{BackupRef, Transfer, awaits_first_data, set_node};
 use rules::volumes::{
     PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,
     volume_name, waits_for_consumer,
@@ -27,7 +25,6 @@ use rules::volumes::{
 
 /// Finalizer that keeps a volume's object until its directory is removed.
 const FINALIZER: &str = "trireme.io/local-path";
-const HOSTNAME: &str = "kubernetes.io/hostname";
 const ONE_NODE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +35,8 @@ pub(super) enum ClaimStep {
     Reject(String),
     /// Create a volume on this node.
     Create { node: String },
+    /// Create a volume that is restored from this backup.
+    Restore(BackupRef),
     /// Expand its volume to the requested size.
     Expand,
 }
@@ -73,7 +72,11 @@ pub(super) fn plan_claim(
     if let Err(error) = SizePolicy::from_class(class) {
         return ClaimStep::Reject(error.to_string());
     }
-    let Some(node) = annotation(&claim.metadata, SELECTED_NODE) else { return ClaimStep::None };
+    let step = match (BackupRef::from_claim(claim), annotation(&claim.metadata, SELECTED_NODE)) {
+        (Some(backup), _) => ClaimStep::Restore(backup),
+        (None, Some(node)) => ClaimStep::Create { node: node.to_owned() },
+        (None, None) => return ClaimStep::None,
+    };
     let spec = claim.spec.clone().unwrap_or_default();
     let modes = spec.access_modes.unwrap_or_default();
     if let Some(mode) = modes.iter().find(|mode| !ONE_NODE.contains(&mode.as_str())) {
@@ -84,10 +87,12 @@ pub(super) fn plan_claim(
     if spec.volume_mode.as_deref() == Some("Block") {
         return ClaimStep::Reject("local volumes do not support volumeMode Block".to_owned());
     }
-    if spec.data_source.is_some() || spec.data_source_ref.is_some() {
+    if !matches!(step, ClaimStep::Restore(_))
+        && (spec.data_source.is_some() || spec.data_source_ref.is_some())
+    {
         return ClaimStep::Reject("local volumes do not support dataSource".to_owned());
     }
-    ClaimStep::Create { node: node.to_owned() }
+    step
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +123,12 @@ pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
         }
         return if awaits_data(volume) { plan_restore(volume, is_ours) } else { VolumeStep::None };
     }
+    // The record leads to the other directories of the volume.
+    if Transfer::read(volume).is_some_and(|transfer| !transfer.has_ended() || !transfer.cleanups.is_empty()) {
+        return VolumeStep::None;
+    }
     let remove = match annotation(&volume.metadata, RESTORE_DATA) {
+        _ if awaits_first_data(volume) => false,
         None | Some(DATA_RESTORED | DATA_REQUESTED) => is_reclaimed,
         // An unfinished copy is stopped under any policy.
         Some(COPY_REQUESTED) => true,
@@ -199,13 +209,6 @@ pub(super) fn new_volume(
     node: &Node,
     path: String,
 ) -> PersistentVolume {
-    let hostname = labels(&node.metadata).get(HOSTNAME).cloned();
-    let here = NodeSelectorRequirement {
-        key: HOSTNAME.to_owned(),
-        operator: "In".to_owned(),
-        values: Some(vec![hostname.unwrap_or_else(|| name(&node.metadata).to_owned())]),
-    };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![here]), match_fields: None };
     let spec = claim.spec.clone().unwrap_or_default();
     let mut metadata = ObjectMeta {
         name: Some(volume_name_for(claim)),
@@ -213,7 +216,6 @@ pub(super) fn new_volume(
         ..ObjectMeta::default()
     };
     annotate(&mut metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
-    annotate(&mut metadata, VOLUME_NODE, name(&node.metadata));
     if SizePolicy::from_class(class) == Ok(SizePolicy::Enforced) {
         annotate(&mut metadata, VOLUME_SIZE, ENFORCED);
     }
@@ -223,23 +225,22 @@ pub(super) fn new_volume(
         annotate(&mut metadata, KEEP_DATA, "false");
     }
     inherit(&mut metadata, claim, Some(class));
-    PersistentVolume {
+    let mut volume = PersistentVolume {
         metadata,
         spec: Some(PersistentVolumeSpec {
             access_modes: spec.access_modes,
             capacity: spec.resources.and_then(|resources| resources.requests),
             claim_ref: Some(claim.object_ref(&())),
             local: Some(LocalVolumeSource { path, fs_type: None }),
-            node_affinity: Some(VolumeNodeAffinity {
-                required: Some(NodeSelector { node_selector_terms: vec![term] }),
-            }),
             persistent_volume_reclaim_policy: class.reclaim_policy.clone().or(Some("Delete".to_owned())),
             storage_class_name: class.metadata.name.clone(),
             volume_mode: Some("Filesystem".to_owned()),
             ..PersistentVolumeSpec::default()
         }),
         status: None,
-    }
+    };
+    set_node(&mut volume, node);
+    volume
 }
 
 /// Returns the volume with our finalizer.
@@ -262,6 +263,8 @@ mod tests {
     use crate::testing::{START, object};
     use rules::volumes::{BIND_COMPLETED, is_reserved_for};
     use serde_json::{Value, json};
+
+    const HOSTNAME: &str = "kubernetes.io/hostname";
 
     fn class(mode: &str) -> StorageClass {
         object(

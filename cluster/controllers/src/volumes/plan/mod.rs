@@ -74,6 +74,10 @@ fn bind_if_restored(volume: &Arc<PersistentVolume>) -> (ClaimStep, Option<EventD
 /// Returns an event if the volume has asked for data that it does not have.
 fn missing_data(volume: &PersistentVolume) -> Option<EventDetails> {
     let name = name(&volume.metadata);
+    if rules::volume_transfer::awaits_first_data(volume) {
+        let message = format!("persistentvolume \"{name}\" has not been restored from its backup yet");
+        return Some(EventDetails::normal("WaitForRestore", message));
+    }
     match annotation(&volume.metadata, RESTORE_DATA)? {
         DATA_RESTORED => None,
         DATA_REQUESTED | COPY_REQUESTED => {

@@ -1,0 +1,88 @@
+//! Volumes whose directory a later transfer has replaced. The store has them after it was restored to an earlier time.
+
+use super::calls::{self, Answer, Call};
+use crate::{context::ControllerContext, objects::name};
+use futures::future::join_all;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use rules::{
+    volume_jobs::DirectoryList,
+    volume_transfer::{
+        Cleanup, Phase, Place, Source, Transfer, is_ready, parse_directory, place_of, request,
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+const PARALLEL_NODES: usize = 32;
+
+/// Directories of the nodes that have answered.
+pub(super) type Listings = BTreeMap<String, Vec<String>>;
+
+/// Returns the volumes to update, and whether the search has to be repeated.
+pub(super) async fn search(context: &ControllerContext) -> (Vec<PersistentVolume>, bool) {
+    let mut volumes = context.caches.volumes.list();
+    let nodes = context.caches.nodes.list();
+    let ready = nodes.iter().filter(|node| is_ready(node)).map(|node| name(&node.metadata).to_owned());
+    let used: BTreeSet<_> = volumes.iter().filter_map(|volume| Some(place_of(volume)?.node)).collect();
+    let (used, others): (Vec<String>, Vec<String>) = ready.partition(|node| used.contains(node));
+    let mut listings = Listings::new();
+    let is_complete = list(context, &used, &mut listings).await;
+    volumes.retain(|volume| place_of(volume).is_some_and(|own| is_missing(&own, &listings)));
+    if volumes.is_empty() {
+        return (Vec::new(), !is_complete);
+    }
+    list(context, &others, &mut listings).await;
+    (volumes.iter().filter_map(|volume| adopt(volume, &listings, Timestamp::now())).collect(), true)
+}
+
+/// Returns the volume with a transfer to its later directory, if its node reports its own as missing and there is exactly one.
+pub(super) fn adopt(
+    volume: &PersistentVolume,
+    listings: &Listings,
+    now: Timestamp,
+) -> Option<PersistentVolume> {
+    let own = place_of(volume).filter(|own| is_missing(own, listings))?;
+    let mut adopting = volume.clone();
+    let new = request(&mut adopting, Source::Node, None, now).ok()?;
+    let number = |id: &str| u64::from_str_radix(id, 16).ok();
+    let current = parse_directory(&own.directory).and_then(|(_, id)| number(id));
+    let mut later = Vec::new();
+    for (node, directories) in listings {
+        for directory in directories {
+            let Some((_, id)) = parse_directory(directory).filter(|(of, _)| *of == new.volume) else {
+                continue;
+            };
+            let abandoned = Cleanup::Retire(Place { node: node.clone(), directory: directory.clone() });
+            if number(id) > current && !new.cleanups.contains(&abandoned) {
+                later.push((node, id));
+            }
+        }
+    }
+    let [(node, id)] = later[..] else { return None };
+    let new = new.enter(Phase::Finishing, format!("found the data on node {node}"), now);
+    Transfer { id: id.to_owned(), source: Source::Found, to_node: Some(node.clone()), ..new }
+        .write(&mut adopting);
+    Some(adopting)
+}
+
+fn is_missing(place: &Place, listings: &Listings) -> bool {
+    listings.get(&place.node).is_some_and(|all| !all.contains(&place.directory))
+}
+
+/// Returns whether all nodes have answered.
+async fn list(context: &ControllerContext, nodes: &[String], listings: &mut Listings) -> bool {
+    let mut is_complete = true;
+    for batch in nodes.chunks(PARALLEL_NODES) {
+        let lists: Vec<_> = batch.iter().cloned().map(Call::List).collect();
+        let requests: Vec<_> = lists.iter().map(|call| calls::send(&context.client, call)).collect();
+        for (answer, node) in join_all(requests).await.into_iter().zip(batch) {
+            is_complete &= !matches!(answer, Answer::Failed(_));
+            if let Answer::Body(body) = answer
+                && let Ok(list) = serde_json::from_value::<DirectoryList>(body)
+            {
+                listings.insert(node.clone(), list.directories);
+            }
+        }
+    }
+    is_complete
+}

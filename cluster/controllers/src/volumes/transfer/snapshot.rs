@@ -1,0 +1,100 @@
+//! Input of the decisions about a transfer.
+
+use super::calls::{Answer, Call, Manner};
+use crate::objects::{name, uid};
+use client::ObjectKey;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use rules::{
+    volume_jobs::DirectoryList,
+    volume_transfer::{Place, Transfer, is_ready},
+};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use std::sync::Arc;
+
+pub(super) struct Snapshot {
+    pub volume: PersistentVolume,
+    pub transfer: Transfer,
+    /// Records of the other volumes of the group. They must be read from the API, after the volume.
+    pub peers: Vec<Transfer>,
+    /// Nodes, and the pods of the claim. Both may be stale.
+    pub nodes: Vec<Arc<Node>>,
+    pub pods: Vec<Arc<Pod>>,
+    pub keeps_data: bool,
+    /// Calls that were made for this snapshot.
+    pub answers: Vec<(Call, Answer)>,
+    pub now: Timestamp,
+}
+
+/// Reason why a decision has no next record.
+pub(super) enum Halt {
+    /// It needs the answer to this call.
+    Call(Box<Call>),
+    /// An obstacle that may pass.
+    Blocked(String),
+    Fail(String),
+}
+
+impl Snapshot {
+    pub fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T, Halt> {
+        match self.answers.iter().find(|(own, _)| *own == call).map(|(_, answer)| answer.clone()) {
+            None => Err(Halt::Call(Box::new(call))),
+            Some(Answer::Body(body)) => serde_json::from_value(body)
+                .map_err(|error| Halt::Blocked(format!("invalid response of an agent: {error}"))),
+            Some(Answer::Failed(reason)) => Err(Halt::Blocked(reason)),
+            Some(Answer::Unsupported(reason)) => Err(Halt::Fail(reason)),
+        }
+    }
+
+    pub fn execute(&self, call: Call) -> Result<(), Halt> {
+        self.ask::<IgnoredAny>(call).map(|_| ())
+    }
+
+    pub fn stop(&self, pod: &Pod, manner: Manner) -> Result<(), Halt> {
+        self.execute(Call::Stop {
+            pod: ObjectKey::from_object(pod),
+            uid: uid(&pod.metadata).to_owned(),
+            manner,
+        })
+    }
+
+    /// Returns whether a complete directory exists.
+    pub fn exists(&self, place: &Place) -> Result<bool, Halt> {
+        if !self.is_ready(&place.node) {
+            let state = if self.node(&place.node).is_some() { "ready" } else { "in the cluster" };
+            return Err(Halt::Blocked(format!("node {} is not {state}", place.node)));
+        }
+        Ok(self.ask::<DirectoryList>(Call::List(place.node.clone()))?.directories.contains(&place.directory))
+    }
+
+    pub fn node(&self, node: &str) -> Option<&Node> {
+        self.nodes.iter().map(|own| &**own).find(|own| name(&own.metadata) == node)
+    }
+
+    pub fn is_ready(&self, node: &str) -> bool {
+        self.node(node).is_some_and(is_ready)
+    }
+
+    pub fn is_source_uncordoned(&self) -> bool {
+        let source = self.transfer.from.as_ref().and_then(|from| self.node(&from.node));
+        source.is_some_and(|node| node.spec.as_ref().and_then(|spec| spec.unschedulable) != Some(true))
+    }
+
+    /// Returns whether the volume is being deleted, and has no claim that holds this up.
+    pub fn is_deleted(&self) -> bool {
+        let phase = self.volume.status.as_ref().and_then(|status| status.phase.as_deref());
+        self.volume.metadata.deletion_timestamp.is_some() && phase != Some("Bound")
+    }
+
+    /// Returns the peers whose records are of this group.
+    pub fn members(&self) -> impl Iterator<Item = &Transfer> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.group == self.transfer.group && peer.to_node == self.transfer.to_node)
+    }
+
+    /// Returns the seconds since a Unix time. A clock that was set back must not prolong a wait.
+    pub fn seconds_since(&self, time_s: i64) -> i64 {
+        (self.now.as_second() - time_s).abs()
+    }
+}

@@ -27,7 +27,7 @@ pub const DATA_REQUESTED: &str = "requested";
 pub const DATA_RESTORED: &str = "restored";
 /// Value of [`RESTORE_DATA`] that asks for a copy of the volume in [`COPY_OF`]. Release 0.3 ignores it.
 pub const COPY_REQUESTED: &str = "copy-requested";
-/// On a local PersistentVolume: the name of the volume on the same node from which its data is copied.
+/// On a local PersistentVolume: the name of the directory on the same node from which its data is copied.
 pub const COPY_OF: &str = "trireme.io/copy-of";
 
 /// On a local PersistentVolume: the node with its directory.

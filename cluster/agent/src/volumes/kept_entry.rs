@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use rules::volume_transfer::volume_of_directory;
 
 /// Number of removed volumes for which the reason of the removal is remembered.
 const MAX_RECORDS: usize = 1000;
@@ -52,9 +53,10 @@ impl Entry {
         Entry { deleted_ms, volume: format!(".{volume}"), state: State::Expired, has_data: true }
     }
 
-    /// Returns whether the entry has files of a volume, also as a leftover.
+    /// Returns whether the entry has files of a volume, also as a leftover or from before a transfer.
     pub fn has_files_of(&self, volume: &str) -> bool {
-        self.has_data && self.volume.trim_start_matches('.') == volume
+        self.has_data
+            && volume_of_directory(self.volume.trim_start_matches('.')) == volume_of_directory(volume)
     }
 
     pub fn file_name(&self) -> String {

@@ -9,6 +9,7 @@ use api::value::{remove, set, text};
 use http::{Method, StatusCode};
 use registry::storage::{Store, View};
 use rules::keep_data;
+use rules::volume_transfer::volume_of_directory;
 use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
 
 use crate::nodes::{Agents, own_agent_of_node};
@@ -37,7 +38,9 @@ pub(super) async fn state(store: &Store, agents: &Agents, request: &Request) -> 
     let asks_to_keep = is_local(&volume) && keeps_data(&view, &volume)?;
     drop(view);
     let is_for_copy = request.query.flag("copy");
-    let path = format!("{}?copy={is_for_copy}", kept_path(directory(&volume).unwrap_or(name)));
+    // A deleted volume may have got its directory from a transfer.
+    let given = Some(request.query.get("directory")).filter(|own| volume_of_directory(own) == name);
+    let path = format!("{}?copy={is_for_copy}", kept_path(directory(&volume).or(given).unwrap_or(name)));
     let answer = match agent {
         Ok(agent) => agents.request_json(Method::GET, &agent, &path, TIMEOUT).await,
         Err(status) => Err(status),

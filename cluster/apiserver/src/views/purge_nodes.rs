@@ -76,6 +76,8 @@ pub(super) async fn erase(
                 );
             }
             VolumeAction::Erase { node, directory } => {
+                // The earlier nodes of a transferred volume keep copies.
+                let node = node.filter(|_| rules::volume_transfer::parse_directory(&directory).is_none());
                 let outcome = ask_nodes(agents, view, Method::DELETE, node.as_deref(), &directory).await;
                 let answers = outcome.map_err(|status| not_erased(&name, &status.message))?;
                 if answers.iter().any(|answer| flag(answer, "erased")) {

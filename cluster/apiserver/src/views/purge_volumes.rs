@@ -158,7 +158,9 @@ impl VolumeSelector<'_> {
     fn is_copy(&self, volume: &Value) -> bool {
         let parts = meta::name(volume).strip_prefix("copy-").and_then(|rest| rest.rsplit_once('-'));
         parts.is_some_and(|(uid, _)| self.claims.contains_key(uid))
-            || annotation(volume, COPY_OF).is_some_and(|source| self.volume_name == Some(source))
+            || annotation(volume, COPY_OF).is_some_and(|source| {
+                self.volume_name == Some(rules::volume_transfer::volume_of_directory(source))
+            })
     }
 
     /// Returns whether the provisioner is about to delete an existing volume.

@@ -126,8 +126,13 @@ async fn read_volume(
     }
     if is_local(&volume.object) {
         let node = encoded(annotation(&volume.object, VOLUME_NODE));
+        let directory = encoded(super::volume::directory(&volume.object).unwrap_or_default());
         volume.data = cluster
-            .send("GET", &format!("{}?node={node}&copy={is_copied}", address.view_path("data")), None)
+            .send(
+                "GET",
+                &format!("{}?node={node}&copy={is_copied}&directory={directory}", address.view_path("data")),
+                None,
+            )
             .await?;
     }
     Ok(volume)

@@ -50,6 +50,11 @@ pub(super) fn is_local(volume: &Value) -> bool {
     annotation(volume, PROVISIONED_BY) == LOCAL_PROVISIONER
 }
 
+/// Returns the name of a local volume's directory, which a transfer changes.
+pub(super) fn directory(volume: &Value) -> Option<&str> {
+    text(volume, "spec.local.path").rsplit('/').next().filter(|name| !name.is_empty())
+}
+
 pub(super) fn claim_uid(volume: &Value) -> &str {
     text(volume, "spec.claimRef.uid")
 }
@@ -164,7 +169,7 @@ pub(super) fn recreated(name: &ObjectName, old: &Value, data: &Value) -> Value {
     let (mut volume, _) = creatable(name, old);
     if is_local(old) {
         annotate(&mut volume, RESTORE_DATA, DATA_REQUESTED);
-        drop_keys(&mut volume, "metadata.annotations", &[COPY_OF]);
+        drop_keys(&mut volume, "metadata.annotations", &[COPY_OF, rules::volume_transfer::TRANSFER]);
     }
     // The node's data directory may have moved.
     if let Some(path) = data["path"].as_str() {
@@ -180,6 +185,6 @@ fn copy(name: &ObjectName, source: &Volume) -> Result<Value, Problem> {
     let mut volume = recreated(name, &source.object, &source.data);
     drop_keys(&mut volume, "metadata.annotations", &[RESTORED_CLAIMS]);
     annotate(&mut volume, RESTORE_DATA, COPY_REQUESTED);
-    annotate(&mut volume, COPY_OF, &name.name);
+    annotate(&mut volume, COPY_OF, directory(&source.object).unwrap_or(&name.name));
     Ok(volume)
 }

@@ -67,10 +67,15 @@ pub struct RepositoryRef {
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum JobStatus {
     /// `step` is a phrase for users, and `bytes` the progress of that step.
-    Running { step: String, bytes: u64 },
+    Running {
+        step: String,
+        bytes: u64,
+    },
     Done(JobOutcome),
     /// A failure is reported once. The next poll starts the job again.
-    Failed { reason: String },
+    Failed {
+        reason: String,
+    },
 }
 
 /// Result of a job.

@@ -26,6 +26,7 @@ impl ContainerStopper {
     /// Stops container `i` within `grace_s`, its preStop hook (if `hook`) included. A hook that takes longer is not
     /// awaited: it runs on until the container has ended, which then has [`spec::MIN_GRACE_S`].
     pub async fn stop(&self, state: &PodState, i: usize, id: &str, grace_s: i64, hook: bool) {
+        let _stopping = self.runtime.prevent_pauses(spec::uid(&state.pod));
         let started = Instant::now();
         let mut hook_run = pin!(self.run_pre_stop_hook(state, i, id));
         let hook_done = !hook || timeout(spec::seconds(grace_s), &mut hook_run).await.is_ok();

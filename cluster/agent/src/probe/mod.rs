@@ -172,7 +172,12 @@ async fn attempt(target: &Target, probe: &Probe) -> Result<Option<Warning>, Fail
     execute(target, probe).await
 }
 
+/// A pause for a backup delays a probe, and never makes it fail.
 async fn execute(target: &Target, probe: &Probe) -> Result<Option<Warning>, Failure> {
+    target.runtime.between_pauses(&target.id, || execute_handler(target, probe)).await
+}
+
+async fn execute_handler(target: &Target, probe: &Probe) -> Result<Option<Warning>, Failure> {
     let timeout = spec::seconds(probe.timeout_seconds.unwrap_or(1).max(1).into());
     if let Some(exec) = &probe.exec {
         let command = command(exec, &target.container).map_err(|e| Failure::Errored(e.to_string()))?;

@@ -71,6 +71,7 @@ impl Runtime {
     /// Starts the container; returns when its program has been executed.
     pub async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
+        let _unpaused = self.pauses.between(entry.id()).await;
         self.guards.check_start(&entry).await?;
         self.sandboxes.request(id, Request::Start { id: id.to_owned() }).await.map(drop)
     }
@@ -82,6 +83,7 @@ impl Runtime {
         if status.state == ContainerState::Exited {
             return Ok(());
         }
+        let _stopping = self.prevent_pauses(entry.id());
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         let request = Request::Stop { id: id.to_owned(), signal, grace_ms };
         let mut stopped = std::pin::pin!(self.sandboxes.request(id, request));
@@ -175,6 +177,7 @@ impl Runtime {
     /// Starts a process in a running container. It continues if the session is dropped.
     pub async fn exec(&self, id: &str, spec: ExecSpec) -> Result<ExecSession, ExecError> {
         let (entry, _) = self.sandboxes.container(id)?;
+        let _unpaused = self.pauses.between(entry.id()).await;
         Ok(exec(&entry, id, spec).await?.outlive_caller(&entry.abandoned))
     }
 
@@ -190,7 +193,9 @@ impl Runtime {
         let (entry, _) = self.sandboxes.container(id)?;
         let mut is_started = false;
         let run = async {
+            let unpaused = self.pauses.between(entry.id()).await;
             let mut session = exec(&entry, id, ExecSpec { cmd, ..ExecSpec::default() }).await?;
+            drop(unpaused);
             is_started = true;
             let mut out = Vec::new();
             let mut err = Vec::new();

@@ -6,7 +6,7 @@
 //! specification into a launch plan, `session` has the streams of exec and attach, `machine` capacity and
 //! versions, `user_ids` the user ID ranges of pods; `direct` reaches sandboxes without an agent, and
 //! `stop_all` stops all their containers; `guards` the deadlines of fenced pods; `abandoned` commands without a caller;
-//! `file_labels` the SELinux labels of layers and volumes.
+//! `file_labels` the SELinux labels of layers and volumes; `pauses` pauses of pods.
 
 mod abandoned;
 mod containers;
@@ -16,6 +16,7 @@ mod guards;
 mod images;
 mod machine;
 mod open;
+mod pauses;
 mod prepare;
 mod sandbox_entry;
 mod sandbox_table;
@@ -35,6 +36,7 @@ use tokio::sync::broadcast;
 
 pub use containers::ExecOutput;
 pub use direct::DirectSandbox;
+pub use pauses::Pause;
 pub use session::{ExecSession, Reader, Resizer, Writer};
 pub use stop_all::stop_all;
 
@@ -58,6 +60,7 @@ pub struct Runtime {
     sandboxes: Arc<SandboxTable>,
     shim_spawner: Arc<ShimSpawner>,
     guards: Guards,
+    pauses: pauses::Pauses,
     /// Allocated user ID ranges of pods.
     user_ids: UserIdRanges,
     selinux: SandboxLabels,

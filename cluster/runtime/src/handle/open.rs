@@ -75,6 +75,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         sandboxes: SandboxTable::new(layout.clone()),
         layout,
         guards: Guards::new(shim_spawner.clone()),
+        pauses: Default::default(),
         shim_spawner,
         user_ids: UserIdRanges::default(),
         selinux: SandboxLabels::default(),

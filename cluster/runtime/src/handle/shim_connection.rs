@@ -45,6 +45,11 @@ impl ShimConnection {
         Ok(())
     }
 
+    /// Lets the peer read the end of the stream. It can still reply.
+    pub fn close_sending(&self) -> io::Result<()> {
+        Ok(rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write)?)
+    }
+
     /// Returns the next reply; `None` if the shim has closed the connection. Cancel safe.
     pub async fn next(&mut self) -> io::Result<Option<Reply>> {
         loop {

@@ -9,7 +9,7 @@
 //! `memory` reduces its memory, `event_loop` the main loop, `connection` a connection of the agent,
 //! `requests` the requests of the agent, `container` the lifecycle of a container, `streams` its input and
 //! output, `log` the CRI log file, `handler` and `handler_state` containers of a runtime handler,
-//! `guard` the process that holds the deadline of a fenced pod.
+//! `guard` the process that holds the deadline of a fenced pod, `pauser` the one that keeps a pod paused.
 
 /// Writes a line to the log of this process. `eprintln` would panic if the disk is full, and so kill all
 /// containers.
@@ -28,6 +28,7 @@ mod handler;
 mod handler_state;
 mod log;
 mod memory;
+mod pauser;
 mod requests;
 mod setup;
 mod streams;
@@ -60,17 +61,20 @@ pub fn main(args: Vec<OsString>) -> ! {
 
 /// Runs a forked shim; returns its exit code.
 fn run(shim: template::ForkedShim) -> i32 {
-    let template::ForkedShim { thread, layout, dir, agent, is_guard } = shim;
-    let error = if is_guard {
-        match guard::Guard::set_up(layout, &dir) {
+    let template::ForkedShim { thread, layout, dir, agent, role } = shim;
+    let error = match role {
+        template::Role::Guard => match guard::Guard::set_up(layout, &dir) {
             Ok(guard) => return guard.run(agent),
             Err(e) => e,
-        }
-    } else {
-        match setup::set_up(thread, layout, &dir) {
+        },
+        template::Role::Pauser { limit_s } => match pauser::run(&layout, &dir, limit_s, &agent) {
+            Ok(()) => return 0,
+            Err(e) => e,
+        },
+        template::Role::Shim => match setup::set_up(thread, layout, &dir) {
             Ok(setup) => return event_loop::run(setup, agent),
             Err(e) => e,
-        }
+        },
     };
     template::reply_failure(&agent, &error);
     1

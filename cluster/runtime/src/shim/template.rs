@@ -30,8 +30,26 @@ pub struct ForkedShim {
     pub dir: PathBuf,
     /// Connection to the agent that requested the shim.
     pub agent: UnixStream,
-    /// The sandbox has its shim already, and this process becomes its guard.
-    pub is_guard: bool,
+    pub role: Role,
+}
+
+/// Task of a fork for its sandbox.
+pub enum Role {
+    Shim,
+    Guard,
+    Pauser { limit_s: u32 },
+}
+
+/// Splits a request into the role and the name of the sandbox.
+fn parse_request(name: &Path) -> (Role, &Path) {
+    let pauser = || {
+        let (seconds, sandbox) = name.strip_prefix(wire::PAUSE_PREFIX).ok()?.to_str()?.split_once('/')?;
+        Some((Role::Pauser { limit_s: seconds.parse().ok()? }, Path::new(sandbox)))
+    };
+    match name.strip_prefix(wire::GUARD_PREFIX) {
+        Ok(sandbox) => (Role::Guard, sandbox),
+        Err(_) => pauser().unwrap_or((Role::Shim, name)),
+    }
 }
 
 /// Forks a shim for every message on standard input, which consists of a sandbox's name and a socket. Returns
@@ -47,12 +65,11 @@ pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> 
     // SAFETY: plain call. If SIGCHLD is ignored, the kernel reaps the shims.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
     while let Some((name, agent)) = next_request(&requests)? {
-        let guarded = name.strip_prefix(wire::GUARD_PREFIX).ok();
-        let is_guard = guarded.is_some();
-        let dir = root.join("sandboxes").join(guarded.unwrap_or(&name));
+        let (role, sandbox) = parse_request(&name);
+        let dir = root.join("sandboxes").join(sandbox);
         match sys::fork(thread) {
             Ok(Fork::Parent(_)) => {}
-            Ok(Fork::Child) => return Ok(Some(ForkedShim { thread, layout, dir, agent, is_guard })),
+            Ok(Fork::Child) => return Ok(Some(ForkedShim { thread, layout, dir, agent, role })),
             Err(e) => reply_failure(&agent, &e),
         }
     }

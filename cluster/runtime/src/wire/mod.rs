@@ -24,6 +24,8 @@ pub const SOCKET: &str = "shim.sock";
 pub const GUARD_SOCKET: &str = "guard.sock";
 /// Precedes the name of a sandbox to ask the template for a guard.
 pub const GUARD_PREFIX: &str = "guard/";
+/// Starts a request to the template for a pause: `pause/SECONDS/SANDBOX`.
+pub const PAUSE_PREFIX: &str = "pause";
 /// File name of the state in a sandbox's directory.
 pub const STATE: &str = "state.json";
 /// Name of the cgroup of all shims, below the cgroup of all pods.

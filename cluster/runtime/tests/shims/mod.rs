@@ -3,6 +3,7 @@
 
 mod guards;
 mod handlers;
+mod pauses;
 
 use std::path::Path;
 use std::task::Poll;

@@ -22,6 +22,7 @@ const RENAMES: &[(&str, &str)] = &[
     ("cluster/agent/src/volumes/kept_copy.rs", "publishes a directory"),
     ("cluster/agent/src/volumes/local.rs", "moves the data of volumes"),
     ("cluster/agent/src/volumes/removal.rs", "moves files to lost+found"),
+    ("cluster/agent/src/volumes/scratch.rs", "publishes a directory"),
     ("cluster/apiserver/src/audit/file.rs", "rotates a log"),
     ("cluster/network/src/dns/process.rs", "replaces a socket"),
     ("cluster/observe/src/logs/retention.rs", "moves logs"),

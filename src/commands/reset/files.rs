@@ -24,9 +24,11 @@ const SERVER: [&str; 8] = [
 ];
 /// Prefixes of the directories in which a recovery or restore keeps other copies of the store.
 const STORE_COPIES: [&str; 3] = ["store.before-", "store.founding", "store.recovered"];
-const AGENT: [&str; 22] = [
+const AGENT: [&str; 24] = [
     // Data of deleted volumes: without an agent, it would never expire.
     "local-volumes/.kept",
+    "local-volumes/.jobs",
+    "local-volumes/.sources",
     "cri",
     "pods",
     "plugins",

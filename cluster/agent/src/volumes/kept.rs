@@ -20,6 +20,7 @@ use super::kept_age::Ages;
 use super::kept_entry::{self, Directory, Entry, Location, State};
 use super::layout::Layout;
 use super::local;
+use super::scratch::Scratch;
 use crate::blocking;
 
 /// Default time for which the data of a deleted volume is kept.
@@ -56,7 +57,8 @@ pub struct Purged {
 /// Creates and deletes the node's local volumes, and keeps the data of deleted ones.
 #[derive(Clone)]
 pub struct KeptVolumes {
-    pub(super) layout: Layout,
+    pub layout: Layout,
+    pub scratch: Scratch,
     retention: Duration,
     ages: Arc<parking_lot::Mutex<Ages>>,
     /// Held while data is removed, so that no more is removed for space that is about to be free.
@@ -81,6 +83,7 @@ impl KeptVolumes {
         let ages = Ages::load(layout.local_volumes().join(".kept/ages.json"), Instant::now());
         Ok(Self {
             layout: layout.clone(),
+            scratch: Scratch::new(layout),
             retention,
             ages: Arc::new(parking_lot::Mutex::new(ages)),
             removal: Arc::default(),
@@ -342,6 +345,9 @@ impl KeptVolumes {
     }
 
     fn evict_one(&self) -> io::Result<bool> {
+        if self.scratch.evict() {
+            return Ok(true);
+        }
         let Some(oldest) = self.entries()?.into_iter().find(Entry::is_kept) else { return Ok(false) };
         if let Some(marked) = self.give_up(&oldest, State::Evicted)? {
             self.remove_data(&marked);
@@ -359,7 +365,7 @@ impl KeptVolumes {
     }
 
     /// Returns whether the disk can take this much more before kept data is evicted.
-    pub(super) fn has_room(&self, bytes: u64, inodes: u64) -> io::Result<bool> {
+    pub fn has_room(&self, bytes: u64, inodes: u64) -> io::Result<bool> {
         let disk = rustix::fs::statvfs(self.layout.local_volumes())?;
         let capacity = disk.f_blocks * disk.f_frsize;
         let (free_bytes, free_inodes) = match self.monitored_reserve()? {

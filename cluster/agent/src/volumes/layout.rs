@@ -28,6 +28,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Clone, Debug)]
 pub struct Layout {
     data_dir: PathBuf,
+    /// The volume that a backup has paused, and the time until which further pods wait for it.
+    pub paused: Arc<Mutex<Option<(PathBuf, std::time::Instant)>>>,
     /// Held while pods start to use local volumes, and while one is removed. Contains the directories of the running
     /// copy, until it is interrupted.
     pub local: Arc<Mutex<Vec<PathBuf>>>,
@@ -37,7 +39,7 @@ pub struct Layout {
 
 impl Layout {
     pub fn new(data_dir: &Path) -> Self {
-        Layout { data_dir: data_dir.to_owned(), local: Arc::default(), meter: Arc::default() }
+        Layout { data_dir: data_dir.to_owned(), paused: Arc::default(), local: Arc::default(), meter: Arc::default() }
     }
 
     /// Creates the directories, and mounts the tmpfs for Secrets if necessary. Blocking.

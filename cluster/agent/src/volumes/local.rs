@@ -3,17 +3,23 @@
 //! The directories outlive pods, the agent and reboots. Only the provisioner removes them, and never while a pod uses
 //! them. While a pod has its volumes, its directory contains a link to each local volume among them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, Instant};
 
+use parking_lot::MutexGuard;
 use runtime::remove_tree;
 
 use super::layout::Layout;
+use super::seals;
 
 /// Name prefix of directories that are being removed.
 const REMOVED: &str = ".removed-";
+/// Interval at which a starting pod checks whether the pause of its volume is over.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the directory of a volume. Fails with `InvalidInput` if `volume` is not a valid name.
 pub fn volume_dir(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
@@ -49,20 +55,36 @@ pub fn create(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
 }
 
 /// Records that the pod `uid` uses the directory at `path` as its volume `name`. Fails if the directory does not exist:
-/// its data is lost, and an empty one must not replace it. Blocking.
+/// its data is lost, and an empty one must not replace it. Also fails if it is sealed. Blocking.
 pub fn link(layout: &Layout, uid: &str, name: &str, path: &Path) -> io::Result<()> {
     // Only these can be removed. The storage of others may hang.
-    let mut guard = path.starts_with(layout.local_volumes()).then(|| layout.local.lock());
+    let mut guard = path.starts_with(layout.local_volumes()).then(|| lock_unpaused(layout, path));
     fs::metadata(path)?;
     if let Some(copy) = &mut guard {
+        seals::check_start(layout, path, uses(layout, uid, path)?)?;
         interrupt_copy(copy, path);
     }
     let links = layout.local_links(uid);
     fs::create_dir_all(&links)?;
+    // After a restore in place, the pod can have both directories.
+    if fs::read_link(links.join(name)).is_ok_and(|target| target != path) {
+        let earlier = format!(".{name}.{}", fs::read_dir(&links)?.count());
+        fs::rename(links.join(name), links.join(earlier))?;
+    }
     match std::os::unix::fs::symlink(path, links.join(name)) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(e),
         _ => Ok(()),
     }
+}
+
+/// Locks [`Layout::local`] at a time when no backup has paused the users of `path`.
+fn lock_unpaused<'l>(layout: &'l Layout, path: &Path) -> MutexGuard<'l, Vec<PathBuf>> {
+    let applies = |(dir, until): &(PathBuf, Instant)| path.starts_with(dir) && Instant::now() < *until;
+    let mut guard = layout.local.lock();
+    while layout.paused.lock().as_ref().is_some_and(applies) {
+        MutexGuard::unlocked(&mut guard, || std::thread::sleep(PAUSE_INTERVAL));
+    }
+    guard
 }
 
 /// Makes the running copy fail if it reads or writes `path`, which is about to change. `copy`: the content of [`Layout::local`].
@@ -72,22 +94,40 @@ pub fn interrupt_copy(copy: &mut Vec<PathBuf>, path: &Path) {
     }
 }
 
-/// Fails with `ResourceBusy` if a pod uses a volume, or something in it. The caller holds [`Layout::local`]. Blocking.
-pub fn check_unused(layout: &Layout, volume: &str) -> io::Result<()> {
+/// Returns the uids of the pods that use a volume, or something in it. The caller holds [`Layout::local`]. Blocking.
+pub fn users(layout: &Layout, volume: &str) -> io::Result<BTreeSet<String>> {
     let dir = volume_dir(layout, volume)?;
+    let mut users = BTreeSet::new();
     for uid in layout.known_pods()? {
-        let links = match fs::read_dir(layout.local_links(&uid)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
-            other => other?,
-        };
-        for link in links {
-            if fs::read_link(link?.path())?.starts_with(&dir) {
-                let message = format!("volume {volume} is in use by the pod with uid {uid}");
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
-            }
+        if uses(layout, &uid, &dir)? {
+            users.insert(uid);
         }
     }
-    Ok(())
+    Ok(users)
+}
+
+fn uses(layout: &Layout, uid: &str, dir: &Path) -> io::Result<bool> {
+    let links = match fs::read_dir(layout.local_links(uid)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
+        other => other?,
+    };
+    for link in links {
+        match fs::read_link(link?.path()) {
+            Ok(target) if target.starts_with(dir) => return Ok(true),
+            Ok(_) => {}
+            // The link was removed or renamed meanwhile.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return uses(layout, uid, dir),
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(false)
+}
+
+/// Fails with `ResourceBusy` if a volume has [`users`].
+pub fn check_unused(layout: &Layout, volume: &str) -> io::Result<()> {
+    let Some(uid) = users(layout, volume)?.pop_first() else { return Ok(()) };
+    let message = format!("volume {volume} is in use by the pod with uid {uid}");
+    Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
 }
 
 /// Renames a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
@@ -98,7 +138,7 @@ pub fn move_away(layout: &Layout, volume: &str, to: &Path) -> io::Result<()> {
     interrupt_copy(&mut copy, &dir);
     match fs::rename(dir, to) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-        _ => Ok(()),
+        _ => seals::forget(layout, volume),
     }
 }
 

@@ -12,6 +12,7 @@
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
 //! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it
+//! - [`seals`]: local volumes that are being moved or restored; [`scratch`]: unfinished copies of them
 //! - `by_claim`: persistent volumes under their own names, for backup programs
 //! - `sizes`: space and usage of local volumes, for the cluster; `meter`: their measurement; `quota`: their limits
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
@@ -39,7 +40,7 @@ mod kept_copy;
 mod kept_entry;
 mod large;
 pub mod layout;
-mod local;
+pub mod local;
 mod local_device;
 mod local_volume;
 mod meter;
@@ -53,6 +54,8 @@ mod programs;
 mod quota;
 mod record;
 mod removal;
+pub mod scratch;
+pub mod seals;
 mod set_up;
 mod signing_key;
 mod sizes;
@@ -395,9 +398,11 @@ impl PodVolumes {
         let layout = self.manager.layout.clone();
         let uid = spec::uid(pod).to_owned();
         let read = move || {
-            layout
-                .volume_record(&uid)
-                .filter(|record| record.paths.values().all(|volume| volume.check().is_ok()))
+            layout.volume_record(&uid).filter(|record| {
+                record.paths.values().all(|volume| {
+                    volume.check().is_ok() && seals::check_start(&layout, &volume.path, true).is_ok()
+                })
+            })
         };
         let Ok(Some(record)) = blocking::run_apart_if(may_hang(pod), read).await else { return false };
         *self.paths.lock() = Arc::new(record.paths);

@@ -19,6 +19,7 @@
 //! | `run`, `stop_pods` | builds and runs the parts of the agent; stops the pods of a node without an agent |
 //! | `network_only`, `cri` | the agent beside a kubelet; the read-only CRI socket |
 //! | `server`, [`spdy`] | HTTPS server: logs, exec, attach, port-forward, metrics |
+//! | `volume_jobs` | backups, restores and moves of local volumes |
 //! | `directories` | preparation and cleanup of the data and log directories |
 //! | `config`, `caches` | configuration and errors; caches of pods and Services |
 //! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
@@ -93,6 +94,7 @@ mod static_pods;
 mod status_writer;
 mod stop_pods;
 mod trial;
+mod volume_jobs;
 mod volumes;
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ use crate::sources::Sources;
 use crate::stall::{StallMonitor, StallState};
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::trial::{TrialConfig, TrialMonitor, TrialReport};
+use crate::volume_jobs::{RelayClient, VolumeJobs};
 use crate::volumes::csi::Csi;
 use crate::volumes::iscsi::Iscsi;
 use crate::volumes::stats::VolumeStatsProvider;
@@ -214,7 +215,10 @@ impl Agent {
     ) -> Result<(), AgentError> {
         let cfg = &self.cfg;
         let shutdown = &self.shutdown;
-        let serving = server::start(self.server(), cfg.listen, cfg.tls.clone(), shutdown.clone()).await?;
+        let volume_jobs = self.volume_jobs();
+        let serving =
+            server::start(self.server(volume_jobs.clone()), cfg.listen, cfg.tls.clone(), shutdown.clone())
+                .await?;
         let (deleted_tx, is_deleted) = watch::channel(false);
         let (static_pods_tx, static_pods) = watch::channel(None);
         let static_pod_dir = cfg.static_pod_dir.clone();
@@ -238,6 +242,7 @@ impl Agent {
             () = self.eviction_manager().run() => ended(shutdown, "pressure"),
             () = images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes) => ended(shutdown, "image GC"),
             () = self.kept_volumes.run() => ended(shutdown, "kept volumes"),
+            () = volume_jobs.run() => ended(shutdown, "volume jobs"),
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
             () = manager.run() => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
@@ -300,7 +305,18 @@ impl Agent {
         }
     }
 
-    fn server(&self) -> Server {
+    fn volume_jobs(&self) -> Arc<VolumeJobs> {
+        VolumeJobs::new(
+            self.kept_volumes.clone(),
+            self.workers.clone(),
+            self.runtime.clone(),
+            self.events.clone(),
+            RelayClient { client: self.client.clone(), servers: self.cfg.servers.clone() },
+            self.cfg.neighbours.clone(),
+        )
+    }
+
+    fn server(&self, volume_jobs: Arc<VolumeJobs>) -> Server {
         let volumes = VolumeStatsProvider::new(self.csi.clone(), self.layout.clone());
         Server {
             workers: self.workers.clone(),
@@ -319,6 +335,7 @@ impl Agent {
             metrics: self.metrics.clone(),
             registry: self.cfg.registry.clone(),
             kept_volumes: self.kept_volumes.clone(),
+            volume_jobs,
             log_dir: self.cfg.log_dir.clone(),
             log_search: LogSearch::new(self.log_history.clone()),
             relay: Relay {

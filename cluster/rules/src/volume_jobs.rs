@@ -10,6 +10,8 @@
 //!
 //! All are idempotent, and return at once. Nodes of release 0.3 and nodes with a kubelet respond 404. After the commit of a
 //! transfer, `DELETE DIRECTORY?keep=true` retires its source together with the seal.
+//!
+//! A job for a volume whose size is enforced needs `?quota=BYTES`: a directory can get a quota only while it is empty.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -84,9 +86,9 @@ pub enum JobStatus {
 pub struct JobOutcome {
     /// Path of the directory on its node.
     pub path: PathBuf,
-    /// Size of the files in a backup.
+    /// Size of the files of a backup or a copy.
     pub bytes: u64,
-    /// Bytes that crossed the network.
+    /// Bytes that a backup or a copy has sent.
     pub sent_bytes: u64,
     /// ID of the snapshot that a backup has created.
     pub snapshot: String,

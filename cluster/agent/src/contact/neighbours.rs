@@ -31,6 +31,8 @@ const MAX_RELAYS: usize = 3;
 /// Agents of the other nodes.
 pub struct Neighbours {
     transport: Arc<dyn NeighbourTransport>,
+    /// Opens streams of volume data. Simulations have none.
+    direct: Option<Arc<MutualTls>>,
     /// By node name; `None` until the Nodes are known.
     known: Mutex<Option<BTreeMap<String, Neighbour>>>,
     latest: tokio::sync::Mutex<Option<(Instant, Arc<Round>)>>,
@@ -68,12 +70,13 @@ impl std::fmt::Debug for Neighbours {
 impl Neighbours {
     /// Starts without neighbours. Requests use the credentials of the node's API client.
     pub fn new(credentials: watch::Receiver<Endpoints>) -> Neighbours {
-        Neighbours::with_transport(Arc::new(MutualTls { credentials }))
+        let direct = Arc::new(MutualTls { credentials });
+        Neighbours { direct: Some(direct.clone()), ..Neighbours::with_transport(direct) }
     }
 
     /// Starts without neighbours. Requests use `transport`.
     pub fn with_transport(transport: Arc<dyn NeighbourTransport>) -> Neighbours {
-        Neighbours { transport, known: Mutex::default(), latest: tokio::sync::Mutex::default() }
+        Neighbours { transport, direct: None, known: Mutex::default(), latest: tokio::sync::Mutex::default() }
     }
 
     /// Keeps the list in step with the Node objects. Returns when the cache ends.
@@ -111,6 +114,17 @@ impl Neighbours {
             is_reachable: neighbour.is_reachable,
         };
         Some(self.known.lock().as_ref()?.iter().map(candidate).collect())
+    }
+
+    /// Sends a request to the agent of another node, over a new connection. The caller limits the time.
+    pub(crate) async fn send(
+        &self,
+        node: &str,
+        request: http::request::Builder,
+    ) -> io::Result<http::Response<hyper::body::Incoming>> {
+        let unknown = || io::Error::other(format!("no agent of node {node} is known"));
+        let (direct, address) = self.direct.as_ref().zip(self.address(node)).ok_or_else(unknown)?;
+        direct.send(tokio::net::TcpStream::connect(address).await?, request).await
     }
 
     pub async fn ask_for_promise(&self, witness: SocketAddr) -> io::Result<()> {

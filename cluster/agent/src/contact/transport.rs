@@ -100,7 +100,11 @@ impl MutualTls {
     }
 
     /// Sends a request over a new connection.
-    async fn send(&self, tcp: TcpStream, request: http::request::Builder) -> io::Result<Response<Incoming>> {
+    pub async fn send(
+        &self,
+        tcp: TcpStream,
+        request: http::request::Builder,
+    ) -> io::Result<Response<Incoming>> {
         let mut tls = client::tls_config(&self.credentials.borrow()).map_err(io::Error::other)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let address = tcp.peer_addr()?;

@@ -30,7 +30,8 @@ const DENIED_TTL: Duration = Duration::from_secs(30);
 const MAX_ENTRIES: usize = 1000;
 
 /// Routes that every node of the cluster may use, even while no API server is available for authorization.
-const FOR_NODES: [&str; 3] = ["contact", "promise", "relay"];
+/// `volumeData` itself checks that the node is the target of the transfer.
+const FOR_NODES: [&str; 4] = ["contact", "promise", "relay", "volumeData"];
 
 /// Identity of the client, as far as the connection reveals it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
 
 /// First segments of the paths, as labels of metrics.
-const PATHS: [&str; 18] = [
+const PATHS: [&str; 19] = [
     "attach",
     "configz",
     "contact",
@@ -43,6 +43,7 @@ const PATHS: [&str; 18] = [
     "runningpods",
     "silences",
     "stats",
+    "volumeData",
 ];
 /// Time limit for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

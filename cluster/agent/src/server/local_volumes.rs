@@ -83,7 +83,7 @@ async fn purge(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
     respond(volumes.purge(&name).await.map(|purged| json!(purged)))
 }
 
-fn respond(result: io::Result<Value>) -> Response {
+pub fn respond(result: io::Result<Value>) -> Response {
     let error = match result {
         Ok(body) => return response::json(&body),
         Err(error) => error,

@@ -18,6 +18,7 @@ mod shutdown;
 mod support;
 mod survival;
 mod trials;
+mod volume_jobs;
 mod volumes;
 
 test_support::sandbox!(

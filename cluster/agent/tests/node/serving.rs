@@ -56,8 +56,19 @@ async fn get(node: &Node, path: &str, with_certificate: bool) -> (u16, String) {
 
 /// Same as [`get`], with another method.
 pub async fn ask(node: &Node, method: &str, path: &str, with_certificate: bool) -> (u16, String) {
+    ask_with_body(node, method, path, with_certificate, "").await
+}
+
+pub async fn ask_with_body(
+    node: &Node,
+    method: &str,
+    path: &str,
+    with_certificate: bool,
+    body: &str,
+) -> (u16, String) {
     let mut stream = connect(node, with_certificate).await;
-    let request = format!("{method} {path} HTTP/1.0\r\nHost: n1\r\n\r\n");
+    let request =
+        format!("{method} {path} HTTP/1.0\r\nHost: n1\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     // The server closes without a TLS close_notify.

@@ -10,7 +10,7 @@ use crate::support::disk::{Disk, WAIT, delete, waits};
 use crate::support::{Node, eventually, shell};
 
 /// Creates the claim `ns/c`, bound to the local volume at `path`.
-fn claim(node: &Node, path: &std::path::Path, mode: &str) {
+pub fn claim(node: &Node, path: &std::path::Path, mode: &str) {
     claim_volume(node, json!({"local": {"path": path}, "volumeMode": mode}));
 }
 
@@ -30,7 +30,7 @@ fn claim_volume(node: &Node, mut spec: Value) {
     );
 }
 
-fn user(script: &str, read_only: bool) -> Value {
+pub fn user(script: &str, read_only: bool) -> Value {
     let mut main = shell("a", script);
     main["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     json!({"containers": [main], "securityContext": {"fsGroup": 4242}, "restartPolicy": "Never",

@@ -1,0 +1,105 @@
+//! State of one job, which its threads share with the requests that poll it.
+
+use std::io;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rules::volume_jobs::{JobOutcome, JobRequest, JobStatus};
+use tokio_util::sync::CancellationToken;
+
+pub struct Job {
+    pub directory: String,
+    pub request: JobRequest,
+    /// Quota of a new directory.
+    pub limit_bytes: Option<u64>,
+    pub cancel: CancellationToken,
+    /// Cancelled before its scratch directory is evicted.
+    pub eviction: OnceLock<CancellationToken>,
+    status: Mutex<JobStatus>,
+    polled: Mutex<Instant>,
+}
+
+impl Job {
+    pub fn new(directory: &str, request: JobRequest, limit_bytes: Option<u64>) -> Job {
+        Job {
+            directory: directory.to_owned(),
+            request,
+            limit_bytes,
+            cancel: CancellationToken::new(),
+            eviction: OnceLock::new(),
+            status: Mutex::new(JobStatus::Running {
+                step: "waiting for other jobs of the node".to_owned(),
+                bytes: 0,
+            }),
+            polled: Mutex::new(Instant::now()),
+        }
+    }
+
+    pub fn poll(&self) -> JobStatus {
+        *self.polled.lock() = Instant::now();
+        self.status.lock().clone()
+    }
+
+    pub fn time_since_poll(&self) -> Duration {
+        self.polled.lock().elapsed()
+    }
+
+    pub fn begin(&self, step: &str) {
+        *self.status.lock() = JobStatus::Running { step: step.to_owned(), bytes: 0 };
+    }
+
+    /// Records the progress of the step, and checks the job.
+    pub fn advance(&self, done_bytes: u64) -> io::Result<()> {
+        if let JobStatus::Running { bytes, .. } = &mut *self.status.lock() {
+            *bytes = done_bytes;
+        }
+        self.check()
+    }
+
+    /// Fails if the job has to stop.
+    pub fn check(&self) -> io::Result<()> {
+        if self.eviction.get().is_some_and(CancellationToken::is_cancelled) {
+            return Err(no_room());
+        }
+        if self.cancel.is_cancelled() { Err(cancelled()) } else { Ok(()) }
+    }
+
+    pub fn end(&self, outcome: io::Result<JobOutcome>) {
+        let volume = &self.directory;
+        let status = match outcome {
+            Ok(outcome) => {
+                tracing::info!(%volume, task = ?self.request.task, pause_ms = outcome.pause_ms, "volume job done");
+                JobStatus::Done(outcome)
+            }
+            Err(error) => {
+                let reason = self.check().err().unwrap_or(error).to_string();
+                tracing::warn!(%volume, task = ?self.request.task, %reason, "volume job failed");
+                JobStatus::Failed { reason }
+            }
+        };
+        *self.status.lock() = status;
+    }
+}
+
+fn no_room() -> io::Error {
+    io::Error::new(io::ErrorKind::StorageFull, "the node has no space for a copy of the volume")
+}
+
+pub fn cancelled() -> io::Error {
+    io::Error::other("the job was cancelled")
+}
+
+/// Waits for `work`, at most for `limit` and until the cancellation.
+pub async fn bounded<T>(
+    cancel: &CancellationToken,
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        () = cancel.cancelled() => Err(cancelled()),
+        outcome = work => outcome,
+        () = tokio::time::sleep(limit) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {limit:?}"))),
+    }
+}

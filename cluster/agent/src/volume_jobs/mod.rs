@@ -1,0 +1,204 @@
+//! Backups, restores and copies of local volumes, which servers start and poll. `rules::volume_jobs` has the protocol.
+//!
+//! Each job has a thread of its own. A node runs one backup and two restores or copies at a time. The final pass of a move waits
+//! for none of them, because its pods are stopped.
+//!
+//! - `job`: state of one job; `tasks`: its steps
+//! - `staging`: the copy and the pause of a backup; `hooks`: its hooks; `relay`: repositories behind the servers
+//! - [`source`]: this node as the source of a transfer; [`stream`]: the connection to the target
+
+mod hooks;
+mod job;
+mod relay;
+pub mod source;
+mod staging;
+pub mod stream;
+mod tasks;
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use rules::volume_jobs::{JobOutcome, JobRequest, JobStatus, POLL_TIMEOUT, Task};
+use runtime::Runtime;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::blocking::run_apart;
+use crate::contact::neighbours::Neighbours;
+use crate::events::EventRecorder;
+use crate::keyed_lock::KeyedLock;
+use crate::pod::workers::PodWorkers;
+use crate::volumes::{KeptVolumes, local};
+use hooks::BackupHooks;
+use job::Job;
+pub use relay::RelayClient;
+use staging::Stager;
+use tasks::TaskRunner;
+
+const PARALLEL_TRANSFERS: usize = 2;
+/// Number of waiting, running and remembered jobs.
+const MAX_JOBS: usize = 4096;
+/// Interval of the cleanup while there are jobs or scratch directories.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which an unfinished copy waits for its next job.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The jobs of this node.
+pub struct VolumeJobs {
+    pub volumes: KeptVolumes,
+    runner: TaskRunner,
+    jobs: Mutex<Vec<Arc<Job>>>,
+    directories: KeyedLock,
+    /// Has no permit until the hooks of the previous agent have run.
+    backups: Semaphore,
+    transfers: Semaphore,
+    changed: Notify,
+}
+
+impl VolumeJobs {
+    /// Must be called within a tokio runtime.
+    pub fn new(
+        volumes: KeptVolumes,
+        workers: PodWorkers,
+        runtime: Arc<Runtime>,
+        events: EventRecorder,
+        relay: RelayClient,
+        neighbours: Arc<Neighbours>,
+    ) -> Arc<VolumeJobs> {
+        let tasks = Handle::current();
+        let record = volumes.layout.local_volumes().join(".after-hooks.json");
+        let hooks = BackupHooks { runtime: runtime.clone(), events, tasks: tasks.clone(), record };
+        let stager = Stager { volumes: volumes.clone(), workers, runtime, hooks, tasks: tasks.clone() };
+        Arc::new(VolumeJobs {
+            runner: TaskRunner { volumes: volumes.clone(), stager, relay, neighbours, tasks },
+            volumes,
+            jobs: Mutex::default(),
+            directories: KeyedLock::default(),
+            backups: Semaphore::new(0),
+            transfers: Semaphore::new(PARALLEL_TRANSFERS),
+            changed: Notify::new(),
+        })
+    }
+
+    /// Starts a job unless it is known, and returns its state. `limit_bytes` is the quota of a new directory.
+    pub fn poll(
+        self: &Arc<Self>,
+        directory: &str,
+        request: JobRequest,
+        limit_bytes: Option<u64>,
+    ) -> io::Result<JobStatus> {
+        local::volume_dir(&self.volumes.layout, directory)?;
+        let mut jobs = self.jobs.lock();
+        if let Some(i) = jobs.iter().position(|job| job.directory == directory && job.request == request) {
+            let status = jobs[i].poll();
+            if matches!(status, JobStatus::Failed { .. }) {
+                jobs.swap_remove(i);
+            }
+            return Ok(status);
+        }
+        if jobs.len() >= MAX_JOBS {
+            return Err(io::Error::other(format!("the node already has {MAX_JOBS} volume jobs")));
+        }
+        let job = Arc::new(Job::new(directory, request, limit_bytes));
+        let status = job.poll();
+        jobs.push(job.clone());
+        self.changed.notify_one();
+        let work = self.clone().execute(job.clone());
+        tokio::spawn(async move { job.end(work.await) });
+        Ok(status)
+    }
+
+    /// Cancels the jobs of a directory, so that none creates it after a following deletion. Their data is removed in the background.
+    pub fn cancel(self: &Arc<Self>, directory: &str) -> io::Result<()> {
+        local::volume_dir(&self.volumes.layout, directory)?;
+        self.cancel_where(|job| job.directory == directory);
+        let (jobs, directory) = (self.clone(), directory.to_owned());
+        tokio::spawn(async move {
+            let _turn = jobs.directories.lock(directory.clone()).await;
+            if let Err(error) = run_apart(move || jobs.volumes.scratch.remove(&directory)).await.flatten() {
+                tracing::warn!(%error, "scratch directory of a job not removed");
+            }
+        });
+        Ok(())
+    }
+
+    /// Cleans up after abandoned jobs, also those of the previous agent. Never returns; dropping it cancels all jobs.
+    pub async fn run(self: &Arc<Self>) {
+        let _cancel = CancelAll(self);
+        let jobs = self.clone();
+        if let Err(error) = run_apart(move || jobs.runner.stager.hooks.recover()).await.flatten() {
+            tracing::warn!(%error, "hooks of an interrupted backup not run");
+        }
+        self.backups.add_permits(1);
+        let mut used: HashMap<String, Instant> = HashMap::new();
+        loop {
+            self.cancel_where(|job| job.time_since_poll() > POLL_TIMEOUT);
+            let (jobs, before) = (self.clone(), used.clone());
+            match run_apart(move || jobs.sweep(&before)).await.flatten() {
+                Ok(remaining) => used = remaining,
+                Err(error) => tracing::warn!(%error, "scratch directories of jobs not removed"),
+            }
+            let is_idle = used.is_empty() && self.jobs.lock().is_empty();
+            if is_idle {
+                self.changed.notified().await;
+            }
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+        }
+    }
+
+    async fn execute(self: Arc<Self>, job: Arc<Job>) -> io::Result<JobOutcome> {
+        let queue = match job.request.task {
+            Task::Backup { .. } => Some(&self.backups),
+            Task::Copy { is_final: true, .. } => None,
+            Task::Copy { .. } | Task::Restore { .. } => Some(&self.transfers),
+        };
+        let turn = async {
+            let permit = match queue {
+                Some(queue) => queue.acquire().await.ok(),
+                None => None,
+            };
+            (permit, self.directories.lock(job.directory.clone()).await)
+        };
+        let _turn = job.cancel.run_until_cancelled(turn).await.ok_or_else(job::cancelled)?;
+        let (jobs, own) = (self.clone(), job.clone());
+        run_apart(move || jobs.runner.run(&own)).await?
+    }
+
+    fn cancel_where(&self, is_meant: impl Fn(&Job) -> bool) {
+        let mut jobs = self.jobs.lock();
+        jobs.iter().filter(|job| is_meant(job)).for_each(|job| job.cancel.cancel());
+        jobs.retain(|job| !job.cancel.is_cancelled());
+    }
+
+    /// Removes abandoned scratch directories, and all if the disk is short of space. Takes and returns the times at which they
+    /// last had a job. Blocking.
+    fn sweep(&self, before: &HashMap<String, Instant>) -> io::Result<HashMap<String, Instant>> {
+        let KeptVolumes { layout, scratch, .. } = &self.volumes;
+        if !self.volumes.has_room(0, 0)? {
+            scratch.evict();
+        }
+        let mut remaining = HashMap::new();
+        for volume in scratch.volumes()? {
+            let has_job = self.jobs.lock().iter().any(|job| job.directory == volume);
+            let used = before.get(&volume).copied().filter(|_| !has_job).unwrap_or_else(Instant::now);
+            let is_due = used.elapsed() > RESUME_TIMEOUT || local::volume_dir(layout, &volume)?.exists();
+            if is_due && let Some(_turn) = self.directories.lock(volume.clone()).now_or_never() {
+                scratch.remove(&volume)?;
+            }
+            remaining.insert(volume, used);
+        }
+        Ok(remaining)
+    }
+}
+
+struct CancelAll<'j>(&'j VolumeJobs);
+
+impl Drop for CancelAll<'_> {
+    fn drop(&mut self) {
+        self.0.cancel_where(|_| true);
+    }
+}

@@ -1,0 +1,84 @@
+//! Jobs on local volumes: the stream of a move, and the hooks and the pause of a backup.
+
+use std::fs;
+use std::path::PathBuf;
+
+use rules::volume_jobs::{AFTER_HOOK, BEFORE_HOOK, MAX_PAUSE};
+use serde_json::{Value, json};
+use test_support::wait::{check, until_async};
+
+use crate::serving::{ask, ask_with_body};
+use crate::support::{Node, eventually};
+use crate::volumes::{claim, user};
+
+async fn put(node: &Node, path: &str, body: &Value) -> Value {
+    let (status, text) =
+        ask_with_body(node, "PUT", &format!("/localVolumes/{path}"), true, &body.to_string()).await;
+    assert_eq!(status, 200, "{text}");
+    serde_json::from_str(&text).unwrap()
+}
+
+async fn run(node: &Node, directory: &str, task: &Value) -> Value {
+    let (path, request) = (format!("{directory}/job"), json!({"id": "1", "task": task}));
+    until_async("the job ends", async || {
+        check(put(node, &path, &request).await, |job| job["running"].is_null())
+    })
+    .await
+}
+
+/// Starts a node whose pod uses the volume `v`. Returns the node, the directory and the path of the pod.
+async fn start(name: &str) -> (Node, PathBuf, String) {
+    let node = Node::start_tuned(name, Some(160), |_| {}).await;
+    let dir = PathBuf::from(put(&node, "v", &json!({})).await["path"].as_str().unwrap());
+    claim(&node, &dir, "Filesystem");
+    let pod = node.bind("user", user("trap exit TERM; sleep 1000 & wait", false));
+    node.ready(&pod).await;
+    (node, dir, pod)
+}
+
+/// The node is its own neighbour.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_appears_only_after_the_last_pod_has_left() {
+    let (node, dir, pod) = start("move").await;
+    node.add_neighbour(node.port).await;
+    let copy = |is_final: bool| json!({"copy": {"transfer": "t", "node": "n2", "directory": "v", "isFinal": is_final}});
+    assert!(run(&node, "w", &copy(false)).await["failed"].to_string().contains("403"));
+    let source = json!({"transfer": "t", "reader": "n1", "seal": false});
+    assert_eq!(put(&node, "v/source", &source).await["inUse"], true);
+    assert_eq!(ask(&node, "GET", "/volumeData/v?transfer=t", true).await.0, 403);
+    fs::write(dir.join("rows"), "old").unwrap();
+    assert_eq!(run(&node, "w", &copy(false)).await["done"]["bytes"], 3);
+    put(&node, "w/job", &json!({"id": "1", "task": copy(true)})).await;
+    assert_eq!(put(&node, "-/directories", &json!({})).await["directories"], json!(["v"]));
+    fs::write(dir.join("rows"), "new").unwrap();
+    node.delete(&pod);
+    assert_eq!(run(&node, "w", &copy(true)).await["done"]["path"], json!(dir.with_file_name("w")));
+    assert_eq!(fs::read_to_string(dir.with_file_name("w").join("rows")).unwrap(), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_after_hook_runs_after_each_kind_of_failure() {
+    let (mut node, dir, pod) = start("hooks").await;
+    node.api
+        .intercept(|request| request.path.starts_with(rules::volume_backups::RELAY).then(|| Ok(json!([]))));
+    let backup = json!({"backup": {"repository": {"server": "s", "name": "v"}}});
+    for (key, value, reason) in [(BEFORE_HOOK, "exit 7", "exit code 7"), (MAX_PAUSE, "1ns", MAX_PAUSE)] {
+        node.api.edit(&pod, |pod| {
+            pod["metadata"]["annotations"] = json!({key: value, AFTER_HOOK: "echo > /v/after"})
+        });
+        until_async("the agent has the annotation", async || {
+            ask(&node, "GET", "/pods", true).await.1.contains(key)
+        })
+        .await;
+        let job = run(&node, "v", &backup).await;
+        assert!(job["failed"].to_string().contains(reason), "{job}");
+        fs::remove_file(dir.join("after")).unwrap();
+        assert!(!dir.with_file_name(".jobs").join("v").exists());
+    }
+    let minute = json!({"secs": 60, "nanos": 0});
+    let left = json!([{"pod": {"uid": "uid-user"}, "container": "a", "after": ["sh", "-c", "echo > /v/after"],
+        "timeout": minute, "max_pause": minute}]);
+    let record = dir.with_file_name(".after-hooks.json");
+    node.restart_after(|| fs::write(&record, left.to_string()).unwrap()).await;
+    eventually("the hook of a killed agent has run", || dir.join("after").exists() && !record.exists()).await;
+}

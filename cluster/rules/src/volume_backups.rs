@@ -1,0 +1,157 @@
+//! Backups of local volumes: their selection, their public records, and the relay between nodes and the backup target.
+//!
+//! # Records
+//! Each volume with backups has a [`VolumeRecord`] in a ConfigMap of [`NAMESPACE`] with the label [`RECORD_LABEL`]. It outlives
+//! the claim, its namespace and the volume. Only servers write it, and they rebuild it from the target.
+//!
+//! # Relay
+//! A repository has the name of the volume that was backed up. Every server accepts these requests below [`relay_path`]:
+//!
+//! | request | response |
+//! |---|---|
+//! | `GET password` | the password, as text |
+//! | `GET KIND` | a JSON array of [`RelayFile`] |
+//! | `GET KIND/ID`, optionally with `?offset=N&length=N` | the bytes |
+//! | `PUT KIND/ID` | 200, also if the file exists. ID must be the SHA-256 of the body |
+//!
+//! KIND is `config`, `keys`, `snapshots`, `index` or `data`. The ID of `config` is 64 zeros. Servers create repositories, so
+//! nodes add only the last three kinds. Errors are a `Status`; requests that get 429 or 503 can be repeated.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+
+/// Annotation of a claim, a namespace or a class: `true` or `false`.
+pub const BACKUP: &str = "trireme.io/backup";
+/// Annotation of a PersistentVolume: each new value requests a backup, even without [`BACKUP`]. The request has ended when
+/// [`VolumeRecord::completed_request`] has the value, and [`VolumeRecord::failure`] is its result.
+pub const BACKUP_REQUEST: &str = "trireme.io/backup-request";
+/// Namespace of the records.
+pub const NAMESPACE: &str = "kube-system";
+/// Label of the records, and the selector that lists them.
+pub const RECORD_LABEL: &str = "trireme.io/volume-backups";
+/// Key of the record in its ConfigMap.
+pub const RECORD_KEY: &str = "status.json";
+/// Days of the cluster's running time for which the backups of a deleted volume are kept.
+pub const KEEP_DELETED_DAYS: u64 = 30;
+/// Start of the relay's paths.
+pub const RELAY: &str = "/trireme/v1/volume-backups/";
+/// Size of the largest file that the relay accepts.
+pub const MAX_FILE_BYTES: u64 = 256 << 20;
+
+/// Returns whether the claim asks for backups. The first annotation decides. Only `false` declines, so that a typing error
+/// loses no data.
+pub fn wants_backup(
+    claim: &PersistentVolumeClaim,
+    namespace: Option<&Namespace>,
+    class: Option<&StorageClass>,
+) -> bool {
+    let value = claim.annotations().get(BACKUP);
+    let value = value.or_else(|| namespace?.annotations().get(BACKUP));
+    value.or_else(|| class?.annotations().get(BACKUP)).is_some_and(|value| value != "false")
+}
+
+/// Returns the name of the ConfigMap with the record of a volume.
+pub fn record_name(volume: &str) -> String {
+    format!("trireme-backups-{volume}")
+}
+
+/// Returns the path of a repository, without a final slash. The arguments are the unchanged fields of a job's `RepositoryRef`.
+pub fn relay_path(server: &str, repository: &str) -> String {
+    format!("{RELAY}{server}/{repository}")
+}
+
+/// A file in a list of the relay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayFile {
+    pub id: String,
+    pub bytes: u64,
+}
+
+/// The backups of one volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VolumeRecord {
+    /// Name of the PersistentVolume, and of its repository.
+    pub volume: String,
+    /// Complete backups, newest first.
+    pub backups: Vec<VolumeBackup>,
+    /// Set if the last attempt has failed.
+    pub failure: Option<BackupFailure>,
+    /// The last [`BACKUP_REQUEST`] that has ended.
+    pub completed_request: Option<String>,
+    /// Work in progress, which is also the lock of the repository.
+    pub activity: Option<Activity>,
+    /// Volumes whose restores have begun to read the repository. Some may have ended.
+    pub readers: BTreeSet<String>,
+    /// Hours that the cluster has run since the volume was deleted. See [`KEEP_DELETED_DAYS`].
+    pub deleted_hours: u64,
+}
+
+/// A complete backup, with the facts that a new claim for it needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VolumeBackup {
+    /// ID of restic's snapshot.
+    pub id: String,
+    /// Orders the backups of a volume without a clock.
+    pub sequence: u64,
+    /// Start of the backup by the server's clock. It contains all earlier writes.
+    pub at: Timestamp,
+    /// A server whose target has it.
+    pub server: String,
+    /// Namespace of the claim. A restore that a tenant requests must stay in it.
+    pub namespace: String,
+    pub claim: String,
+    pub class: String,
+    /// Capacity of the volume, as a quantity.
+    pub capacity: String,
+    pub access_modes: Vec<String>,
+    pub node: String,
+    /// Size of the files.
+    pub bytes: u64,
+    pub sent_bytes: u64,
+    pub pause_ms: u64,
+}
+
+/// A failed attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupFailure {
+    pub at: Timestamp,
+    pub reason: String,
+}
+
+/// Work of a server on a repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Activity {
+    /// Random ID of this run.
+    pub id: String,
+    pub server: String,
+    /// The node that makes a backup. Without one, the server deletes data.
+    pub node: Option<String>,
+    /// A phrase for users.
+    pub step: String,
+    /// Progress of the step.
+    pub bytes: u64,
+}
+
+impl VolumeRecord {
+    /// Reads the record in a ConfigMap.
+    ///
+    /// # Errors
+    /// The ConfigMap has no record, or a damaged one.
+    pub fn from_config_map(map: &ConfigMap) -> serde_json::Result<VolumeRecord> {
+        let text = map.data.as_ref().and_then(|data| data.get(RECORD_KEY));
+        serde_json::from_str(text.map_or("", String::as_str))
+    }
+
+    /// Returns the volume's request for a backup, unless it has ended.
+    pub fn open_request<'v>(&self, volume: &'v PersistentVolume) -> Option<&'v String> {
+        volume.annotations().get(BACKUP_REQUEST).filter(|id| self.completed_request.as_ref() != Some(*id))
+    }
+}

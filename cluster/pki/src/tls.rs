@@ -75,6 +75,17 @@ impl Pki {
         self.node_tls(identity, CurrentRoots::new(self, CaPurpose::Nodes).for_servers())
     }
 
+    /// TLS configuration of connections to the API of other servers, as an administrator.
+    pub fn server_client_tls(&self) -> Result<ClientConfig, PkiError> {
+        let identity = AutoRenewedCertificate::new(self, "client of the servers", |pki| {
+            pki.issue_client("trireme:server", &["system:masters"])
+        })?;
+        let mut config =
+            CurrentRoots::new(self, CaPurpose::Nodes).for_servers().with_client_cert_resolver(identity);
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+
     /// Like [`Pki::agent_tls`], but verifies only certificates that name the cluster's CA: kubelets sign their own by default.
     /// A node can direct these connections to any server, so their identity may only use the API of kubelets.
     pub fn kubelet_tls(&self) -> Result<ClientConfig, PkiError> {

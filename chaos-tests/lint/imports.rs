@@ -58,7 +58,10 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "trireme-observe",
         ],
     ),
-    ("trireme-backup", &["trireme-api", "trireme-client", "trireme-store"]),
+    (
+        "trireme-backup",
+        &["trireme-api", "trireme-client", "trireme-store", "trireme-rules", "trireme-volume-data"],
+    ),
     // Signs certificates and rotates keys.
     (
         "trireme-controllers",

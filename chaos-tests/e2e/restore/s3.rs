@@ -83,6 +83,7 @@ fn serve(stream: TcpStream, state: &Mutex<State>) {
             None => answer(&request, &mut state.lock().unwrap()),
         };
         let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n{head}\r\n", body.len());
+        let body = if request.method == "HEAD" { Vec::new() } else { body };
         if writer.write_all(&[head.as_bytes(), &body].concat()).is_err() {
             return;
         }
@@ -203,8 +204,8 @@ fn answer(request: &Request, state: &mut State) -> (u16, String, Vec<u8>) {
             ok(String::new())
         }
         ("GET", None, None) if parameter("list-type").is_some() => ok(list(request, state)),
-        ("GET", None, None) => match state.objects.get(&path) {
-            Some(content) => (200, String::new(), content.clone()),
+        ("GET" | "HEAD", None, None) => match state.objects.get(&path) {
+            Some(content) => read_object(request, content),
             None => (404, String::new(), b"<Error><Code>NoSuchKey</Code></Error>".to_vec()),
         },
         ("DELETE", None, None) => {
@@ -213,6 +214,17 @@ fn answer(request: &Request, state: &mut State) -> (u16, String, Vec<u8>) {
         }
         _ => (400, String::new(), b"<Error><Code>InvalidRequest</Code></Error>".to_vec()),
     }
+}
+
+fn read_object(request: &Request, content: &[u8]) -> (u16, String, Vec<u8>) {
+    let range = request.headers.get("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
+    let Some((first, last)) = range else { return (200, String::new(), content.to_vec()) };
+    let [first, last] = [first, last].map(|offset| offset.parse::<usize>().expect("an offset"));
+    (
+        206,
+        format!("content-range: bytes {first}-{last}/{}\r\n", content.len()),
+        content[first..=last].to_vec(),
+    )
 }
 
 /// Decodes the characters that the test uses.
@@ -225,11 +237,12 @@ fn list(request: &Request, state: &State) -> String {
     let prefix = decode(&request.query["prefix"]);
     let page: usize =
         request.query.get("continuation-token").map_or(0, |token| token.parse().expect("a token"));
+    let is_recursive = !request.query.contains_key("delimiter");
     let keys = state.objects.iter().filter_map(|(path, content)| {
         Some((
-            path.strip_prefix(request.path.trim_end_matches('/'))?
-                .strip_prefix('/')
-                .filter(|key| key.starts_with(&prefix))?,
+            path.strip_prefix(request.path.trim_end_matches('/'))?.strip_prefix('/').filter(|key| {
+                key.strip_prefix(&prefix).is_some_and(|name| is_recursive || !name.contains('/'))
+            })?,
             content.len(),
         ))
     });

@@ -19,6 +19,7 @@
 //! - `reader.rs`, `writer.rs`: streams from and to a target
 //! - `record.rs`: the public record and requests; `metrics.rs`
 //! - `runner.rs`: makes the backups
+//! - `volumes/`: backups of local volumes, in the same target
 
 mod contents;
 mod encryption;
@@ -29,6 +30,7 @@ pub mod record;
 mod runner;
 mod schedule;
 mod storage;
+pub mod volumes;
 mod writer;
 
 pub use contents::Header;

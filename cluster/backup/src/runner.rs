@@ -86,6 +86,17 @@ pub fn run(
     })
 }
 
+/// Returns the namespace `kube-system`, whose UID identifies the cluster.
+pub(crate) async fn cluster_namespace(client: &kube::Client) -> Namespace {
+    loop {
+        match Api::<Namespace>::all(client.clone()).get(record::NAMESPACE).await {
+            Ok(namespace) => return namespace,
+            Err(error) => tracing::debug!(%error, "cannot read the namespace kube-system"),
+        }
+        tokio::time::sleep(API_RETRY).await;
+    }
+}
+
 /// Results of this server. They count even if the record cannot be updated, for example because the store is full.
 #[derive(Default)]
 struct Results {
@@ -108,7 +119,7 @@ impl Runner {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), record::NAMESPACE);
         let cache = Cache::builder(maps).fields(&format!("metadata.name={}", record::CONFIG_MAP)).start();
         cache.synced().await;
-        let cluster = self.cluster().await;
+        let cluster = cluster_namespace(&self.client).await;
         let mut changes = cache.changes();
         let mut leadership = self.store.leadership();
         let mut leading_since: Option<Timestamp> = None;
@@ -137,17 +148,6 @@ impl Runner {
                 _ = changes.next() => {}
                 () = tokio::time::sleep(wait) => {}
             }
-        }
-    }
-
-    /// Returns the namespace `kube-system`, whose UID identifies the cluster.
-    async fn cluster(&self) -> Namespace {
-        loop {
-            match Api::<Namespace>::all(self.client.clone()).get(record::NAMESPACE).await {
-                Ok(namespace) => return namespace,
-                Err(error) => tracing::debug!(%error, "cannot read the namespace kube-system"),
-            }
-            tokio::time::sleep(API_RETRY).await;
         }
     }
 

@@ -19,11 +19,14 @@
 
 use std::collections::BTreeSet;
 
+use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
+
+use crate::volume_transfer::{Place, place_of};
 
 /// Annotation of a claim, a namespace or a class: `true` or `false`.
 pub const BACKUP: &str = "trireme.io/backup";
@@ -53,6 +56,13 @@ pub fn wants_backup(
     let value = claim.annotations().get(BACKUP);
     let value = value.or_else(|| namespace?.annotations().get(BACKUP));
     value.or_else(|| class?.annotations().get(BACKUP)).is_some_and(|value| value != "false")
+}
+
+/// Returns the directory of a volume that can be backed up: a bound local one that has its data.
+pub fn backup_source(volume: &PersistentVolume) -> Option<Place> {
+    let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
+    let has_data = volume.annotations().get(RESTORE_DATA).is_none_or(|answer| answer == DATA_RESTORED);
+    place_of(volume).filter(|_| is_bound && has_data)
 }
 
 /// Returns the name of the ConfigMap with the record of a volume.

@@ -5,7 +5,7 @@
 //! - `store_config`: opens the store; `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: failed servers;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
-//! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills
+//! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills; `backups`: their tasks
 //! - `scheduler_caches`: the caches that scheduler and controllers share; `address`: a new or missing address
 
 mod address;
@@ -14,6 +14,7 @@ mod admission;
 mod api_config;
 mod audit;
 mod backup_options;
+mod backups;
 mod disk;
 mod eviction;
 mod gateways;
@@ -53,7 +54,7 @@ use tokio_util::sync::CancellationToken;
 use crate::host::process_record::ProcessRecord;
 use crate::host::{notify, reexec};
 use crate::support::data_dir::KUBECONFIG_FILE;
-use backup_options::BackupSettings;
+use backups::Backups;
 use leaders::lost_leaders;
 use member::Member;
 use restart::OptionsCheck;
@@ -156,13 +157,26 @@ async fn serve(
         return Ok(());
     };
     load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
-    let api = start_api(settings, &service_cidrs, &pki, &registry, &store).await?;
+    let backups = Backups::new(settings, &pki, &registry)?;
+    let api = start_api(settings, &service_cidrs, &pki, &registry, &store, &backups).await?;
     let id = member.id;
     let pki = &pki;
     let registry = &registry;
     let store = &store;
-    let serving =
-        Serving { settings, controllers, service_cidrs, id, pki, registry, store, api, ready, stop, check };
+    let serving = Serving {
+        settings,
+        controllers,
+        service_cidrs,
+        id,
+        pki,
+        registry,
+        store,
+        api,
+        backups,
+        ready,
+        stop,
+        check,
+    };
     let Some(holder) = &mut virtual_ip else { return serve_api(serving).await };
     let result = tokio::select! {
         result = serve_api(serving) => result,
@@ -222,6 +236,7 @@ struct Serving<'a> {
     registry: &'a prometheus::Registry,
     store: &'a store::Store,
     api: apiserver::Apiserver,
+    backups: Backups,
     ready: &'a CancellationToken,
     stop: &'a CancellationToken,
     check: OptionsCheck<'a>,
@@ -309,9 +324,12 @@ async fn start_api(
     pki: &Pki,
     registry: &prometheus::Registry,
     store: &store::Store,
+    backups: &Backups,
 ) -> Result<apiserver::Apiserver> {
     let mut config = api_config::build(settings, service_cidrs, pki)?;
     config.registry = registry.clone();
+    let relay = backups.relay.clone();
+    config.volume_backups = Some(Arc::new(move |node, request| relay.serve(node, request)));
     settings.observability.apply(&settings.name, &mut config)?;
     Ok(apiserver::start(config, store.clone()).await?)
 }
@@ -327,7 +345,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
                 admin_kubeconfig::keep(path, settings.public_url(), (*pki).clone(), stop.clone());
             tasks.push(kubeconfig.boxed());
             if !settings.passive {
-                tasks.extend([apply_manifests(serving, stop.clone()).boxed(), run_backups(serving, stop)]);
+                tasks.push(apply_manifests(serving, stop.clone()).boxed());
             } else if crate::daemons::manifests::files::list(&settings.manifests_dir)
                 .is_ok_and(|files| !files.is_empty())
             {
@@ -346,7 +364,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
     tasks.into_iter().map(tokio::spawn).collect()
 }
 
-/// Returns the tasks of the enabled controllers and of the scheduler.
+/// Returns the tasks of the enabled controllers, the scheduler and the backups, which share caches.
 fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFuture<'static, ()>> {
     let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
     let selection = &settings.switches.controllers;
@@ -370,6 +388,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         options.caches = Some(scheduler_caches::start(&shared, &client));
         scheduler::run(client, options, stop.clone()).boxed()
     });
+    let backups = (!is_standalone).then(|| serving.backups.tasks(api, store, &shared, stop));
     let gateway = selection.has("gateway").then(|| gateways::controller(&shared, settings, service_cidrs));
     let options = controllers::Options {
         identity,
@@ -399,7 +418,11 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         },
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,
     };
-    [controllers::run(controller_client, options, stop.clone())].into_iter().chain(scheduler).collect()
+    [controllers::run(controller_client, options, stop.clone())]
+        .into_iter()
+        .chain(scheduler)
+        .chain(backups.into_iter().flatten())
+        .collect()
 }
 
 fn apply_manifests(serving: &Serving<'_>, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
@@ -410,22 +433,4 @@ fn apply_manifests(serving: &Serving<'_>, stop: CancellationToken) -> impl Futur
         serving.settings.name.clone(),
     );
     async move { stop.run_until_cancelled(run).await.unwrap_or_default() }
-}
-
-fn run_backups(serving: &Serving<'_>, stop: &CancellationToken) -> BoxFuture<'static, ()> {
-    let Serving { settings, registry, store, api, .. } = serving;
-    let BackupSettings { schedule, retention, target, public_key } = settings.backup.clone();
-    let options = backup::Options {
-        server: settings.name.clone(),
-        schedule,
-        retention,
-        target,
-        public_key,
-        pki: settings.data_dir.join("pki"),
-        encryption_provider_config: settings.encryption_provider_config.clone(),
-        registry: (*registry).clone(),
-    };
-    // The identity that Kubernetes' API servers have for themselves.
-    let client = client::in_process(api.in_process("system:apiserver", &["system:masters"]));
-    backup::run(client, (*store).clone(), options, stop.clone())
 }

@@ -1,11 +1,13 @@
 //! Backups in a directory.
 
 use std::io;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::StreamExt;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio_util::io::ReaderStream;
 
 use super::error::StorageError;
@@ -13,7 +15,7 @@ use super::{Content, StoredFile};
 use crate::name::BackupName;
 
 /// End of the temporary name of an unfinished file.
-const TEMPORARY: &str = ".partial";
+pub(super) const TEMPORARY: &str = ".partial";
 const READ_BYTES: usize = 256 << 10;
 /// Bytes written between two checks of the free space.
 const CHECK_BYTES: u64 = 8 << 20;
@@ -70,13 +72,77 @@ impl Directory {
         read(&self.path.join(name)).await
     }
 
+    pub(super) async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Content, StorageError> {
+        let path = self.path.join(name);
+        let mut file = tokio::fs::File::open(&path).await.map_err(StorageError::file("open", &path))?;
+        file.seek(io::SeekFrom::Start(range.start)).await.map_err(StorageError::file("read", &path))?;
+        Ok(ReaderStream::with_capacity(file.take(range.end - range.start), READ_BYTES).boxed())
+    }
+
+    pub(super) async fn size(&self, name: &str) -> Result<Option<u64>, StorageError> {
+        let path = self.path.join(name);
+        Ok(if_exists(tokio::fs::metadata(&path).await, &path)?.map(|metadata| metadata.len()))
+    }
+
+    pub(super) fn below(&self, path: &str) -> Directory {
+        Directory::new(self.path.join(path))
+    }
+
+    /// Returns the files at all depths, and the directories, each before its children.
+    pub(super) fn walk(&self) -> Result<(Vec<StoredFile>, Vec<PathBuf>), StorageError> {
+        let (mut files, mut directories) = (Vec::new(), Vec::new());
+        let mut pending = vec![String::new()];
+        while let Some(prefix) = pending.pop() {
+            let path = self.path.join(&prefix);
+            let Some(entries) = if_exists(std::fs::read_dir(&path), &path)? else { continue };
+            for entry in entries {
+                let entry = entry.map_err(StorageError::file("read", &path))?;
+                let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+                match if_exists(entry.metadata(), &path)? {
+                    Some(metadata) if metadata.is_dir() => pending.push(name + "/"),
+                    Some(metadata) => files.push(StoredFile { name, bytes: metadata.len() }),
+                    None => {}
+                }
+            }
+            directories.push(path);
+        }
+        Ok((files, directories))
+    }
+
+    pub(super) fn remove_empty(&self) -> Result<(), StorageError> {
+        for path in self.walk()?.1.iter().rev() {
+            match std::fs::remove_dir(path) {
+                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+                removed => removed.map_err(StorageError::file("delete", path))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the directory durably, and checks that another file leaves enough inodes.
+    pub(super) fn prepare(&self) -> Result<(), StorageError> {
+        let failed = || StorageError::file("create a file in", &self.path);
+        let missing: Vec<&Path> = self.path.ancestors().take_while(|path| !path.exists()).collect();
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path).map_err(failed())?;
+        missing.into_iter().try_for_each(sync_parent).map_err(failed())?;
+        let space = rustix::fs::statvfs(&self.path).map_err(io::Error::from).map_err(failed())?;
+        if space.f_favail < space.f_files / 100 * RESERVE_PERCENT {
+            return Err(failed()(io::Error::other(format!(
+                "{RESERVE_PERCENT} % of the inodes must stay free"
+            ))));
+        }
+        Ok(())
+    }
+
     pub(super) fn delete(&self, name: &str) -> Result<(), StorageError> {
         let path = self.path.join(name);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(StorageError::file("delete", &path)(error))
             }
-            _ => Ok(()),
+            Err(_) => Ok(()),
+            // After a power cut, an index must not return without the data that was deleted after it.
+            Ok(()) => sync_parent(&path).map_err(StorageError::file("delete", &path)),
         }
     }
 
@@ -87,7 +153,6 @@ impl Directory {
         expected_bytes: u64,
         state_bytes: u64,
     ) -> Result<NewFile, StorageError> {
-        use std::os::unix::fs::DirBuilderExt;
         let mut builder = std::fs::DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.path);
         created.map_err(StorageError::file("create", &self.path))?;
@@ -112,13 +177,27 @@ impl Directory {
     /// Deletes files that this server began and did not finish, for example because it was killed.
     fn delete_unfinished(&self, name: &str) -> Result<(), StorageError> {
         let server = BackupName::parse(name).map(|name| name.server);
+        if server.is_none() {
+            return Ok(());
+        }
         for file in self.list()? {
             let unfinished = file.name.strip_prefix('.').and_then(|name| name.strip_suffix(TEMPORARY));
-            if server.is_some() && unfinished.and_then(BackupName::parse).map(|name| name.server) == server {
+            if unfinished.and_then(BackupName::parse).map(|name| name.server) == server {
                 self.delete(&file.name)?;
             }
         }
         Ok(())
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |parent| std::fs::File::open(parent)?.sync_all())
+}
+
+fn if_exists<T>(result: io::Result<T>, path: &Path) -> Result<Option<T>, StorageError> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(StorageError::file("read", path)),
     }
 }
 

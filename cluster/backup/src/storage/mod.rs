@@ -1,11 +1,12 @@
 //! Storage of backups: a directory, or a bucket of an S3 service.
 //!
 //! A backup appears under its name only when it is complete and was read back. `upload` writes and verifies it,
-//! `directory` and `s3` are the two kinds of storage, `error` has their errors.
+//! `directory` and `s3` are the two kinds of storage, `error` has their errors. `tree` adds subdirectories.
 
 mod directory;
 mod error;
 mod s3;
+mod tree;
 mod upload;
 
 pub use error::StorageError;

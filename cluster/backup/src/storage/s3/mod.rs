@@ -10,11 +10,12 @@ pub use object::NewObject;
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt};
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 
 use super::error::StorageError;
 use super::{Content, StoredFile};
@@ -79,6 +80,37 @@ impl Bucket {
     pub(super) async fn read(&self, name: &str) -> Result<Content, StorageError> {
         let object = self.store.get(&self.path(name)?).await.map_err(self.failed("read", name))?;
         Ok(object.into_stream().map_err(|error| io::Error::other(https::describe(&error))).boxed())
+    }
+
+    pub(super) async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Content, StorageError> {
+        let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
+        let object =
+            self.store.get_opts(&self.path(name)?, options).await.map_err(self.failed("read", name))?;
+        Ok(object.into_stream().map_err(|error| io::Error::other(https::describe(&error))).boxed())
+    }
+
+    pub(super) async fn size(&self, name: &str) -> Result<Option<u64>, StorageError> {
+        match self.store.head(&self.path(name)?).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            found => found.map(|object| Some(object.size)).map_err(self.failed("read", name)),
+        }
+    }
+
+    pub(super) fn below(&self, path: &str) -> Bucket {
+        let prefix = format!("{}/{path}", self.url.prefix).trim_matches('/').to_owned();
+        let url = BucketUrl { bucket: self.url.bucket.clone(), prefix };
+        Bucket { url, store: self.store.clone(), hint: self.hint }
+    }
+
+    pub(super) async fn walk(&self) -> Result<Vec<StoredFile>, StorageError> {
+        let mut objects = self.store.list(Some(&self.path("")?));
+        let mut files = Vec::new();
+        while let Some(object) = objects.try_next().await.map_err(self.failed("list", ""))? {
+            let key: &str = object.location.as_ref();
+            let name = key.strip_prefix(&self.url.prefix).unwrap_or(key).trim_start_matches('/');
+            files.push(StoredFile { name: name.to_owned(), bytes: object.size });
+        }
+        Ok(files)
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), StorageError> {

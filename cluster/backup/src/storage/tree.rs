@@ -1,0 +1,90 @@
+//! Trees of files in a target, as the backups of volumes need them. Paths are relative, and callers validate them.
+
+use std::ops::Range;
+
+use futures::TryStreamExt;
+
+use super::directory::{Directory, TEMPORARY};
+use super::{Content, Storage, StorageError, StoredFile};
+
+impl StoredFile {
+    /// Returns whether the file still has its temporary name.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.name.ends_with(TEMPORARY)
+    }
+}
+
+impl Storage {
+    /// Returns a directory in this storage.
+    pub(crate) fn below(&self, path: &str) -> Storage {
+        match self {
+            Storage::Directory(directory) => Storage::Directory(directory.below(path)),
+            Storage::S3(bucket) => Storage::S3(Box::new(bucket.below(path))),
+        }
+    }
+
+    /// Lists the files at all depths. An unreadable entry is an error, because deletions depend on the result.
+    pub(crate) async fn walk(&self) -> Result<Vec<StoredFile>, StorageError> {
+        match self {
+            Storage::Directory(directory) => directory.run(|directory| Ok(directory.walk()?.0)).await,
+            Storage::S3(bucket) => bucket.walk().await,
+        }
+    }
+
+    /// Removes the directories of a tree without files.
+    pub(crate) async fn remove_empty_directories(&self) -> Result<(), StorageError> {
+        let Storage::Directory(directory) = self else { return Ok(()) };
+        directory.run(Directory::remove_empty).await
+    }
+
+    /// Returns the size of a file, or `None` if it does not exist.
+    pub(crate) async fn size(&self, path: &str) -> Result<Option<u64>, StorageError> {
+        match self {
+            Storage::Directory(directory) => directory.size(path).await,
+            Storage::S3(bucket) => bucket.size(path).await,
+        }
+    }
+
+    pub(crate) async fn read_part(
+        &self,
+        path: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Content, StorageError> {
+        match (self, range) {
+            (_, None) => self.read(path).await,
+            (Storage::Directory(directory), Some(range)) => directory.read_range(path, range).await,
+            (Storage::S3(bucket), Some(range)) => bucket.read_range(path, range).await,
+        }
+    }
+
+    /// Reads a file, or a part of it, into memory.
+    pub(crate) async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, StorageError> {
+        let mut content = self.read_part(path, range).await?;
+        let mut bytes = Vec::new();
+        while let Some(piece) = content.try_next().await.map_err(StorageError::file("read", path.as_ref()))? {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
+    }
+
+    /// Creates the directory of a new file durably. Returns it, and the name of the file.
+    pub(crate) async fn prepare<'p>(&self, path: &'p str) -> Result<(Storage, &'p str), StorageError> {
+        let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let parent = self.below(parent);
+        if let Storage::Directory(directory) = &parent {
+            directory.run(Directory::prepare).await?;
+        }
+        Ok((parent, name))
+    }
+
+    /// Writes and verifies a file. The disk keeps enough space for a store of `state_bytes`.
+    pub(crate) async fn put(&self, path: &str, bytes: &[u8], state_bytes: u64) -> Result<(), StorageError> {
+        let (directory, name) = self.prepare(path).await?;
+        let mut upload = directory.create(name, bytes.len() as u64, state_bytes).await?;
+        if let Err(error) = upload.write(bytes).await {
+            upload.abort().await;
+            return Err(error);
+        }
+        upload.finish(name).await.map(drop)
+    }
+}

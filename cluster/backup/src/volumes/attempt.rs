@@ -1,0 +1,162 @@
+//! One backup of one volume, from its lock to its result in the record.
+
+use std::sync::atomic::Ordering;
+
+use client::EventType;
+use client::k8s_openapi::api::core::v1::PersistentVolume;
+use client::kube::ResourceExt;
+use jiff::Timestamp;
+use rules::volume_backups::{BackupFailure, VolumeBackup, VolumeRecord, backup_source};
+use rules::volume_jobs::JobOutcome;
+use rules::volume_transfer::{Place, place_of};
+use rules::volumes::{claim_ref, class_of_volume};
+
+use super::baseline::Baseline;
+use super::error::VolumeError;
+use super::operations::Operation;
+use super::records::Lock;
+use super::repository::{self, CONFIG, is_id};
+use super::site::Site;
+use super::{catalog, job, retention};
+
+/// Backs a volume up, unless its record has other results than `seen`. An error means that no result was recorded.
+pub(super) async fn run(
+    site: &Site,
+    volume: &PersistentVolume,
+    seen: &VolumeRecord,
+) -> Result<(), VolumeError> {
+    let lock = Lock::new(&volume.name_any());
+    let place = backup_source(volume);
+    let activity = lock.activity(&site.options.server, place.as_ref().map(|place| place.node.as_str()));
+    let is_unchanged = |record: &VolumeRecord| {
+        record.activity.is_none()
+            && record.backups.first() == seen.backups.first()
+            && record.failure == seen.failure
+            && record.completed_request == seen.completed_request
+    };
+    site.records
+        .update_if(&lock.volume, is_unchanged, |record| record.activity = Some(activity.clone()))
+        .await?;
+    let result = match &place {
+        Some(place) => back_up(site, &lock, volume, place).await,
+        None => Err(VolumeError::NoData),
+    };
+    let failure = result.err().map(|error| BackupFailure { at: Timestamp::now(), reason: error.to_string() });
+    let finish = |record: &mut VolumeRecord| {
+        record.activity = None;
+        record.deleted_hours = 0;
+        record.failure.clone_from(&failure);
+        record.completed_request = seen.open_request(volume).cloned().or(record.completed_request.take());
+    };
+    site.records.update(&lock, finish).await?;
+    match failure {
+        Some(failure) => warn(site, volume, "BackupFailed", format!("backup failed: {}", failure.reason)),
+        None => tracing::info!(volume = lock.volume, "backup of a volume completed"),
+    }
+    Ok(())
+}
+
+fn warn(site: &Site, volume: &PersistentVolume, reason: &str, message: String) {
+    tracing::warn!(volume = volume.name_any(), "{message}");
+    if let Some(claim) = claim_ref(volume) {
+        site.recorder.event(claim, EventType::Warning, reason, message);
+    }
+}
+
+async fn back_up(
+    site: &Site,
+    lock: &Lock,
+    volume: &PersistentVolume,
+    place: &Place,
+) -> Result<(), VolumeError> {
+    let files = prepare(site, lock).await?;
+    let baseline = Baseline::begin(site, lock).await?;
+    let at = Timestamp::now();
+    let session = site.open_session(lock, files);
+    let outcome = job::run(site, lock, place).await;
+    *session.is_open.write().await = false;
+    let verified = match outcome {
+        Ok(outcome) => verify(site, lock, place, &baseline, &outcome.snapshot).await.map(|()| outcome),
+        Err(error) => Err(error),
+    };
+    if let Err(error) = baseline.end(site, lock, verified.is_ok()).await {
+        return Err(verified.err().unwrap_or(error));
+    }
+    let result = match verified {
+        Ok(outcome) => commit(site, lock, describe(volume, place, outcome, at)).await,
+        Err(error) => Err(error),
+    };
+    if session.files.load(Ordering::Relaxed) > files
+        && let Err(error) = retention::prune(site, lock, &baseline.snapshots(), result.is_err()).await
+    {
+        warn(site, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));
+    }
+    result
+}
+
+/// Creates the repository if it is missing. Returns the number of its files.
+async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
+    let storage = site.repository(&lock.volume)?;
+    let files = storage.walk().await?;
+    for file in &files {
+        if file.is_unfinished() {
+            storage.delete(&file.name).await?;
+        }
+    }
+    if !files.iter().any(|file| file.name == CONFIG) {
+        site.work(lock, Operation::Create).await?;
+    }
+    Ok(files.len())
+}
+
+async fn verify(
+    site: &Site,
+    lock: &Lock,
+    place: &Place,
+    baseline: &Baseline,
+    snapshot: &str,
+) -> Result<(), VolumeError> {
+    let snapshot = snapshot.to_owned();
+    if !is_id(&snapshot) || baseline.snapshots().contains(&snapshot) {
+        return Err(VolumeError::Node {
+            node: place.node.clone(),
+            reason: "it reported no new snapshot".to_owned(),
+        });
+    }
+    site.work(lock, Operation::Verify { snapshot, baseline: baseline.0.clone() }).await?;
+    let current = site.volume(&lock.volume).await?.as_ref().and_then(place_of);
+    if current.as_ref() == Some(place) { Ok(()) } else { Err(VolumeError::Moved) }
+}
+
+/// Adds a verified backup to the catalog and the record.
+async fn commit(site: &Site, lock: &Lock, mut backup: VolumeBackup) -> Result<(), VolumeError> {
+    // The password has opened the repository, so a wrong one never replaces the stored one.
+    let password = site.keys.password(&lock.volume).await?;
+    let key = site.options.public_key.as_ref();
+    repository::write_password(&site.repository(&lock.volume)?, &password, key, (site.state_bytes)()).await?;
+    let record = catalog::sync(site, &lock.volume, &[]).await?;
+    backup.sequence = record.backups.first().map_or(1, |last| last.sequence.saturating_add(1));
+    backup.server.clone_from(&site.options.server);
+    site.records.confirm(lock).await?;
+    catalog::add(site, &lock.volume, &backup).await?;
+    catalog::sync(site, &lock.volume, &[]).await.map(drop)
+}
+
+fn describe(volume: &PersistentVolume, place: &Place, outcome: JobOutcome, at: Timestamp) -> VolumeBackup {
+    let spec = volume.spec.clone().unwrap_or_default();
+    let claim = spec.claim_ref.unwrap_or_default();
+    VolumeBackup {
+        id: outcome.snapshot,
+        at,
+        namespace: claim.namespace.unwrap_or_default(),
+        claim: claim.name.unwrap_or_default(),
+        class: class_of_volume(volume).to_owned(),
+        capacity: spec.capacity.and_then(|mut sizes| sizes.remove("storage")).unwrap_or_default().0,
+        access_modes: spec.access_modes.unwrap_or_default(),
+        node: place.node.clone(),
+        bytes: outcome.bytes,
+        sent_bytes: outcome.sent_bytes,
+        pause_ms: outcome.pause_ms,
+        ..VolumeBackup::default()
+    }
+}

@@ -1,0 +1,292 @@
+//! The relay, retention and scans, with an API in memory and a directory. In place of the worker, `sed` reads the order and exits.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::Cache;
+use client::kube::Api;
+use fake_api::FakeApi;
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::{SignedDuration, Timestamp};
+use rules::volume_backups::{BACKUP_REQUEST, VolumeBackup, VolumeRecord, relay_path};
+use rules::volume_transfer::{BackupRef, Phase, Source, TRANSFER, Transfer};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use super::baseline::Baseline;
+use super::keys::Keys;
+use super::records::Lock;
+use super::site::{Caches, Site, VolumeOptions};
+use super::{Relay, attempt, catalog, retention, scan, scheduler};
+use crate::runner::Options;
+use crate::schedule::Schedule;
+use crate::storage::Target;
+
+const VOLUME: &str = "/api/v1/persistentvolumes/v";
+
+fn volume(transfer: Option<Phase>) -> Value {
+    let mut volume = json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": "v", "annotations": {
+            (rules::volumes::PROVISIONED_BY): rules::volumes::LOCAL_PROVISIONER,
+            (api::annotations::VOLUME_NODE): "n1",
+        }},
+        "spec": {"local": {"path": "/volumes/v"}},
+        "status": {"phase": "Bound"},
+    });
+    if let Some(phase) = transfer {
+        let source =
+            Source::Backup(BackupRef { server: "old".into(), repository: "v".into(), snapshot: id("1") });
+        let transfer =
+            Transfer { volume: "v".into(), source, phase, to_node: Some("n2".into()), ..Transfer::default() };
+        volume["metadata"]["annotations"][TRANSFER] = transfer.encode().into();
+    }
+    volume
+}
+
+fn id(content: &str) -> String {
+    hex::encode(ring::digest::digest(&ring::digest::SHA256, content.as_bytes()))
+}
+
+struct Server {
+    api: FakeApi,
+    site: Arc<Site>,
+    relay: Relay,
+}
+
+impl Server {
+    async fn start(target: &Path, has_volume: bool) -> Server {
+        let api = FakeApi::default();
+        if has_volume {
+            api.put(VOLUME, volume(None));
+        }
+        api.intercept(|request| match request.path.rsplit('/').next()? {
+            "servers" => Some(Ok(json!([{"name": "s1", "address": ""}]))),
+            "job" => Some(Ok(json!({"done": {"snapshot": id("3")}}))),
+            _ => None,
+        });
+        let options = Options {
+            server: "s1".into(),
+            schedule: Schedule::Off,
+            retention: 2,
+            target: Target::Directory(target.to_owned()),
+            public_key: None,
+            pki: target.to_owned(),
+            encryption_provider_config: None,
+            registry: prometheus::Registry::new(),
+        };
+        let volumes = VolumeOptions {
+            caches: Caches {
+                volumes: Cache::start(Api::all(api.client())),
+                claims: Cache::start(Api::all(api.client())),
+                namespaces: Cache::start(Api::all(api.client())),
+                classes: Cache::start(Api::all(api.client())),
+            },
+            seed: [1; 32],
+            rotations: watch::channel(0).1,
+            server_tls: https::config_without_verification().with_no_client_auth(),
+            worker: ["sed", "Q"].map(str::to_owned),
+        };
+        let site = Arc::new(Site::new(api.client(), "0123abcd-ef", options, volumes, Box::new(|| 0)));
+        site.synced().await;
+        let relay = Relay::default();
+        relay.open(&site);
+        Server { api, site, relay }
+    }
+
+    /// Stores backups of a former server, whose clock ran backwards.
+    async fn store(&self, count: u8) {
+        for number in 1..=count {
+            let id = id(&number.to_string());
+            self.site.repository("v").unwrap().put(&format!("snapshots/{id}"), b"old", 0).await.unwrap();
+            let at = Timestamp::from_second(1000 - i64::from(number)).unwrap();
+            let backup = VolumeBackup {
+                id,
+                sequence: number.into(),
+                at,
+                server: "old".into(),
+                ..VolumeBackup::default()
+            };
+            catalog::add(&self.site, "v", &backup).await.unwrap();
+        }
+        scan::scan(&self.site, false).await.unwrap();
+    }
+
+    async fn edit(&self, change: impl Fn(&mut VolumeRecord)) -> VolumeRecord {
+        self.site.records.update_if("v", |_| true, change).await.unwrap()
+    }
+
+    async fn lock(&self) -> Lock {
+        let lock = Lock::new("v");
+        self.edit(|record| record.activity = Some(lock.activity("s1", Some("n1")))).await;
+        lock
+    }
+
+    async fn sequences(&self) -> Vec<u64> {
+        self.site.records.read("v").await.unwrap().backups.iter().map(|backup| backup.sequence).collect()
+    }
+
+    async fn send(&self, node: &str, method: &str, origin: &str, path: &str) -> Result<Vec<u8>, u16> {
+        let body = stream::iter([Ok(Bytes::from("content"))]).boxed();
+        let request =
+            http::Request::builder().method(method).uri(format!("{}/{path}", relay_path(origin, "v")));
+        let response = self.relay.serve(node.to_owned(), request.body(body).unwrap()).await;
+        let pieces: Vec<Bytes> =
+            response.map_err(|status| status.code)?.into_body().try_collect().await.unwrap();
+        Ok(pieces.concat())
+    }
+}
+
+#[tokio::test]
+async fn a_node_only_adds_files_during_its_own_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    server.store(1).await;
+    let lock = server.lock().await;
+    let session = server.site.open_session(&lock, 0);
+    let run = format!("run_{}", lock.id);
+    let (run, new) = (run.as_str(), id("content"));
+    for (node, method, origin, path, expected) in [
+        ("n1", "PUT", run, format!("data/{new}"), Ok("")),
+        ("n1", "PUT", run, format!("data/{new}"), Ok("")),
+        ("n1", "GET", run, format!("data/{new}?offset=3&length=3"), Ok("ten")),
+        ("n1", "PUT", run, format!("snapshots/{}", id("1")), Err(400)),
+        ("n1", "GET", run, format!("snapshots/{}", id("1")), Ok("old")),
+        ("n1", "PUT", run, format!("index/{}", id("other")), Err(400)),
+        ("n1", "GET", run, "index".into(), Ok("[]")),
+        ("n1", "PUT", run, format!("keys/{new}"), Err(403)),
+        ("n1", "DELETE", run, format!("data/{new}"), Err(403)),
+        ("n1", "GET", run, "data/../password".into(), Err(404)),
+        ("n2", "GET", run, "password".into(), Err(403)),
+        ("n1", "GET", "run_earlier", "password".into(), Err(403)),
+        ("n1", "GET", "s1", "password".into(), Err(403)),
+    ] {
+        assert_eq!(
+            server.send(node, method, origin, &path).await,
+            expected.map(Vec::from),
+            "{node} {method} {path}"
+        );
+    }
+    *session.is_open.write().await = false;
+    assert_eq!(server.send("n1", "PUT", run, &format!("index/{new}")).await, Err(403));
+}
+
+#[tokio::test]
+async fn retention_ignores_dates_and_extra_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    server.store(3).await;
+    let snapshots = server.site.repository("v").unwrap().below("snapshots");
+    let lock = server.lock().await;
+    for (has_failed, expected) in [(true, vec![3, 2, 1]), (false, vec![3, 2])] {
+        snapshots.put(&id("extra"), b"", 0).await.unwrap();
+        retention::prune(&server.site, &lock, &[], has_failed).await.unwrap();
+        assert_eq!(server.sequences().await, expected);
+        assert_eq!(snapshots.walk().await.unwrap().len(), expected.len());
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_includes_the_files_of_an_interrupted_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    server.store(1).await;
+    let repository = server.site.repository("v").unwrap();
+    let before = repository.walk().await.unwrap();
+    Baseline::begin(&server.site, &server.lock().await).await.unwrap();
+    repository.put(&format!("index/{}", id("unverified")), b"", 0).await.unwrap();
+    let lock = server.lock().await;
+    let baseline = Baseline::begin(&server.site, &lock).await.unwrap();
+    baseline.end(&server.site, &lock, false).await.unwrap();
+    assert_eq!(repository.walk().await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn restores_and_deletions_exclude_each_other_despite_stale_caches() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    server.store(3).await;
+    server.api.pause_watches(true);
+    server.api.put(VOLUME, volume(Some(Phase::Copying)));
+    server.edit(|record| record.readers = ["v".to_owned()].into()).await;
+    assert!(server.send("n2", "GET", "old", "snapshots").await.is_ok());
+    assert_eq!(server.send("n2", "PUT", "old", &format!("data/{}", id("content"))).await, Err(403));
+    let lock = server.lock().await;
+    retention::prune(&server.site, &lock, &[], false).await.unwrap();
+    assert_eq!(server.sequences().await, [3, 2, 1]);
+    server.edit(|record| record.activity = Some(Lock::new("v").activity("s2", None))).await;
+    assert_eq!(server.send("n2", "GET", "old", "snapshots").await, Err(429));
+    server.api.put(VOLUME, volume(Some(Phase::Done)));
+    assert_eq!(server.send("n2", "GET", "old", "snapshots").await, Err(403));
+    // The first run has lost its lock.
+    let _ended = retention::prune(&server.site, &lock, &[], false).await;
+    assert_eq!(catalog::ids(&server.site, "v").await.unwrap().len(), 3);
+}
+
+#[tokio::test]
+async fn backups_are_found_without_their_volume_until_they_expire() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), false).await;
+    scan::scan(&server.site, true).await.unwrap();
+    assert!(server.api.requests().iter().all(|request| request.method == "GET"));
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    server.store(2).await;
+    let record = server.edit(|record| record.deleted_hours = scan::KEEP_HOURS - 1).await;
+    assert_eq!(record.backups[0].server, "s1");
+    scan::scan(&server.site, true).await.unwrap();
+    assert_eq!(server.sequences().await, [2, 1]);
+    scan::scan(&server.site, true).await.unwrap();
+    assert!(server.sequences().await.is_empty());
+    assert!(server.site.options.target.open().unwrap().walk().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_request_ends_with_a_backup_or_a_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    let site = &server.site;
+    for (request, fails) in [("a", false), ("b", true)] {
+        server.api.edit(VOLUME, |volume| volume["metadata"]["annotations"][BACKUP_REQUEST] = request.into());
+        let volume = site.volume("v").await.unwrap().unwrap();
+        let seen = site.records.read("v").await.unwrap();
+        attempt::run(site, &volume, &seen).await.unwrap();
+        assert!(attempt::run(site, &volume, &seen).await.is_err(), "a stale record starts no run");
+        let record = site.records.read("v").await.unwrap();
+        assert_eq!((record.open_request(&volume), record.failure.is_some()), (None, fails));
+        assert_eq!(server.sequences().await, [1]);
+        // The node reports the same snapshot again.
+        site.repository("v").unwrap().put(&format!("snapshots/{}", id("3")), b"", 0).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn passwords_survive_a_rotation_and_a_restore_from_before_it() {
+    let api = FakeApi::default();
+    let (rotate, rotations) = watch::channel(0);
+    let keys = |api: &FakeApi, seed: &[u8]| Keys::new(api.client(), seed, rotations.clone());
+    rotate.send_replace(1);
+    keys(&api, b"old").store_at_rotation().await;
+    let password = keys(&api, b"new").password("v").await.unwrap();
+    let restored = keys(&FakeApi::default(), b"old");
+    assert_eq!(restored.password("v").await.unwrap(), password);
+    assert_ne!(restored.password("w").await.unwrap(), password);
+}
+
+#[test]
+fn backups_follow_the_schedule_and_wait_for_transfers() {
+    let hour = |hour: i64| Timestamp::from_second(hour * 3600).unwrap();
+    let schedule = Schedule::Every(SignedDuration::from_hours(6));
+    for (last, transfer, expected) in
+        [(None, None, Some(11)), (Some(9), None, Some(15)), (Some(9), Some(Phase::Copying), None)]
+    {
+        let mut volume = volume(transfer);
+        volume["metadata"]["creationTimestamp"] = hour(5).to_string().into();
+        let backups =
+            Vec::from_iter(last.map(|last| VolumeBackup { at: hour(last), ..VolumeBackup::default() }));
+        let record = VolumeRecord { backups, ..VolumeRecord::default() };
+        let due =
+            scheduler::due(&schedule, &serde_json::from_value(volume).unwrap(), &record, hour(1), hour(10));
+        assert_eq!(due, expected.map(hour));
+    }
+}

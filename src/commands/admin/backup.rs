@@ -41,11 +41,28 @@ pub fn create_key(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Requests a backup from the running cluster and waits for it.
+/// Requests a backup of the running cluster, then of its volumes, and waits for them.
 pub async fn request(target: &connect::Target) -> Result<()> {
     let client = target.client()?;
     let id = format!("{:016x}", rand::random::<u64>());
-    record::request(&client, &id).await.map_err(api_error)?;
+    request_cluster(client.clone(), &id).await?;
+    let mut failed = 0;
+    let report = |claim: &str, failure: Option<&str>| match failure {
+        None => println!("Saved the volume of claim {claim}."),
+        Some(reason) => {
+            failed += 1;
+            eprintln!("Cannot save the volume of claim {claim}: {reason}");
+        }
+    };
+    backup::volumes::back_up_all(&client, &id, report).await.map_err(api_error)?;
+    if failed > 0 {
+        bail!("the cluster was saved, but {failed} of its volumes could not be");
+    }
+    Ok(())
+}
+
+async fn request_cluster(client: client::kube::Client, id: &str) -> Result<()> {
+    record::request(&client, id).await.map_err(api_error)?;
     let maps = Api::<ConfigMap>::namespaced(client, record::NAMESPACE);
     let completed = wait_for_object(maps, record::CONFIG_MAP, |map| {
         let record = Record::of(Some(map));

@@ -60,6 +60,22 @@ tests:
         exp_samples: [{labels: 'ALERTS{alertname="TriremeBackupTooOld",alertstate="firing",severity="warning"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'trireme_volume_backup_last_success_timestamp_seconds{persistentvolumeclaim="old"}', values: 60x1620}
+      - {series: 'trireme_volume_backup_last_success_timestamp_seconds{persistentvolumeclaim="new"}', values: 0x1620}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 27h
+        exp_samples: [{labels: 'ALERTS{alertname="TriremeVolumeBackupTooOld",alertstate="firing",persistentvolumeclaim="old",severity="warning"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'trireme_volume_backup_failing{persistentvolumeclaim="bad"}', values: 1x120}
+      - {series: 'trireme_volume_backup_failing{persistentvolumeclaim="good"}', values: 0x120}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 2h
+        exp_samples: [{labels: 'ALERTS{alertname="TriremeVolumeBackupFailing",alertstate="firing",persistentvolumeclaim="bad",severity="warning"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'trireme_backup_failures_total{instance="bad"}', values: 0+1x120}
       - {series: 'trireme_backup_failures_total{instance="good"}', values: 5x120}
     promql_expr_test:

@@ -44,6 +44,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backups fail on {{ $labels.instance }}. Its log has the reason."
+      - alert: TriremeVolumeBackupTooOld
+        expr: time() - (max by (namespace, persistentvolumeclaim) (trireme_volume_backup_last_success_timestamp_seconds) > 0) > 26 * 3600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} is older than 26 hours."
+      - alert: TriremeVolumeBackupFailing
+        expr: max by (namespace, persistentvolumeclaim) (trireme_volume_backup_failing) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} fail. Its Events have the reason."
       - alert: TriremeCertificateNotRenewed
         expr: trireme_certificate_expiration_timestamp_seconds - time() < 30 * 86400
         for: 10m

@@ -9,6 +9,7 @@
 //! - `dry_evictions.rs` asks admission about the evictions of a drain, with dry runs
 //! - `plural.rs` words numbers with their nouns, also for other commands
 //! - `reader.rs` reads the objects for connections and drains, and names missing permissions
+//! - `transfers.rs` words the move or restore of a volume, also for `trireme volume`
 //! - `unfenced.rs` says why a pod that asks for fencing lacks it, also for `trireme status`
 
 pub mod cause;
@@ -17,4 +18,5 @@ pub mod drain;
 mod dry_evictions;
 pub mod plural;
 mod reader;
+pub mod transfers;
 pub mod unfenced;

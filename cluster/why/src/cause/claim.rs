@@ -4,6 +4,7 @@ use anyhow::Result;
 use kube::api::ListParams;
 
 use super::answer::Answer;
+use super::local_volume;
 use super::objects::{Lookup, Object, Objects, POD, STORAGE_CLASS, items, text};
 
 pub fn examine(objects: &Objects, claim: &Object) -> Result<Answer> {
@@ -28,6 +29,9 @@ pub fn unusable(objects: &Objects, claim: &Object) -> Result<Option<Answer>> {
             Answer::held_up(claim, format!("its deletion waits for {pod}, which uses it"), help)
         };
         return Ok(user(objects, claim)?.map(in_use).or_else(|| Answer::for_finalizers(claim)));
+    }
+    if let Some(answer) = local_volume::examine(objects, claim)? {
+        return Ok(Some(answer));
     }
     match text(&claim["status"]["phase"]) {
         "Bound" => Ok(None),

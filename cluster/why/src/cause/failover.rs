@@ -113,7 +113,7 @@ fn blocked_help(node: &str) -> String {
 
 fn manual_release(node: &str) -> String {
     format!(
-        "Or power off its machine, and only then release its pods; those with local volumes cannot move: \
+        "Or power off its machine, and only then release its pods; those with local volumes need a restore: \
          kubectl taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
     )
 }

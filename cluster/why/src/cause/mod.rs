@@ -2,13 +2,14 @@
 //!
 //! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
 //! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
-//! `route` leads to `service`. `failover` has the answers about fencing, `rollout` those about unfinished rollouts.
+//! `route` leads to `service`, `claim` to `local_volume`. `failover` has the answers about fencing, `rollout` those about unfinished rollouts.
 //! `volume_size` has those about the sizes of local volumes.
 
 mod answer;
 mod claim;
 mod container;
 mod failover;
+mod local_volume;
 mod namespace;
 mod node;
 mod objects;

@@ -38,6 +38,8 @@ const fn cluster_scoped(prefix: &'static str, name: &'static str, plural: &'stat
 pub const POD: Kind = namespaced("api/v1", "pod", "pods");
 pub const SERVICE: Kind = namespaced("api/v1", "service", "services");
 pub const CLAIM: Kind = namespaced("api/v1", "pvc", "persistentvolumeclaims");
+pub const VOLUME: Kind = cluster_scoped("api/v1", "pv", "persistentvolumes");
+pub const CONFIG_MAP: Kind = namespaced("api/v1", "configmap", "configmaps");
 const EVENT: Kind = namespaced("api/v1", "event", "events");
 pub const NODE: Kind = cluster_scoped("api/v1", "node", "nodes");
 pub const NAMESPACE: Kind = cluster_scoped("api/v1", "namespace", "namespaces");
@@ -111,6 +113,13 @@ impl Objects {
             Lookup::Found(list) => list.list_items(),
             Lookup::Missing | Lookup::Forbidden(_) => Vec::new(),
         })
+    }
+
+    /// Returns whether the node of a local volume reports that its directory is absent.
+    pub fn lacks_data(&self, volume: &Object) -> Result<bool> {
+        let path = format!("/trireme/v1/persistentvolumes/{}/data", volume.name());
+        let report = self.send(VOLUME, http::Request::get(path).body(Vec::new())?)?;
+        Ok(matches!(report, Lookup::Found(report) if matches!(text(&report["state"]), "missing" | "kept")))
     }
 
     /// Returns the message of the newest event of an object that `matches`.

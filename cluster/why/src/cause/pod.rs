@@ -1,12 +1,28 @@
 //! Pods, in the order of their life: deletion, end, scheduling, node, containers, readiness.
 
 use anyhow::Result;
+use rules::volume_transfer::MOVE_FINALIZER;
 
 use super::answer::Answer;
 use super::objects::{CLAIM, Lookup, NODE, Object, Objects, items, text};
-use super::{claim, container, failover, node};
+use super::{claim, container, failover, local_volume, node};
 
 pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
+    let own = by_own_state(objects, pod)?;
+    let is_held_by_move = items(&pod["metadata"]["finalizers"]).any(|name| text(name) == MOVE_FINALIZER);
+    let is_stuck_on_node = own.is_held_up() && pod["spec"]["nodeName"].is_string() && !pod.has_ended();
+    for name in claim::names_in(pod).filter(|_| is_held_by_move || is_stuck_on_node) {
+        if let Lookup::Found(claim) = objects.get(CLAIM, pod.namespace(), &name)?
+            && let Some(answer) = local_volume::examine(objects, &claim)?
+        {
+            // The usual advice for a finalizer is to remove it.
+            return Ok(if is_held_by_move { answer.via(pod) } else { own.and(answer) });
+        }
+    }
+    Ok(own)
+}
+
+fn by_own_state(objects: &Objects, pod: &Object) -> Result<Answer> {
     let status = &pod["status"];
     if let Some(answer) =
         Answer::for_finalizers(pod).filter(|_| pod.has_ended() || pod["spec"]["nodeName"].is_null())

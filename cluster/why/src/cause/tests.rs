@@ -261,3 +261,35 @@ fn a_route_is_followed_to_its_service_and_its_class_or_gateway() {
         assert!(found.contains(expected), "{found}");
     }
 }
+
+#[test]
+fn a_pod_is_followed_to_the_lost_node_or_the_transfer_of_its_volume() {
+    let node = |ready: &str| json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
+    let record = json!({"data": {"status.json": json!({"backups": [{"at": FAILED_AT}]}).to_string()}});
+    for (node, record, phase, expected) in [
+        (json!(404), &record, "Done", "backup of 2026-03-04 06:00 UTC: trireme volume restore --node n1"),
+        (node("Unknown"), &json!(404), "Failed", "n1, which is unreachable\nThe volume has no backup"),
+        (node("True"), &json!(403), "Done", "n1, which does not have its data\nIf the disk"),
+        (node("True"), &record, "Finishing", "pvc/a: waits for its move to n2: copying\nWait"),
+    ] {
+        let transfer = json!({"volume": "pvc-v", "phase": phase, "toNode": "n2", "message": "copying"});
+        let annotations = json!({"pv.kubernetes.io/provisioned-by": "trireme.io/local-path",
+            "trireme.io/node": "n1", "trireme.io/transfer": transfer.to_string()});
+        let metadata = json!({"name": "a", "namespace": "shop"});
+        let objects = json!({
+            "/api/v1/namespaces/shop/pods/a":
+                {"metadata": metadata, "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}},
+            "/api/v1/namespaces/shop/persistentvolumeclaims/a":
+                {"metadata": metadata, "spec": {"volumeName": "pvc-v"}, "status": {"phase": "Bound"}},
+            "/api/v1/persistentvolumes/pvc-v":
+                {"metadata": {"name": "pvc-v", "annotations": annotations}, "spec": {"local": {"path": "/v"}}},
+            "/trireme/v1/persistentvolumes/pvc-v/data": {"state": "missing"},
+            "/api/v1/nodes/n1": node,
+            "/api/v1/namespaces/kube-system/configmaps/trireme-backups-pvc-v": record,
+        });
+        for kind in ["pod", "pvc"] {
+            let found = describe(kind, objects.clone());
+            assert!(found.contains(expected), "{kind}: {found}");
+        }
+    }
+}

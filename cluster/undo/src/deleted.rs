@@ -23,6 +23,8 @@ pub struct Deleted {
     pub(crate) missing: Vec<Missing>,
     /// PersistentVolumes that are restored if one of the claims needs them, and the history lacks them.
     pub volumes: Vec<Value>,
+    /// Time of the backup that has the objects. It selects the backups of their volumes.
+    pub saved_at: Option<jiff::Timestamp>,
 }
 
 pub(crate) struct DeletedObject {
@@ -57,7 +59,8 @@ impl Deleted {
     }
 
     fn new(name: &ObjectName, old: Value, entry: &Value) -> Self {
-        let mut deleted = Self { objects: Vec::new(), missing: Vec::new(), volumes: Vec::new() };
+        let mut deleted =
+            Self { objects: Vec::new(), missing: Vec::new(), volumes: Vec::new(), saved_at: None };
         deleted.add_entry(name.clone(), old, entry);
         deleted
     }

@@ -20,11 +20,13 @@ pub(super) async fn read_namespace(
 ) -> Result<Deleted> {
     let reader = backup::open(path, key_file).await?;
     let vault = open_vault(reader.header.as_ref())?;
+    let saved_at = reader.header.as_ref().map(|header| header.created_at);
     let view =
         View::from_snapshot(backup::read_snapshot(reader, path, store::offline::read).await?, vault).await;
     let root = view.get(&format!("/core/namespaces/{namespace}"));
     let root = root.with_context(|| format!("{path} has no namespace {namespace}"))?;
     let mut deleted = Deleted::from_namespace(root.parse_value().context("read the namespace")?);
+    deleted.saved_at = saved_at;
     for object in view.range("/", None) {
         let Some(name) = name_in(&object.key, namespace) else { continue };
         match object.parse_value() {

@@ -20,7 +20,7 @@ pub struct Options {
     /// Go back to the state before this revision of `trireme history` [default: the last change or deletion].
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
-    /// Restore the missing objects of a namespace from this backup: a path or an S3 URL.
+    /// Restore the missing objects of a namespace from this backup: a path or an S3 URL. Lost local volumes come from their own backups.
     #[arg(long, value_name = "BACKUP", conflicts_with = "revision")]
     from_backup: Option<String>,
     /// File with the private key of an encrypted backup.

@@ -6,7 +6,9 @@ use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, R
 use api::json::{Value, json};
 use api::value::{set, text};
 use api::{Status, meta};
+use rules::volume_transfer::{Phase, TRANSFER, Transfer};
 
+use super::from_backup::with_transfer;
 use super::step::{Step, VolumeStep};
 use super::volume::{RESTORED_CLAIMS, claim_uid, copy_prefix};
 use crate::cluster::{Cluster, DRY_RUN, Polling};
@@ -20,6 +22,11 @@ const COPY_WAIT: Duration = Duration::from_secs(30 * 60);
 
 pub(super) fn is_copy(step: &Step) -> bool {
     matches!(&step.volume, Some(VolumeStep::Create(volume)) if !annotation(volume, COPY_OF).is_empty())
+        || is_from_backup(step)
+}
+
+fn is_from_backup(step: &Step) -> bool {
+    matches!(step.volume, Some(VolumeStep::FromBackup { .. }))
 }
 
 /// Gives the claim of a copy the name of a new volume.
@@ -48,6 +55,9 @@ pub(super) async fn bring_data(cluster: &Cluster, step: &Step, written: &Value) 
     }
     write_volume(cluster, step, written, "").await?;
     let volume = ObjectName::volume(text(written, "spec.volumeName"));
+    if is_from_backup(step) {
+        await_transfer(cluster, &volume, &step.name).await?;
+    }
     let answer = await_data(cluster, &volume, if is_copy(step) { COPY_WAIT } else { WAIT_LIMIT }).await;
     if answer.as_ref().is_err_and(|status| status.code == 410) {
         // The claim would wait for ever.
@@ -69,10 +79,12 @@ async fn write_volume(cluster: &Cluster, step: &Step, claim: &Value, options: &s
     };
     match &step.volume {
         None => Ok(()),
-        Some(VolumeStep::Create(volume)) => {
+        Some(VolumeStep::Create(volume) | VolumeStep::FromBackup { object: volume, .. }) => {
             let mut volume = bound(volume, step, claim);
             set(&mut volume, "metadata.name", name.name.as_str());
-            if is_copy(step) {
+            if let Some(VolumeStep::FromBackup { backup, .. }) = &step.volume {
+                volume = with_transfer(volume, backup)?;
+            } else if is_copy(step) {
                 let path = std::path::Path::new(text(&volume, "spec.local.path")).with_file_name(&name.name);
                 set(&mut volume, "spec.local.path", path.display().to_string());
             }
@@ -114,6 +126,27 @@ fn bound(volume: &Value, step: &Step, claim: &Value) -> Value {
     set(&mut bound, "spec.claimRef", reference);
     annotate(&mut bound, RESTORED_CLAIMS, &claims.join(" "));
     bound
+}
+
+/// Waits until the volume of a claim has the data of its backup.
+async fn await_transfer(cluster: &Cluster, name: &ObjectName, claim: &ObjectName) -> Result<(), Status> {
+    let polling = Polling::new(COPY_WAIT);
+    loop {
+        let volume = cluster.send("GET", &name.path("v1"), None).await?;
+        let Transfer { phase, message, .. } = serde_json::from_str(annotation(&volume, TRANSFER))
+            .map_err(|error| Status::internal(format!("{name} has no valid transfer: {error}")))?;
+        match phase {
+            Phase::Done => return Ok(()),
+            Phase::Failed => {
+                let command =
+                    format!("trireme volume restore -n {} {} --in-place", claim.namespace, claim.name);
+                return Err(Status::gone(format!(
+                    "its backup was not restored: {message}. Try again with {command}, and repeat the undo"
+                )));
+            }
+            _ => polling.pause_or(|| format!("the restore of {name} continues: {message}")).await?,
+        }
+    }
 }
 
 /// Waits for the answer of a local volume's node. Fails with 410 if it has no data.

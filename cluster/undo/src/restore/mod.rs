@@ -2,7 +2,7 @@
 //!
 //! - `observe.rs` reads the `snapshot.rs` of the cluster
 //! - `plan/` decides without I/O, and returns a list of `step.rs`. It uses `prepare.rs` for the contents of objects,
-//!   `beside.rs` for other names, `compare.rs` for existing objects, `volume.rs` for data, and `order.rs`
+//!   `beside.rs` for other names, `compare.rs` for existing objects, `volume.rs` and `from_backup.rs` for data, and `order.rs`
 //! - `check.rs` makes the dry runs
 //! - `execute.rs` runs the stages. It uses `write.rs` for objects, `bind.rs` for data, and `swap.rs` for claims in the way
 
@@ -11,6 +11,7 @@ mod bind;
 mod check;
 mod compare;
 mod execute;
+mod from_backup;
 mod observe;
 mod order;
 mod plan;

@@ -9,6 +9,7 @@ use api::value::{items, text};
 use api::{Status, meta};
 
 use super::beside::Destination;
+use super::from_backup;
 use super::snapshot::{Namespace, Snapshot, Volume};
 use super::volume::{is_about_to_go, is_local, name_for, reuses_storage};
 use crate::cluster::{Cluster, Polling, concurrently};
@@ -135,6 +136,7 @@ async fn read_volume(
             )
             .await?;
     }
+    from_backup::observe(cluster, &mut volume, is_copied).await?;
     Ok(volume)
 }
 

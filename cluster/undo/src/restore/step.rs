@@ -2,6 +2,7 @@
 
 use api::json::Value;
 use api::value::text;
+use rules::volume_transfer::BackupRef;
 use serde::Serialize;
 
 use super::order::Stage;
@@ -65,6 +66,8 @@ pub(super) enum Action {
 pub(super) enum VolumeStep {
     /// Creates this volume, with the name in the claim.
     Create(Value),
+    /// Creates this volume in the same way, with a request for its restore.
+    FromBackup { object: Value, backup: BackupRef },
     /// Binds the existing volume, if it still has this UID and this claim.
     Rebind { uid: String, claim_uid: String },
 }

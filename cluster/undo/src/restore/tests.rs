@@ -2,6 +2,7 @@
 
 use api::json::{Value, json};
 use api::value::{set, text};
+use rules::volume_backups::VolumeBackup;
 
 use super::beside::Destination;
 use super::snapshot::{Namespace, Snapshot, Volume};
@@ -188,6 +189,7 @@ fn data_goes_only_to_the_successor_of_its_claim() {
         let result = match volume::plan(&claim("old", "full").1, None, &found, false) {
             Ok((VolumeStep::Create(_), _)) => "create",
             Ok((VolumeStep::Rebind { .. }, _)) => "rebind",
+            Ok((VolumeStep::FromBackup { .. }, _)) => "backup",
             Err(Problem::Lost(_)) => "lost",
             Err(Problem::Blocked(_)) => "blocked",
         };
@@ -231,4 +233,39 @@ fn a_copy_of_a_namespace_does_not_refer_to_the_original() {
         (text(&steps[3].object, "spec.clusterIP"), &steps[4].object["spec"]["suspend"]),
         ("", &json!(true))
     );
+}
+
+#[test]
+fn lost_data_comes_from_the_closest_backup_of_the_same_claim() {
+    let time = |second| jiff::Timestamp::from_second(second).unwrap();
+    let backups = [("foreign", "bank", 300), ("late", "shop", 200), ("early", "shop", 100)].map(
+        |(id, namespace, second)| VolumeBackup {
+            id: id.into(),
+            namespace: namespace.into(),
+            claim: "data".into(),
+            at: time(second),
+            ..VolumeBackup::default()
+        },
+    );
+    for (last_claim, state, saved_at, expected) in [
+        ("old", "missing", None, "late"),
+        ("old", "missing", Some(time(99)), "early"),
+        ("old", "kept", None, ""),
+        ("other", "missing", None, ""),
+    ] {
+        let mut found = Volume { backups: backups.to_vec(), ..local_volume(last_claim, state) };
+        annotate(&mut found.object, api::annotations::VOLUME_NODE, "lost");
+        let volumes = [("full".to_owned(), Ok(found))].into();
+        let snapshot = Snapshot { volumes, ..Snapshot::default() };
+        let (steps, _) =
+            plan(&Deleted { saved_at, ..shop([claim("old", "full")]) }, &snapshot, &Request::default());
+        let Some(VolumeStep::FromBackup { mut object, backup }) = steps[1].volume.clone() else {
+            assert_eq!(expected, "");
+            continue;
+        };
+        assert_eq!(backup.snapshot, expected);
+        set(&mut object, "metadata.name", "copy");
+        let written = super::from_backup::with_transfer(object, &backup).unwrap();
+        assert!(rules::volume_transfer::awaits_first_data(&api::json::from_value(written).unwrap()));
+    }
 }

@@ -9,6 +9,7 @@ use super::{Omission, Planner, TERMINATING, obstacle};
 use crate::managers::is_being_restored;
 use crate::object::{annotation, uid};
 use crate::request::Need;
+use crate::restore::from_backup;
 use crate::restore::snapshot::{Volume, uses_claim};
 use crate::restore::step::{Action, Step};
 use crate::restore::volume::{self, Problem, RECLAIM_POLICY};
@@ -34,15 +35,24 @@ impl<'a> Planner<'a> {
         let is_copied = is_beside && volume::is_local(&self.volume(name)?.object);
         let successor = current.filter(|claim| {
             let named = text(claim, "spec.volumeName");
-            if is_copied { named.starts_with(&copies) } else { named == name }
+            named.starts_with(&copies) || (!is_copied && named == name)
         });
         if let Some(claim) = successor
             && self.has_old_data(claim, old)?
         {
+            if self
+                .volume(text(claim, "spec.volumeName"))
+                .is_ok_and(|own| text(&own.data, "state") == "missing")
+            {
+                self.outcome
+                    .fail(step.data_label(), "its node does not have it: see trireme volume restore --all");
+            }
             return self.plan_existing(step, claim);
         }
-        let planned =
-            self.volume(name).and_then(|found| volume::plan(old, successor.map(uid), found, is_beside));
+        let planned = self.volume(name).and_then(|found| {
+            volume::plan(old, successor.map(uid), found, is_beside)
+                .or_else(|problem| from_backup::plan(old, found, self.saved_at).ok_or(problem))
+        });
         let (volume, data) = match planned {
             Err(Problem::Blocked(reason)) if current.is_none() && !is_beside => {
                 self.outcome.block(step.data_label(), reason, Need::Partial);

@@ -12,4 +12,5 @@ pub mod node;
 pub mod reset;
 pub mod status;
 pub mod upgrade;
+pub mod volume;
 pub mod why;

@@ -4,8 +4,8 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const DESTRUCTIVE: &str = "reset delete remove rm prune restore recover rotate undo upgrade chaos drill \
-                           --purge --force --yes --delete-volumes";
+const DESTRUCTIVE: &str = "reset delete remove rm prune restore recover rotate undo upgrade chaos drill move \
+                           --purge --force --yes --delete-volumes --in-place";
 
 /// Commands of other tools, and ours in the wrong place.
 const TIPS: [(&str, &str); 11] = [

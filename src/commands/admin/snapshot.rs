@@ -198,7 +198,7 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
     println!(
         "\nThe revision was increased and the history removed, so that watches of clients of the old cluster list \
          again.\nStart the server with: trireme server --data-dir {}{option}\nOther servers join it with empty data \
-         directories.",
+         directories.\nIf nodes were lost, too, `trireme volume restore --all` restores their volumes when new ones have joined.",
         data_dir.display()
     );
     Ok(())

@@ -7,7 +7,7 @@ use anyhow::Result;
 use client::kube::{Api, api::ListParams};
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Member, Report, State, backups, row, unfenced, urls, with_timeout};
+use super::{Member, Report, State, backups, row, unfenced, urls, volumes, with_timeout};
 use crate::local::local_cluster::layout::{Cluster, Files, Host, Role};
 use crate::local::local_cluster::{self, is_running};
 use crate::support::data_dir;
@@ -52,6 +52,7 @@ pub(super) fn report(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<Re
     } else if let Some(error) = error {
         messages.push(format!("The API does not respond: {error}. Repair the cluster with {up}."));
     } else {
+        messages.extend(volumes::lines(runtime, || local_cluster::connect(&files, &cluster)));
         messages.extend(unfenced::lines(runtime, None, || local_cluster::connect(&files, &cluster)));
     }
     Ok(Report {

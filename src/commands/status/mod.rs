@@ -2,7 +2,7 @@
 //!
 //! `local`: the servers and nodes of a local cluster; `machine`: this machine's server and agent of a real cluster;
 //! `rootless`: the limits of nodes without root;
-//! `backups`: the cluster's last backup; `unfenced`: pods that lack the fencing that they ask for;
+//! `backups`: the cluster's last backup; `volumes`: those of local volumes; `unfenced`: pods that lack the fencing that they ask for;
 //! `urls`: the applications of a local cluster; `by_kubeconfig`: the same without its directory.
 
 mod backups;
@@ -12,6 +12,7 @@ mod machine;
 mod rootless;
 mod unfenced;
 mod urls;
+mod volumes;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -26,6 +26,7 @@ const CI: &[&str] = &[
     "names::",
     "passive::",
     "undo::",
+    "volume_data::",
 ];
 
 /// Returns the filters of `.ci/tiers`, whose tests `.ci/run` does not run either.

@@ -2,7 +2,7 @@
 //!
 //! The steps of [`STEPS`] share a cluster of three servers and two nodes. A second cluster shows what faults do to running
 //! applications (`outages/`), a third one has IPv6 (`dual_stack.rs`), and a fourth one is watched with Prometheus and the
-//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`). Most tests of `undo/` have clusters of their own.
+//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`). Most tests of `undo/`, and those of `volume_data/`, have clusters of their own.
 
 mod admin;
 mod admission;
@@ -48,6 +48,7 @@ mod survival;
 pub mod tools;
 mod undo;
 mod verbs;
+mod volume_data;
 mod webhook;
 mod why;
 mod why_connection;
@@ -129,6 +130,7 @@ pub fn tests() -> Vec<Trial> {
     tests.push(steps::test("own_images::load_and_push", own_images::load_and_push));
     tests.push(steps::test("rootless::a_user_runs_a_cluster", rootless::all));
     tests.extend(undo::tests());
+    tests.extend(volume_data::tests());
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));
     tests.extend(outages::tests());
     tests.push(steps::test("saved::reset_clone_and_copy", saved::reset_clone_and_copy));

@@ -26,7 +26,16 @@ pub fn busybox() -> Image {
 
 /// Like [`busybox`], with another default command.
 pub fn with_command(command: &[&str]) -> Image {
-    let layer = layer(&crate::cluster::tools::busybox());
+    build(command, None)
+}
+
+/// Like [`busybox`], with the content of a directory.
+pub fn with_files(dir: &Path) -> Image {
+    build(&["sh"], Some(dir))
+}
+
+fn build(command: &[&str], files: Option<&Path>) -> Image {
+    let layer = layer(&crate::cluster::tools::busybox(), files);
     let config = serde_json::json!({
         "architecture": "amd64",
         "os": "linux",
@@ -43,7 +52,7 @@ pub fn with_command(command: &[&str]) -> Image {
     Image { layer, config, manifest: manifest.to_string().into_bytes() }
 }
 
-fn layer(busybox: &Path) -> Vec<u8> {
+fn layer(busybox: &Path, files: Option<&Path>) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     let program = std::fs::read(busybox).expect("busybox");
     let mut header = tar::Header::new_gnu();
@@ -63,6 +72,11 @@ fn layer(busybox: &Path) -> Vec<u8> {
         link.set_size(0);
         link.set_mode(0o777);
         archive.append_link(&mut link, format!("bin/{applet}"), "busybox").expect("tar");
+    }
+    if let Some(dir) = files {
+        archive.follow_symlinks(false);
+        archive.sparse(false);
+        archive.append_dir_all("", dir).expect("tar");
     }
     archive.into_inner().expect("tar")
 }

@@ -7,7 +7,7 @@
 //! - `lab.rs`: the cluster and its users; `state.rs`: comparisons; `manifests.rs`: the applications
 
 mod changes;
-mod lab;
+pub mod lab;
 mod manifests;
 pub mod manual;
 mod previous_release;

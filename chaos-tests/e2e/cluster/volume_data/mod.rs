@@ -1,0 +1,32 @@
+//! The data of local volumes survives backups, restores and moves, while an application writes to it.
+//!
+//! - `tour.rs`: each feature once, with a small writer
+//! - `losses.rs`, `moves.rs`: PostgreSQL on three servers, for `.ci/release volumes`. Each test has a cluster of its own
+//! - `lab.rs`: the cluster and its checks; `application.rs`, `postgres.sh`: the writers and their images
+//! - `backups.rs`: the backup target; `transfers.rs`: observes a transfer, and holds it in a phase
+
+mod application;
+mod backups;
+mod lab;
+mod losses;
+mod moves;
+mod tour;
+mod transfers;
+
+use libtest_mimic::Trial;
+
+use crate::steps::test;
+use moves::Victim;
+
+pub fn tests() -> Vec<Trial> {
+    vec![
+        test("volume_data::backup_restore_and_drain", tour::run),
+        test("volume_data::postgres::lost_node", losses::node),
+        test("volume_data::postgres::lost_namespace", losses::namespace),
+        test("volume_data::postgres::lost_cluster", losses::cluster),
+        test("volume_data::postgres::damaged_backup", losses::damaged_backup),
+        test("volume_data::postgres::drains_with_a_killed_source", || moves::run(Victim::Source)),
+        test("volume_data::postgres::drains_with_a_killed_target", || moves::run(Victim::Target)),
+        test("volume_data::postgres::drains_with_a_killed_leader", || moves::run(Victim::Leader)),
+    ]
+}

@@ -1,0 +1,100 @@
+//! Each feature once, on one server and with a small writer.
+
+use rules::volume_backups::relay_path;
+use rules::volume_transfer::{Phase, Transfer};
+use rules::volume_usage::used_bytes;
+use serde_json::Value;
+use test_support::wait;
+
+use super::application::SMALL;
+use super::lab::{CLAIM, Lab, SHOP, Saved};
+use super::moves;
+use super::transfers::Volume;
+use crate::cluster::kubectl::Follow;
+use crate::cluster::local::text;
+use crate::cluster::undo::lab::{User, assert_contains};
+
+const MIB: u64 = 1 << 20;
+
+pub fn run() {
+    let lab = Lab::start(1, SMALL);
+    let saved = back_up(&lab);
+    lab.assert_restic_restores(&saved);
+    moves::drain(&lab, None);
+
+    lab.admin.succeeds("volume restore -n shop data-db-0 --to copy");
+    lab.create_reader("copy");
+    lab.assert_has_backup("copy", &saved);
+    lab.assert_nothing_lost();
+
+    restore_in_place(&lab, &saved);
+    failed_restore_starts_no_pod(&lab, &saved);
+    // This is last, because a measurement can take half a minute to appear.
+    wait::until("the claim shows its own usage", || {
+        let claim = lab.admin.get(&format!("{SHOP}/persistentvolumeclaims/{CLAIM}"));
+        let used = used_bytes(&serde_json::from_value(claim).expect("a claim"));
+        wait::check(used, |used| used.is_some_and(|bytes| (2 * MIB..4 * MIB).contains(&bytes)))
+    });
+    assert_contains(&lab.cluster.k("-n shop describe pvc data-db-0"), &["of 200Mi used"]);
+}
+
+fn back_up(lab: &Lab) -> Saved {
+    let status = || text(&lab.cluster.trireme(&["status"]));
+    assert_contains(&status(), &["no backup yet: shop/data-db-0"]);
+    let first = lab.back_up("volume backup -n shop").backup;
+    let second = lab.back_up("volume backup -n shop data-db-0");
+    assert!(first.sent_bytes >= 2 * MIB && second.backup.sent_bytes < MIB, "{first:?} {:?}", second.backup);
+    assert_contains(&status(), &["oldest first: shop/data-db-0"]);
+    assert!(lab.restarts().is_empty(), "a backup has restarted the pod");
+    second
+}
+
+/// Also checks the access of nodes, while one of them may read the repository.
+fn restore_in_place(lab: &Lab, saved: &Saved) {
+    let volume = Volume::of_claim(lab, CLAIM);
+    let old = volume.directory();
+    let [own, other] =
+        lab.nodes().map(|node| User::new(&lab.cluster, &format!("system:node:{node}"), &["system:nodes"]));
+    let is_refused =
+        |node: &User, method: &str, path: &str| node.send(method, path, &Value::Null, &[403]).is_null();
+    let repository = relay_path(&saved.backup.server, &volume.name);
+    let list = format!("{repository}/snapshots");
+    let snapshot = format!("{list}/{}", saved.backup.id);
+
+    volume.hold(Phase::Copying);
+    let command = Follow::start(lab.admin.command("volume restore -n shop data-db-0 --in-place --yes"));
+    volume.await_transfer("the restore copies", |transfer| transfer.phase == Phase::Copying);
+    // The servers continue without the command.
+    drop(command);
+    assert_contains(&own.get(&list).to_string(), &[&saved.backup.id]);
+    for path in [&list, &snapshot, &format!("{repository}/password")] {
+        assert!(is_refused(&other, "GET", path), "{path}");
+    }
+    for node in [&own, &other] {
+        assert!(is_refused(node, "PUT", &snapshot) && is_refused(node, "DELETE", &snapshot));
+        assert!(is_refused(node, "GET", "/api/v1/namespaces/kube-system/secrets/trireme-volume-backups"));
+    }
+    volume.release();
+    volume.assert_has_left(&old);
+    lab.assert_restored(saved);
+    assert!(is_refused(&own, "GET", &list), "the access must end with the restore");
+}
+
+fn failed_restore_starts_no_pod(lab: &Lab, saved: &Saved) {
+    lab.target.flip_bit();
+    lab.create_reader("damaged");
+    let command = Follow::start(lab.admin.command("volume restore -n shop data-db-0 --to damaged"));
+    let volume = Volume::of_claim(lab, "damaged");
+    volume.await_transfer("an attempt ends", |transfer| transfer.failures > 0 || transfer.has_ended());
+    // This saves the time of the other attempts. It fails if they are over.
+    lab.admin.run("volume cancel -n shop damaged");
+    assert_eq!(volume.await_transfer("the restore ends", Transfer::has_ended).phase, Phase::Failed);
+    command.wait_for(|line| line.contains("not completed: shop/damaged"));
+    assert_eq!(lab.cluster.field("pvc/damaged -n shop", ".status.phase"), "Pending");
+    assert_eq!(lab.pod("damaged")["spec"]["nodeName"], Value::Null);
+
+    // Only the data kept the pod from starting.
+    lab.target.flip_bit();
+    lab.admin.succeeds("volume restore -n shop damaged --in-place --yes");
+    lab.assert_has_backup("damaged", saved);
+}

@@ -49,6 +49,9 @@ pub struct Options {
     /// Tests the previous release, which is built from the repository's history.
     #[arg(long, conflicts_with = "program")]
     previous_release: bool,
+    /// Leaves out the backups and moves of a volume, whose last round prolongs a run.
+    #[arg(long)]
+    no_volume_backups: bool,
     /// Directory for reports and logs, and for the schedules of failures.
     #[arg(long, value_name = "DIR", default_value = "target/chaos")]
     report_dir: PathBuf,
@@ -148,6 +151,7 @@ impl Batch<'_> {
             program: &self.program,
             first_program,
             is_previous_release: self.options.previous_release,
+            has_ledger: !self.options.no_volume_backups,
             schedule,
             seed,
             shows_progress,

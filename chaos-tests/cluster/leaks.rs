@@ -17,6 +17,8 @@ use crate::workload::{DEVICE_VOLUME, NAMESPACE};
 
 /// Seconds in which a namespace must be gone with all that belongs to it.
 const REMOVAL_TIMEOUT: f64 = 120.0;
+/// Directories among the local volumes that are no volumes.
+const AGENT_DIRECTORIES: [&str; 3] = [".kept", ".jobs", ".sources"];
 
 /// Compares the nodes with the API.
 pub fn check(cluster: &LocalCluster) -> Result<()> {
@@ -106,7 +108,9 @@ pub fn check_removal(cluster: &LocalCluster, was_restored: bool, stop: &StopRequ
         }
         for node in &cluster.hosts.nodes {
             let mut left = subdirectories(&cluster.dir(node).join("local-volumes"));
-            left.retain(|path| !path.ends_with(".kept") && (!was_restored || is_known(path)));
+            left.retain(|path| {
+                !AGENT_DIRECTORIES.iter().any(|own| path.ends_with(own)) && (!was_restored || is_known(path))
+            });
             ensure!(left.is_empty(), "{node} still has the volumes {left:?}");
         }
         check(cluster)

@@ -7,6 +7,13 @@ use cluster_chaos::Options;
 #[ignore = "ci: runs a cluster under faults"]
 fn a_short_schedule_breaks_no_invariant() {
     let reports = format!("--report-dir={}/chaos", env!("CARGO_TARGET_TMPDIR"));
-    let options = Options::parse_from(["cluster", "--seed=4", "--for=40s", "--shrink=0", &reports]);
+    let options = Options::parse_from([
+        "cluster",
+        "--seed=4",
+        "--for=40s",
+        "--shrink=0",
+        "--no-volume-backups",
+        &reports,
+    ]);
     assert!(cluster_chaos::run(&options).unwrap());
 }

@@ -29,6 +29,8 @@ pub struct Trial<'a> {
     pub first_program: PathBuf,
     /// The program is the previous release, which runs without a user and declares no pods.
     pub is_previous_release: bool,
+    /// The user backs up and moves a volume.
+    pub has_ledger: bool,
     pub schedule: &'a [Fault],
     pub seed: Option<u64>,
     pub shows_progress: bool,
@@ -56,13 +58,12 @@ impl Trial<'_> {
     }
 
     fn run_in(&self, lab: &Lab) -> Result<Outcome> {
-        let cluster =
-            lab.start(&self.first_program, self.schedule.iter().any(|fault| fault.kind == kinds::REENCRYPT))?;
+        let cluster = lab.start(&self.first_program, self.has_fault(kinds::REENCRYPT))?;
         let shared = lab.shared();
         let workload = Workload::new(&shared);
         workload.create(&cluster.api, &lab.device)?;
         if !self.is_previous_release {
-            user::create(&cluster.api, &workload).context("create the user's objects")?;
+            user::create(&cluster.api, &workload, self.has_ledger).context("create the user's objects")?;
         }
         let until_healthy = |timeout, clock| {
             self.stop.retry(timeout, || {
@@ -83,6 +84,8 @@ impl Trial<'_> {
             shared: shared.clone(),
             journal: journal.clone(),
             clock,
+            has_ledger: self.has_ledger,
+            is_firewalled: self.has_fault(kinds::FIREWALL),
             interrupt: self.stop.clone(),
         };
         let user = (!self.is_previous_release)
@@ -122,6 +125,10 @@ impl Trial<'_> {
         let calls = ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(&runs, name, 0.0)));
         let calls = calls.into_iter().chain([CallSummary::new(writer::NAME, &writes.calls)]).collect();
         Ok(Outcome { report: journal.finish(seconds, calls), required_share, rounds })
+    }
+
+    fn has_fault(&self, kind: &str) -> bool {
+        self.schedule.iter().any(|fault| fault.kind == kind)
     }
 
     /// Returns the violations of the invariants about the state after the faults.

@@ -43,6 +43,7 @@ const INVARIANTS: &[(&str, Invariant)] = &[
     ("api-available", api::gaps),
     ("volume-writes", volumes::lost_writes),
     ("volume-owner", volumes::foreign_volumes),
+    ("volume-backups", |history| user::check(history, "volume-backups")),
     ("one-identity", identities::check),
     ("no-needless-stop", stops::check),
     ("nodes-ready", nodes::check),

@@ -292,6 +292,10 @@ fn the_user_finds_what_the_manual_promises() {
         (killed, "eviction", evicted(true), false),
         (("kill-container", "node-1", 21, 21), "eviction", evicted(true), true),
         (("kill-container", "node-1", 21, 21), "eviction", stuck(), false),
+        (killed, "volume-backups", Observation::BackedUp { synced: 7, restored: Some(7) }, true),
+        (killed, "volume-backups", Observation::BackedUp { synced: 7, restored: Some(6) }, false),
+        (full, "volume-backups", Observation::BackedUp { synced: 7, restored: None }, false),
+        (killed, "volume-backups", stuck(), false),
         (killed, "undo-namespace", incomplete(), false),
         (full, "undo-namespace", incomplete(), true),
     ];

@@ -36,6 +36,8 @@ fn violation(bounds: &Bounds<'_>, round: &Round) -> Option<String> {
         Observation::Deleted { path, is_intact, .. } => {
             (!is_intact).then(|| format!("after DELETE {path}, the protected object or a parent is deleted"))
         }
+        Observation::BackedUp { synced, restored } => (*restored < Some(*synced))
+            .then(|| format!("write {synced} was synced before a backup, whose copy has {restored:?}")),
         Observation::Rolled => None,
         Observation::Converted { wrong } => wrong.first().cloned(),
         Observation::Evicted { node, at_once } => {

@@ -2,9 +2,10 @@
 //! performs one round after the other, and repeats failed requests.
 //!
 //! - `objects`: history, undo and delete protection; `deployments`: rolls and evictions; `shop`: a namespace with a volume
-//! - `widgets`: custom resources whose storage version changes
+//! - `widgets`: custom resources whose storage version changes; `ledger`: backups and moves of a volume
 
 mod deployments;
+mod ledger;
 mod objects;
 mod shop;
 mod widgets;
@@ -27,7 +28,7 @@ pub use objects::Edit;
 pub use shop::SHOP;
 
 /// Applications whose pods the user stops.
-pub const APPS: [&str; 3] = [deployments::ROLLED, deployments::SINGLE, SHOP];
+pub const APPS: [&str; 4] = [deployments::ROLLED, deployments::SINGLE, SHOP, ledger::LEDGER];
 /// List of the user's namespaces.
 pub const NAMESPACES: &str = "/api/v1/namespaces?labelSelector=user";
 const HOME: &str = "/api/v1/namespaces/user";
@@ -39,13 +40,14 @@ const FINISH_TIMEOUT: f64 = 180.0;
 type Activity = fn(&mut User<'_>) -> Result<Observation>;
 
 /// The invariant that judges an activity, its round, and the seconds between two rounds.
-const ACTIVITIES: [(&str, Activity, f64); 6] = [
+const ACTIVITIES: [(&str, Activity, f64); 7] = [
     ("history", objects::change_and_undo, 1.0),
     ("protection", objects::delete_protected, 1.0),
     ("roll-on-change", deployments::reconfigure, 1.0),
     ("eviction", deployments::evict, 5.0),
     ("undo-namespace", shop::delete_and_restore, 2.0),
     ("custom-resources", widgets::change_storage_version, 8.0),
+    (ledger::RULE, ledger::back_up_and_move, 5.0),
 ];
 
 /// One round of an activity.
@@ -75,6 +77,8 @@ pub enum Observation {
     Evicted { node: String, at_once: bool },
     /// The objects that a restored namespace lacks. `is_admitted`: `undo` has said that it could not restore the data.
     Restored { missing: Vec<String>, is_admitted: bool },
+    /// A write that was synced before a backup, and the last one in its restored copy, unless that is damaged.
+    BackedUp { synced: u64, restored: Option<u64> },
 }
 
 /// Surroundings of the user.
@@ -85,6 +89,10 @@ pub struct Setting {
     pub shared: PathBuf,
     pub journal: Journal,
     pub clock: Clock,
+    /// The user backs up and moves a volume.
+    pub has_ledger: bool,
+    /// Agents cannot connect to each other, so no volume can move.
+    pub is_firewalled: bool,
     /// Ends all rounds at once.
     pub interrupt: StopRequest,
 }
@@ -105,9 +113,12 @@ struct User<'a> {
 }
 
 /// Creates the namespace `user` and its objects. They are also valid for the previous release.
-pub fn create(api: &Api, workload: &Workload) -> Result<()> {
+pub fn create(api: &Api, workload: &Workload, has_ledger: bool) -> Result<()> {
     api.create("/api/v1/namespaces", &namespace("user"))?;
     widgets::create(api)?;
+    if has_ledger {
+        ledger::create(api, workload)?;
+    }
     objects::create(api).and_then(|()| deployments::create(api, workload))
 }
 
@@ -139,7 +150,9 @@ pub fn start(setting: Setting, awaits_upgrade: bool) -> Result<Background<Vec<Ro
                     User { setting, api, stop, deadline, number: 0, restores: 0, shop: None }.repeat(activity)
                 })
             };
-            let threads: Vec<_> = ACTIVITIES.into_iter().zip(clients).map(spawn).collect();
+            let activities =
+                ACTIVITIES.into_iter().filter(|(rule, ..)| setting.has_ledger || *rule != ledger::RULE);
+            let threads: Vec<_> = activities.zip(clients).map(spawn).collect();
             threads.into_iter().flat_map(|thread| thread.join().expect("an activity")).collect()
         })
     }))

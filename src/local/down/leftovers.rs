@@ -24,7 +24,15 @@ pub fn remove(files: &Files, cluster: &Cluster) -> Result<Vec<PathBuf>> {
     let shared = ["log", "run"].map(|name| files.root.join(name));
     // The files that list the cluster's parts are removed last, so that an interrupted `down --purge` can be
     // repeated.
-    let last = [files.ports(), files.members(), files.kubeconfig(), files.contexts(), files.cluster(), files.user_namespace(), files.lock()];
+    let last = [
+        files.ports(),
+        files.members(),
+        files.kubeconfig(),
+        files.contexts(),
+        files.cluster(),
+        files.user_namespace(),
+        files.lock(),
+    ];
     for path in hosts.chain([files.loaded_images(), files.pushed_images()]).chain(shared).chain(last) {
         mounts::remove_unmounted(&path, &mounts, &mut kept)
             .with_context(|| format!("remove {}", path.display()))?;

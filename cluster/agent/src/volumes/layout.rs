@@ -39,7 +39,12 @@ pub struct Layout {
 
 impl Layout {
     pub fn new(data_dir: &Path) -> Self {
-        Layout { data_dir: data_dir.to_owned(), paused: Arc::default(), local: Arc::default(), meter: Arc::default() }
+        Layout {
+            data_dir: data_dir.to_owned(),
+            paused: Arc::default(),
+            local: Arc::default(),
+            meter: Arc::default(),
+        }
     }
 
     /// Creates the directories, and mounts the tmpfs for Secrets if necessary. Blocking.

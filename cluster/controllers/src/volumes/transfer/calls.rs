@@ -19,7 +19,8 @@ pub(super) enum Call {
     List(String),
     Source(Place, SourceRequest),
     Unseal(Place, String),
-    Job(Place, JobRequest),
+    /// Starts or polls a job. The number is the quota of the new directory, in bytes.
+    Job(Place, JobRequest, Option<u64>),
     CancelJobs(Place),
     Retire {
         place: Place,
@@ -91,7 +92,10 @@ fn describe(call: &Call) -> (String, Method, String, Value) {
         Call::List(node) => of_node(node, Method::PUT, "-/directories".to_owned(), Value::Null),
         Call::Source(place, request) => at(place, Method::PUT, "/source", json!(request)),
         Call::Unseal(place, id) => at(place, Method::DELETE, &format!("/source?transfer={id}"), Value::Null),
-        Call::Job(place, request) => at(place, Method::PUT, "/job", json!(request)),
+        Call::Job(place, request, quota) => {
+            let query = quota.map(|bytes| format!("?quota={bytes}")).unwrap_or_default();
+            at(place, Method::PUT, &format!("/job{query}"), json!(request))
+        }
         Call::CancelJobs(place) => at(place, Method::DELETE, "/job", Value::Null),
         Call::Retire { place, keeps_data } => {
             at(place, Method::DELETE, &format!("?keep={keeps_data}"), Value::Null)
@@ -109,6 +113,23 @@ fn describe(call: &Call) -> (String, Method, String, Value) {
             let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction",
                 "metadata": {"name": pod.name.to_string()}, "deleteOptions": options});
             (subject, Method::POST, format!("{path}/eviction"), eviction)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rules::volume_jobs::{RepositoryRef, Task};
+
+    #[test]
+    fn a_job_carries_the_quota_of_its_directory() {
+        for (quota, query) in [(None, ""), (Some(1024), "?quota=1024")] {
+            let place = Place { node: "n".into(), directory: "d".into() };
+            let repository = RepositoryRef { server: "s".into(), name: "r".into() };
+            let task = Task::Restore { repository, snapshot: "1".into() };
+            let (_, _, path, _) = describe(&Call::Job(place, JobRequest { id: "1".into(), task }, quota));
+            assert_eq!(path, format!("/api/v1/nodes/n/proxy/localVolumes/d/job{query}"));
         }
     }
 }

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use rules::{
     volume_jobs::{JobOutcome, JobRequest, JobStatus, RepositoryRef, SourceRequest, SourceStatus, Task},
+    volume_space::quota_bytes,
     volume_transfer::{Cleanup, Phase, Place, Source, Transfer, place_of, set_node},
 };
 
@@ -178,7 +179,7 @@ fn run_job(snapshot: &Snapshot, target: Place) -> Result<Transfer, Halt> {
         (_, None) => return Err(Halt::Fail("the volume has no data to move".to_owned())),
     };
     let request = JobRequest { id: format!("{}-{}", transfer.id, transfer.passes), task };
-    match snapshot.ask::<JobStatus>(Call::Job(target, request))? {
+    match snapshot.ask::<JobStatus>(Call::Job(target, request, quota_bytes(&snapshot.volume)))? {
         JobStatus::Running { step, bytes } => Ok(progress(transfer, &step, bytes)),
         JobStatus::Failed { reason } if transfer.failures >= MAX_FAILURES => Err(Halt::Fail(reason)),
         JobStatus::Failed { reason } => {

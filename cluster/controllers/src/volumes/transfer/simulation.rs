@@ -129,7 +129,7 @@ impl World {
             Call::Stop { uid, manner, .. } => return self.stop(uid, *manner),
             Call::Source(place, _)
             | Call::Unseal(place, _)
-            | Call::Job(place, _)
+            | Call::Job(place, ..)
             | Call::CancelJobs(place)
             | Call::Retire { place, .. } => &place.node,
         };
@@ -144,7 +144,7 @@ impl World {
                 self.seals.remove(place);
                 self.ended.insert(place.clone());
             }
-            Call::Job(place, request) => return Some(json!(self.job(place, &request.task))),
+            Call::Job(place, request, _) => return Some(json!(self.job(place, &request.task))),
             Call::CancelJobs(place) => _ = self.jobs.remove(place),
             Call::Retire { place, .. } if !self.mounts.contains(place) => _ = self.directories.remove(place),
             _ => return None,

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-api", &[]),
     ("trireme-store", &[]),
+    ("trireme-volume-data", &[]),
     ("trireme-test-support", &[]),
     ("trireme-fake-api", &["trireme-rules", "trireme-api", "trireme-client"]),
     ("trireme-features", &[]),

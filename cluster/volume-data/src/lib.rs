@@ -1,5 +1,9 @@
 //! The files of local volumes, and their backups in the format of restic.
+//!
+//! - `tree`: reads, writes and mirrors directories that pods control
+//! - `repository`: backups, restores and pruning. No type of `rustic_core` leaves it, so its generic code is compiled once
 
+pub mod repository;
 pub mod tree;
 
 #[cfg(test)]

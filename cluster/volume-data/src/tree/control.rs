@@ -32,7 +32,7 @@ impl Control<'_> {
 }
 
 /// Counts the progress of a pass.
-pub(super) struct Meter<'a> {
+pub(crate) struct Meter<'a> {
     pub control: Control<'a>,
     pub progress: Progress,
 }

@@ -19,7 +19,7 @@
 //! Files:
 //! - `inode`: one file and its attributes; `names`: sorted directory listings; `walk`: traversal; `content`: file data
 //! - `control`: progress, cancellation and free space
-//! - `source`: the reading side of a pass; `stamp`: detection of changes
+//! - `source`: the reading side of a pass; `stamp`: detection of changes; `original`: the same between backups
 //! - `stage`: the writing side; `index`: its record of unchanged files
 //! - `local`: passes and plain copies on one machine; `stream`: passes between machines; `wire`: their messages
 
@@ -29,19 +29,25 @@ mod index;
 mod inode;
 mod local;
 mod names;
+mod original;
 mod source;
 mod stage;
 mod stamp;
 mod stream;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod walk;
 mod wire;
 
+pub(crate) use control::Meter;
 pub use control::{Control, Progress};
 pub use inode::{Attributes, Inode, Kind};
+pub(crate) use inode::{check_name, invalid, named, remove};
 pub use local::{Treatment, copy_selected, mirror};
+pub use original::Original;
 pub use source::Pass;
 pub use stage::Mirrored;
+pub use stamp::SETTLE_SECONDS;
 pub use stream::{receive, send};
+pub(crate) use walk::check_depth;
 pub use walk::{MAX_DEPTH, Visit, Walk};

@@ -20,7 +20,7 @@ use rustix::time::{ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTim
 use serde::{Deserialize, Serialize};
 
 /// Time within which a single write or page fault is assumed to end: the default timeout of Linux's disk drivers.
-pub(super) const SETTLE_SECONDS: i64 = 30;
+pub const SETTLE_SECONDS: i64 = 30;
 /// Magic numbers of ext4, XFS and Btrfs.
 const RELIABLE_FILE_SYSTEMS: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 

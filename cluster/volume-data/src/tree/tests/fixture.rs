@@ -69,7 +69,7 @@ impl Fixture {
 }
 
 /// Waits until the clock of timestamps has passed all earlier changes.
-pub(super) fn wait_for_tick() {
+pub(crate) fn wait_for_tick() {
     let start = clock_gettime(ClockId::Realtime);
     test_support::wait::until("a tick of the clock", || clock_gettime(ClockId::RealtimeCoarse) > start);
 }
@@ -84,7 +84,7 @@ pub(super) fn paths(top: &Path) -> Vec<PathBuf> {
     all
 }
 
-pub(super) fn assert_same(from: &Path, to: &Path) {
+pub(crate) fn assert_same(from: &Path, to: &Path) {
     assert_eq!(describe(from), describe(to));
     for (from, to) in paths(from).iter().zip(paths(to)) {
         if from.symlink_metadata().unwrap().is_file() {

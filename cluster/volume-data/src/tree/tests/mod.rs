@@ -1,5 +1,5 @@
 //! Tests of mirrors. `fixture`: passes and comparisons; `cases`: single properties; `seeded`: random changes and failures.
 
 mod cases;
-mod fixture;
+pub(crate) mod fixture;
 mod seeded;

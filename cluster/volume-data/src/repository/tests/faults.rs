@@ -1,0 +1,167 @@
+//! Failures of the storage and the source, cancellations, and forged snapshots.
+
+use std::cell::Cell;
+use std::io;
+use std::path::PathBuf;
+
+use rustic_core::repofile::{Node, NodeType, SnapshotFile};
+use rustic_core::{BackupOptions, FileType, ReadSource, ReadSourceEntry, RusticResult};
+
+use super::lab::Lab;
+use crate::repository::session::checksum;
+use crate::repository::{Files, node};
+use crate::tree::tests::fixture::assert_same;
+use crate::tree::{Control, Inode, Progress};
+
+#[test]
+fn an_interrupted_backup_has_no_snapshot_and_resumes() {
+    // A backup adds a pack of chunks, a pack of directories, an index and a snapshot.
+    for changes in 0..4 {
+        let lab = Lab::new("");
+        *lab.storage.budget.lock() = Some(changes);
+        assert_eq!(lab.back_up().unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert!(lab.repository.snapshots().unwrap().is_empty());
+        *lab.storage.budget.lock() = None;
+        let saved = lab.back_up().unwrap();
+        assert_eq!(saved.sent_bytes < 65536, changes > 0);
+        lab.assert_restores(&saved);
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_stored_fails_the_backup() {
+    for script in ["touch -d @999999999999 odd", "truncate -s 100T odd"] {
+        let lab = Lab::new(script);
+        assert!(lab.back_up().unwrap_err().to_string().contains("odd"));
+        assert!(lab.repository.snapshots().unwrap().is_empty());
+    }
+}
+
+#[test]
+fn a_backup_is_cancelled_within_a_file() {
+    let lab = Lab::new("truncate -s 1T large");
+    let check = |progress: Progress| -> io::Result<()> {
+        if progress.done_bytes > 65536 { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+    };
+    let result =
+        lab.repository.back_up(&lab.volume, None, Control { check: &check, has_room: &|_, _| Ok(true) });
+    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::Interrupted);
+    assert!(lab.repository.snapshots().unwrap().is_empty());
+}
+
+#[test]
+fn a_restore_without_space_fails_and_resumes() {
+    let lab = Lab::new("ln data e; for name in f g h i j k; do echo $name > $name; done");
+    let (snapshot, stage) = (lab.back_up().unwrap().snapshot, lab.dir.path().join("stage"));
+    let copied = Cell::new(0u64);
+    let check = |progress: Progress| -> io::Result<()> {
+        copied.set(progress.copied_bytes);
+        Ok(())
+    };
+    let one_batch = Control { check: &check, has_room: &|bytes, _| Ok(bytes == 0 || copied.get() == 0) };
+    assert_eq!(
+        lab.repository.restore(&snapshot, &stage, one_batch).unwrap_err().kind(),
+        io::ErrorKind::StorageFull
+    );
+    let tree =
+        lab.repository.restore(&snapshot, &stage, Control { check: &check, has_room: &|_, _| Ok(true) });
+    assert_same(&lab.volume, &tree.unwrap());
+    assert_eq!(copied.get(), 6);
+}
+
+#[test]
+fn each_damaged_or_missing_file_fails_a_restore() {
+    let lab = Lab::new("");
+    let snapshot = lab.back_up().unwrap().snapshot;
+    let intact = lab.storage.files.lock().clone();
+    for key in intact.keys().filter(|key| key.0 != "keys") {
+        lab.storage.files.lock().get_mut(key).unwrap()[20] ^= 1;
+        assert!(lab.restore(&snapshot).is_err(), "{key:?}");
+        lab.storage.files.lock().remove(key);
+        assert!(lab.restore(&snapshot).is_err() && lab.repository.verify(&snapshot).is_err(), "{key:?}");
+        lab.storage.files.lock().clone_from(&intact);
+    }
+}
+
+#[test]
+fn a_lost_pack_fails_backups_until_the_index_is_repaired() {
+    let lab = Lab::new("");
+    lab.back_up().unwrap();
+    lab.storage.files.lock().retain(|_, content| content.len() < 65536);
+    assert!(lab.back_up().is_err() && lab.repository.prune().is_err());
+    lab.assert_restores(&lab.back_up().unwrap());
+}
+
+#[test]
+fn interrupted_pruning_keeps_the_other_snapshots() {
+    for changes in 0..6 {
+        let lab = Lab::new("");
+        lab.repository.forget(&lab.back_up().unwrap().snapshot).unwrap();
+        lab.shell("echo small > data");
+        let kept = lab.back_up().unwrap();
+        *lab.storage.budget.lock() = Some(changes);
+        assert!(lab.repository.prune().is_err() || changes > 0);
+        lab.assert_restores(&kept);
+        *lab.storage.budget.lock() = None;
+        lab.repository.prune().unwrap();
+        lab.assert_restores(&kept);
+        assert!(lab.storage.list("data").unwrap().iter().all(|pack| pack.1 < 65536));
+    }
+}
+
+#[test]
+fn an_index_must_not_redefine_data() {
+    let lab = Lab::new("");
+    lab.back_up().unwrap();
+    let (earlier, _) = lab.storage.list("index").unwrap().remove(0);
+    let content = lab.storage.read("index", &earlier, None).unwrap();
+    lab.storage.remove("index", &earlier).unwrap();
+    lab.back_up().unwrap();
+    lab.storage.add("index", &earlier, content).unwrap();
+    assert!(lab.repository.verify_indexes(&|id| id == earlier).is_err());
+}
+
+/// Nodes of a root directory, without content.
+struct Forged(Vec<Node>);
+
+impl ReadSource for Forged {
+    type Open = io::Empty;
+    type Iter = std::vec::IntoIter<RusticResult<ReadSourceEntry<io::Empty>>>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> Self::Iter {
+        let entry = |node: Node| Ok(ReadSourceEntry { path: "entry".into(), node, open: Some(io::empty()) });
+        Vec::from_iter(self.0.iter().cloned().map(entry)).into_iter()
+    }
+}
+
+#[test]
+fn forged_snapshots_write_nothing_outside() {
+    let lab = Lab::new("");
+    let outside = lab.dir.path().join("outside");
+    let root = node::describe("".as_ref(), &Inode::open(&lab.volume).unwrap()).unwrap();
+    let file = |name: &str| Node { name: name.to_owned(), node_type: NodeType::File, ..root.clone() };
+    let link = Node { node_type: NodeType::from_link(&outside), ..file("a") };
+    let mut truncated = file("a");
+    truncated.meta.size = 1;
+    let restores = |nodes: Vec<Node>| {
+        let session = lab.repository.session();
+        let snapshot =
+            SnapshotFile { description: serde_json::to_string(&root).ok(), ..SnapshotFile::default() };
+        let repository = session.open().unwrap().to_indexed_ids().unwrap();
+        let made =
+            repository.archive(&BackupOptions::default(), &Forged(nodes), snapshot, &[PathBuf::from("/")]);
+        let content = session.withheld.lock().take().unwrap();
+        session.add(FileType::Snapshot, &checksum(&content), content).unwrap();
+        lab.restore(made.unwrap().id.to_hex().as_str()).is_ok()
+    };
+    assert!(restores(vec![link.clone(), file("b")]));
+    assert!(!restores(vec![link, file("a")]) && !restores(vec![truncated]));
+    for name in ["../../outside", r"..\x2f..\x2foutside", "..", "", outside.to_str().unwrap()] {
+        assert!(!restores(vec![file(name)]), "{name}");
+    }
+    assert!(!outside.exists());
+}

@@ -15,6 +15,7 @@
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
 //! | `local.rs` | times of the commands of a local cluster |
+//! | `volume_backup.rs` | backups and restores of a volume, beside restic |
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
@@ -46,6 +47,7 @@ mod soak;
 mod store_bench;
 mod tls;
 mod values;
+mod volume_backup;
 mod wire;
 
 use std::path::PathBuf;
@@ -86,6 +88,8 @@ enum Command {
     Node(node::Args),
     /// Measures up, image load, save, reset, clone and down of a local cluster.
     Local(local::Args),
+    /// Measures backups and a restore of a volume beside restic.
+    VolumeBackup(volume_backup::Args),
     /// Measures the proxy of Ingresses and Gateways beside nginx and HAProxy.
     Gateway(gateway::Args),
     /// Runs one member of the store. Started by the benchmarks.
@@ -132,6 +136,7 @@ fn main() -> Result<()> {
         }
         Command::Node(args) => runtime(Builder::new_multi_thread())?.block_on(node::run(args)),
         Command::Local(args) => runtime(Builder::new_current_thread())?.block_on(local::run(args)),
+        Command::VolumeBackup(args) => volume_backup::run(&args),
         Command::Gateway(args) => gateway::run(&args),
         Command::Store(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(store_bench::run(benchmark))

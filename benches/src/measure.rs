@@ -73,6 +73,11 @@ pub fn resident(pid: u32) -> Result<u64> {
     bytes_in(&format!("/proc/{pid}/status"), "VmRSS:")
 }
 
+/// Peak of the resident memory of a process in bytes.
+pub fn peak_resident(pid: u32) -> Result<u64> {
+    bytes_in(&format!("/proc/{pid}/status"), "VmHWM:")
+}
+
 /// Resident memory of a process in bytes, without the pages of files such as its program.
 pub fn anonymous(pid: u32) -> Result<u64> {
     bytes_in(&format!("/proc/{pid}/status"), "RssAnon:")

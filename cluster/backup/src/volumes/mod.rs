@@ -17,7 +17,7 @@
 //!
 //! # Files, in layers: each imports only those above it
 //! - `error.rs`; `records.rs`: records and locks; `keys.rs`: passwords; `repository.rs`: files in the target
-//! - `index_check.rs`; `operations.rs`: creates, verifies and prunes repositories; `worker.rs`: the process for that
+//! - `operations.rs`: creates, verifies and prunes repositories; `worker.rs`: the process for that
 //! - `site.rs`: options and shared state; `catalog.rs`: copies it to records
 //! - `baseline.rs`: rolls failed runs back; `retention.rs`: deletes backups; `job.rs`: polls an agent; `attempt.rs`: one backup
 //! - `access.rs`: permissions of nodes; `relay.rs`: their requests
@@ -29,7 +29,6 @@ mod attempt;
 mod baseline;
 mod catalog;
 mod error;
-mod index_check;
 mod job;
 mod keys;
 mod metrics;

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use volume_data::repository::{Files, Repository};
 
-use super::index_check;
 use super::repository::{self, CONFIG, file_path};
 use crate::storage::{Storage, Target};
 
@@ -55,9 +54,9 @@ pub(super) fn execute(order: &Order, permit: fn() -> io::Result<()>) -> io::Resu
             Repository::create(files, &order.password).map(drop)
         }
         Operation::Verify { snapshot, baseline } => {
-            index_check::run(files.clone(), &order.password, baseline)
-                .map_err(|error| io::Error::other(error.display_log()))?;
-            Repository::open(files, &order.password)?.verify(snapshot)
+            let repository = Repository::open(files, &order.password)?;
+            repository.verify_indexes(&|id| baseline.contains(&file_path("index", id)))?;
+            repository.verify(snapshot)
         }
         Operation::Prune => Repository::open(files, &order.password)?.prune(),
     }

@@ -29,7 +29,12 @@ impl Runtime {
         let mut is_current = self.has_gateway_image.lock().await;
         if !*is_current || self.image(image::GATEWAY_IMAGE).is_none() {
             let store = self.images.clone();
-            blocking(move || image::install_program(&store)).await?;
+            if self.loaded.is_some() {
+                let record = self.root().join("images/gateway-sources");
+                blocking(move || image::install_changed_program(&store, &record)).await?;
+            } else {
+                blocking(move || image::install_program(&store)).await?;
+            }
             *is_current = true;
         }
         Ok(())

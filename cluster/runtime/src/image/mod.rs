@@ -40,7 +40,7 @@ pub(crate) use document::architecture;
 pub use loaded::{LoadedImage, LoadedImages, is_id_prefix, stream_digest};
 pub use name::{is_digest, normalize, redact_credentials, repository};
 pub use program::NAME as GATEWAY_IMAGE;
-pub(crate) use program::install as install_program;
+pub(crate) use program::{install as install_program, install_if_changed as install_changed_program};
 pub(crate) use pull::Puller;
 pub use pull::{PullProgress, Pulled, Pulling};
 pub(crate) use store::{Claim, Record, Store, UnfinishedPulls};

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, OsStr, c_int, c_void};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader, BufWriter, Seek};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ring::digest::{Context, SHA256};
@@ -18,6 +19,32 @@ use crate::error::ImageError;
 
 /// Full name of the image.
 pub const NAME: &str = "docker.io/trireme/gateway:latest";
+
+/// Like [`install`], unless the file `record` shows that the store has the image. For local nodes, which start with each reset.
+///
+/// Invariant: only an image of the running program is kept. The record names the image and the versions of its source files,
+/// so a missing, damaged or outdated record only costs the time to make the image.
+pub fn install_if_changed(store: &Store, record: &Path) -> Result<(), ImageError> {
+    let Ok(versions) = file_versions(libraries().into_iter().chain(["/proc/self/exe".into()])) else {
+        return install(store);
+    };
+    let current = || store.find(NAME).map(|image| format!("{} {versions}", image.info.id));
+    if std::fs::read_to_string(record).is_ok_and(|recorded| Some(recorded) == current()) {
+        return Ok(());
+    }
+    install(store)?;
+    if let Err(error) = std::fs::write(record, current().unwrap_or_default()) {
+        tracing::warn!(path = %record.display(), %error, "cannot record the sources of the gateway's image");
+    }
+    Ok(())
+}
+
+/// Returns a text that changes when one of the files is written or replaced.
+fn file_versions(paths: impl Iterator<Item = PathBuf>) -> io::Result<String> {
+    let version = |file: Metadata| (file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec());
+    let versions: io::Result<Vec<_>> = paths.map(|path| path.metadata().map(version)).collect();
+    Ok(format!("{} {:?}", env!("CARGO_PKG_VERSION"), versions?))
+}
 
 /// Adds the image to the store. An image of another release loses the name.
 pub fn install(store: &Store) -> Result<(), ImageError> {
@@ -88,4 +115,22 @@ fn libraries() -> Vec<PathBuf> {
     unsafe { libc::dl_iterate_phdr(Some(collect), (&raw mut found).cast()) };
     // The first entry is the program; the vDSO has no path.
     found.into_iter().skip(1).filter(|path| path.is_absolute()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_file_has_another_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let [program, next] = ["program", "next"].map(|name| dir.path().join(name));
+        let version = || file_versions(std::iter::once(program.clone())).unwrap();
+        std::fs::write(&program, "1").unwrap();
+        let before = version();
+        std::fs::write(&next, "2").unwrap();
+        assert_eq!(version(), before);
+        std::fs::rename(next, &program).unwrap();
+        assert_ne!(version(), before);
+    }
 }

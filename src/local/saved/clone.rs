@@ -4,12 +4,14 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use agent::Treatment;
 use anyhow::{Context, Result, ensure};
 use rustix::fs::FlockOperation;
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::reset::{self, Wait};
 use crate::local::local_cluster::layout::{Cluster, Files};
@@ -130,6 +132,9 @@ fn fill(options: &Options, source: &Files, files: &Files, cluster: &Cluster) -> 
 fn save_into(source: &Files, files: &Files) -> Result<()> {
     let mut save = Command::new(std::env::current_exe().context("find the path of this program")?);
     save.args(["local", "save", "--data-dir"]).arg(&source.root).arg("--for-clone").arg(&files.root);
+    // If this command is killed, the other must not keep the original paused and locked, or write into a deleted clone.
+    // SAFETY: the closure makes one system call, and does not allocate.
+    unsafe { save.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
     ensure!(save.status().context("save the original")?.success(), "the original could not be copied");
     Ok(())
 }

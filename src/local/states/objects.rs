@@ -93,13 +93,7 @@ impl Restart<'_> {
                     endpoint["conditions"]["serving"] = false.into();
                 }
             }
-            "ReplicaSet" | "Deployment" | "StatefulSet" | "DaemonSet" => {
-                for field in ["readyReplicas", "availableReplicas", "numberReady", "numberAvailable"] {
-                    if let Some(count) = object.pointer_mut(&format!("/status/{field}")) {
-                        *count = 0.into();
-                    }
-                }
-            }
+            "ReplicaSet" | "Deployment" | "StatefulSet" | "DaemonSet" => withdraw_replicas(&mut object),
             // Operators lead as POD or POD_RANDOM, and would wait until their own Lease has expired.
             "Lease" if is_held_by(before, &findings.pods) => {
                 remove(&mut object, "/spec", &["holderIdentity"])
@@ -188,6 +182,20 @@ fn restart_pod(pod: &mut Value) {
     }
 }
 
+fn withdraw_replicas(workload: &mut Value) {
+    if workload["status"]["availableReplicas"].as_u64() > Some(0) {
+        for condition in each(workload, "/status/conditions").filter(|one| one["type"] == "Available") {
+            condition["status"] = "False".into();
+            remove(condition, "", &["reason", "message"]);
+        }
+    }
+    for field in ["readyReplicas", "availableReplicas", "numberReady", "numberAvailable"] {
+        if let Some(count) = workload.pointer_mut(&format!("/status/{field}")) {
+            *count = 0.into();
+        }
+    }
+}
+
 fn each<'a>(object: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     object.pointer_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten()
 }
@@ -242,6 +250,16 @@ mod tests {
         for (holder, is_kept) in [("p_123", false), ("p", false), ("laptop_123", true)] {
             let lease = json!({"kind": "Lease", "spec": {"holderIdentity": holder}});
             assert_eq!(edited(&lease, &mut findings) == lease, is_kept, "{holder}");
+        }
+    }
+
+    #[test]
+    fn a_deployment_is_not_available_until_its_pods_have_started() {
+        for (replicas, expected) in [(2, "False"), (0, "True")] {
+            let conditions = json!([{"type": "Available", "status": "True"}]);
+            let status = json!({"availableReplicas": replicas, "conditions": conditions});
+            let after = edited(&json!({"kind": "Deployment", "status": status}), &mut Findings::default());
+            assert_eq!(after["status"]["conditions"][0]["status"], expected);
         }
     }
 

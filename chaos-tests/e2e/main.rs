@@ -35,7 +35,7 @@ test_support::sandbox!(
     "kubelet::" => "create machines",
     "machine::" => "create machines",
     "matrix::" => "create machines";
-    rootless: ["cluster::", "dual_stack::", "names::", "own_images::", "sandbox::", "saved::", "undo::"]
+    rootless: ["cluster::", "dual_stack::", "foreground::", "names::", "own_images::", "sandbox::", "saved::", "undo::"]
 );
 
 fn main() -> std::process::ExitCode {

@@ -13,6 +13,7 @@
 //!
 //! A job for a volume whose size is enforced needs `?quota=BYTES`: a directory can get a quota only while it is empty.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -122,4 +123,7 @@ pub struct SourceStatus {
 #[serde(rename_all = "camelCase")]
 pub struct DirectoryList {
     pub directories: Vec<String>,
+    /// The latest seal of each sealed directory.
+    #[serde(default)]
+    pub sealed_by: BTreeMap<String, SourceRequest>,
 }

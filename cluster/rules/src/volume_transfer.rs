@@ -85,7 +85,7 @@ pub enum Source {
     #[default]
     Node,
     Backup(BackupRef),
-    /// The new directory exists: the store was restored to a time before its transfer.
+    /// The new directory exists, or the old one is sealed: the store was restored to a time before its transfer.
     Found,
 }
 

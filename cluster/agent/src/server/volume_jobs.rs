@@ -12,7 +12,7 @@ use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use http::{StatusCode, Uri};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use rules::volume_jobs::{DirectoryList, SourceRequest};
+use rules::volume_jobs::SourceRequest;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -26,7 +26,7 @@ use crate::blocking::run_apart;
 use crate::volume_jobs::VolumeJobs;
 use crate::volume_jobs::source::{self, AdmittedPass, PassRequest};
 use crate::volume_jobs::stream::{DataStream, PROTOCOL};
-use crate::volumes::{Layout, scratch};
+use crate::volumes::Layout;
 
 /// Limits the streams to other nodes, each of which has a thread.
 static STREAMS: Semaphore = Semaphore::const_new(32);
@@ -72,8 +72,7 @@ async fn end_source(State(jobs): Jobs, Path(name): Path<String>, uri: Uri) -> Re
 }
 
 async fn list(State(jobs): Jobs) -> Response {
-    let names = on_disk(&jobs, |layout: &Layout| scratch::volume_names(&layout.local_volumes())).await;
-    respond(names.map(|directories| json!(DirectoryList { directories })))
+    respond(on_disk(&jobs, source::list).await.map(|list| json!(list)))
 }
 
 async fn read(

@@ -6,14 +6,22 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-use rules::volume_jobs::{SourceRequest, SourceStatus};
+use rules::volume_jobs::{DirectoryList, SourceRequest, SourceStatus};
 use volume_data::tree::{self, Control, Pass, Progress};
 
 use super::stream::DataStream;
-use crate::volumes::{Layout, local, seals};
+use crate::volumes::{Layout, local, scratch, seals};
 
 /// Interval at which a pass checks that its transfer is still open.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns the complete directories and their seals.
+pub fn list(layout: &Layout) -> io::Result<DirectoryList> {
+    let directories = scratch::volume_names(&layout.local_volumes())?;
+    let sealed_by =
+        directories.iter().filter_map(|name| Some((name.clone(), seals::sealed_by(layout, name)?))).collect();
+    Ok(DirectoryList { directories, sealed_by })
+}
 
 /// Records a transfer of a volume.
 pub fn open(layout: &Layout, volume: &str, request: &SourceRequest) -> io::Result<SourceStatus> {
@@ -137,6 +145,7 @@ mod tests {
         open(&layout, "v", &request(false)).unwrap();
         end(&layout, "v", "earlier").unwrap();
         assert!(seals::check_start(&Layout::new(root.path()), &dir.join("inner"), true).is_err());
+        assert_eq!(list(&layout).unwrap().sealed_by["v"], request(true));
         local::remove(&layout, "v").unwrap();
         seals::check_start(&layout, &dir, false).unwrap();
     }

@@ -84,6 +84,13 @@ pub fn forget(layout: &Layout, volume: &str) -> io::Result<()> {
     fs::File::open(dir(layout))?.sync_all()
 }
 
+/// Returns the seal of the latest transfer. [`check_start`] reports an unreadable record.
+pub fn sealed_by(layout: &Layout, volume: &str) -> Option<SourceRequest> {
+    let (transfer, source) =
+        read(layout, volume).ok()?.open.into_iter().rfind(|(_, own)| own.seal > Seal::Open)?;
+    Some(SourceRequest { transfer, reader: source.reader, seal: true })
+}
+
 /// Fails with `PermissionDenied` unless `node` is the target of this transfer.
 pub fn check_reader(layout: &Layout, volume: &str, transfer: &str, node: &str) -> io::Result<()> {
     if read(layout, volume)?.open.get(transfer).is_some_and(|source| source.reader.as_deref() == Some(node)) {

@@ -1,4 +1,6 @@
-//! Volumes whose directory a later transfer has replaced. The store has them after it was restored to an earlier time.
+//! Volumes whose directory a later transfer has replaced or sealed. The store has them after it was restored to an earlier time.
+//!
+//! Such a transfer may have committed, so it is completed, and its seal is never lifted.
 
 use super::calls::{self, Answer, Call};
 use crate::{context::ControllerContext, objects::name};
@@ -6,7 +8,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use rules::{
-    volume_jobs::DirectoryList,
+    volume_jobs::{DirectoryList, SourceRequest},
     volume_transfer::{
         Cleanup, Phase, Place, Source, Transfer, is_ready, parse_directory, place_of, request,
     },
@@ -16,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const PARALLEL_NODES: usize = 32;
 
 /// Directories of the nodes that have answered.
-pub(super) type Listings = BTreeMap<String, Vec<String>>;
+pub(super) type Listings = BTreeMap<String, DirectoryList>;
 
 /// Returns the volumes to update, and whether the search has to be repeated.
 pub(super) async fn search(context: &ControllerContext) -> (Vec<PersistentVolume>, bool) {
@@ -27,7 +29,7 @@ pub(super) async fn search(context: &ControllerContext) -> (Vec<PersistentVolume
     let (used, others): (Vec<String>, Vec<String>) = ready.partition(|node| used.contains(node));
     let mut listings = Listings::new();
     let is_complete = list(context, &used, &mut listings).await;
-    volumes.retain(|volume| place_of(volume).is_some_and(|own| is_missing(&own, &listings)));
+    volumes.retain(|volume| place_of(volume).is_some_and(|own| is_unusable(&own, &listings)));
     if volumes.is_empty() {
         return (Vec::new(), !is_complete);
     }
@@ -35,38 +37,53 @@ pub(super) async fn search(context: &ControllerContext) -> (Vec<PersistentVolume
     (volumes.iter().filter_map(|volume| adopt(volume, &listings, Timestamp::now())).collect(), true)
 }
 
-/// Returns the volume with a transfer to its later directory, if its node reports its own as missing and there is exactly one.
+/// Returns the volume with a transfer to its later directory, if its node reports its own as missing or sealed, and there is
+/// exactly one. Without one, the move that has set the seal continues. The volume must have been read before the listings.
 pub(super) fn adopt(
     volume: &PersistentVolume,
     listings: &Listings,
     now: Timestamp,
 ) -> Option<PersistentVolume> {
-    let own = place_of(volume).filter(|own| is_missing(own, listings))?;
+    let own = place_of(volume).filter(|own| is_unusable(own, listings))?;
     let mut adopting = volume.clone();
     let new = request(&mut adopting, Source::Node, None, now).ok()?;
+    let seal = seal_of(&own, listings);
+    if seal.is_some_and(|seal| new.cleanups.contains(&Cleanup::Unseal(own.clone(), seal.transfer.clone()))) {
+        return None;
+    }
     let number = |id: &str| u64::from_str_radix(id, 16).ok();
     let current = parse_directory(&own.directory).and_then(|(_, id)| number(id));
+    let sealed = seal.and_then(|seal| number(&seal.transfer));
     let mut later = Vec::new();
-    for (node, directories) in listings {
-        for directory in directories {
+    for (node, listing) in listings {
+        for directory in &listing.directories {
             let Some((_, id)) = parse_directory(directory).filter(|(of, _)| *of == new.volume) else {
                 continue;
             };
             let abandoned = Cleanup::Retire(Place { node: node.clone(), directory: directory.clone() });
-            if number(id) > current && !new.cleanups.contains(&abandoned) {
+            if number(id) > current && number(id) >= sealed && !new.cleanups.contains(&abandoned) {
                 later.push((node, id));
             }
         }
     }
-    let [(node, id)] = later[..] else { return None };
-    let new = new.enter(Phase::Finishing, format!("found the data on node {node}"), now);
+    let (node, id) = match later[..] {
+        [one] => one,
+        [] => (seal?.reader.as_ref().filter(|node| listings.contains_key(*node))?, seal?.transfer.as_str()),
+        _ => return None,
+    };
+    let new = new.enter(Phase::Finishing, format!("completing an earlier transfer to node {node}"), now);
     Transfer { id: id.to_owned(), source: Source::Found, to_node: Some(node.clone()), ..new }
         .write(&mut adopting);
     Some(adopting)
 }
 
-fn is_missing(place: &Place, listings: &Listings) -> bool {
-    listings.get(&place.node).is_some_and(|all| !all.contains(&place.directory))
+fn seal_of<'l>(place: &Place, listings: &'l Listings) -> Option<&'l SourceRequest> {
+    listings.get(&place.node)?.sealed_by.get(&place.directory)
+}
+
+fn is_unusable(place: &Place, listings: &Listings) -> bool {
+    listings.get(&place.node).is_some_and(|all| !all.directories.contains(&place.directory))
+        || seal_of(place, listings).is_some()
 }
 
 /// Returns whether all nodes have answered.
@@ -80,7 +97,7 @@ async fn list(context: &ControllerContext, nodes: &[String], listings: &mut List
             if let Answer::Body(body) = answer
                 && let Ok(list) = serde_json::from_value::<DirectoryList>(body)
             {
-                listings.insert(node.clone(), list.directories);
+                listings.insert(node.clone(), list);
             }
         }
     }

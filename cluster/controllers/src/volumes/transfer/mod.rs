@@ -44,10 +44,10 @@ use std::{sync::Arc, time::Duration};
 const FAST_POLL: Duration = Duration::from_millis(250);
 const POLL: Duration = Duration::from_secs(1);
 const SLOW_POLL: Duration = Duration::from_secs(10);
-/// Interval of searches while a directory is missing.
+/// Interval of searches while a directory is missing or sealed.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Keys with a namespace are pods, those without are volumes. The empty key starts a search for missing directories.
+/// Keys with a namespace are pods, those without are volumes. The empty key starts a search for unusable directories.
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
     let volumes = mapped_keys(&caches.volumes, |change| {

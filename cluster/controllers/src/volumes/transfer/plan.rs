@@ -156,7 +156,7 @@ fn open_source(snapshot: &Snapshot, target: &Place, is_complete: bool) -> Result
         // After a restore of the store, the move may have happened already.
         return if is_restore || is_complete { Ok(false) } else { Err(missing(from)) };
     }
-    if transfer.source == Source::Found {
+    if transfer.source == Source::Found && !snapshot.is_sealed(from)? {
         return Err(Halt::Fail("the volume's own directory has returned".to_owned()));
     }
     let reader = (!is_restore).then(|| target.node.clone());

@@ -9,7 +9,7 @@ use super::{
 use crate::testing::{START, at, object};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use rules::{
-    volume_jobs::{JobOutcome, JobStatus, Task},
+    volume_jobs::{DirectoryList, JobOutcome, JobStatus, SourceRequest, Task},
     volume_transfer::{BackupRef, Phase, Place, Source, Transfer, cancel, place_of, set_node},
     volumes::{LOCAL_PROVISIONER, PROVISIONED_BY},
 };
@@ -32,7 +32,7 @@ struct World {
     /// Content that each volume must have.
     expected: [u64; 2],
     directories: BTreeMap<Place, u64>,
-    seals: BTreeSet<Place>,
+    seals: BTreeMap<Place, SourceRequest>,
     /// Sources whose transfer was cancelled.
     ended: BTreeSet<Place>,
     jobs: BTreeSet<Place>,
@@ -94,8 +94,14 @@ impl World {
         Transfer::read(&self.volumes[index]).unwrap()
     }
 
-    fn listing(&self, node: &str) -> Vec<String> {
-        self.directories.keys().filter(|own| own.node == node).map(|own| own.directory.clone()).collect()
+    fn listing(&self, node: &str) -> DirectoryList {
+        let here = || self.directories.keys().filter(move |own| own.node == node);
+        DirectoryList {
+            directories: here().map(|own| own.directory.clone()).collect(),
+            sealed_by: here()
+                .filter_map(|own| Some((own.directory.clone(), self.seals.get(own)?.clone())))
+                .collect(),
+        }
     }
 
     fn refresh_caches(&mut self) {
@@ -111,7 +117,7 @@ impl World {
     /// Starts the pod wherever its agent would, as with a stale scheduler, and lets it write.
     fn run_pod(&mut self) {
         let places = self.places();
-        let is_usable = |own: &Place| own.node == places[0].node && !self.seals.contains(own);
+        let is_usable = |own: &Place| own.node == places[0].node && !self.seals.contains_key(own);
         if self.mounts.is_empty() && places.iter().all(is_usable) {
             self.mounts.clone_from(&places);
         }
@@ -135,9 +141,9 @@ impl World {
         };
         match call {
             _ if self.down.contains(node) => return None,
-            Call::List(node) => return Some(json!({"directories": self.listing(node)})),
+            Call::List(node) => return Some(json!(self.listing(node))),
             Call::Source(place, request) if !self.ended.contains(place) => {
-                self.seals.extend(request.seal.then(|| place.clone()));
+                self.seals.extend(request.seal.then(|| (place.clone(), request.clone())));
                 return Some(json!({"inUse": self.mounts.contains(place)}));
             }
             Call::Unseal(place, _) => {
@@ -303,10 +309,10 @@ fn a_lost_node_loses_its_pod_and_later_its_old_copies() {
     let mut world = World::new(0, &backup());
     world.down.insert("n1".into());
     assert_eq!(world.settle(), [Phase::Done; 2]);
-    assert!(world.mounts.is_empty() && world.listing("n1").len() == 2);
+    assert!(world.mounts.is_empty() && world.listing("n1").directories.len() == 2);
     world.down.clear();
     world.settle();
-    assert!(world.listing("n1").is_empty());
+    assert!(world.listing("n1").directories.is_empty());
     world.check_data();
 }
 
@@ -323,6 +329,26 @@ fn a_store_of_any_earlier_time_finds_the_moved_data() {
         world.check_data();
         let listings: Listings = NODES.map(|node| (node.to_owned(), world.listing(node))).into();
         assert!(found::adopt(&world.volumes[0], &listings, at(0)).is_none());
+        world.volumes = ["a", "b"].map(|name| found::adopt(&volume(name), &listings, at(0)).unwrap()).into();
+        assert_eq!(world.settle(), [Phase::Done; 2]);
+        world.check_data();
+    }
+}
+
+#[test]
+fn a_store_from_before_a_seal_completes_the_move() {
+    for (phase, has_copies) in [(Phase::Prepared, false), (Phase::Prepared, true), (Phase::Committed, true)] {
+        let mut world = World::new(0, &Source::Node);
+        let reached = (0..16).any(|_| {
+            world.round();
+            world.transfer(1).phase == phase
+        });
+        assert!(reached);
+        world.run_pod();
+        world.directories.retain(|place, _| has_copies || place.node == "n1");
+        let mut listings = Listings::from([("n1".to_owned(), world.listing("n1"))]);
+        assert!(found::adopt(&volume("a"), &listings, at(0)).is_none(), "the target may have later writes");
+        listings.insert("n2".to_owned(), world.listing("n2"));
         world.volumes = ["a", "b"].map(|name| found::adopt(&volume(name), &listings, at(0)).unwrap()).into();
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();

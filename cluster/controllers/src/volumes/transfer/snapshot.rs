@@ -67,6 +67,13 @@ impl Snapshot {
         Ok(self.ask::<DirectoryList>(Call::List(place.node.clone()))?.directories.contains(&place.directory))
     }
 
+    pub fn is_sealed(&self, place: &Place) -> Result<bool, Halt> {
+        Ok(self
+            .ask::<DirectoryList>(Call::List(place.node.clone()))?
+            .sealed_by
+            .contains_key(&place.directory))
+    }
+
     pub fn node(&self, node: &str) -> Option<&Node> {
         self.nodes.iter().map(|own| &**own).find(|own| name(&own.metadata) == node)
     }

@@ -16,7 +16,7 @@ use super::relay::RelayClient;
 use super::staging::Stager;
 use super::stream::{self, DataStream};
 use crate::contact::neighbours::Neighbours;
-use crate::volumes::{KeptVolumes, local};
+use crate::volumes::{KeptVolumes, local, quota};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which a busy source is asked again.
@@ -126,6 +126,7 @@ impl TaskRunner {
     }
 
     fn publish(&self, job: &Job, tree: &Path) -> io::Result<()> {
+        job.limit_bytes.map_or(Ok(()), |bytes| quota::finish_stage(tree, bytes))?;
         self.volumes.scratch.publish(tree, &job.directory, || job.check())
     }
 }

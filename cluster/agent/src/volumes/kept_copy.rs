@@ -103,12 +103,16 @@ impl KeptVolumes {
 
     fn run_copy(&self, from: &Path, scratch: &Path, to: &Path) -> io::Result<()> {
         self.check_room_for(from)?;
-        quota::limit_like(from, scratch)?;
+        let limit_bytes = quota::limit_bytes(from);
+        limit_bytes.map_or(Ok(()), |bytes| quota::limit_stage(scratch, bytes))?;
         let control = Control {
             check: &|_| check_uninterrupted(&self.layout.local.lock()),
             has_room: &|bytes, inodes| self.has_room(bytes, inodes),
         };
         let copied = mirror(from, scratch, Pass::Exact, control).and_then(Mirrored::finish);
+        if let (Ok(tree), Some(bytes)) = (&copied, limit_bytes) {
+            quota::finish_stage(tree, bytes)?;
+        }
         let copy = self.layout.local.lock();
         check_uninterrupted(&copy)?;
         fs::rename(copied?, to)

@@ -51,7 +51,7 @@ mod ownership;
 mod path;
 mod pem;
 mod programs;
-mod quota;
+pub mod quota;
 mod record;
 mod removal;
 pub mod scratch;

@@ -3,7 +3,7 @@
 //! A directory gets a project of its own while it is empty, and everything created in it inherits that. The file system is the
 //! only record: the project follows the directory through renames and reboots, and is free again without files.
 //!
-//! Invariant: the limit of a directory is never lowered, so a late request cannot undo an expansion.
+//! Invariant: the limit of a volume is never lowered, so a late request cannot undo an expansion.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,6 +18,8 @@ use runtime::FsUsage;
 
 /// Projects of volumes. Administrators, Docker and the kubelet use lower numbers.
 const PROJECTS: Range<u32> = 0x4000_0000..0x7000_0000;
+/// Room in a stage for its index, even if the volume is small.
+const STAGE_BYTES: u64 = 64 << 20;
 /// Held while a project is chosen, or its limit changed.
 static CHANGING: Mutex<()> = Mutex::new(());
 
@@ -94,10 +96,26 @@ pub fn limit(path: &Path, bytes: u64) -> io::Result<()> {
     dir.sync_all()
 }
 
-/// Gives the empty directory `copy` the same limit as `original`, if that has one.
-pub fn limit_like(original: &Path, copy: &Path) -> io::Result<()> {
-    let quota = own_quota(original).filter(|quota| quota.limit_blocks > 0);
-    quota.map_or(Ok(()), |quota| limit(copy, quota.limit_blocks.saturating_mul(BLOCK_BYTES)))
+/// Limits the directory in which a volume of `bytes` is filled. It also holds an index, and replaced files until a pass ends.
+pub fn limit_stage(stage: &Path, bytes: u64) -> io::Result<()> {
+    limit(stage, bytes.saturating_mul(2).saturating_add(STAGE_BYTES))
+}
+
+/// Lowers the limit of a complete tree in a stage to `bytes`, even below its usage. It must not be a volume yet.
+pub fn finish_stage(tree: &Path, bytes: u64) -> io::Result<()> {
+    let dir = open(tree)?;
+    let project = attributes(&dir)?.project;
+    if !PROJECTS.contains(&project) {
+        return Err(io::Error::other("the size cannot be enforced: the copy has no quota"));
+    }
+    write_limit(&dir, project, bytes.div_ceil(BLOCK_BYTES).max(1))?;
+    Ok(rustix::fs::syncfs(&dir)?)
+}
+
+/// Returns the limit of a directory, if it has one.
+pub fn limit_bytes(path: &Path) -> Option<u64> {
+    let quota = own_quota(path).filter(|quota| quota.limit_blocks > 0);
+    quota.map(|quota| quota.limit_blocks.saturating_mul(BLOCK_BYTES))
 }
 
 /// Returns the usage that the kernel has counted; `None` for a directory without a quota.
@@ -217,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs a kernel with quotas for ext4 and XFS"]
+    #[ignore = "release: needs a kernel with quotas for ext4 and XFS"]
     fn project_quotas_limit_volumes() {
         check(Command::new("mkfs.ext4").args(["-I", "256", "-O", "quota,project"]));
         check(&mut Command::new("mkfs.xfs"));
@@ -245,7 +263,9 @@ mod tests {
         fs::create_dir(scratch.join("data")).unwrap();
         fs::rename(scratch.join("data"), &volume).unwrap();
         assert!(!can_write(&volume, 5) && can_write(&volume, 3));
-        limit_like(&volume, &copy).unwrap();
+        limit_stage(&copy, 4 * MI).unwrap();
+        assert!(can_write(&copy, 9), "a stage has room for a full volume and its replaced files");
+        finish_stage(&copy, limit_bytes(&volume).unwrap()).unwrap();
         assert!(!can_write(&copy, 5) && can_write(&copy, 3), "a copy has a quota of its own");
         assert!((3 * MI..=4 * MI).contains(&usage(&volume).unwrap().used_bytes));
         assert!(can_write(&filled, 5) && limit(&filled, MI).is_err() && usage(&filled).is_none());

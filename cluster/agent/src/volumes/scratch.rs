@@ -34,11 +34,11 @@ impl Scratch {
         self.eviction.lock().clone()
     }
 
-    /// Creates the directory for a volume, unless it exists. `limit_bytes` becomes its quota.
+    /// Creates the directory for a volume, unless it exists. `limit_bytes` is the quota of the volume.
     pub fn create(&self, volume: &str, limit_bytes: Option<u64>) -> io::Result<PathBuf> {
         let dir = self.root().join(volume);
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-        limit_bytes.map_or(Ok(()), |bytes| quota::limit(&dir, bytes))?;
+        limit_bytes.map_or(Ok(()), |bytes| quota::limit_stage(&dir, bytes))?;
         Ok(dir)
     }
 

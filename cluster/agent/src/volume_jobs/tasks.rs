@@ -16,7 +16,7 @@ use super::relay::RelayClient;
 use super::staging::Stager;
 use super::stream::{self, DataStream};
 use crate::contact::neighbours::Neighbours;
-use crate::volumes::{KeptVolumes, local, quota};
+use crate::volumes::{KeptVolumes, local, quota, seals};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which a busy source is asked again.
@@ -66,6 +66,10 @@ impl TaskRunner {
         scratch.remove(&job.directory)?;
         let original = Original::settle(&local::volume_dir(layout, &job.directory)?)?;
         let (copy, pause) = self.stager.take(job, &scratch.create(&job.directory, None)?)?;
+        {
+            let _guard = layout.local.lock();
+            seals::record_backup(layout, &job.directory)?;
+        }
         job.begin("uploading");
         let saved = self.controlled(job, |control| relay.open()?.back_up(&copy, Some(original), control))?;
         job.check()?;

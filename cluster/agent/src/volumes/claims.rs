@@ -111,12 +111,17 @@ pub async fn resolve(
     let Some((name, own)) = claim_of(pod, volume) else { return Ok(None) };
     let request = Box::pin(read_binding(client, node, pod, name, own));
     let copy = format!("claim-{}", volume.name);
-    let (Fetched::Answer(binding) | Fetched::Copy(binding)) =
+    let fetched =
         offline.fetch(spec::uid(pod), &copy, request, |binding| is_on_this_machine(&binding.1)).await?;
+    let is_unconfirmed = matches!(fetched, Fetched::Copy(_));
+    let (Fetched::Answer(binding) | Fetched::Copy(binding)) = fetched;
     let (claim, found) = *binding;
     check_mode(pod, &volume.name, is_block(&found))?;
     let used_read_only = volume.persistent_volume_claim.as_ref().and_then(|c| c.read_only) == Some(true);
-    let backing = backing(&found, &claim)?;
+    let backing = match backing(&found, &claim)? {
+        Backing::Local(local) => Backing::Local(LocalVolume { is_unconfirmed, ..local }),
+        other => other,
+    };
     let read_only = used_read_only || is_read_only(&backing);
     let is_exclusive = !own && is_exclusive(&claim, &backing);
     // The successor of a pod gets a new ephemeral volume, on any node.
@@ -223,6 +228,7 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
             mount_options: has.mount_options.unwrap_or_default(),
             size,
             claim: Box::new(claim.clone()),
+            is_unconfirmed: false,
         }));
     }
     if let Some(nfs) = has.nfs {

@@ -10,7 +10,7 @@ use super::expand::{self, StatusReport, Step};
 use super::file_system::{FileSystem, FileSystemError, at};
 use super::host_path::{self, HostPathError};
 use super::layout::Layout;
-use super::{local, local_device, ownership};
+use super::{local, local_device, ownership, seals};
 use crate::blocking;
 use crate::pod::spec;
 
@@ -37,6 +37,8 @@ pub struct LocalVolume {
     /// Capacity, in the API's notation.
     pub size: String,
     pub claim: Box<PersistentVolumeClaim>,
+    /// No server has answered, and these facts are from a copy on the disk.
+    pub is_unconfirmed: bool,
 }
 
 impl LocalVolume {
@@ -49,6 +51,9 @@ impl LocalVolume {
         read_only: bool,
     ) -> Result<PathBuf, LocalVolumeError> {
         let mut path = local::own_path(layout, &self.path);
+        if self.is_unconfirmed {
+            seals::check_offline_start(layout, &path).map_err(at(&path))?;
+        }
         local::link(layout, spec::uid(pod), name, &path).map_err(at(&path))?;
         if let Ok(size) = api::quantity::Quantity::parse(&self.size) {
             layout.meter.set_size(&path, size.value().try_into().unwrap_or(0));
@@ -110,5 +115,26 @@ impl LocalVolume {
         blocking::run_apart(grow).await.map_err(at(&self.path))??;
         claims.patch_status(claim_name, &params, &Patch::Merge(expand::done(&claim, &size))).await?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_that_may_have_been_restored_needs_a_server() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {"uid": "u"}})).unwrap();
+        seals::record_backup(&layout, "saved").unwrap();
+        for (name, starts_offline) in [("plain", true), ("saved", false), ("moved--1f", false)] {
+            let path = local::create(&layout, name).unwrap();
+            let starts = [true, false].map(|is_unconfirmed| {
+                let volume = LocalVolume { path: path.clone(), is_unconfirmed, ..LocalVolume::default() };
+                volume.set_up(&layout, &pod, name, true).is_ok()
+            });
+            assert_eq!(starts, [starts_offline, true], "{name}");
+        }
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Invariant: once a sealed directory has been reported as unused, no pod starts on it until that transfer is cancelled, also
 //! after a power cut. An unreadable record counts as a seal.
+//!
+//! A lost node gets no seal. So a directory that a restore may have replaced needs the answer of a server before a pod starts on it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -10,6 +12,7 @@ use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
 use rules::volume_jobs::SourceRequest;
+use rules::volume_transfer::parse_directory;
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
@@ -38,6 +41,8 @@ struct Record {
     /// By the ID of the transfer.
     open: BTreeMap<String, Source>,
     ended: VecDeque<String>,
+    #[serde(default)]
+    has_backup: bool,
 }
 
 /// Records a request. Fails with `ResourceBusy` if its transfer has ended.
@@ -102,8 +107,7 @@ pub fn check_reader(layout: &Layout, volume: &str, transfer: &str, node: &str) -
 
 /// Fails if a seal keeps a pod off `path`. `is_user`: the pod already has it as a volume.
 pub fn check_start(layout: &Layout, path: &Path, is_user: bool) -> io::Result<()> {
-    let inner = path.strip_prefix(layout.local_volumes()).ok();
-    let Some(volume) = inner.and_then(|inner| inner.iter().next()?.to_str()) else { return Ok(()) };
+    let Some(volume) = volume_at(layout, path) else { return Ok(()) };
     let allowed = if is_user { Seal::Draining } else { Seal::Open };
     match read(layout, volume)?.open.into_iter().find(|(_, source)| source.seal > allowed) {
         None => Ok(()),
@@ -111,6 +115,26 @@ pub fn check_start(layout: &Layout, path: &Path, is_user: bool) -> io::Result<()
             Err(io::Error::other(format!("the volume is being moved or restored (transfer {id})")))
         }
     }
+}
+
+/// Records that a backup of the volume is about to be uploaded.
+pub fn record_backup(layout: &Layout, volume: &str) -> io::Result<()> {
+    write(layout, volume, &Record { has_backup: true, ..read(layout, volume)? })
+}
+
+/// Fails if the volume at `path` may have a backup: from this directory, or from the one before a transfer.
+pub fn check_offline_start(layout: &Layout, path: &Path) -> io::Result<()> {
+    let Some(volume) = volume_at(layout, path) else { return Ok(()) };
+    if parse_directory(volume).is_some() || read(layout, volume)?.has_backup {
+        return Err(io::Error::other(
+            "waiting for a server: the volume may have been restored on another node",
+        ));
+    }
+    Ok(())
+}
+
+fn volume_at<'p>(layout: &Layout, path: &'p Path) -> Option<&'p str> {
+    path.strip_prefix(layout.local_volumes()).ok()?.iter().next()?.to_str()
 }
 
 fn dir(layout: &Layout) -> PathBuf {

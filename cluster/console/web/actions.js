@@ -1,6 +1,6 @@
 // Actions on an object: scale, restart, roll back, cordon, drain, delete. Each does what its kubectl command does.
 
-import {json, patch, pathOf, pause, query, resources, selectorText} from './api.js';
+import {json, patch, pathOf, pause, query, resources, selectorText, send} from './api.js';
 import {confirm, h} from './dom.js';
 import {ROLLOUTS} from './health.js';
 import {may} from './permissions.js';
@@ -55,18 +55,28 @@ async function drain(path, {metadata}) {
     await cordon(path, true);
     // Pods that tolerate the cordon come back, and are not evicted again.
     const uids = new Set((await leaving()).map(pod => pod.metadata.uid));
-    for (let left; !closed.aborted && (left = (await leaving()).filter(pod => uids.has(pod.metadata.uid))).length; await pause(1000)) {
+    // A refused eviction is repeated even if its pod is gone: the answer has the result of the move of its volumes.
+    const refused = new Map();
+    const remaining = async () => [...refused.values(), ...(await leaving()).filter(({metadata: {uid}}) => uids.has(uid) && !refused.has(uid))];
+    for (let left; !closed.aborted && (left = await remaining()).length; await pause(1000)) {
       let reason = '';
       for (const {metadata: {name, namespace, uid, deletionTimestamp}} of left) {
         if (deletionTimestamp || closed.aborted) continue;
+        refused.delete(uid);
         const body = {apiVersion: 'policy/v1', kind: 'Eviction', metadata: {name, namespace}, deleteOptions: {preconditions: {uid}}};
         await json(`${pathOf(pods, {namespace, name})}/eviction`, {method: 'POST', body}).catch(error => {
-          if (error.code === 429) reason = `${name}: ${error.message}`;
-          else if (![404, 409].includes(error.code)) throw error;
+          if ([404, 409].includes(error.code)) return;
+          if (error.code !== 429) throw error;
+          reason = `${name}: ${error.message}`;
+          refused.set(uid, {metadata: {name, namespace, uid}});
         });
       }
       show(`${plural(left.length, 'pod')} left. ${reason}`);
     }
+    if (closed.aborted) return;
+    const {headers} = await send(`${path}?dryRun=All`, {method: 'PATCH', body: {spec: {unschedulable: true}}, type: 'application/merge-patch+json'});
+    const volumes = headers.get('Warning')?.match(/[^"]*trireme\.io\/move-on-drain[^"]*/);
+    if (volumes) throw new Error(`The pods have left, but ${volumes[0]}.`);
   });
 }
 

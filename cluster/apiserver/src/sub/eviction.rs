@@ -14,8 +14,8 @@ use api::value::{has, items, text};
 use http::StatusCode;
 use registry::write::{Stored, TxnAdditions, Write, encoded};
 use rules::eviction::{
-    BUDGET_CAUSE, Budget, Decision, Hold, Kind, Moves, Objects, Refusal, SEVERAL_BUDGETS, STOPPED_CAUSE,
-    Verdict, decide, decide_moves,
+    BUDGET_CAUSE, Budget, Decision, Hold, Moves, Refusal, SEVERAL_BUDGETS, STOPPED_CAUSE, Verdict, decide,
+    decide_moves,
 };
 use rules::volume_transfer::{MOVE_FINALIZER, TRANSFER, Transfer};
 use store::Op;
@@ -23,11 +23,9 @@ use store::Op;
 use crate::reply::{self, Reply};
 use crate::sub::set_condition;
 use crate::verbs::Call;
+use crate::verbs::stored_objects::{BUDGET_PREFIX, StoredObjects, VOLUME_PREFIX};
 use registry::failure::Failure;
 use registry::storage::View;
-
-const BUDGET_PREFIX: &str = "/policy/poddisruptionbudgets/";
-const VOLUME_PREFIX: &str = "/core/persistentvolumes/";
 
 const KIND: OwnKind<'_> = OwnKind { group: "policy", version: "v1", kind: "Eviction" };
 
@@ -252,51 +250,4 @@ fn refused(refusal: Refusal) -> Status {
     };
     Status::too_many_requests("Cannot evict pod as it would violate the pod's disruption budget.", retry_s)
         .with_cause(Cause { reason: BUDGET_CAUSE.into(), message, field: String::new() })
-}
-
-struct StoredObjects<'a>(&'a View);
-
-impl StoredObjects<'_> {
-    fn list(&self, prefix: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Status> {
-        let mut found = Vec::new();
-        for object in self.0.range(prefix, None) {
-            if let Some((key, value)) = label
-                && object.selectable()?.label(key) != Some(value)
-            {
-                continue;
-            }
-            found.push(Stored::parse(object)?.value);
-        }
-        Ok(found)
-    }
-}
-
-impl Objects for StoredObjects<'_> {
-    type Error = Status;
-
-    fn object(&self, kind: Kind, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
-        let key = match namespace {
-            "" => format!("/{}/{name}", kind.resource),
-            _ => format!("/{}/{namespace}/{name}", kind.resource),
-        };
-        Ok(Stored::read(self.0, &key)?.map(|stored| stored.value))
-    }
-
-    fn pods(&self, namespace: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Status> {
-        self.list(&format!("/core/pods/{namespace}/"), label)
-    }
-
-    fn volumes(&self, text: &str) -> Result<Vec<Value>, Status> {
-        let mut found = Vec::new();
-        for object in self.0.range(VOLUME_PREFIX, None) {
-            if object.contains_text(text)? {
-                found.push(Stored::parse(object)?.value);
-            }
-        }
-        Ok(found)
-    }
-
-    fn budgets(&self, namespace: &str) -> Result<Vec<Value>, Status> {
-        self.list(&format!("{BUDGET_PREFIX}{namespace}/"), None)
-    }
 }

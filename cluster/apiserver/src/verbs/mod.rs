@@ -19,6 +19,7 @@ mod roll_annotations;
 mod scale;
 mod select;
 mod sent;
+pub(crate) mod stored_objects;
 mod unchanged_applies;
 mod update;
 mod watch;

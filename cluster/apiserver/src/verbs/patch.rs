@@ -9,10 +9,12 @@ use bytes::Bytes;
 use http::StatusCode;
 use registry::convert;
 use registry::write::{Stored, Write};
+use rules::eviction::cordon_warning;
 use tokio_util::sync::CancellationToken;
 
 use super::apply::Apply;
 use super::call::Call;
+use super::stored_objects::StoredObjects;
 use super::unchanged_applies::UnchangedApplies;
 use crate::authz::Authorizers;
 use crate::peers::heartbeats::{self, HeartbeatRelay};
@@ -156,7 +158,7 @@ async fn patch_object(
         version if version == old.object.revision.to_string() => {}
         _ => return Err(Failure::Final(write.modified(name))),
     }
-    let decoded = decode_patched(
+    let mut decoded = decode_patched(
         patched,
         write.resource,
         (patch.kind, &patch.bytes),
@@ -165,8 +167,24 @@ async fn patch_object(
         patch.validation,
     )?;
     drop(current);
+    if is_cordon(write, patch) {
+        // An unreadable volume must not prevent a cordon.
+        let warning = cordon_warning(&StoredObjects(view), name, write.ctx().now);
+        decoded.warnings.extend(warning.unwrap_or_else(|_| {
+            Some("the volumes could not be checked for trireme.io/move-on-drain".to_owned())
+        }));
+    }
     let decoded = Decoded::new(write.resource, decoded.object, decoded.warnings);
     let mut valid = call.writer().prepare(decoded, write, view, Some(&old)).await?;
     valid.yield_across_versions(call.writer(), write, &old).await?;
     valid.update(call.writer(), write, view, old, false).await
+}
+
+/// Returns whether this is the patch of `kubectl cordon`, also for a node that is cordoned already.
+fn is_cordon(write: &Write<'_>, patch: &Diff) -> bool {
+    write.resource.group.is_empty()
+        && write.resource.plural == "nodes"
+        && write.subresource.is_none()
+        && serde_json::from_slice::<api::json::Value>(&patch.bytes)
+            .is_ok_and(|own| api::value::flag(&own, "spec.unschedulable"))
 }

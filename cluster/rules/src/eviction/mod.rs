@@ -13,7 +13,7 @@ use api::json::Value;
 use k8s_openapi::jiff::Timestamp;
 
 pub use budget::{BUDGET_CAUSE, Budget, Refusal, SEVERAL_BUDGETS, disruptions_allowed, selects};
-pub use moves::{Hold, Moves, STOPPED_CAUSE, decide_moves};
+pub use moves::{Hold, Moves, STOPPED_CAUSE, cordon_warning, decide_moves};
 pub use objects::{Kind, Objects, ready_since};
 pub use replacement::{CREATION_LIMIT, Decision, requested_at};
 

@@ -77,6 +77,25 @@ pub fn decide_moves<O: Objects>(
     Ok(Moves { hold, records: Vec::new() })
 }
 
+/// Returns the warning for the cordon of a node with volumes that ask for a move. A drain may send no further request. The text
+/// names no claims, which the client may not be allowed to read. The console recognizes it by the name of the annotation.
+pub fn cordon_warning<O: Objects>(
+    objects: &O,
+    node: &str,
+    now: Timestamp,
+) -> Result<Option<String>, O::Error> {
+    let drain = Drain { objects, key: "", node, now };
+    let mut count = 0_usize;
+    for volume in objects.volumes(node)?.into_iter().filter_map(typed) {
+        count += usize::from(drain.transfer(&volume)?.is_some() && drain.asks(&volume)?);
+    }
+    let plural = if count == 1 { "" } else { "s" };
+    let advice = "Only evictions start moves: after a drain, check `trireme volume list -A`, and use `trireme volume move` for the rest";
+    Ok((count > 0).then(|| {
+        format!("node {node} still has {count} local volume{plural} with {MOVE_ON_DRAIN}. {advice}")
+    }))
+}
+
 /// The eviction of a pod of a cordoned node.
 struct Drain<'a, O> {
     objects: &'a O,
@@ -261,6 +280,15 @@ mod tests {
             let cluster = Cluster { record: Some(Transfer { phase, ..requested.clone() }), of_claim: None };
             let hold = format!("{:?}", evict(&cluster, "ns/p", &pod, second).hold);
             assert!(hold.starts_with(expected), "{phase:?} {pod} {second}: {hold}");
+        }
+    }
+
+    #[test]
+    fn a_cordon_warns_only_about_volumes_of_the_node_that_ask() {
+        for (node, of_claim, warns) in [("n1", None, true), ("n2", None, false), ("n1", Some("false"), false)]
+        {
+            let warning = cordon_warning(&Cluster { record: None, of_claim }, node, Timestamp::UNIX_EPOCH);
+            assert_eq!(warning.unwrap().is_some(), warns, "{node} {of_claim:?}");
         }
     }
 

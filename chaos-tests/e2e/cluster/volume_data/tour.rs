@@ -45,6 +45,10 @@ fn back_up(lab: &Lab) -> Saved {
     let second = lab.back_up("volume backup -n shop data-db-0");
     assert!(first.sent_bytes >= 2 * MIB && second.backup.sent_bytes < MIB, "{first:?} {:?}", second.backup);
     assert_contains(&status(), &["oldest first: shop/data-db-0"]);
+    lab.cluster.k_until("get --raw /metrics", |shown| {
+        shown.contains("trireme_volume_backup_last_success_timestamp_seconds{")
+            && shown.contains("trireme_volume_backup_failing{")
+    });
     assert!(lab.restarts().is_empty(), "a backup has restarted the pod");
     second
 }

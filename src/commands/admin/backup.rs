@@ -54,7 +54,13 @@ pub async fn request(target: &connect::Target) -> Result<()> {
             eprintln!("Cannot save the volume of claim {claim}: {reason}");
         }
     };
-    backup::volumes::back_up_all(&client, &id, report).await.map_err(api_error)?;
+    match backup::volumes::back_up_all(&client, &id, report).await {
+        // A backup of the cluster needs access only to its ConfigMap.
+        Err(kube::Error::Api(status)) if status.code == 403 => {
+            eprintln!("Warning: the cluster was saved without its volumes: {}", status.message);
+        }
+        result => result.map_err(api_error)?,
+    }
     if failed > 0 {
         bail!("the cluster was saved, but {failed} of its volumes could not be");
     }

@@ -29,6 +29,7 @@ pub fn run() {
 
     restore_in_place(&lab, &saved);
     failed_restore_starts_no_pod(&lab, &saved);
+    a_user_saves_only_the_cluster(&lab);
     // This is last, because a measurement can take half a minute to appear.
     wait::until("the claim shows its own usage", || {
         let claim = lab.admin.get(&format!("{SHOP}/persistentvolumeclaims/{CLAIM}"));
@@ -51,6 +52,15 @@ fn back_up(lab: &Lab) -> Saved {
     });
     assert!(lab.restarts().is_empty(), "a backup has restarted the pod");
     second
+}
+
+fn a_user_saves_only_the_cluster(lab: &Lab) {
+    lab.cluster.k("-n kube-system create rolebinding saver --clusterrole=edit --user=saver");
+    let user = User::new(&lab.cluster, "saver", &[]);
+    let output = wait::until("the user saves the cluster", || {
+        wait::check(user.run("admin snapshot save"), |output| output.status.success())
+    });
+    assert_contains(&text(&output), &["saved without its volumes"]);
 }
 
 /// Also checks the access of nodes, while one of them may read the repository.

@@ -33,6 +33,8 @@ pub const BACKUP: &str = "trireme.io/backup";
 /// Annotation of a PersistentVolume: each new value requests a backup, even without [`BACKUP`]. The request has ended when
 /// [`VolumeRecord::completed_request`] has the value, and [`VolumeRecord::failure`] is its result.
 pub const BACKUP_REQUEST: &str = "trireme.io/backup-request";
+/// Annotation of a record's ConfigMap: an administrator's [`VolumeBackup::grant`].
+pub const GRANT: &str = "trireme.io/restore-grant";
 /// Namespace of the records.
 pub const NAMESPACE: &str = "kube-system";
 /// Label of the records, and the selector that lists them.
@@ -116,6 +118,8 @@ pub struct VolumeBackup {
     pub server: String,
     /// Namespace of the claim. A restore that a tenant requests must stay in it.
     pub namespace: String,
+    /// Tells that namespace from later ones with its name. Empty if the claim was gone.
+    pub namespace_uid: String,
     pub claim: String,
     pub class: String,
     /// Capacity of the volume, as a quantity.
@@ -148,6 +152,13 @@ pub struct Activity {
     pub step: String,
     /// Progress of the step.
     pub bytes: u64,
+}
+
+impl VolumeBackup {
+    /// Returns the value of [`GRANT`] that gives this backup to a later namespace with the same name.
+    pub fn grant(&self, namespace_uid: &str) -> String {
+        format!("{namespace_uid}/{}", self.id)
+    }
 }
 
 impl VolumeRecord {

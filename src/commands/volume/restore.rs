@@ -1,10 +1,10 @@
 //! `trireme volume restore CLAIM`: in the place of its data, or into a new claim.
 
 use anyhow::{Result, ensure};
-use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod};
-use kube::api::{ListParams, PostParams};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
-use rules::volume_backups::BACKUP;
+use rules::volume_backups::{BACKUP, GRANT, NAMESPACE, record_name};
 use rules::volume_transfer::{BackupRef, MOVE_ON_DRAIN, Phase, Source, Transfer};
 use rules::volumes::{claims_of, is_bound};
 
@@ -67,11 +67,13 @@ pub(super) async fn beside(
             let is_resumed =
                 !is_bound(&existing) && BackupRef::from_claim(&existing) == Some(backup.reference());
             ensure!(is_resumed, "the claim {label} exists: choose another name");
+            grant(client, backup, options).await?;
             existing
         }
         None => {
             let original = inventory.volumes.first().and_then(|volume| volume.claim.as_ref());
             let claim = new_claim(name, backup, original)?;
+            grant(client, backup, options).await?;
             let params = PostParams { dry_run: options.dry_run, ..PostParams::default() };
             claims.create(&params, &claim).await.map_err(api_error)?
         }
@@ -81,6 +83,31 @@ pub(super) async fn beside(
         return Ok(());
     }
     follow(&[(label, claim)], async |claim: &PersistentVolumeClaim| poll(client, claim).await).await
+}
+
+/// Gives the backup of a deleted namespace to the present one with its name, after a confirmation.
+async fn grant(client: &kube::Client, backup: &Backup, options: &RestoreOptions) -> Result<()> {
+    let name = &backup.facts.namespace;
+    let uid =
+        Api::<Namespace>::all(client.clone()).get(name).await.map_err(api_error)?.uid().unwrap_or_default();
+    if uid == backup.facts.namespace_uid {
+        return Ok(());
+    }
+    println!("The backup is of an earlier namespace {name}. The users of the present one get its data.");
+    if options.dry_run {
+        return Ok(());
+    }
+    if !options.yes {
+        confirm::ask("yes")?;
+    }
+    let patch =
+        Patch::Merge(serde_json::json!({"metadata": {"annotations": {GRANT: backup.facts.grant(&uid)}}}));
+    let records = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE);
+    records
+        .patch(&record_name(&backup.volume), &PatchParams::default(), &patch)
+        .await
+        .map(drop)
+        .map_err(api_error)
 }
 
 /// Returns a claim for a backup. It has no labels of the original, by which an operator would adopt or delete it.

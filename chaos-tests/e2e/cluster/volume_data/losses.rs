@@ -66,6 +66,8 @@ pub fn namespace() {
     let mut undo = lab.admin.command("undo namespace/shop --yes --from-backup");
     run(undo.arg(lab.target.cluster_backup()).arg("--key-file").arg(&lab.target.key_file));
     lab.assert_restored(&saved);
+    let shown = lab.admin.succeeds(&format!("volume restore -n shop {CLAIM} --to copy --yes"));
+    assert_contains(&shown, &["earlier namespace"]);
 }
 
 /// Follows the manual. The new machines have the old names and other data directories.

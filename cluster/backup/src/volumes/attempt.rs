@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use client::EventType;
-use client::k8s_openapi::api::core::v1::PersistentVolume;
-use client::kube::ResourceExt;
+use client::k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
+use client::kube::{Api, ResourceExt};
 use jiff::Timestamp;
 use rules::volume_backups::{BackupFailure, VolumeBackup, VolumeRecord, backup_source};
 use rules::volume_jobs::JobOutcome;
@@ -69,6 +69,7 @@ async fn back_up(
     volume: &PersistentVolume,
     place: &Place,
 ) -> Result<(), VolumeError> {
+    let namespace_uid = namespace_uid(site, volume).await?.unwrap_or_default();
     let files = prepare(site, lock).await?;
     let baseline = Baseline::begin(site, lock).await?;
     let at = Timestamp::now();
@@ -83,7 +84,9 @@ async fn back_up(
         return Err(verified.err().unwrap_or(error));
     }
     let result = match verified {
-        Ok(outcome) => commit(site, lock, describe(volume, place, outcome, at)).await,
+        Ok(outcome) => {
+            commit(site, lock, VolumeBackup { namespace_uid, ..describe(volume, place, outcome, at) }).await
+        }
         Err(error) => Err(error),
     };
     if session.files.load(Ordering::Relaxed) > files
@@ -92,6 +95,16 @@ async fn back_up(
         warn(site, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));
     }
     result
+}
+
+/// Returns the UID of the claim's namespace. The claim is read last, which proves that the namespace is not a later one.
+async fn namespace_uid(site: &Site, volume: &PersistentVolume) -> Result<Option<String>, VolumeError> {
+    let reference = claim_ref(volume).cloned().unwrap_or_default();
+    let (Some(namespace), Some(name)) = (&reference.namespace, &reference.name) else { return Ok(None) };
+    let owner = Api::<Namespace>::all(site.client.clone()).get_opt(namespace).await?;
+    let claim =
+        Api::<PersistentVolumeClaim>::namespaced(site.client.clone(), namespace).get_opt(name).await?;
+    Ok(claim.filter(|claim| claim.metadata.uid == reference.uid).and_then(|_| owner?.metadata.uid))
 }
 
 /// Creates the repository if it is missing. Returns the number of its files.

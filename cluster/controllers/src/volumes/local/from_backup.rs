@@ -1,18 +1,19 @@
 //! Volumes of new claims with a backup as their data source. A transfer fills them, and the claim is bound after its commit.
 //!
-//! Invariant: a claim gets only a backup that the servers have recorded for the claim's namespace.
+//! Invariant: a claim gets only a backup that the servers have recorded for the claim's namespace. A later namespace with
+//! that name may have another tenant, so it needs an administrator's grant.
 
 use super::plan;
 use crate::objects::{api_in, namespace};
 use api::annotations::VOLUME_NODE;
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{ConfigMap, Namespace, Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use kube::ResourceExt;
 use rules::{
-    volume_backups::{NAMESPACE, VolumeRecord, record_name},
+    volume_backups::{GRANT, NAMESPACE, VolumeBackup, VolumeRecord, record_name},
     volume_transfer::{BackupRef, NO_DIRECTORY, Source, Transfer},
 };
 
@@ -27,44 +28,48 @@ pub(super) async fn volume(
         return Ok(None);
     }
     let map = api_in::<ConfigMap>(client, NAMESPACE).get_opt(&record_name(&backup.repository)).await?;
-    let record =
-        map.as_ref().map(VolumeRecord::from_config_map).transpose().map_err(kube::Error::SerdeError)?;
-    Ok(record.and_then(|record| new_volume(claim, class, backup, &record, Timestamp::now())))
-}
-
-fn new_volume(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    backup: BackupRef,
-    record: &VolumeRecord,
-    now: Timestamp,
-) -> Option<PersistentVolume> {
-    let own = namespace(&claim.metadata);
-    let recorded = record.backups.iter().find(|one| one.id == backup.snapshot && one.namespace == own)?;
-    let source = Source::Backup(BackupRef { server: recorded.server.clone(), ..backup });
+    // A cache could still have the earlier namespace.
+    let own = kube::Api::<Namespace>::all(client.clone()).get_opt(namespace(&claim.metadata)).await?;
+    let (Some(map), Some(own)) = (map, own) else { return Ok(None) };
+    let record = VolumeRecord::from_config_map(&map).map_err(kube::Error::SerdeError)?;
+    let grant = map.annotations().get(GRANT).map(String::as_str);
+    let found =
+        record.backups.into_iter().find(|one| one.id == backup.snapshot && belongs_to(one, &own, grant));
+    let Some(recorded) = found else { return Ok(None) };
+    let source = Source::Backup(BackupRef { server: recorded.server, ..backup });
     // No node has the empty name.
     let mut volume = plan::new_volume(claim, class, &Node::default(), NO_DIRECTORY.to_owned());
     volume.annotations_mut().remove(VOLUME_NODE);
-    Transfer::new(&volume, source, now).write(&mut volume);
-    Some(volume)
+    Transfer::new(&volume, source, Timestamp::now()).write(&mut volume);
+    Ok(Some(volume))
+}
+
+fn belongs_to(backup: &VolumeBackup, own: &Namespace, grant: Option<&str>) -> bool {
+    backup.namespace == own.name_any()
+        && own
+            .uid()
+            .is_some_and(|uid| uid == backup.namespace_uid || grant == Some(backup.grant(&uid).as_str()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{at, object};
-    use rules::volume_transfer::awaits_first_data;
+    use crate::testing::object;
     use serde_json::json;
 
     #[test]
     fn a_claim_gets_only_the_backups_of_its_namespace() {
-        let record =
-            object(json!({"backups": [{"id": "1", "namespace": "a"}, {"id": "2", "namespace": "b"}]}));
-        for (snapshot, expected) in [("1", Some(true)), ("2", None), ("latest", None), ("", None)] {
-            let claim = object(json!({"metadata": {"name": "c", "namespace": "a", "uid": "u"}}));
-            let backup = BackupRef { server: "s".into(), repository: "r".into(), snapshot: snapshot.into() };
-            let volume = new_volume(&claim, &StorageClass::default(), backup, &record, at(0));
-            assert_eq!(volume.as_ref().map(awaits_first_data), expected, "{snapshot}");
+        let backup: VolumeBackup = object(json!({"id": "1", "namespace": "a", "namespaceUid": "first"}));
+        for (name, uid, grant, expected) in [
+            ("a", "first", None, true),
+            ("a", "second", None, false),
+            ("a", "second", Some("second/1"), true),
+            ("a", "second", Some("second/2"), false),
+            ("a", "third", Some("second/1"), false),
+            ("b", "other", Some("other/1"), false),
+        ] {
+            let own: Namespace = object(json!({"metadata": {"name": name, "uid": uid}}));
+            assert_eq!(belongs_to(&backup, &own, grant), expected, "{name} {uid} {grant:?}");
         }
     }
 }

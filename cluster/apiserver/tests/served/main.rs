@@ -6,6 +6,7 @@ mod audit;
 mod authentication;
 mod authorization;
 mod autoscalers;
+mod backup_hooks;
 mod byte_values;
 mod certificates;
 mod cluster_info;

@@ -14,6 +14,7 @@
 
 mod admin_access;
 mod attributes;
+mod backup_hooks;
 mod certificates;
 mod claim_status;
 mod classes;

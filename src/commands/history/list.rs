@@ -140,6 +140,9 @@ async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
         println!("{}", printable(&format!("Left the data of persistentvolumes/{volume}: {reason}.")));
         println!("  To erase it, run: trireme history pv/{} --purge", printable(volume));
     }
+    eprintln!(
+        "Backups of the cluster and of volumes keep their copies. `trireme volume backups -A` lists those of volumes."
+    );
     purge_result(&counts)
 }
 

@@ -15,10 +15,11 @@ mod restore;
 pub(super) mod tests;
 mod transfer;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::commands::admin::connect::Target;
 use crate::support::output::OutputFormat;
+use crate::support::requests::api_error;
 use inventory::Inventory;
 
 /// Subcommands of `trireme volume`.
@@ -134,6 +135,27 @@ impl Scope {
         inventory.damaged.iter().for_each(|line| eprintln!("Warning: {line}"));
         Ok((client, inventory))
     }
+
+    /// Like [`Scope::read`], but refuses a server that would store a request and leave it until its upgrade.
+    async fn read_for_request(
+        &self,
+        claim: Option<&str>,
+        wants_all: bool,
+    ) -> Result<(kube::Client, Inventory)> {
+        let (client, inventory) = self.read(claim, wants_all).await?;
+        let version = client.apiserver_version().await.map_err(api_error)?.git_version;
+        ensure!(
+            serves_requests(&version),
+            "the server runs {version:?}: this command needs servers of Trireme 0.4 or later"
+        );
+        Ok((client, inventory))
+    }
+}
+
+fn serves_requests(version: &str) -> bool {
+    version
+        .split_once("+trireme.")
+        .is_some_and(|(_, release)| !["0.1.", "0.2.", "0.3."].iter().any(|old| release.starts_with(old)))
 }
 
 /// Runs the command.
@@ -150,12 +172,13 @@ async fn dispatch(action: Action) -> Result<()> {
             list::backups(&scope.read(claim.as_deref(), all_namespaces).await?.1, output)
         }
         Action::Backup { claim, all_namespaces, scope } => {
-            let (client, inventory) = scope.read(claim.as_deref(), all_namespaces).await?;
+            let (client, inventory) = scope.read_for_request(claim.as_deref(), all_namespaces).await?;
             backup::run(&client, &inventory, claim.is_some()).await
         }
         Action::Restore(options) => {
             let scope = &options.scope;
-            let (client, inventory) = scope.read(options.claim.as_deref(), scope.namespace.is_none()).await?;
+            let (client, inventory) =
+                scope.read_for_request(options.claim.as_deref(), scope.namespace.is_none()).await?;
             transfer::check_node(&client, options.to_node.as_deref()).await?;
             match &options.to {
                 Some(name) => restore::beside(&client, &inventory, name, &options).await,
@@ -164,11 +187,11 @@ async fn dispatch(action: Action) -> Result<()> {
             }
         }
         Action::Move { claim, to_node, scope } => {
-            let (client, inventory) = scope.read(Some(&claim), false).await?;
+            let (client, inventory) = scope.read_for_request(Some(&claim), false).await?;
             transfer::move_volume(&client, inventory.named_volume()?, to_node.as_deref()).await
         }
         Action::Cancel { claim, scope } => {
-            let (client, inventory) = scope.read(Some(&claim), false).await?;
+            let (client, inventory) = scope.read_for_request(Some(&claim), false).await?;
             transfer::cancel(&client, inventory.named_volume()?).await
         }
     }

@@ -32,14 +32,14 @@ const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// Delay after a run that could not record its result.
 const RECORD_RETRY: Duration = Duration::from_secs(60);
 
-struct Scheduler {
+pub(super) struct Scheduler {
     site: Arc<Site>,
     metrics: VolumeMetrics,
     /// Records with only their newest backup, by the name of their ConfigMap.
     records: HashMap<String, VolumeRecord>,
     /// Volumes with a task, and the node that it occupies.
     busy: HashMap<String, Option<String>>,
-    tasks: JoinSet<(String, Result<(), VolumeError>)>,
+    pub tasks: JoinSet<(String, Result<(), VolumeError>)>,
 }
 
 pub(super) async fn run(site: &Arc<Site>, mut leads: watch::Receiver<bool>) {
@@ -51,13 +51,7 @@ pub(super) async fn run(site: &Arc<Site>, mut leads: watch::Receiver<bool>) {
         classes.later_changes().map(drop).boxed(),
     ]);
     let mut records = site.records.cache.changes();
-    let mut scheduler = Scheduler {
-        site: site.clone(),
-        metrics: VolumeMetrics::new(&site.options.registry),
-        records: HashMap::new(),
-        busy: HashMap::new(),
-        tasks: JoinSet::new(),
-    };
+    let mut scheduler = Scheduler::new(site);
     let mut leading_since: Option<Timestamp> = None;
     loop {
         while selection.next().now_or_never().flatten().is_some() {}
@@ -112,6 +106,16 @@ pub(super) fn due(
 }
 
 impl Scheduler {
+    pub fn new(site: &Arc<Site>) -> Scheduler {
+        Scheduler {
+            site: site.clone(),
+            metrics: VolumeMetrics::new(&site.options.registry),
+            records: HashMap::new(),
+            busy: HashMap::new(),
+            tasks: JoinSet::new(),
+        }
+    }
+
     fn observe(&mut self, change: Change<ConfigMap>) {
         let name: &str = &change.key.name;
         self.records.remove(name);
@@ -123,7 +127,7 @@ impl Scheduler {
     }
 
     /// Updates the metrics, starts tasks, and returns the time until the next backup.
-    fn pass(&mut self, leading_since: Option<Timestamp>, now: Timestamp) -> Duration {
+    pub fn pass(&mut self, leading_since: Option<Timestamp>, now: Timestamp) -> Duration {
         let empty = VolumeRecord::default();
         let mut asking = HashMap::new();
         let mut queue = Vec::new();

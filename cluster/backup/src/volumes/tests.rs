@@ -9,7 +9,7 @@ use client::kube::Api;
 use fake_api::FakeApi;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
-use rules::volume_backups::{BACKUP_REQUEST, VolumeBackup, VolumeRecord, relay_path};
+use rules::volume_backups::{BACKUP, BACKUP_REQUEST, VolumeBackup, VolumeRecord, relay_path};
 use rules::volume_transfer::{BackupRef, Phase, Source, TRANSFER, Transfer};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -61,6 +61,10 @@ impl Server {
         if has_volume {
             api.put(VOLUME, volume(None));
         }
+        Server::with_api(target, api).await
+    }
+
+    async fn with_api(target: &Path, api: FakeApi) -> Server {
         api.intercept(|request| match request.path.rsplit('/').next()? {
             "servers" => Some(Ok(json!([{"name": "s1", "address": ""}]))),
             "job" => Some(Ok(json!({"done": {"snapshot": id("3")}}))),
@@ -68,7 +72,7 @@ impl Server {
         });
         let options = Options {
             server: "s1".into(),
-            schedule: Schedule::Off,
+            schedule: Schedule::Every(SignedDuration::from_hours(6)),
             retention: 2,
             target: Target::Directory(target.to_owned()),
             public_key: None,
@@ -288,5 +292,40 @@ fn backups_follow_the_schedule_and_wait_for_transfers() {
         let due =
             scheduler::due(&schedule, &serde_json::from_value(volume).unwrap(), &record, hour(1), hour(10));
         assert_eq!(due, expected.map(hour));
+    }
+}
+
+#[tokio::test]
+async fn the_leader_backs_up_the_volumes_that_ask_when_they_are_due() {
+    for (asks, leads, hours, expected) in [
+        ("true", true, 7, vec!["n"]),
+        ("true", true, 5, vec![]),
+        ("true", false, 7, vec![]),
+        ("false", true, 7, vec![]),
+    ] {
+        let (dir, api, start) = (tempfile::tempdir().unwrap(), FakeApi::default(), Timestamp::now());
+        let namespace = json!({"name": "shop", "uid": "n", "annotations": {BACKUP: asks}});
+        api.put(
+            "/api/v1/namespaces/shop",
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": namespace}),
+        );
+        let claim = json!({"namespace": "shop", "name": "data", "uid": "c"});
+        api.put(
+            "/api/v1/namespaces/shop/persistentvolumeclaims/data",
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": claim}),
+        );
+        let mut volume = volume(None);
+        volume["spec"]["claimRef"] = claim;
+        volume["metadata"]["creationTimestamp"] = start.to_string().into();
+        api.put(VOLUME, volume);
+        let server = Server::with_api(dir.path(), api).await;
+        let mut scheduler = scheduler::Scheduler::new(&server.site);
+        scheduler.pass(leads.then_some(start), start + SignedDuration::from_hours(hours));
+        while let Some(ended) = scheduler.tasks.join_next().await {
+            ended.unwrap().1.unwrap();
+        }
+        let record = server.site.records.read("v").await.unwrap();
+        let owners = Vec::from_iter(record.backups.iter().map(|backup| backup.namespace_uid.as_str()));
+        assert_eq!(owners, expected, "{asks} {leads} {hours}: {record:?}");
     }
 }

@@ -5,6 +5,8 @@
 mod client;
 mod object;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 pub use object::NewObject;
 

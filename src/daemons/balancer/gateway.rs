@@ -82,7 +82,16 @@ async fn forward(mut request: Request<Incoming>) -> Result<Response<Body>> {
 
 async fn connect(authority: &str) -> Result<TcpStream> {
     let timeout = std::time::Duration::from_secs(10);
-    let connected = tokio::time::timeout(timeout, TcpStream::connect(authority)).await;
+    let attempt = async {
+        // A minimal host has no `/etc/hosts`, and cannot resolve the name of the cluster's registry.
+        if let Some(port) = authority.strip_prefix("localhost:")
+            && let Ok(stream) = TcpStream::connect(format!("127.0.0.1:{port}")).await
+        {
+            return Ok(stream);
+        }
+        TcpStream::connect(authority).await
+    };
+    let connected = tokio::time::timeout(timeout, attempt).await;
     connected
         .context("no response within 10 s")
         .and_then(|r| Ok(r?))

@@ -146,6 +146,7 @@ impl Store {
         let mut current = self.current.subscribe();
         let listed = async { drop(current.wait_for(|is| *is).await) };
         tokio::select! {
+            biased;
             () = listed => false,
             _ = self.failure() => true,
             () = tokio::time::sleep(timeout) => true,

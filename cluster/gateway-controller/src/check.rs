@@ -51,7 +51,9 @@ type ByName<K> = HashMap<(String, String), Arc<K>>;
 #[derive(Default)]
 pub struct Objects {
     ingresses: Vec<Ingress>,
-    services: ByName<Service>,
+    pub(crate) services: ByName<Service>,
+    /// By the namespace and name of their Service.
+    pub(crate) slices: HashMap<(String, String), Vec<Arc<EndpointSlice>>>,
     secrets: ByName<Secret>,
     config_maps: ByName<ConfigMap>,
     absent: BTreeSet<Missing>,
@@ -209,8 +211,8 @@ impl Lookup for Objects {
         get(&self.services, namespace, name)
     }
 
-    fn slices(&self, _: &str, _: &str) -> Vec<Arc<EndpointSlice>> {
-        Vec::new()
+    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+        self.slices.get(&(namespace.to_owned(), service.to_owned())).cloned().unwrap_or_default()
     }
 
     fn deployment(&self, _: &str, _: &str) -> Option<Arc<Deployment>> {

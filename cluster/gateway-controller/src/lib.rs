@@ -11,7 +11,9 @@
 //! - `plan/` objects -> routing tables, workloads, statuses and warnings
 //! - `controller/` watches the objects and executes plans
 //! - `check.rs` reports how Ingresses would be served
+//! - `backends.rs` computes the backends that a proxy should have
 
+pub mod backends;
 pub mod check;
 pub mod controller;
 mod plan;

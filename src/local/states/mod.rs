@@ -7,9 +7,10 @@
 //!   `up`, `save` or `reset` completes an interrupted replacement.
 //!
 //! - `catalog`: the directory of the states; `hosts`: copies of servers and nodes; `processes`: pauses or kills a cluster
-//! - `objects`: changes of objects for a new start; `serving`: the wait for them; `restore`: replaces the hosts
+//! - `objects`: changes of objects for a new start; `serving`: the wait for them and for the `gateways`; `restore`: replaces the hosts
 
 pub mod catalog;
+mod gateways;
 pub mod hosts;
 pub mod objects;
 pub mod processes;

@@ -12,13 +12,14 @@ use store::{Object, View};
 use super::serving::{Awaited, counts, full_name, items, text};
 
 /// Key prefixes of the objects that may change. Leases follow pods, on which they depend.
-const PREFIXES: [&str; 8] = [
+const PREFIXES: [&str; 9] = [
     "/core/pods/",
     "/core/nodes/",
     "/core/persistentvolumes/",
     "/core/replicationcontrollers/",
     "/apps/",
     "/batch/",
+    "/apiregistration.k8s.io/apiservices/",
     "/discovery.k8s.io/endpointslices/",
     "/coordination.k8s.io/leases/",
 ];
@@ -94,6 +95,7 @@ impl Restart<'_> {
                 }
             }
             "ReplicaSet" | "Deployment" | "StatefulSet" | "DaemonSet" => withdraw_replicas(&mut object),
+            "APIService" if before["spec"]["service"].is_object() => withdraw_availability(&mut object),
             // Operators lead as POD or POD_RANDOM, and would wait until their own Lease has expired.
             "Lease" if is_held_by(before, &findings.pods) => {
                 remove(&mut object, "/spec", &["holderIdentity"])
@@ -184,15 +186,19 @@ fn restart_pod(pod: &mut Value) {
 
 fn withdraw_replicas(workload: &mut Value) {
     if workload["status"]["availableReplicas"].as_u64() > Some(0) {
-        for condition in each(workload, "/status/conditions").filter(|one| one["type"] == "Available") {
-            condition["status"] = "False".into();
-            remove(condition, "", &["reason", "message"]);
-        }
+        withdraw_availability(workload);
     }
     for field in ["readyReplicas", "availableReplicas", "numberReady", "numberAvailable"] {
         if let Some(count) = workload.pointer_mut(&format!("/status/{field}")) {
             *count = 0.into();
         }
+    }
+}
+
+fn withdraw_availability(object: &mut Value) {
+    for condition in each(object, "/status/conditions").filter(|one| one["type"] == "Available") {
+        condition["status"] = "False".into();
+        remove(condition, "", &["reason", "message"]);
     }
 }
 
@@ -260,6 +266,19 @@ mod tests {
             let status = json!({"availableReplicas": replicas, "conditions": conditions});
             let after = edited(&json!({"kind": "Deployment", "status": status}), &mut Findings::default());
             assert_eq!(after["status"]["conditions"][0]["status"], expected);
+        }
+    }
+
+    #[test]
+    fn an_available_api_service_with_a_backend_is_awaited() {
+        let remote = json!({"service": {"name": "s"}});
+        for (spec, status, expected) in
+            [(&remote, "True", (0, 1)), (&remote, "False", (0, 0)), (&json!({}), "True", (1, 0))]
+        {
+            let status = json!({"conditions": [{"type": "Available", "status": status}]});
+            let mut findings = Findings::default();
+            let after = edited(&json!({"kind": "APIService", "spec": spec, "status": status}), &mut findings);
+            assert_eq!((counts("APIService", &after).0, findings.awaited.len()), expected);
         }
     }
 

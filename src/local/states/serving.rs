@@ -5,13 +5,14 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde_json::Value;
 
+use super::gateways;
 use crate::local::local_cluster::connect;
 use crate::local::local_cluster::layout::{Cluster, Files};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Kinds with a readiness, in the order in which they become ready, with the paths of their lists.
-const KINDS: [(&str, &str); 7] = [
+const KINDS: [(&str, &str); 8] = [
     ("Node", "/api/v1/nodes"),
     ("Pod", "/api/v1/pods"),
     ("EndpointSlice", "/apis/discovery.k8s.io/v1/endpointslices"),
@@ -19,6 +20,7 @@ const KINDS: [(&str, &str); 7] = [
     ("Deployment", "/apis/apps/v1/deployments"),
     ("StatefulSet", "/apis/apps/v1/statefulsets"),
     ("DaemonSet", "/apis/apps/v1/daemonsets"),
+    ("APIService", "/apis/apiregistration.k8s.io/v1/apiservices"),
 ];
 
 /// Object whose readiness was withdrawn.
@@ -34,7 +36,8 @@ pub struct Awaited {
 pub fn counts(kind: &str, object: &Value) -> (u64, u64) {
     let status = &object["status"];
     let number = |value: &Value| value.as_u64().unwrap_or(0);
-    let ready = items(&status["conditions"]).iter().find(|c| c["type"] == "Ready" && c["status"] == "True");
+    let condition = if kind == "APIService" { "Available" } else { "Ready" };
+    let ready = items(&status["conditions"]).iter().find(|c| c["type"] == condition && c["status"] == "True");
     match kind {
         _ if !object["metadata"]["deletionTimestamp"].is_null() => (0, 0),
         "Node" => (ready.is_some_and(|ready| !ready["lastHeartbeatTime"].is_null()).into(), 1),
@@ -46,12 +49,13 @@ pub fn counts(kind: &str, object: &Value) -> (u64, u64) {
             let all = items(&object["endpoints"]);
             (all.iter().filter(|one| one["conditions"]["ready"] == true).count() as u64, all.len() as u64)
         }
+        "APIService" => (ready.is_some().into(), 1),
         "DaemonSet" => (number(&status["numberReady"]), number(&status["desiredNumberScheduled"])),
         _ => (number(&status["readyReplicas"]), number(&object["spec"]["replicas"])),
     }
 }
 
-/// Returns when each object is as ready as at the save, has been scaled down, or is gone.
+/// Returns when each object is as ready as at the save, has been scaled down, or is gone, and the gateways use the new endpoints.
 pub fn wait(files: &Files, cluster: &Cluster, awaited: &[Awaited], timeout: Duration) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -68,6 +72,10 @@ pub fn wait(files: &Files, cluster: &Cluster, awaited: &[Awaited], timeout: Dura
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
+while let Err(error) = gateways::check(&client).await {
+problem = format!("gateways: {error:#}");
+tokio::time::sleep(POLL_INTERVAL).await;
+}
         };
         if tokio::time::timeout(timeout, all).await.is_err() {
             bail!(

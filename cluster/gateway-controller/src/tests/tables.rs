@@ -4,6 +4,7 @@ use super::{
     lab::{PORT_OFFSET, Proxy, assert_parts, own_address, send, table_file, with_backends},
     objects::{Objects, ingress, site, with},
 };
+use crate::backends::Backends;
 use crate::plan::{Lookup, Snapshot, plan, secrets::Files};
 use gateway::config::{
     ADMIN_PORT, Address,
@@ -12,6 +13,7 @@ use gateway::config::{
 use k8s_openapi::ByteString;
 use serde_json::json;
 use std::process::{Child, Command};
+use std::sync::Arc;
 use test_support::wait;
 
 const PROXY: &str = "trireme-ingress";
@@ -140,6 +142,37 @@ async fn a_proxy_reports_which_pods_of_a_service_it_uses() {
         &files::to_json(&EndpointChanges { table: String::new(), upstreams }).unwrap(),
     );
     wait::until_async("the new pod", async || ask(backends).await.ends_with("[false,true,false]")).await;
+}
+
+#[test]
+fn the_backends_of_a_proxy_are_known_once_its_secrets_have_the_current_endpoints() {
+    let [old, new]: [std::net::SocketAddr; 2] =
+        ["10.0.0.1:80", "10.0.0.2:80"].map(|text| text.parse().unwrap());
+    let shop = || Objects::new("").and([site("shop", &[])]);
+    let backends = |objects: &Objects| {
+        let lookup = objects.lookup();
+        let services = ["a", "unused"].map(|name| Arc::unwrap_or_clone(lookup.service("app", name).unwrap()));
+        let slices = ["a", "unused"].into_iter().flat_map(|name| lookup.slices("app", name));
+        let secrets = [PROXY, "trireme-ingress.endpoints"].map(|name| lookup.secret("kube-system", name));
+        Backends::new(services.into(), slices.map(Arc::unwrap_or_clone).collect())
+            .of_proxy(&Vec::from_iter(secrets.iter().filter_map(Option::as_deref)))
+            .unwrap()
+    };
+    let expected = Some(vec![("app/a".to_owned(), new.ip())]);
+    for (planned, is_current) in [(vec![old], false), (vec![], false), (vec![new], true)] {
+        let mut objects = shop().service("a", "TCP", &[new]).service("unused", "TCP", &[old]);
+        let routes = files_of(&shop().service("a", "TCP", &planned)).routes;
+        write_secret(&mut objects, PROXY, json!({"routes.json.gz": ByteString(routes)}));
+        assert_eq!(backends(&objects), expected.clone().filter(|_| is_current), "{planned:?}");
+        let upstreams = [("app/a:80".to_owned(), vec![Address::Socket(new)])].into();
+        let changes = files::to_json(&EndpointChanges { table: String::new(), upstreams }).unwrap();
+        write_secret(
+            &mut objects,
+            "trireme-ingress.endpoints",
+            json!({"endpoints.json.gz": ByteString(changes)}),
+        );
+        assert_eq!(backends(&objects), expected, "{planned:?}");
+    }
 }
 
 #[test]

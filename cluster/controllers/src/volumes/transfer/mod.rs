@@ -7,6 +7,8 @@
 //!   are not reused, so a deposed leader's late request harms no later transfer.
 //! - No directory is retired unless the volume's own one exists, or the volume is deleted.
 //!
+//! Only the store records a commit until the old directory is retired. If a restore of the store loses it, the transfer can still fail.
+//!
 //! `plan` and `cleanup` decide on a `snapshot`; `calls` has their requests; `found` recovers from a restore of the store.
 
 mod calls;

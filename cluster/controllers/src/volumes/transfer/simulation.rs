@@ -336,6 +336,22 @@ fn a_store_of_any_earlier_time_finds_the_moved_data() {
 }
 
 #[test]
+fn a_store_from_the_middle_of_a_move_completes_it_while_the_source_exists() {
+    for rounds in 0..8 {
+        let mut world = World::new(rounds, &Source::Node);
+        let sources = world.directories.clone();
+        (0..rounds).for_each(|_| world.round());
+        let saved = world.volumes.clone();
+        world.settle();
+        world.run_pod();
+        world.directories.extend(sources);
+        world.volumes = saved;
+        assert_eq!(world.settle(), [Phase::Done; 2]);
+        world.check_data();
+    }
+}
+
+#[test]
 fn a_store_from_before_a_seal_completes_the_move() {
     for (phase, has_copies) in [(Phase::Prepared, false), (Phase::Prepared, true), (Phase::Committed, true)] {
         let mut world = World::new(0, &Source::Node);

@@ -125,7 +125,7 @@ async fn examine(client: &kube::Client, volumes: &[&Volume]) -> Result<Vec<Verdi
 pub(super) fn judge(volume: &Volume, state: &str, is_node_ready: bool) -> Verdict {
     let doubtful = |text: &str| Verdict::Doubtful(text.to_owned());
     match (state, volume.running_transfer().map(|transfer| transfer.source)) {
-        ("inPlace", _) => Verdict::Intact,
+        ("inPlace", None | Some(Source::Node)) => Verdict::Intact,
         (_, Some(Source::Node)) => {
             doubtful("a move is in progress. Wait for its end, or use `trireme volume cancel`")
         }

@@ -92,6 +92,7 @@ fn a_repeated_request_resumes_and_a_changed_volume_is_refused() {
     let first = transfer::request(&mut db.object, &seen, &source, None).unwrap();
     assert_eq!(transfer::request(&mut db.object, &seen, &source, None).unwrap(), first);
     assert_eq!(lost::judge(&db, "missing", false), lost::Verdict::Running);
+    assert_eq!(lost::judge(&db, "inPlace", true), lost::Verdict::Running, "the node has returned");
     assert!(transfer::request(&mut db.object, &seen, &Source::Node, None).is_err());
     assert!(transfer::request(&mut volume("other"), &seen, &source, None).is_err());
 }

@@ -1,5 +1,6 @@
 //! Decides whether a node may use a repository, and which server has it. No cache grants a permission.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use api::Status;
@@ -51,7 +52,8 @@ async fn for_backup(
     if activity.server != site.options.server {
         return Ok(Some(Access::Forward(activity.server)));
     }
-    Ok(site.sessions.lock().get(run).and_then(Weak::upgrade).map(Access::Add))
+    let session = site.sessions.lock().get(run).and_then(Weak::upgrade);
+    Ok(session.inspect(|session| session.is_used.store(true, Ordering::Relaxed)).map(Access::Add))
 }
 
 async fn for_restore(site: &Site, node: &str, record: &VolumeRecord) -> Result<Option<Access>, Status> {

@@ -89,7 +89,8 @@ async fn back_up(
         }
         Err(error) => Err(error),
     };
-    if session.files.load(Ordering::Relaxed) > files
+    // A run that has only read may have failed on a lost pack, which pruning removes from the index.
+    if session.is_used.load(Ordering::Relaxed)
         && let Err(error) = retention::prune(site, lock, &baseline.snapshots(), result.is_err()).await
     {
         warn(site, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));

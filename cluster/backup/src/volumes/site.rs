@@ -1,7 +1,7 @@
 //! The options of one server, its part of the target, and the state that its runs share with its relay.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -53,6 +53,8 @@ pub(super) struct Session {
     pub is_open: RwLock<bool>,
     /// Files in the repository, including those that were begun.
     pub files: AtomicUsize,
+    /// The node has read or added files.
+    pub is_used: AtomicBool,
 }
 
 #[derive(Deserialize)]
@@ -142,7 +144,11 @@ impl Site {
 
     /// Lets the node of a run add files to a repository that has `files`, until the result is closed or dropped.
     pub fn open_session(&self, lock: &Lock, files: usize) -> Arc<Session> {
-        let session = Arc::new(Session { is_open: RwLock::new(true), files: AtomicUsize::new(files) });
+        let session = Arc::new(Session {
+            is_open: RwLock::new(true),
+            files: AtomicUsize::new(files),
+            is_used: AtomicBool::new(false),
+        });
         let mut sessions = self.sessions.lock();
         sessions.retain(|_, session| session.strong_count() > 0);
         sessions.insert(lock.id.clone(), Arc::downgrade(&session));

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use client::Cache;
@@ -174,6 +175,18 @@ async fn a_node_only_adds_files_during_its_own_run() {
     }
     *session.is_open.write().await = false;
     assert_eq!(server.send("n1", "PUT", run, &format!("index/{new}")).await, Err(403));
+}
+
+#[tokio::test]
+async fn a_run_that_only_reads_counts_for_pruning() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    let lock = server.lock().await;
+    let session = server.site.open_session(&lock, 0);
+    for (node, is_used) in [("n2", false), ("n1", true)] {
+        let answer = server.send(node, "GET", &format!("run_{}", lock.id), "index").await;
+        assert_eq!((answer.is_ok(), session.is_used.load(Ordering::Relaxed)), (is_used, is_used));
+    }
 }
 
 #[tokio::test]

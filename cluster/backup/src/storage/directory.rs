@@ -218,8 +218,9 @@ fn check_space(dir: &Path, bytes: u64, state_bytes: u64) -> Result<(), StorageEr
     let reserve = reserve(total, state_bytes);
     if free < reserve + bytes {
         let free_mb = free / 1_000_000;
+        let needed_mb = (reserve + bytes).div_ceil(1_000_000);
         let reserve_mb = reserve / 1_000_000;
-        return Err(StorageError::DiskSpace { dir: dir.to_owned(), free_mb, reserve_mb });
+        return Err(StorageError::DiskSpace { dir: dir.to_owned(), free_mb, needed_mb, reserve_mb });
     }
     Ok(())
 }
@@ -278,6 +279,13 @@ mod tests {
         ] {
             assert_eq!(reserve(disk, state), expected, "{disk} {state}");
         }
+    }
+
+    #[test]
+    fn a_refusal_names_more_space_than_is_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = check_space(dir.path(), u64::MAX / 2, 0).unwrap_err();
+        assert!(matches!(error, StorageError::DiskSpace { free_mb, needed_mb, .. } if needed_mb > free_mb));
     }
 
     #[tokio::test]

@@ -18,13 +18,15 @@ pub enum StorageError {
     },
     /// The backup would fill the disk.
     #[error(
-        "not enough disk space for a backup in {dir}: {free_mb} MB are free, and {reserve_mb} MB must stay free for the store and pods. Free space, or set --backup-target to another disk or to S3"
+        "not enough disk space for a backup in {dir}: {free_mb} MB are free, and {needed_mb} MB are needed, of which {reserve_mb} MB stay free for the store and pods. Free space, or set --backup-target to another disk or to S3"
     )]
     DiskSpace {
         /// Directory of the backups.
         dir: PathBuf,
         /// Free space.
         free_mb: u64,
+        /// Free space that the next write requires, including the reserve.
+        needed_mb: u64,
         /// Space that a backup does not use.
         reserve_mb: u64,
     },

@@ -74,7 +74,9 @@ fn annotation<T>(
 }
 
 fn parse_command(text: &str) -> Option<Vec<String>> {
-    if text.starts_with('[') {
+    // A line that also ends with a bracket may be a mistyped array, which would succeed as a test of the shell.
+    let begins_with_test = (text.starts_with("[ ") || text.starts_with("[[ ")) && !text.ends_with(']');
+    if text.starts_with('[') && !begins_with_test {
         return serde_json::from_str::<Vec<String>>(text).ok().filter(|words| !words.is_empty());
     }
     Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), text.to_owned()])
@@ -158,6 +160,9 @@ mod tests {
             (BEFORE_HOOK, "sync; sync", true),
             (BEFORE_HOOK, r#"["sync"]"#, true),
             (AFTER_HOOK, r#"["sync""#, false),
+            (BEFORE_HOOK, "[ ! -e /data/db ] || sync", true),
+            (BEFORE_HOOK, r#"[[ "$ROLE" = replica ]] || sync"#, true),
+            (AFTER_HOOK, "[ 'sync' ]", false),
             (AFTER_HOOK, "[]", false),
             (HOOK_CONTAINER, "a", true),
             (HOOK_CONTAINER, "b", false),

@@ -93,6 +93,18 @@ fn a_lost_pack_fails_backups_until_the_index_is_repaired() {
 }
 
 #[test]
+fn backups_recover_from_the_loss_of_all_packs() {
+    let lab = Lab::new("");
+    lab.back_up().unwrap();
+    let files = &lab.repository.files;
+    for (id, _) in files.list("data").unwrap() {
+        files.remove("data", &id).unwrap();
+    }
+    assert!(lab.back_up().is_err() && lab.repository.prune().is_err());
+    lab.assert_restores(&lab.back_up().unwrap());
+}
+
+#[test]
 fn interrupted_pruning_keeps_the_other_snapshots() {
     for changes in 0..6 {
         let lab = Lab::new("");

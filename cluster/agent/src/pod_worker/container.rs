@@ -116,6 +116,12 @@ impl ContainerManager {
         attempt: u32,
     ) -> Result<String, StartFailure> {
         let c = &state.containers[i];
+        if crate::volumes::lacks_volume(&state.pod, &c.spec, &context.volumes.paths()) {
+            let objects = context.sources.objects().await.map_err(|e| config_error(e.to_string()))?;
+            Box::pin(context.volumes.prepare(&state.pod, &objects, &self.node))
+                .await
+                .map_err(config_error)?;
+        }
         let env = self.environment(context, state, i).await.map_err(config_error)?;
         let name = c.spec.image.as_deref().unwrap_or_default();
         let image = self.runtime.image(name);

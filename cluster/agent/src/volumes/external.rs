@@ -15,6 +15,16 @@ pub(super) enum ExternalSource {
     Nfs { source: NfsVolume, read_only: bool, is_exclusive: bool },
 }
 
+impl ExternalSource {
+    pub fn into_unused(self) -> ResolvedVolume {
+        let (ExternalSource::Claim(ClaimedVolume { is_exclusive, .. })
+        | ExternalSource::Csi { is_exclusive, .. }
+        | ExternalSource::Iscsi { is_exclusive, .. }
+        | ExternalSource::Nfs { is_exclusive, .. }) = self;
+        ResolvedVolume::Unused { is_exclusive }
+    }
+}
+
 /// Volume from an [`ExternalSource`], ready to be set up.
 pub(super) enum ResolvedVolume {
     Claimed(ClaimedVolume),
@@ -24,13 +34,19 @@ pub(super) enum ResolvedVolume {
         read_only: bool,
         is_exclusive: bool,
     },
+    /// No container uses it. It counts for fencing all the same, because the servers judge a pod by all its volumes.
+    Unused {
+        is_exclusive: bool,
+    },
 }
 
 impl ResolvedVolume {
     pub fn is_exclusive(&self) -> bool {
         match self {
             ResolvedVolume::Claimed(claimed) => claimed.is_exclusive,
-            ResolvedVolume::Mounted { is_exclusive, .. } => *is_exclusive,
+            ResolvedVolume::Mounted { is_exclusive, .. } | ResolvedVolume::Unused { is_exclusive } => {
+                *is_exclusive
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Pod volumes: set up before the first container starts, updated while the pod lives, and removed with it.
 //!
 //! - `set_up`: set-up of one volume, by its type; `external`: sources that are resolved first; `needs_root`: volumes that
-//!   a node without root refuses
+//!   a node without root refuses; `mounted`: volumes that containers use (pure)
 //! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
@@ -44,6 +44,7 @@ pub mod local;
 mod local_device;
 mod local_volume;
 mod meter;
+mod mounted;
 mod needs_root;
 mod nested;
 mod nfs;
@@ -95,6 +96,7 @@ pub use kept_copy::CopyProgress;
 use large::LargeVolumes;
 pub use layout::Layout;
 use local_volume::LocalVolumeError;
+pub use mounted::lacks_volume;
 use nfs::{NfsError, NfsVolume};
 use ownership::has_run;
 use path::PathError;
@@ -220,7 +222,7 @@ impl PodVolumes {
         }
     }
 
-    /// Sets up all volumes, or those that are missing. The error message names the volume.
+    /// Sets up the volumes that containers use, or those that are missing. The error message names the volume.
     pub async fn prepare(
         &self,
         pod: &Arc<Pod>,
@@ -232,8 +234,13 @@ impl PodVolumes {
         if work.closed {
             return Err(CLOSED.to_owned());
         }
+        let used = mounted::by_pod(pod);
         for volume in spec::spec(pod).volumes.iter().flatten() {
-            let one = self.resolve(pod, volume, &mut work).await;
+            let one = if used.contains(&volume.name) {
+                self.resolve(pod, volume, &mut work).await
+            } else {
+                self.external_source(pod, volume).await.map(|source| source.map(ExternalSource::into_unused))
+            };
             let one = one.map_err(|e| set_up_failed(&volume.name, &e))?;
             resolved.extend(one.map(|one| (volume.name.clone(), one)));
         }
@@ -362,7 +369,8 @@ impl PodVolumes {
         }
         work.next_run = Some(now + CHECK_INTERVAL);
         let VolumeManager { csi, client, layout, .. } = &self.manager;
-        for volume in spec::spec(pod).volumes.iter().flatten() {
+        let used = mounted::by_pod(pod);
+        for volume in spec::spec(pod).volumes.iter().flatten().filter(|volume| used.contains(&volume.name)) {
             let maintained = match self.external_source(pod, volume).await {
                 Ok(Some(ExternalSource::Csi { mount, .. })) => {
                     csi.maintain(pod, &mount, &mut work.tokens).await.map_err(VolumeError::from)
@@ -414,12 +422,10 @@ impl PodVolumes {
 
     /// Fails if a volume of `container` is no longer where it was set up. The error message names the volume.
     pub async fn check(&self, pod: &Pod, container: &Container) -> Result<(), String> {
-        let mounts = container.volume_mounts.iter().flatten().map(|mount| &mount.name);
-        let devices = container.volume_devices.iter().flatten().map(|device| &device.name);
-        let names = mounts.chain(devices).cloned().collect::<Vec<_>>();
+        let names = mounted::by_container(container);
         let paths = self.paths();
         let check = move || {
-            let mut used = paths.iter().filter(|(name, _)| names.contains(name));
+            let mut used = paths.iter().filter(|(name, _)| names.contains(*name));
             used.try_for_each(|(name, volume)| volume.check().map_err(|e| set_up_failed(name, &e.into())))
         };
         blocking::run_apart_if(may_hang(pod), check).await.map_err(|e| e.to_string())?
@@ -459,9 +465,7 @@ impl PodVolumes {
         let layout = self.manager.layout.clone();
         let has_local_volume = self.has_local_volume.load(Ordering::Relaxed);
         let may_hang = resolved.is_some() && may_hang(pod);
-        let pod = pod.clone();
-        let objects = objects.clone();
-        let node = node.clone();
+        let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
         let mut large = std::mem::take(&mut work.large);
         let write = move || {
             let input = ContentInput {
@@ -474,8 +478,10 @@ impl PodVolumes {
             let mut paths = VolumePaths::new();
             let mut used_bytes = 0;
             let mut first_error = None;
+            let used = mounted::by_pod(&pod);
             for volume in spec::spec(&pod).volumes.iter().flatten() {
                 let path = match &resolved {
+                    _ if !used.contains(&volume.name) => Ok(None),
                     // The runtime mounts the image's content itself.
                     _ if volume.image.is_some() => Ok(None),
                     None if large.is_unchanged(&objects, volume, &mut used_bytes) => Ok(None),

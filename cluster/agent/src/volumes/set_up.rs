@@ -67,7 +67,7 @@ pub(super) fn set_up(
         Some(ResolvedVolume::Mounted { path, read_only, .. }) => {
             return Ok(VolumePath::observe(layout, path.clone(), *read_only)?);
         }
-        None => return Err(VolumeError::Unsupported(kind(volume))),
+        Some(ResolvedVolume::Unused { .. }) | None => return Err(VolumeError::Unsupported(kind(volume))),
     };
     let record = layout.volume_record(spec::uid(input.pod));
     record.iter().filter_map(|record| record.paths.get(&volume.name)).try_for_each(VolumePath::check_disk)?;

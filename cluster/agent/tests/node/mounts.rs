@@ -97,6 +97,27 @@ fn unmount(path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_volume_is_set_up_only_when_a_container_uses_it() {
+    let node = Node::start("unused").await;
+    let late = node.dir.join("late");
+    let volumes = json!([
+        {"name": "driver", "csi": {"driver": "absent.example.com"}},
+        {"name": "secret", "secret": {"secretName": "absent"}},
+        {"name": "late", "hostPath": {"path": late, "type": "DirectoryOrCreate"}},
+    ]);
+    let path = node.bind("p", json!({"containers": [shell("a", WAIT)], "volumes": volumes}));
+    let mut pod = node.ready(&path).await;
+    assert!(!late.exists());
+
+    let mut debugger = shell("debugger", "echo > /late/written");
+    debugger["volumeMounts"] = json!([{"name": "late", "mountPath": "/late"}]);
+    pod["spec"]["ephemeralContainers"] = json!([debugger]);
+    pod["metadata"]["generation"] = json!(2);
+    node.api.put(&path, pod);
+    eventually("the ephemeral container has its volume", || late.join("written").exists()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_reboot_pods_wait_for_late_servers_and_disks() {
     let server = Server::new();
     let disk = Disk::blank();

@@ -46,6 +46,9 @@ async fn a_node_without_root_runs_pods_and_names_its_restrictions() {
         ("users", json!({"hostUsers": false}), "hostUsers: false"),
     ] {
         spec["containers"] = json!([shell("a", "true")]);
+        if spec["volumes"].is_array() {
+            spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        }
         waits(&node, &node.bind(name, spec), &format!("{feature} cannot work on a node without root")).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Watches the nodes until all of the cluster's are Ready.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -15,8 +15,9 @@ use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::local::local_cluster::{connect, is_ready};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns when each node has the condition Ready=True.
+/// Returns when each node has the condition Ready=True, and its agent listens. The condition may be that of an earlier agent.
 pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -25,7 +26,7 @@ pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
         let mut ready = BTreeSet::new();
         let result = tokio::time::timeout(READY_TIMEOUT, async {
             tokio::select! {
-                result = wait_until_ready(client, &nodes, &mut ready) => result,
+                result = wait_until_ready(files, client, &nodes, &mut ready) => result,
                 error = wait_for_exit(files, &nodes) => Err(error),
             }
         });
@@ -63,20 +64,61 @@ async fn wait_for_exit(files: &Files, nodes: &BTreeSet<String>) -> anyhow::Error
 }
 
 async fn wait_until_ready(
+    files: &Files,
     client: kube::Client,
     expected: &BTreeSet<String>,
     ready: &mut BTreeSet<String>,
 ) -> Result<()> {
     let nodes = Cache::<Node>::builder(Api::all(client)).consistent().start();
     let mut changes = nodes.changes();
+    // Ports of the Ready nodes whose agents do not listen yet.
+    let mut starting: BTreeMap<String, i32> = BTreeMap::new();
     while !expected.is_subset(ready) {
-        let change = changes.next().await.context("the watch of the nodes ended")?;
-        let name = change.key.name.to_string();
-        if change.new.is_some_and(|node| is_ready(&node)) {
-            ready.insert(name);
-        } else {
+        if let Ok(change) = tokio::time::timeout(POLL_INTERVAL, changes.next()).await {
+            let change = change.context("the watch of the nodes ended")?;
+            let name = change.key.name.to_string();
             ready.remove(&name);
+            starting.remove(&name);
+            starting.extend(change.new.and_then(|node| port_if_ready(&node)).map(|port| (name, port)));
         }
+        for (name, port) in starting.iter().filter(|(name, _)| expected.contains(*name)) {
+            if matches!(Process::find(&files.process(name)), Ok(Some(agent)) if listens(agent.pid, *port)) {
+                ready.insert(name.clone());
+            }
+        }
+        starting.retain(|name, _| !ready.contains(name));
     }
     Ok(())
+}
+
+fn port_if_ready(node: &Node) -> Option<i32> {
+    let endpoint = node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?;
+    is_ready(node).then_some(endpoint.port)
+}
+
+/// Returns whether a TCP socket listens on `port` in the network namespace of a process.
+fn listens(pid: i32, port: i32) -> bool {
+    const LISTEN: &str = "0A";
+    let suffix = format!(":{port:04X}");
+    ["tcp", "tcp6"].iter().any(|table| {
+        let sockets = std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
+        sockets.lines().any(|line| {
+            let mut fields = line.split_whitespace();
+            fields.nth(1).is_some_and(|local| local.ends_with(&suffix)) && fields.nth(1) == Some(LISTEN)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_listening_port_is_found() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let pid = std::process::id() as i32;
+        let port = i32::from(listener.local_addr().unwrap().port());
+        test_support::wait::until("the port is listed", || listens(pid, port));
+        assert!(!listens(pid, 0));
+    }
 }

@@ -47,6 +47,8 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     ("gateway-controller/src/plan/routes.rs", &["spec.parentRefs"]),
     ("local/chaos/probes.rs", &["spec.parentRefs"]),
+    ("cause/route.rs", &["spec.gatewayClassName", "spec.parentRefs", "status.listeners", "status.parents"]),
+    ("status/urls.rs", &["spec.hostnames", "spec.listeners", "spec.parentRefs"]),
     ("proxy_wait/gateways.rs", &["spec.from"]),
     // Status, and the metadata of lists.
     ("why/src/reader.rs", &["metadata.continue"]),
@@ -54,6 +56,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("undo/src/restore/prepare.rs", &["status.boundVolumeSnapshotContentName"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),
+    ("rules/src/volume_backups.rs", &["status.json"]),
 ];
 
 /// Parts of the paths of the files that read or write the history and the state of kept data.

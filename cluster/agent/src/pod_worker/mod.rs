@@ -3,6 +3,7 @@
 //!
 //! - `worker`: one pod's loop; `context`: what belongs to the pod; `effects`: execution of one effect; `trace`: its span
 //! - `sandbox`, `container`, `stop`, `resize`: sandboxes and containers; `exit`: termination status; `prober`: probes
+//! - `sub_paths`: mounts that would leave their volume
 //! - `proxy_wait`: the wait of a deleted pod for nodes and gateways; `connections`: its clients
 
 mod connections;
@@ -15,6 +16,7 @@ mod proxy_wait;
 mod resize;
 mod sandbox;
 mod stop;
+mod sub_paths;
 mod trace;
 mod worker;
 

@@ -455,17 +455,18 @@ impl PodVolumes {
         if work.closed {
             return Err(CLOSED.to_owned());
         }
-        if let Err(e) =
-            work.tokens.renew(&self.manager.client, &self.manager.offline, pod, Timestamp::now()).await
-        {
-            return Err(token_failed(pod, e));
-        }
+        work.tokens
+            .renew(&self.manager.client, &self.manager.offline, pod, Timestamp::now())
+            .await
+            .map_err(|e| token_failed(pod, e))?;
         let tokens = work.tokens.values();
         let certificates = self.certificates.current();
         let layout = self.manager.layout.clone();
         let has_local_volume = self.has_local_volume.load(Ordering::Relaxed);
         let may_hang = resolved.is_some() && may_hang(pod);
-        let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
+        let pod = pod.clone();
+        let objects = objects.clone();
+        let node = node.clone();
         let mut large = std::mem::take(&mut work.large);
         let write = move || {
             let input = ContentInput {
@@ -478,12 +479,8 @@ impl PodVolumes {
             let mut paths = VolumePaths::new();
             let mut used_bytes = 0;
             let mut first_error = None;
-            let used = mounted::by_pod(&pod);
-            for volume in spec::spec(&pod).volumes.iter().flatten() {
+            for volume in mounted::needing_paths(&pod) {
                 let path = match &resolved {
-                    _ if !used.contains(&volume.name) => Ok(None),
-                    // The runtime mounts the image's content itself.
-                    _ if volume.image.is_some() => Ok(None),
                     None if large.is_unchanged(&objects, volume, &mut used_bytes) => Ok(None),
                     _ if is_api_data(volume) => {
                         let before = used_bytes;
@@ -507,8 +504,9 @@ impl PodVolumes {
             if let Some(all) = &resolved {
                 let owns_volume = all.values().any(ResolvedVolume::is_exclusive);
                 let record = VolumeRecord::new(owns_volume, has_local_volume, paths.clone());
-                let written = layout.write_volume_record(spec::uid(&pod), &record);
-                written.map_err(|e| format!("volumes of the pod not recorded: {e}"))?;
+                layout
+                    .write_volume_record(spec::uid(&pod), &record)
+                    .map_err(|e| format!("volumes of the pod not recorded: {e}"))?;
             }
             Ok::<_, String>((resolved.map(|_| paths), large))
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 
 use super::VolumePaths;
 use crate::pod::spec;
@@ -17,6 +17,13 @@ pub(super) fn by_container(container: &Container) -> BTreeSet<String> {
 /// Returns the names of the volumes that any container of `pod` uses.
 pub(super) fn by_pod(pod: &Pod) -> BTreeSet<String> {
     spec::all_containers(pod).iter().flat_map(|(_, container)| by_container(container)).collect()
+}
+
+/// Returns the used volumes that get a path on the node. The runtime mounts the content of an image itself.
+pub(super) fn needing_paths(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    let used = by_pod(pod);
+    let volumes = spec::spec(pod).volumes.iter().flatten();
+    volumes.filter(move |volume| volume.image.is_none() && used.contains(&volume.name))
 }
 
 /// Returns whether `container` uses a volume that is not set up. An ephemeral container can be the first to use one.

@@ -29,6 +29,10 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 /// Header of a watch request by the garbage collector. Events then have only the identity, owners, finalizers and deletion
 /// time of objects, and other changes cause no event.
 pub const OWNERSHIP_ONLY_HEADER: &str = "trireme-ownership-only";
+/// Header of a request for Leases. With `true` it sees them as stored, and with `false` as renewed by heartbeats.
+pub const STORED_LEASES_HEADER: &str = "trireme-stored-leases";
+/// Annotation of a Lease whose holder sends heartbeats instead of writing it. It counts while it equals `spec.holderIdentity`.
+pub const RENEWED_BY_HEARTBEATS: &str = "trireme.io/renewed-by-heartbeats";
 /// Header of an agent's watch of all Nodes or EndpointSlices. Events then have only the fields that the pod network needs, and
 /// other changes cause no event.
 pub const NETWORK_ONLY_HEADER: &str = "trireme-network-only";

@@ -8,8 +8,8 @@
 //! - Objects are only accessible through [`storage`], which encrypts and decrypts them.
 //!
 //! Map, from the store up:
-//! - `encryption`: encryption at rest; `storage`: the only access to the store; `keys`: keys of the cluster for
-//!   encryption at rest, and reencryption
+//! - `encryption`: encryption at rest; `storage`: the only access to the store, and renewals of Leases; `keys`: keys of
+//!   the cluster for encryption at rest, and reencryption
 //! - `served`: served resources, with discovery and OpenAPI documents; `runtime_config`: disabled ones
 //! - `webhook`: webhook requests; `outbound`: services that configuration files name; `reload`: changed configuration
 //!   files

@@ -20,6 +20,8 @@ pub struct RequestContext {
     pub namespace_uid: String,
     /// The option `assumedNamespace`; empty if unset.
     pub assumed_namespace: String,
+    /// Set if the request is for Leases, and sees their renewals by heartbeats.
+    pub sees_renewals: bool,
     /// Deadline of the response; unset for long-running requests.
     pub deadline: OnceLock<Instant>,
     /// Warnings and audit annotations.

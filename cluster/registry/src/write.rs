@@ -10,7 +10,7 @@ use store::{Guard, Op, Put};
 
 use crate::offload;
 use crate::request_context::RequestContext;
-use crate::storage::{Object, View};
+use crate::storage::{Object, Store, View};
 
 /// Kubernetes' default of `--event-ttl`.
 const EVENT_TTL: Duration = Duration::from_secs(3600);
@@ -82,6 +82,15 @@ impl Write<'_> {
         }
     }
 
+    /// Returns a view as the writer sees it.
+    pub(crate) fn served(&self, store: &Store, view: View) -> View {
+        if self.request.is_some_and(|request| request.sees_renewals) {
+            store.with_renewals(view)
+        } else {
+            view
+        }
+    }
+
     pub fn key(&self, name: &str) -> String {
         self.storage.key(self.namespace, name)
     }
@@ -119,7 +128,7 @@ impl Stored {
 
     /// Returns the guard that the object has not changed.
     pub fn guard(&self) -> Guard {
-        Guard::AtRevision { key: self.object.key.to_string(), revision: self.object.revision }
+        self.object.guard()
     }
 }
 

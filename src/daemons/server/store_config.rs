@@ -27,9 +27,9 @@ pub(super) async fn open_store(
     Ok((opened?, config.registry))
 }
 
-/// Key prefixes that remain writable when the store is full: Leases, the registrations of running API servers, and heartbeats.
-const VITAL_PREFIXES: [&str; 3] =
-    ["/coordination.k8s.io/leases/", "/trireme/servers/", "/trireme/heartbeats/"];
+/// Key prefixes that remain writable when the store is full: Leases and their renewals, the registrations of running API servers, and heartbeats.
+const VITAL_PREFIXES: [&str; 4] =
+    ["/coordination.k8s.io/leases/", "/trireme/renewals/", "/trireme/servers/", "/trireme/heartbeats/"];
 
 fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<store::StoreConfig> {
     let peer = pki.peer_tls(&settings.name)?;

@@ -75,6 +75,12 @@ impl Apiserver {
         service_for(&self.server.stages, User::new(user, groups))
     }
 
+    /// Returns this server's table of heartbeats for Leases.
+    #[must_use]
+    pub fn renewals(&self) -> &registry::storage::Renewals {
+        self.server.stages.routes.writer.store.renewals()
+    }
+
     /// Returns the DNS names and IP addresses in this server's certificate.
     #[must_use]
     pub fn serving_names(&self) -> Vec<String> {

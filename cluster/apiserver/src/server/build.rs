@@ -97,7 +97,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    fn store(&self, store: store::Store, stages: &Stages) -> Result<Arc<Store>, StartError> {
+    fn store(&mut self, store: store::Store, stages: &Stages) -> Result<Arc<Store>, StartError> {
         let cfg = self.cfg;
         let vault = Vault::load(&VaultConfig {
             key_dir: &cfg.data_dir.join("pki"),
@@ -105,7 +105,9 @@ impl Builder<'_> {
             configuration: cfg.encryption_config.as_deref(),
             registry: &cfg.registry,
         })?;
-        Ok(Arc::new(Store::new(store, vault, stages.clone())))
+        let store = Arc::new(Store::new(store, vault, stages.clone()));
+        self.tasks.add_for(&store, |store| async move { store.follow_renewals().await });
+        Ok(store)
     }
 
     fn agents(&mut self, store: Arc<Store>) -> Result<Arc<Agents>, StartError> {

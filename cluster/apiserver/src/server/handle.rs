@@ -92,7 +92,7 @@ pub(super) async fn handle(
     let accept = header(ACCEPT);
     let encodings = header(ACCEPT_ENCODING);
     let audit_id = audit::audit_id(&parts.headers);
-    let context = new_context(&parts, &info, &query);
+    let context = new_context(&parts, &info, &query, &peer);
     let request = Request {
         method: parts.method,
         authority: parts.uri.authority().cloned(),
@@ -165,13 +165,23 @@ fn metric_labels(
     }
 }
 
-fn new_context(parts: &Parts, info: &RequestInfo, query: &Query) -> RequestContext {
+/// The server's own clients see stored Leases by default: fencing depends on that, and their watches would cause writes.
+fn sees_renewals(parts: &Parts, info: &RequestInfo, peer: &Peer) -> bool {
+    (&*info.group, &*info.resource) == ("coordination.k8s.io", "leases")
+        && match header_text(parts.headers.get(api::meta::STORED_LEASES_HEADER)) {
+            "" => peer.address.is_some(),
+            stored => stored == "false",
+        }
+}
+
+fn new_context(parts: &Parts, info: &RequestInfo, query: &Query, peer: &Peer) -> RequestContext {
     RequestContext {
         verb: info.verb,
         field_manager: query.get("fieldManager").to_owned(),
         field_validation: query.get("fieldValidation").to_owned(),
         namespace_uid: query.get("namespaceUID").to_owned(),
         assumed_namespace: query.get("assumedNamespace").to_owned(),
+        sees_renewals: sees_renewals(parts, info, peer),
         span: Span::of_request(|| header_text(parts.headers.get("traceparent"))),
         ..RequestContext::default()
     }

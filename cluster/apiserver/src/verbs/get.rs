@@ -5,12 +5,14 @@ use http::StatusCode;
 
 use super::call::Call;
 use super::encoding_cache::{EncodingCache, Form};
+use super::leases;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Representation};
 
 pub(crate) async fn get(call: &Call, encodings: &EncodingCache) -> Result<Reply, Status> {
     call.store().check_contact()?;
-    let view = call.view().await?;
+    leases::refresh_one(call).await;
+    let view = leases::served(call, call.view().await?);
     let object = view.get(&call.key()).ok_or_else(|| call.not_found())?;
     let is_whole = call.accept.representation == Representation::Object
         && call.resource.custom.is_none()

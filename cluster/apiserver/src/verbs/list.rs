@@ -10,6 +10,7 @@ use registry::encryption::DecryptError;
 use super::call::Call;
 use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::{EncodingCache, Form};
+use super::leases;
 use super::list_body::{ItemConverter, ItemEncoding, ListItems, ProtobufItems, body};
 use super::page::Page;
 use super::select::Selection;
@@ -20,7 +21,9 @@ use registry::storage::Object;
 pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply, Status> {
     call.store().check_contact()?;
     let selection = Selection::from_request(call)?.with_cache(encodings);
-    let page = Page::from_request(call).await?;
+    leases::refresh(call, &selection).await;
+    let mut page = Page::from_request(call).await?;
+    page.view = leases::served(call, page.view);
     call.check_definition(&page.view)?;
     if call.accept.representation == Representation::Metadata {
         return Err(call.list_not_acceptable());

@@ -8,6 +8,7 @@ mod delete;
 mod delete_unreadable;
 mod encoding_cache;
 mod get;
+mod leases;
 mod list;
 mod list_body;
 mod network_feed;

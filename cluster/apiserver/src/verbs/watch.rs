@@ -20,6 +20,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use super::call::Call;
 use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::EncodingCache;
+use super::leases;
 use super::network_feed::{self, Pacer};
 use super::ownership;
 use super::select::Selection;
@@ -111,7 +112,7 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         field: selection.watch_index_field(),
     };
     let bookmarks = query.flag("allowWatchBookmarks");
-    let events = match call.store().watch(request) {
+    let events = match leases::watch(call, &selection, request) {
         Ok(mut events) => {
             events.set_progress_interval(bookmarks.then_some(BOOKMARK_INTERVAL));
             if start.is_resumed {
@@ -236,7 +237,8 @@ async fn resolve_start(
             is_resumed: true,
         });
     }
-    let view = call.view().await?;
+    leases::refresh(call, selection).await;
+    let view = leases::served(call, call.view().await?);
     let objects =
         if wants_initial { selection.objects(&view, None).collect::<Result<_, _>>()? } else { Vec::new() };
     let objects = match part {

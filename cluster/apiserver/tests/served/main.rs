@@ -28,6 +28,7 @@ mod identity;
 mod invalid_input;
 mod jobs;
 mod kept_volumes;
+mod lease_renewals;
 mod monitoring;
 mod node_agents;
 mod objects;

@@ -72,7 +72,7 @@ impl Writer {
             let mut view = self.local_or_confirmed(confirmed).await?;
             if let Some(write) = write {
                 self.served.check_definition(write.resource, &view)?;
-                view = with_expected_namespace(&self.served, write, view)?;
+                view = with_expected_namespace(&self.served, write, write.served(&self.store, view))?;
             }
             match decide(view).await {
                 Ok(done) => return Ok(done),

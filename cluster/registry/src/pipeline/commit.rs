@@ -107,6 +107,7 @@ impl Valid {
             Op::Put(put)
         };
         let guard = old.guard();
+        additions.guards.extend(old.object.renewal_guard());
         let priority = priority_of_update(write, &self.object);
         drop((self.object, old.value));
         let outcome =
@@ -132,6 +133,7 @@ impl Writer {
         if write.dry_run {
             return Ok(old.object.clone());
         }
+        additions.guards.extend(old.object.renewal_guard());
         let op = Op::Delete { key: old.object.key.to_string() };
         let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
         match propose(self, write, old.guard(), op, Priority::High, additions, || write.modified(name)).await
@@ -164,7 +166,8 @@ impl Writer {
         }
         let priority = priority_of_update(write, &next);
         drop(next);
-        let guard = Guard::AtRevision { key: old.key.to_string(), revision: old.revision };
+        let guard = old.guard();
+        additions.guards.extend(old.renewal_guard());
         let outcome = propose(self, write, guard, Op::Put(put), priority, additions, || modified(write, old));
         match outcome.await {
             Ok(applied) => first(&applied),
@@ -264,7 +267,7 @@ async fn converted_put(
 async fn confirm_unchanged(writer: &Writer, write: &Write<'_>, old: &Stored) -> Result<(), Failure> {
     let view = writer.store.view(Consistency::Linearizable).await.map_err(|e| read_error_status(&e))?;
     writer.served.check_definition(write.resource, &view)?;
-    match view.get(&old.object.key) {
+    match write.served(&writer.store, view).get(&old.object.key) {
         Some(now) if now.revision == old.object.revision => Ok(()),
         _ => Err(Failure::Stale(write.modified(old.value["metadata"]["name"].as_str().unwrap_or_default()))),
     }

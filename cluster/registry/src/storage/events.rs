@@ -1,56 +1,31 @@
-//! Watch events with decrypted objects.
+//! Watches with decrypted objects.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use store::{EventKind, Revision, WatchEnd};
+use store::WatchEnd;
 
-use super::Object;
+use super::item::WatchItem;
+use super::renewals::RenewalWatch;
 use crate::encryption::Vault;
 
-/// A change of one object.
-pub struct Event {
-    pub revision: Revision,
-    pub kind: EventKind,
-    /// The new object. For a delete, the last one with the revision of the delete.
-    pub object: Object,
-    /// The previous object.
-    pub previous: Option<Object>,
-    raw: Arc<store::Event>,
-}
-
-impl Event {
-    /// See [`store::Event::encoding`].
-    pub fn encoding(&self, slot: usize) -> Option<&Bytes> {
-        self.raw.encoding(slot)
-    }
-
-    /// See [`store::Event::encoding_or_init`].
-    pub fn encoding_or_init(&self, slot: usize, encode: impl FnOnce() -> Bytes) -> &Bytes {
-        self.raw.encoding_or_init(slot, encode)
-    }
-}
-
-/// Item of a watch.
-pub enum WatchItem {
-    Event(Event),
-    /// Every event up to this revision was delivered.
-    Progress(Revision),
-}
-
-/// Stream of every event after a revision, once and in order.
+/// Stream of every event after a revision, once and in order. It must not be polled after an error.
 pub struct WatchStream {
     raw: store::WatchStream,
     vault: Arc<Vault>,
+    renewals: Option<Box<RenewalWatch>>,
 }
 
 impl WatchStream {
     pub(super) fn new(raw: store::WatchStream, vault: Arc<Vault>) -> Self {
-        Self { raw, vault }
+        Self { raw, vault, renewals: None }
+    }
+
+    pub(super) fn with_renewals(self, renewals: RenewalWatch) -> Self {
+        Self { renewals: Some(Box::new(renewals)), ..self }
     }
 
     /// See [`store::WatchStream::set_progress_interval`].
@@ -61,36 +36,34 @@ impl WatchStream {
     /// See [`store::WatchStream::is_within_revision`].
     pub fn is_within_revision(&self) -> bool {
         self.raw.is_within_revision()
+            || self.renewals.as_deref().is_some_and(RenewalWatch::is_within_revision)
     }
 
     /// See [`store::WatchStream::start_queueing`].
     pub fn start_queueing(&mut self) {
         self.raw.start_queueing();
+        if let Some(renewals) = &mut self.renewals {
+            renewals.start_queueing();
+        }
     }
 
     /// See [`store::WatchStream::repeat_start_revision`].
     pub fn repeat_start_revision(&mut self) {
         self.raw.repeat_start_revision();
+        if let Some(renewals) = &mut self.renewals {
+            renewals.repeat_start_revision();
+        }
     }
 }
 
 impl Stream for WatchStream {
     type Item = Result<WatchItem, WatchEnd>;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let item = std::task::ready!(self.raw.poll_next_unpin(cx));
-        let vault = &self.vault;
-        Poll::Ready(item.map(|item| {
-            item.map(|item| match item {
-                store::WatchItem::Progress(revision) => WatchItem::Progress(revision),
-                store::WatchItem::Event(raw) => WatchItem::Event(Event {
-                    revision: raw.revision,
-                    kind: raw.kind,
-                    object: Object::new(raw.object.clone(), vault),
-                    previous: raw.previous.clone().map(|o| Object::new(o, vault)),
-                    raw,
-                }),
-            })
-        }))
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { raw, vault, renewals } = self.get_mut();
+        match renewals {
+            Some(renewals) => renewals.poll(raw, cx).map(Some),
+            None => raw.poll_next_unpin(cx).map_ok(|item| WatchItem::new(item, vault)),
+        }
     }
 }

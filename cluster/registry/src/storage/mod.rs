@@ -7,12 +7,17 @@
 //! - [`Store::propose`] encrypts by the keys of the operations: writers cannot bypass encryption either.
 //! - An encrypted transaction is guarded by the revision of the keyring that it was encrypted with. So committed
 //!   objects are encrypted with a key that every replica had at that moment.
+//! - Views and watches have the stored Leases, unless their `renewals` are requested.
 
 mod events;
+mod item;
 mod object;
+mod renewals;
 
-pub use events::{Event, WatchItem, WatchStream};
+pub use events::WatchStream;
+pub use item::{Event, WatchItem};
 pub use object::Object;
+pub use renewals::Renewals;
 pub use store::{Compacted, Consistency, ReadError, Revision, WatchError, WatchRequest};
 
 use std::sync::Arc;
@@ -28,6 +33,7 @@ use store::{
 };
 use tokio::sync::watch;
 
+use self::renewals::{RECORD_KEY, Record, RenewalWatch, may_have_marked};
 use crate::encryption::{EncryptError, KEYRING, Vault};
 use crate::stages::Stages;
 
@@ -42,6 +48,7 @@ pub struct Store {
     raw: store::Store,
     vault: Arc<Vault>,
     stages: Stages,
+    renewals: Arc<Renewals>,
 }
 
 /// Status for a read whose freshness could not be confirmed.
@@ -81,7 +88,8 @@ pub struct Applied {
 
 impl Store {
     pub fn new(raw: store::Store, vault: Arc<Vault>, stages: Stages) -> Self {
-        Self { raw, vault, stages }
+        let renewals = Arc::new(Renewals::new(raw.clone(), vault.clone()));
+        Self { raw, vault, stages, renewals }
     }
 
     pub fn vault(&self) -> &Arc<Vault> {
@@ -92,7 +100,7 @@ impl Store {
     pub async fn view(&self, consistency: Consistency) -> Result<View, ReadError> {
         let raw = self.raw.view(consistency).await?;
         self.vault.follow(&raw).await;
-        Ok(View { raw, vault: self.vault.clone(), assumed: Vec::new() })
+        Ok(View { raw, vault: self.vault.clone(), assumed: Vec::new(), record: None })
     }
 
     /// Returns a view that includes every acknowledged write.
@@ -110,12 +118,61 @@ impl Store {
 
     /// Returns the state at an earlier revision, unless it was compacted.
     pub fn view_at(&self, revision: Revision) -> Result<View, Compacted> {
-        Ok(View { raw: self.raw.view_at(revision)?, vault: self.vault.clone(), assumed: Vec::new() })
+        Ok(View {
+            raw: self.raw.view_at(revision)?,
+            vault: self.vault.clone(),
+            assumed: Vec::new(),
+            record: None,
+        })
     }
 
     /// Watches for clients: ends when this server has lost the quorum.
     pub fn watch(&self, request: WatchRequest) -> Result<WatchStream, WatchError> {
         Ok(WatchStream::new(self.raw.watch(request)?, self.vault.clone()))
+    }
+
+    pub fn renewals(&self) -> &Renewals {
+        &self.renewals
+    }
+
+    /// Notes the arrival of each renewal record, which determines when the next one is due. Never returns.
+    pub async fn follow_renewals(&self) {
+        let reset =
+            |view: &View| self.renewals.observe(view.get(RECORD_KEY).map_or(0, |record| record.revision));
+        self.follow_prefix(RECORD_KEY, reset, |event| self.renewals.observe(event.revision)).await;
+    }
+
+    /// Returns a view in which marked Leases have their recorded renewals.
+    pub fn with_renewals(&self, view: View) -> View {
+        View { record: Some(self.renewals.record(&view.raw)), ..view }
+    }
+
+    /// Records renewals before a client reads the selected Leases below a prefix. Takes at most a second, and leaves the last
+    /// record in place if the store accepts no write.
+    pub fn refresh_leases<'a>(
+        &'a self,
+        prefix: &'a str,
+        selects: &'a (dyn Fn(&Object) -> bool + Send + Sync),
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if may_have_marked(prefix) {
+                self.renewals.refresh(prefix, selects).await;
+                self.renewals.leave_record_revision(prefix, selects).await;
+            }
+        })
+    }
+
+    /// Like [`Store::watch`], with an event for each renewal of a Lease below the prefix. Keeps the selected ones renewed.
+    pub fn watch_with_renewals(
+        &self,
+        request: WatchRequest,
+        selects: impl Fn(&Object) -> bool + Send + Sync + 'static,
+    ) -> Result<WatchStream, WatchError> {
+        if !may_have_marked(&request.prefix) {
+            return self.watch(request);
+        }
+        let renewals = RenewalWatch::start(self.renewals.clone(), &request, Box::new(selects))?;
+        Ok(self.watch(request)?.with_renewals(renewals))
     }
 
     /// Watches for the server itself: follows what this replica applies, like a local view. Has no periodic
@@ -277,13 +334,15 @@ pub struct View {
     vault: Arc<Vault>,
     /// See [`View::assuming`].
     assumed: Vec<Object>,
+    /// See [`Store::with_renewals`].
+    record: Option<Arc<Record>>,
 }
 
 impl View {
     /// Returns a view of the objects of a backup, which `vault` decrypts.
     pub async fn from_snapshot(raw: store::View, vault: Arc<Vault>) -> Self {
         vault.follow(&raw).await;
-        Self { raw, vault, assumed: Vec::new() }
+        Self { raw, vault, assumed: Vec::new(), record: None }
     }
 
     /// Returns a view for a dry run, in which [`View::get`] also finds these objects. Ranges and counts omit them.
@@ -303,7 +362,7 @@ impl View {
     /// Returns the object at a key.
     pub fn get(&self, key: &str) -> Option<Object> {
         match self.raw.get(key) {
-            Some(stored) => Some(Object::new(stored, &self.vault)),
+            Some(stored) => Some(self.object(stored)),
             None => self.assumed.iter().find(|object| *object.key == *key).cloned(),
         }
     }
@@ -314,7 +373,15 @@ impl View {
         prefix: &'a str,
         start_after: Option<&'a str>,
     ) -> impl Iterator<Item = Object> + 'a {
-        self.raw.range(prefix, start_after).map(|object| Object::new(object, &self.vault))
+        self.raw.range(prefix, start_after).map(|object| self.object(object))
+    }
+
+    fn object(&self, stored: Arc<store::Object>) -> Object {
+        let object = Object::new(stored, &self.vault);
+        match &self.record {
+            Some(record) => record.serve(object),
+            None => object,
+        }
     }
 
     /// Number of objects whose key starts with `prefix`.

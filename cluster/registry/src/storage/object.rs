@@ -1,12 +1,13 @@
 //! Stored objects, which can only be read through methods that decrypt them.
 
+use std::num::NonZeroU32;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
-use store::{Head, Pairs, Put, Revision};
+use store::{Guard, Head, Pairs, Put, Revision, SpliceRange};
 
 use crate::encryption::{DecryptError, DekId, SealedPairs, Vault, dek_of, is_sealed};
 use crate::history_key::HistoryKey;
@@ -17,6 +18,16 @@ pub struct Object {
     stored: Arc<store::Object>,
     /// Decrypts the object; `None` if it is not encrypted.
     vault: Option<Arc<Vault>>,
+    /// Set for a marked Lease in a view with renewals.
+    origin: Option<Arc<Origin>>,
+}
+
+/// The stored state from which a Lease is served.
+pub(super) struct Origin {
+    /// Revision of the stored Lease.
+    pub revision: Revision,
+    /// Holds while the renewal record is the same.
+    pub record: Guard,
 }
 
 impl Deref for Object {
@@ -39,7 +50,7 @@ impl std::fmt::Debug for Object {
 impl Object {
     pub(super) fn new(stored: Arc<store::Object>, vault: &Arc<Vault>) -> Self {
         let vault = is_sealed(&stored).then(|| vault.clone());
-        Self { stored, vault }
+        Self { stored, vault, origin: None }
     }
 
     /// Returns the object of a put that is not committed. Its revision is 0.
@@ -54,7 +65,36 @@ impl Object {
             fields: pack(&put.fields),
             splice: None,
         };
-        Self { stored: Arc::new(stored), vault: None }
+        Self { stored: Arc::new(stored), vault: None, origin: None }
+    }
+
+    /// Returns this object as it would be after a put at a revision.
+    pub(super) fn replaced(&self, put: &Put, revision: Revision) -> Self {
+        let mut object = Self::unstored(put);
+        let stored = Arc::make_mut(&mut object.stored);
+        stored.head = Head { revision, ..self.stored.head.clone() };
+        if let Some(at) = put.splice_at {
+            let digits = revision.to_string();
+            let (before, after) = put.value.split_at(at as usize);
+            stored.value = store::Value::from([before, digits.as_bytes(), after].concat().as_slice());
+            stored.splice = NonZeroU32::new(digits.len() as u32).map(|len| SpliceRange { at, len });
+        }
+        object
+    }
+
+    pub(super) fn with_origin(self, origin: Origin) -> Self {
+        Self { origin: Some(Arc::new(origin)), ..self }
+    }
+
+    /// Returns the guard that the stored object has not changed.
+    pub(crate) fn guard(&self) -> Guard {
+        let revision = self.origin.as_ref().map_or(self.revision, |origin| origin.revision);
+        Guard::AtRevision { key: self.key.to_string(), revision }
+    }
+
+    /// Returns the guard that a marked Lease was not renewed. Without it, a candidate could replace a live holder.
+    pub(crate) fn renewal_guard(&self) -> Option<Guard> {
+        self.origin.as_ref().map(|origin| origin.record.clone())
     }
 
     /// Returns the object's JSON, including its revision.

@@ -38,6 +38,8 @@ pub struct WatchStream {
     delivered: Revision,
     /// Revision of the last progress notice.
     announced: Revision,
+    /// See [`WatchStream::drained_revision`].
+    drained: Revision,
     progress: ProgressNotices,
     done: bool,
 }
@@ -77,6 +79,7 @@ impl WatchStream {
             live: None,
             delivered: 0,
             announced: 0,
+            drained: 0,
             progress: ProgressNotices { interval: Some(progress), timer: None, caught_up: false },
             done: false,
         }
@@ -93,6 +96,13 @@ impl WatchStream {
     #[must_use]
     pub fn is_within_revision(&self) -> bool {
         self.ready.front().is_some_and(|next| next.revision == self.delivered)
+    }
+
+    /// Returns the revision up to which every event had been delivered when a poll last found none. A reader of two watches
+    /// orders their events by it.
+    #[must_use]
+    pub fn drained_revision(&self) -> Revision {
+        self.drained
     }
 
     /// Delivers the events of the start revision again, except the first: for a client that may have received only
@@ -178,6 +188,7 @@ impl WatchStream {
                 Poll::Ready(Ok(None))
             }
             Poll::Pending => {
+                self.drained = self.drained.max(revision);
                 ready!(self.progress.poll(revision >= self.watcher.request.from, context));
                 Poll::Ready(Ok(Some(revision)))
             }

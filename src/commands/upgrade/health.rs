@@ -85,8 +85,11 @@ async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> 
         let answers = ::agent::answers_cni(&settings.data_dir).await;
         answers.with_context(|| format!("the CNI plugin of {name} does not answer"))?;
     }
-    let lease =
-        Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get(name).await.map_err(api_error)?;
+    // An agent writes its Lease when it starts. A served renewal may stem from the previous process.
+    let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}");
+    let mut stored = request("GET", &path, None)?;
+    stored.headers_mut().insert(api::meta::STORED_LEASES_HEADER, http::HeaderValue::from_static("true"));
+    let lease: Lease = client.request(stored).await.map_err(api_error)?;
     let renewed = lease.spec.and_then(|spec| spec.renew_time);
     ensure!(renewed.is_some_and(|time| time.0 >= since), "the node {name} sends no heartbeats");
     let node = Api::<Node>::all(client).get(name).await.map_err(api_error)?;

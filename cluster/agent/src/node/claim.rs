@@ -134,23 +134,27 @@ impl NameClaim {
         Ok(())
     }
 
-    /// Returns whether the Lease is renewed within its duration. Clocks are not compared.
+    /// Returns whether the holder of the Lease is alive.
     async fn is_renewed(&self, lease: &Lease) -> kube::Result<bool> {
+        let Some(renewed) = self.next_renewal(lease).await? else { return Ok(false) };
+        // The servers can show the last heartbeat of a holder after its death, but only once.
+        let may_be_late = renewed.annotations().contains_key(api::meta::RENEWED_BY_HEARTBEATS);
+        Ok(!may_be_late || self.next_renewal(&renewed).await?.is_some())
+    }
+
+    /// Returns the Lease if it is renewed within its duration. Clocks are not compared.
+    async fn next_renewal(&self, lease: &Lease) -> kube::Result<Option<Lease>> {
         let renewal = |lease: &Lease| lease.spec.as_ref().and_then(|spec| spec.renew_time.clone());
         let duration = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or(LEASE_S);
         let until = Instant::now() + spec::seconds(duration.clamp(OBSERVATION_S.0, OBSERVATION_S.1).into());
         while Instant::now() < until {
             sleep(POLL_INTERVAL).await;
-            if self
-                .leases()
-                .get_opt(&self.node_name)
-                .await?
-                .is_some_and(|now| renewal(&now) != renewal(lease))
-            {
-                return Ok(true);
+            let now = self.leases().get_opt(&self.node_name).await?;
+            if now.as_ref().is_some_and(|now| renewal(now) != renewal(lease)) {
+                return Ok(now);
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Returns a pod of the node that must not run twice.

@@ -34,6 +34,12 @@ impl Broadcasts {
         self.peers.others().into_iter().all(|id| self.peers.address_book().accepted_broadcasts(id))
     }
 
+    /// Like [`Self::are_supported`], for release 0.4 or later, whose servers take heartbeats for renewals of Leases.
+    #[must_use]
+    pub fn are_renewals_supported(&self) -> bool {
+        self.peers.others().into_iter().all(|id| self.peers.address_book().accepted_renewals(id))
+    }
+
     /// A stored report is not enough to send: an earlier release closes the connection on an unknown request.
     fn accepts(&self, member: MemberId) -> bool {
         self.peers.address_book().introduction(member).is_some_and(|own| own.accepts_broadcasts)

@@ -74,6 +74,7 @@ pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Compo
             reports_vote: true,
             accepts_disks: true,
             accepts_broadcasts: true,
+            accepts_renewals: true,
             is_passive: cfg.is_passive,
             allows_quiescence: cfg.timings.quiescent_heartbeat.is_some(),
             recipient_lost_log: false,

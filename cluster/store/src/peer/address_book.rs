@@ -55,6 +55,8 @@ struct PeerInfo {
     introduction: Option<Introduction>,
     /// Support for broadcasts in its last introduction, which an earlier start of this member may have received.
     accepted_broadcasts: bool,
+    /// The same for renewals of Leases by heartbeats.
+    accepted_renewals: bool,
     /// Start that was refused last.
     refused: Option<Incarnation>,
     /// The peer has announced that it is about to stop.
@@ -162,6 +164,7 @@ impl AddressBook {
                     boot,
                     acknowledged: peer.acknowledged,
                     accepted_broadcasts: peer.accepted_broadcasts,
+                    accepted_renewals: peer.accepted_renewals,
                 },
             ))
         };
@@ -175,11 +178,14 @@ impl AddressBook {
     /// Adds the known peers that an earlier start of this member stored.
     pub(crate) fn add_known_peers(&self, known: &KnownPeers) {
         let mut peers = self.peers.lock();
-        for (id, KnownPeer { directory_id, boot, acknowledged, accepted_broadcasts }) in known {
+        for (id, KnownPeer { directory_id, boot, acknowledged, accepted_broadcasts, accepted_renewals }) in
+            known
+        {
             let peer = peers.entry(*id).or_default();
             peer.last_seen = Some(Incarnation { directory_id: *directory_id, boot: *boot });
             peer.acknowledged = *acknowledged;
             peer.accepted_broadcasts = *accepted_broadcasts;
+            peer.accepted_renewals = *accepted_renewals;
         }
     }
 
@@ -210,8 +216,11 @@ impl AddressBook {
                  state. It stops; remove it from the cluster, empty its data directory and join it again"
             );
         }
-        if peer.accepted_broadcasts != introduction.accepts_broadcasts {
+        if peer.accepted_broadcasts != introduction.accepts_broadcasts
+            || peer.accepted_renewals != introduction.accepts_renewals
+        {
             peer.accepted_broadcasts = introduction.accepts_broadcasts;
+            peer.accepted_renewals = introduction.accepts_renewals;
             self.broadcast_support_changed.notify_one();
         }
         peer.introduction = Some(introduction);
@@ -237,6 +246,11 @@ impl AddressBook {
     /// Returns whether the release that a peer reported last, also to an earlier start of this member, receives broadcasts.
     pub(crate) fn accepted_broadcasts(&self, id: MemberId) -> bool {
         self.peers.lock().get(&id).is_some_and(|peer| peer.accepted_broadcasts)
+    }
+
+    /// Like [`Self::accepted_broadcasts`], for renewals of Leases by heartbeats.
+    pub(crate) fn accepted_renewals(&self, id: MemberId) -> bool {
+        self.peers.lock().get(&id).is_some_and(|peer| peer.accepted_renewals)
     }
 
     /// Returns when the members that receive broadcasts may have changed since the last call.
@@ -331,13 +345,19 @@ mod tests {
         let mut book = AddressBook::default();
         assert!(!book.accepted_broadcasts(2));
         // The peer is upgraded, and then goes back.
-        for accepts_broadcasts in [false, true, false] {
+        for (accepts_broadcasts, accepts_renewals) in
+            [(false, false), (true, false), (true, true), (true, false), (false, false)]
+        {
             book.set_joined_directory(2, Some(7));
             book.record_handshake(2, Incarnation { directory_id: 7, boot: 1 }).expect("accepted");
-            book.record_introduction(2, Introduction { accepts_broadcasts, ..Introduction::default() });
+            book.record_introduction(
+                2,
+                Introduction { accepts_broadcasts, accepts_renewals, ..Introduction::default() },
+            );
             let stored = std::mem::take(&mut book).known_peers();
             book.add_known_peers(&stored);
             assert_eq!(book.accepted_broadcasts(2), accepts_broadcasts);
+            assert_eq!(book.accepted_renewals(2), accepts_renewals);
         }
     }
 
@@ -355,7 +375,13 @@ mod tests {
             let acknowledged = Some(AcknowledgedLog { term: 5, last_index: 100, boot: 3 });
             book.add_known_peers(&KnownPeers::from([(
                 2,
-                KnownPeer { directory_id: 7, boot: 3, acknowledged, accepted_broadcasts: false },
+                KnownPeer {
+                    directory_id: 7,
+                    boot: 3,
+                    acknowledged,
+                    accepted_broadcasts: false,
+                    accepted_renewals: false,
+                },
             )]));
             book.record_handshake(2, Incarnation { directory_id: 7, boot }).expect("accepted");
             let log_at_start = Some(LogAtStart { term, last_index });

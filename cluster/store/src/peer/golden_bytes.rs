@@ -124,6 +124,7 @@ fn messages_of_the_store() {
         reports_vote: true,
         accepts_disks: false,
         accepts_broadcasts: false,
+        accepts_renewals: false,
         is_passive: false,
         allows_quiescence: true,
         recipient_lost_log: false,

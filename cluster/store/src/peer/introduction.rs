@@ -29,6 +29,9 @@ pub(crate) struct Introduction {
     /// It accepts [`Kind::Broadcast`](crate::peer::Kind::Broadcast).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_broadcasts: bool,
+    /// Its server takes heartbeats for renewals of Leases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_renewals: bool,
     /// It is [passive](crate::StoreConfig::is_passive).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_passive: bool,

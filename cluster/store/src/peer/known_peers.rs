@@ -22,6 +22,9 @@ pub(crate) struct KnownPeer {
     /// The release that it reported last receives broadcasts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepted_broadcasts: bool,
+    /// That release takes heartbeats for renewals of Leases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepted_renewals: bool,
 }
 
 /// Log entries acknowledged by a member to its leader.
@@ -63,7 +66,13 @@ mod tests {
     #[test]
     fn stored_bytes_stay_what_they_are() {
         let acknowledged = Some(AcknowledgedLog { term: 5, last_index: 1000, boot: 1 });
-        let peer = KnownPeer { directory_id: 300, boot: 2, acknowledged, accepted_broadcasts: false };
+        let peer = KnownPeer {
+            directory_id: 300,
+            boot: 2,
+            acknowledged,
+            accepted_broadcasts: false,
+            accepted_renewals: false,
+        };
         let peers = KnownPeers::from([(7, peer)]);
         let stored =
             r#"{"7":{"directoryId":300,"boot":2,"acknowledged":{"term":5,"lastIndex":1000,"boot":1}}}"#;

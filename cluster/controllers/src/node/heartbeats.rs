@@ -2,7 +2,7 @@
 //! no node unreachable. Tracked while another server leads, too.
 
 use super::options::KUBERNETES_GRACE;
-use crate::{caches::Caches, objects::name};
+use crate::caches::Caches;
 use bytes::Bytes;
 use client::Change;
 use fencing::Silence;
@@ -58,16 +58,28 @@ pub(super) struct NodeHeartbeats {
     pub absence: Option<Range<Instant>>,
     /// The last heartbeat, moved forward by the time for which none could be written.
     counted_from: Instant,
+    /// The last heartbeat that has arrived, and was not just assumed after lost messages.
+    heard: Option<Instant>,
+    /// See [`Heartbeats::report_when_late`].
+    is_watched: bool,
 }
 
 impl NodeHeartbeats {
     fn new(now: Instant) -> NodeHeartbeats {
-        NodeHeartbeats { last: now, absence: None, counted_from: now }
+        NodeHeartbeats { last: now, absence: None, counted_from: now, heard: None, is_watched: false }
+    }
+
+    fn advance(&mut self, grace: Duration, now: Instant) {
+        if now - self.last >= grace {
+            self.absence = Some(self.last..now);
+        }
+        self.last = now;
+        self.counted_from = now;
     }
 }
 
 impl Heartbeats {
-    /// Starts to track heartbeats, until `stop`: the renewals of Leases, and those in between, which are `relayed`.
+    /// Starts to track heartbeats, until `stop`: the writes of Leases, and the others, which are `relayed`.
     pub fn start(
         caches: &Caches,
         mut relayed: Option<broadcast::Receiver<Bytes>>,
@@ -78,7 +90,6 @@ impl Heartbeats {
         let recorder = heartbeats.clone();
         let mut leases = caches.node_leases.changes();
         let mut nodes = caches.nodes.changes();
-        let known = caches.nodes.clone();
         let listen = async move {
             loop {
                 tokio::select! {
@@ -86,10 +97,8 @@ impl Heartbeats {
                     Some(names) = OptionFuture::from(relayed.as_mut().map(broadcast::Receiver::recv)) => match names {
                         // Other messages between the servers are JSON objects.
                         Ok(message) if message.starts_with(b"{") => {}
-                        Ok(names) => String::from_utf8_lossy(&names).lines().for_each(|node| recorder.record(node, Instant::now())),
-                        Err(RecvError::Lagged(_)) => {
-                            recorder.record_missed(known.list().iter().map(|node| name(&node.metadata)), Instant::now());
-                        }
+                        Ok(names) => recorder.record(&String::from_utf8_lossy(&names), Instant::now()),
+                        Err(RecvError::Lagged(_)) => recorder.record_missed(Instant::now()),
                         Err(RecvError::Closed) => relayed = None,
                     },
                     Some(change) = nodes.next() => recorder.record_change(&change, Instant::now()),
@@ -119,30 +128,53 @@ impl Heartbeats {
         }
     }
 
-    /// Handles lost messages, which may have named any node. A node that has also stopped renewing its Lease was not among them.
-    fn record_missed<'n>(&self, nodes: impl Iterator<Item = &'n str>, now: Instant) {
-        for node in nodes {
-            let is_renewed =
-                self.0.lock().leases.get(node).is_some_and(|(_, seen)| now - *seen < KUBERNETES_GRACE / 2);
-            if is_renewed {
-                self.record(node, now);
+    /// Handles lost messages, which may have named any node. A node that no other message has named for long was not among them.
+    fn record_missed(&self, now: Instant) {
+        let state = &mut *self.0.lock();
+        for known in state.nodes.values_mut() {
+            if known.heard.is_some_and(|heard| now - heard < KUBERNETES_GRACE / 2) {
+                known.advance(state.grace, now);
+                state.newest = Some(now);
             }
         }
     }
 
-    fn record(&self, node: &str, now: Instant) {
-        let mut state = self.0.lock();
-        let grace = state.grace;
-        let known = state.nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now));
-        if now - known.last >= grace {
-            known.absence = Some(known.last..now);
+    /// Records a heartbeat of the nodes in `names`, one on each line.
+    fn record(&self, names: &str, now: Instant) {
+        let state = &mut *self.0.lock();
+        let names: Vec<&str> = names.lines().filter(|name| !name.is_empty()).collect();
+        for &node in &names {
+            let known = match state.nodes.get_mut(node) {
+                Some(known) => known,
+                None => state.nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)),
+            };
+            known.advance(state.grace, now);
+            known.heard = Some(now);
+            state.newest = Some(now);
         }
-        known.last = now;
-        known.counted_from = now;
-        state.newest = Some(now);
-        state.latest.retain(|name| name != node);
-        state.latest.push_front(node.to_owned());
+        for &node in &names[names.len().saturating_sub(LATEST)..] {
+            state.latest.retain(|name| name != node);
+            state.latest.push_front(node.to_owned());
+        }
         state.latest.truncate(LATEST);
+    }
+
+    /// Makes [`Self::take_late`] return the node once, when its heartbeats stop.
+    pub(super) fn report_when_late(&self, node: &str, now: Instant) {
+        self.0.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).is_watched = true;
+    }
+
+    /// Returns the watched nodes that have sent no heartbeat for `limit`, in the order of their names.
+    pub(super) fn take_late(&self, limit: Duration, now: Instant) -> Vec<String> {
+        let mut late = Vec::new();
+        for (node, known) in &mut self.0.lock().nodes {
+            if known.is_watched && now - known.counted_from >= limit {
+                known.is_watched = false;
+                late.push(node.clone());
+            }
+        }
+        late.sort_unstable();
+        late
     }
 
     fn record_change(&self, change: &Change<Node>, now: Instant) {
@@ -293,11 +325,25 @@ mod tests {
     #[test]
     fn lost_messages_that_recur_do_not_hide_a_dead_node() {
         let (heartbeats, second) = start();
-        heartbeats.record_lease(&lease(Some("1")), second(0));
+        heartbeats.record("n", second(0));
         for at in (10..=100).step_by(10) {
-            heartbeats.record_missed(["n"].into_iter(), second(at));
+            heartbeats.record("alive", second(at - 9));
+            heartbeats.record_missed(second(at));
         }
         assert_eq!(heartbeats.time_since_heartbeat("n", second(100)).as_secs(), 80);
+        assert_eq!(heartbeats.time_since_heartbeat("alive", second(100)).as_secs(), 0);
+    }
+
+    #[test]
+    fn only_watched_nodes_without_heartbeats_are_reported_and_only_once() {
+        let (heartbeats, second) = start();
+        heartbeats.record("alive\ndead\nkubelet", second(0));
+        heartbeats.report_when_late("alive", second(0));
+        heartbeats.report_when_late("dead", second(0));
+        for (at, expected) in [(1, ""), (2, "dead"), (3, "")] {
+            heartbeats.record("alive", second(at));
+            assert_eq!(heartbeats.take_late(LATE, second(at)).join(" "), expected);
+        }
     }
 
     #[test]

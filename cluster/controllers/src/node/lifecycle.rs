@@ -7,7 +7,7 @@ use super::{
     grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
     heartbeats::Heartbeats,
-    machine::{Machine, MachineProbe, Prober},
+    machine::{Machine, MachineProbe, OVERDUE, Prober},
     options::NodeMonitoring,
     replacement::{Action, SilentNode, decide},
     taints::{condition, has_eviction_taint},
@@ -47,6 +47,10 @@ const ZONE_LABELS: [[&str; 2]; 2] = [
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 /// Number of pods of one node that are marked as not ready at a time.
 const PARALLEL_WRITES: usize = 16;
+/// Interval of the search for late nodes. Healthy agents have no timers of their own.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a heartbeat from which a node has its own timer. So the search finds it before its first probe is due.
+const NEEDS_TIMER: Duration = OVERDUE.saturating_sub(SCAN_INTERVAL);
 
 pub(crate) async fn run(
     context: ControllerContext,
@@ -67,6 +71,7 @@ pub(crate) async fn run(
         let pod = change.new.as_ref().filter(|pod| is_deleting(pod))?;
         node_name(pod).map(|node| ObjectKey::new("", node))
     });
+    let late = late_nodes(heartbeats.clone());
     let (reconcile, reviewed) = unbounded();
     let controller = NodeLifecycleController {
         recorder: context.recorder("node-controller"),
@@ -78,7 +83,16 @@ pub(crate) async fn run(
         context: context.clone(),
     };
     let reviewed: Keys = reviewed.boxed();
-    run_controller(context, controller, vec![nodes, terminating, reviewed]).await;
+    run_controller(context, controller, vec![nodes, terminating, reviewed, late]).await;
+}
+
+fn late_nodes(heartbeats: Heartbeats) -> Keys {
+    let scans = futures::stream::unfold(heartbeats, |heartbeats| async move {
+        tokio::time::sleep(SCAN_INTERVAL).await;
+        let late = heartbeats.take_late(NEEDS_TIMER, Instant::now());
+        Some((futures::stream::iter(late), heartbeats))
+    });
+    scans.flatten().map(|node| ObjectKey::new("", node)).boxed()
 }
 
 /// Returns the key that represents the review of all zones.
@@ -146,7 +160,15 @@ impl Controller for NodeLifecycleController {
             pods.iter().filter(|pod| is_ready(pod)).map(|pod| self.mark_not_ready(pod)).collect();
         futures::stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<()>().await?;
         let next_pod = self.replace_pods(&node, machine, &pods).await?;
-        Ok(plan.again_after.into_iter().chain(next_probe).chain(next_pod).min())
+        let next = plan.again_after.into_iter().chain(next_probe).chain(next_pod).min();
+        let is_settled = is_node_ready(&node)
+            && plan.taints.is_none()
+            && grace_period_patch(&node, &self.options).is_none();
+        if is_settled && since_heartbeat < NEEDS_TIMER && next == next_probe {
+            self.heartbeats.report_when_late(&key.name, now);
+            return Ok(None);
+        }
+        Ok(next)
     }
 }
 

@@ -21,7 +21,7 @@ use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// Time without a heartbeat after which the machine of an agent is probed.
-const OVERDUE: Duration = Duration::from_millis(2500);
+pub(super) const OVERDUE: Duration = Duration::from_millis(2500);
 /// Pause between two probes of a machine: a tenth of the time since its last heartbeat, within these limits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);

@@ -20,6 +20,7 @@
 //! - `codec.rs` JSON decoders and encoders of the kinds; `lenient.rs` decoding of objects that lack required fields
 //! - `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
 //! - `requests.rs` requests that use the decoders and encoders of `codec.rs`
+//! - `duplex.rs` a request that stays open in both directions
 //! - `wait.rs` waits for a state of one object
 //! - `queue.rs` work queues
 //! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
@@ -35,6 +36,7 @@ mod connect;
 mod connection;
 mod contents;
 mod disk;
+mod duplex;
 mod elector;
 mod entry;
 mod fenced_client;
@@ -61,6 +63,7 @@ pub use connect::{
     ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
 };
 pub use connection::Detour;
+pub use duplex::Duplex;
 pub use elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
 pub use entry::Stored;
 pub use fenced_client::{FENCE_HEADER, fenced};

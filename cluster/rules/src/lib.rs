@@ -13,7 +13,7 @@
 //! - `volume_transfer.rs` moves and restores of local volumes
 //! - `rolls.rs` annotations of rolls for changes of configuration
 //! - `published.rs` ports of Services on the host of a local cluster
-//! - `nodes.rs` which nodes run an agent, its address and its intervals
+//! - `nodes.rs` which nodes run an agent, its address and its intervals; `heartbeats.rs` the format of its heartbeats
 //! - `trials.rs` results of the trials of a node, and their conditions
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
 //! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
@@ -21,6 +21,7 @@
 pub mod eviction;
 pub mod fencing;
 pub mod fencing_conditions;
+pub mod heartbeats;
 pub mod keep_data;
 pub mod nodes;
 pub mod placement;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use registry::storage::{Event, Store, View};
-use store::{EventKind, Op, Put, Txn};
+use store::{EventKind, Op, Priority, Put, Txn};
 use tokio::time::Instant;
 
 /// Prefix of the keys with each server's last message.
@@ -23,9 +23,14 @@ pub(crate) struct PeerSender {
 }
 
 impl PeerSender {
+    /// Returns whether the next message goes into the log, because a broadcast has just failed.
+    pub(crate) fn uses_log(&self) -> bool {
+        self.retry_at.is_some_and(|at| at > Instant::now())
+    }
+
     /// Returns whether all servers have the message, or will get it from the log.
     pub(crate) async fn send(&mut self, store: &Store, message: &str) -> bool {
-        if self.retry_at.is_none_or(|at| at <= Instant::now()) {
+        if !self.uses_log() {
             if store.broadcasts().send(Bytes::from(message.to_owned())).await {
                 return true;
             }
@@ -34,7 +39,9 @@ impl PeerSender {
         let key = format!("{KEY_PREFIX}{}", store.status().id);
         let value = api::json::Value::from(message).to_string().into();
         let put = Put { key, value, ttl: Some(KEY_TTL), ..Put::default() };
-        let outcome = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await;
+        // Like the writes of Leases, which would take its place, the entry may use the reserve of a full disk.
+        let outcome =
+            store.propose_with(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }, Priority::High).await;
         outcome.inspect_err(|error| tracing::debug!(%error, "cannot commit a message to the servers")).is_ok()
     }
 }

@@ -28,6 +28,8 @@ pub(crate) struct RequestInfo {
     pub rest: String,
     /// The request is for a view. The other fields name the object that it is authorized as.
     pub view: Option<View>,
+    /// The request opens a [heartbeat stream](rules::heartbeats).
+    pub is_heartbeat_stream: bool,
     /// No route can match: a path segment is empty, or a path for watches is used for another verb.
     no_route: bool,
 }
@@ -165,10 +167,24 @@ impl RequestInfo {
         matches!(self.verb, "create" | "update" | "patch" | "delete" | "deletecollection")
     }
 
+    pub(crate) fn is_patch_of_node_lease(&self) -> bool {
+        (self.verb, &*self.group, &*self.resource) == ("patch", "coordination.k8s.io", "leases")
+            && self.namespace == "kube-node-lease"
+            && self.subresource.is_empty()
+    }
+
+    /// Recognizes a heartbeat stream.
+    pub(crate) fn with_content_type(mut self, content_type: &str) -> Self {
+        self.is_heartbeat_stream =
+            content_type == rules::heartbeats::MEDIA_TYPE && self.is_patch_of_node_lease();
+        self
+    }
+
     /// Returns whether the duration depends on the client. Such requests are neither limited nor timed like others.
     pub(crate) fn is_long_running(&self) -> bool {
         self.is_resource
             && (self.verb == "watch"
+                || self.is_heartbeat_stream
                 || matches!(self.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy"))
     }
 

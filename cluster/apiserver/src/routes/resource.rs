@@ -102,6 +102,9 @@ async fn route_verb(call: &Call, routes: &ResourceRoutes) -> Result<Reply, Statu
         "watch" => verbs::watch(call, &routes.watches).await,
         "create" => verbs::create(call).await,
         "update" if !info.name.is_empty() => verbs::update(call, &routes.authorizers, None).await,
+        "patch" if info.is_heartbeat_stream => {
+            verbs::heartbeat_stream(call, &routes.patches.heartbeats, &routes.watches)
+        }
         "patch" if !info.name.is_empty() => verbs::patch(call, &routes.patches, None).await,
         "delete" => verbs::delete(call, &routes.authorizers).await,
         "deletecollection" => verbs::delete_collection(call).await,

@@ -84,8 +84,10 @@ pub(super) async fn handle(
     let start = Instant::now();
     let query = Query::parse(parts.uri.query());
     let name = query.name_in_field_selector();
-    let info =
-        Arc::new(RequestInfo::parse(&parts.method, parts.uri.path(), query.flag("watch"), name.as_deref()));
+    let info = Arc::new(
+        RequestInfo::parse(&parts.method, parts.uri.path(), query.flag("watch"), name.as_deref())
+            .with_content_type(header_text(parts.headers.get(CONTENT_TYPE))),
+    );
     let labels = metric_labels(&stages.routes.writer.served, &parts, &info, &query);
     let record = info.clone();
     let header = |name| parts.headers.get(name).cloned();

@@ -95,7 +95,7 @@ async fn relay_heartbeat(call: &Call, patches: &Patches) -> Result<Option<Object
     }
     call.store().check_contact()?;
     let Some(lease) = call.store().local_view().await?.get(&call.key()) else { return Ok(None) };
-    let relayed = patches.stop.run_until_cancelled(patches.heartbeats.relay(call.name())).await;
+    let relayed = patches.stop.run_until_cancelled(patches.heartbeats.relay(call.name().into())).await;
     Ok((relayed == Some(true)).then_some(lease))
 }
 

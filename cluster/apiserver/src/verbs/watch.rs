@@ -191,7 +191,7 @@ fn content_type(accept: Negotiated) -> &'static str {
 }
 
 /// Returns the time after which the watch ends.
-fn timeout(query: &Query) -> Result<Duration, Status> {
+pub(super) fn timeout(query: &Query) -> Result<Duration, Status> {
     Ok(match query.number("timeoutSeconds")? {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
         _ => Duration::from_secs(MIN_TIMEOUT_SECONDS + rand::rng().random_range(0..MIN_TIMEOUT_SECONDS)),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use api::meta::{HEARTBEAT_ONLY_HEADER, NETWORK_ONLY_HEADER};
 use bytes::Bytes;
+use client::Duplex;
 use http::{Method, Request};
+use rules::heartbeats::{Answer, BEAT, MEDIA_TYPE};
 use serde_json::{Value, json};
 use tokio::sync::broadcast::Receiver;
 
@@ -23,6 +25,58 @@ async fn heartbeat(client: &Client, node: &str) -> ApiResponse {
 async fn receives(heartbeats: &mut Receiver<Bytes>, node: &str) {
     let named = async { while heartbeats.recv().await.unwrap() != node {} };
     tokio::time::timeout(Duration::from_secs(30), named).await.expect("a heartbeat");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_heartbeat_stream_reports_the_stored_lease_and_ends_with_its_server() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let connect = |user: &str, group: &str| {
+        let issued = cluster.pki.issue_client(user, &[group]).unwrap();
+        let urls = vec![format!("https://{}", cluster.api.local_addr())];
+        let identity = Some((issued.cert_pem, issued.key_pem));
+        let trust = client::Trust::Anyone;
+        client::connect(client::Endpoints {
+            urls,
+            identity,
+            trust,
+            has_slow_pings: true,
+            ..Default::default()
+        })
+        .unwrap()
+    };
+    let path = format!("{LEASES}/n1");
+    for (user, group, media_type, code) in [
+        ("system:node:n2", "system:nodes", MEDIA_TYPE, 403),
+        ("admin", "system:masters", MEDIA_TYPE, 400),
+        // An earlier release treats a stream like this.
+        ("system:node:n1", "system:nodes", "application/unknown", 415),
+    ] {
+        let opened = Duplex::open(&connect(user, group), &path, media_type).await.unwrap();
+        assert_eq!(opened.err().map(|found| found.as_u16()), Some(code), "{user}");
+    }
+    let node = connect("system:node:n1", "system:nodes");
+    let open = async || Duplex::open(&node, &path, MEDIA_TYPE).await.unwrap().unwrap();
+    assert!(open().await.exchange::<9>(b"other").await.is_none());
+    let beat = async |stream: Duplex, expected: Answer| {
+        let (stream, answer) = stream.exchange(BEAT).await.expect("an answer");
+        assert_eq!(Answer::from_bytes(answer), expected);
+        stream
+    };
+    let renewed = |lease: &Value| {
+        Answer::Renewed(lease["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap())
+    };
+    let mut stream = beat(open().await, Answer::Refused).await;
+    let lease = admin.post(LEASES, &json!({"metadata": {"name": "n1"}})).await.expect(201);
+    let mut received = cluster.store.broadcasts().subscribe();
+    for _ in 0..2 {
+        stream = beat(stream, renewed(&lease)).await;
+        receives(&mut received, "n1").await;
+    }
+    let changed = admin.merge(&path, &json!({"spec": {"holderIdentity": "other"}})).await.expect(200);
+    stream = beat(stream, renewed(&changed)).await;
+    cluster.stop().await;
+    assert!(stream.exchange::<9>(BEAT).await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,6 +121,10 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
     assert_eq!(heartbeat(&n2, "n2").await.expect(200), other);
     assert!(logged().await > before);
     receives(&mut received[1], "n2").await;
+    assert!(
+        servers[0].store.broadcasts().are_renewals_supported(),
+        "the last report of a dead server counts"
+    );
 
     let patched = heartbeat(&admin, "n1").await.expect(200);
     assert_eq!(patched["spec"]["renewTime"], RENEWED, "the header counts only from the node itself");

@@ -358,7 +358,13 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         Some(standalone) => tasks.extend(standalone.simulated_nodes.map(|count| {
             let client =
                 client::in_process(api.in_process("system:trireme:simulated-nodes", &["system:masters"]));
-            crate::daemons::simulated_nodes::run(client, count, stop.clone()).boxed()
+            crate::daemons::simulated_nodes::run(
+                client,
+                serving.store.broadcasts().clone(),
+                count,
+                stop.clone(),
+            )
+            .boxed()
         })),
     }
     tasks.into_iter().map(tokio::spawn).collect()

@@ -6,6 +6,7 @@ mod status;
 
 use std::time::Duration;
 
+use api::meta::RENEWED_BY_HEARTBEATS;
 use client::{Cache, ObjectKey, Queue};
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -14,21 +15,23 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, ResourceExt};
 use serde_json::json;
+use store::Broadcasts;
 use tokio_util::sync::CancellationToken;
 
 const ANNOTATION: &str = "trireme.io/simulated";
-/// Interval of heartbeats, as of a kubelet.
-const HEARTBEAT: Duration = Duration::from_secs(10);
+/// Interval of heartbeats: several for each renewal that clients see.
+const HEARTBEAT: Duration = Duration::from_secs(4);
 const BY_NODE: &str = "node";
 
 /// Creates the nodes `node-1` to `node-COUNT`, and simulates all nodes with the annotation until `stop`.
-pub async fn run(client: kube::Client, count: u8, stop: CancellationToken) {
+pub async fn run(client: kube::Client, broadcasts: Broadcasts, count: u8, stop: CancellationToken) {
     let on_node = |pod: &Pod| Vec::from_iter(node_name(pod).map(str::to_owned));
     let simulation = Simulation {
         nodes: Cache::start(Api::all(client.clone())),
         pods: Cache::builder(Api::all(client.clone())).index(BY_NODE, on_node).start(),
         queue: Queue::new(),
         client,
+        broadcasts,
     };
     stop.run_until_cancelled(async {
         for number in 1..=count {
@@ -52,6 +55,7 @@ fn node_name(pod: &Pod) -> Option<&str> {
 
 struct Simulation {
     client: kube::Client,
+    broadcasts: Broadcasts,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
     /// Keys with a namespace are pods, those without are nodes.
@@ -103,13 +107,7 @@ impl Simulation {
     async fn reconcile_node(&self, key: &ObjectKey) -> kube::Result<()> {
         let Some(node) = self.simulated_node(&key.name) else { return Ok(()) };
         let now = Timestamp::now();
-        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": &*key.name, "uid": node.uid()});
-        let lease = json!({
-            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"ownerReferences": [owner]},
-            "spec": {"holderIdentity": &*key.name, "leaseDurationSeconds": 40, "renewTime": format!("{now:.6}")},
-        });
-        let leases = Api::<Lease>::namespaced(self.client.clone(), "kube-node-lease");
-        leases.patch(&key.name, &PatchParams::apply(ANNOTATION).force(), &Patch::Apply(lease)).await?;
+        self.send_heartbeat(&node, now).await?;
         if let Some(status) = status::of_node(&node, now) {
             let patch = Patch::Strategic(
                 json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status}),
@@ -122,6 +120,30 @@ impl Simulation {
         }
         self.queue.add_after(key.clone(), HEARTBEAT);
         Ok(())
+    }
+
+    /// Writes the Lease only if the servers cannot renew it by a heartbeat.
+    async fn send_heartbeat(&self, node: &Node, now: Timestamp) -> kube::Result<()> {
+        let name = node.name_any();
+        let leases = Api::<Lease>::namespaced(self.client.clone(), "kube-node-lease");
+        let is_stored = leases.get_opt(&name).await?.is_some_and(|lease| {
+            lease.annotations().get(RENEWED_BY_HEARTBEATS) == Some(&name)
+                && lease.owner_references().iter().any(|owner| Some(&owner.uid) == node.metadata.uid.as_ref())
+                && lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref()) == Some(&name)
+        });
+        if is_stored
+            && self.broadcasts.are_renewals_supported()
+            && self.broadcasts.send(name.clone().into()).await
+        {
+            return Ok(());
+        }
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid()});
+        let lease = json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": {"ownerReferences": [owner], "annotations": {RENEWED_BY_HEARTBEATS: name}},
+            "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": format!("{now:.6}")},
+        });
+        leases.patch(&name, &PatchParams::apply(ANNOTATION).force(), &Patch::Apply(lease)).await.map(drop)
     }
 
     async fn reconcile_pod(&self, key: &ObjectKey) -> kube::Result<()> {

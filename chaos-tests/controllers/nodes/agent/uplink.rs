@@ -82,6 +82,8 @@ impl Uplink {
                 schedule.acknowledged(sent);
                 if must_write {
                     record.stored(sent_since_boot);
+                } else {
+                    schedule.set_renewed_by_servers(true);
                 }
                 record.acknowledged(sent);
                 self.world.acknowledged.lock()[self.node] = clock::since_start(sent);

@@ -2,13 +2,15 @@
 //!
 //! - `resources`: capacity and allocatable resources; `status`: content of the Node object
 //! - `cloud`: external cloud providers
-//! - `claim`: one machine for each name; `heartbeat`: the node's Lease; this file: registration, and writes of the status
+//! - `claim`: one machine for each name; `heartbeat`: the node's Lease; `heartbeat_link`: the connection for it
+//! - this file: registration, and writes of the status
 //! - `shutdown`: graceful node shutdown; `dbus`: D-Bus client that receives its announcement
 
 mod claim;
 mod cloud;
 mod dbus;
 mod heartbeat;
+mod heartbeat_link;
 mod resources;
 mod shutdown;
 mod status;

@@ -3,19 +3,26 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use agent::Timings;
+use api::meta::{HEARTBEAT_ONLY_HEADER, RENEWED_BY_HEARTBEATS};
+use axum::body::Body;
 use client::Route;
 use fake_api::FakeApi;
+use futures::StreamExt as _;
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rules::fencing_conditions::{FENCED, REQUESTED};
+use rules::heartbeats::{Answer, MEDIA_TYPE};
 use runtime::ContainerState;
 use rustix::process::{Pid, Signal, kill_process};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use test_support::wait;
+use tokio::sync::watch;
 
 use crate::serving::ask;
 use crate::support::{
@@ -281,6 +288,17 @@ async fn a_second_machine_gets_a_name_only_when_no_pod_can_run_twice() {
 
 /// API server that serves only its version and heartbeats, and only to clients with a certificate.
 async fn api_server() -> SocketAddr {
+    serve(|request| {
+        let lease = json!({"metadata": {"annotations": {"trireme.io/address": "127.0.0.1"}}});
+        let body = if request.uri().path() == "/version" { "v1".to_owned() } else { lease.to_string() };
+        http::Response::new(Body::from(body))
+    })
+    .await
+}
+
+async fn serve(
+    respond: impl Fn(http::Request<Incoming>) -> http::Response<Body> + Clone + Send + Sync + 'static,
+) -> SocketAddr {
     let (certificate, key) = server_identity();
     let mut roots = rustls::RootCertStore::empty();
     let ca = endpoints(&[]).borrow().ca_pem.clone();
@@ -304,14 +322,12 @@ async fn api_server() -> SocketAddr {
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
             let acceptor = acceptor.clone();
+            let respond = respond.clone();
             tokio::spawn(async move {
                 // Connections without a TLS handshake do not matter for the test.
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
-                let answer = hyper::service::service_fn(|request: http::Request<_>| async move {
-                    let lease = json!({"metadata": {"annotations": {"trireme.io/address": "127.0.0.1"}}});
-                    let body =
-                        if request.uri().path() == "/version" { "v1".to_owned() } else { lease.to_string() };
-                    Ok::<_, std::convert::Infallible>(http::Response::new(body))
+                let answer = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+                    std::future::ready(Ok::<_, std::convert::Infallible>(respond(request)))
                 });
                 // Returns an error when the client disconnects.
                 let _ = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
@@ -321,6 +337,73 @@ async fn api_server() -> SocketAddr {
         }
     });
     address
+}
+
+/// Counts heartbeats by their kind. Each stream ends after three.
+#[derive(Default)]
+struct LeaseServer {
+    version: AtomicU64,
+    beats: AtomicU64,
+    unstored_patches: AtomicU64,
+}
+
+impl LeaseServer {
+    fn respond(self: Arc<Self>, request: http::Request<Incoming>) -> http::Response<Body> {
+        if request.headers()["content-type"] == MEDIA_TYPE {
+            let answers = Body::new(request.into_body()).into_data_stream().take(3).map(move |beat| {
+                self.beats.fetch_add(1, SeqCst);
+                beat.map(|_| Answer::Renewed(self.version.load(SeqCst)).to_bytes().to_vec())
+            });
+            return http::Response::builder()
+                .header("content-type", MEDIA_TYPE)
+                .body(Body::from_stream(answers))
+                .unwrap();
+        }
+        let is_stored = !request.headers().contains_key(HEARTBEAT_ONLY_HEADER);
+        let counter = if is_stored { &self.version } else { &self.unstored_patches };
+        counter.fetch_add(1, SeqCst);
+        let lease = json!({"spec": {"holderIdentity": "n1"}, "metadata": {
+            "resourceVersion": self.version.load(SeqCst).to_string(),
+            "annotations": {"trireme.io/address": "127.0.0.1", RENEWED_BY_HEARTBEATS: "n1"},
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u"}],
+        }});
+        http::Response::new(Body::from(lease.to_string()))
+    }
+
+    async fn wait_for_beats(&self) {
+        let before = self.beats.load(SeqCst);
+        eventually("heartbeats arrive on several streams", || self.beats.load(SeqCst) > before + 4).await;
+    }
+}
+
+#[tokio::test]
+async fn heartbeats_are_patches_only_for_a_promise_or_a_changed_lease() {
+    let server = Arc::new(LeaseServer::default());
+    let shared = server.clone();
+    let url = format!("https://{}", serve(move |request| shared.clone().respond(request)).await);
+    let route = Route { server_name: Some("kubernetes.default.svc"), detour: None };
+    let (client, servers) = client::connect_live(endpoints(&[url]), route).unwrap();
+    let record = Arc::new(agent::contact::ContactRecord::default());
+    let node = serde_json::from_value(json!({"metadata": {"uid": "u"}})).unwrap();
+    let heartbeat = agent::Heartbeat {
+        claim: agent::NameClaim { client, node_name: "n1".to_owned(), address: [127, 0, 0, 1].into() },
+        servers: Some(servers),
+        node: watch::channel(Some(Arc::new(node))).1,
+        is_deleted: watch::channel(false).1,
+        interval: Duration::from_millis(50),
+        record: record.clone(),
+    };
+    tokio::spawn(heartbeat.send_forever());
+    eventually("the Lease is stored at the start", || record.promise().is_some()).await;
+    server.wait_for_beats().await;
+    let promise = record.promise();
+    let patches = server.unstored_patches.load(SeqCst);
+    server.version.fetch_add(1, SeqCst);
+    eventually("the changed Lease is read", || server.unstored_patches.load(SeqCst) > patches).await;
+    server.wait_for_beats().await;
+    assert_eq!(record.promise(), promise, "only a write is a promise");
+    record.request_promise();
+    eventually("the Lease is stored again", || record.promise() > promise).await;
 }
 
 async fn version(client: &kube::Client) -> String {

@@ -1,7 +1,5 @@
 //! Faults of the servers stop no fenced pod, and hide no dead node.
 
-use test_support::wait;
-
 use super::application::Application;
 use super::lab::{Lab, hold, recur_until};
 use crate::cluster::admin::succeeded;
@@ -28,15 +26,6 @@ pub fn outage_behind_a_firewall(lab: &Lab) {
 pub fn long_stall(lab: &Lab) {
     let applications = NODES.map(|node| Application::fenced(lab, node, node).start());
     applications.iter().for_each(Application::wait_until_declared);
-    // Agents that started together write their Leases together. Here, node-1 must write 5 s before the others.
-    wait_for_renewal(lab, "node-2");
-    hold(4.0);
-    lab.stop("node-1");
-    succeeded(&lab.cluster().run_up());
-    applications.iter().for_each(Application::wait_until_declared);
-    hold(2.0);
-    wait_for_renewal(lab, "node-1");
-    hold(9.3);
     let stall = stall_servers(lab);
     hold(14.0);
     drop(stall);
@@ -57,12 +46,4 @@ pub fn recurring_stalls(lab: &Lab) {
 
 fn stall_servers(lab: &Lab) -> [Fault; 3] {
     SERVERS.map(|server| disks::freeze(lab.cluster(), server))
-}
-
-fn wait_for_renewal(lab: &Lab, node: &str) {
-    let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}");
-    let renewed =
-        || wait::until("a server returns the Lease", || lab.daemons.api.get_twice(&path))["spec"].clone();
-    let before = renewed();
-    wait::until(&format!("{node} renews its Lease"), || renewed() != before);
 }

@@ -43,6 +43,10 @@ pub enum ClaimError {
     NotRestored { volume: String, reason: String },
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
     Mode { volume: String, mode: &'static str, field: &'static str },
+    #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
+    InUse,
+    #[error("cannot reserve the ReadWriteOncePod volume: {0}")]
+    NotReserved(std::io::Error),
     #[error("API request failed: {0}")]
     Api(#[from] kube::Error),
 }
@@ -89,6 +93,8 @@ pub struct ClaimedVolume {
     pub is_exclusive: bool,
     /// No other node can use the volume, and it outlives the pod.
     pub is_node_local: bool,
+    /// UID of the claim, if only one pod may use it.
+    pub single_pod_claim: Option<String>,
 }
 
 impl ClaimedVolume {
@@ -126,12 +132,15 @@ pub async fn resolve(
     let is_exclusive = !own && is_exclusive(&claim, &backing);
     // The successor of a pod gets a new ephemeral volume, on any node.
     let is_node_local = !own && rules::fencing::is_node_local(&found, node);
+    let mut modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    let is_for_one_pod = modes.any(|mode| mode == "ReadWriteOncePod");
     Ok(Some(ClaimedVolume {
         name: volume_name(&claim).to_owned(),
         backing,
         read_only,
         is_exclusive,
         is_node_local,
+        single_pod_claim: claim.metadata.uid.clone().filter(|_| is_for_one_pod),
     }))
 }
 

@@ -8,7 +8,7 @@
 //!   service account tokens; `large`: skips unchanged large ones; `nested`: mount points inside of them (pure)
 //! - `certificates`: pod certificates; `trust_bundle`: files from ClusterTrustBundles (pure); `pem`: their encoding
 //! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
-//!   volumes in use, as reported to the cluster
+//!   volumes in use, as reported to the cluster; `single_pod`: ReadWriteOncePod
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
 //! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it
@@ -59,6 +59,7 @@ pub mod scratch;
 pub mod seals;
 mod set_up;
 mod signing_key;
+mod single_pod;
 mod sizes;
 pub mod stats;
 mod token;
@@ -331,6 +332,7 @@ impl PodVolumes {
         }
         let VolumeManager { client, offline, node_name, .. } = &self.manager;
         let claimed = claims::resolve(client, offline, node_name, pod, volume).await?;
+        single_pod::reserve(&self.manager.layout, pod, &volume.name, claimed.as_ref()).await?;
         self.has_local_volume.fetch_or(claimed.as_ref().is_some_and(|c| c.is_node_local), Ordering::Relaxed);
         // Not those of iSCSI: an agent of release 0.2 could not release their devices.
         let own = claimed.iter().filter(|c| matches!(c.backing, Backing::Local(_) | Backing::Nfs(_)));

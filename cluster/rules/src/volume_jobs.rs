@@ -126,4 +126,7 @@ pub struct DirectoryList {
     /// The latest seal of each sealed directory.
     #[serde(default)]
     pub sealed_by: BTreeMap<String, SourceRequest>,
+    /// Directories that a transfer has created, and that a pod has had since.
+    #[serde(default)]
+    pub used: Vec<String>,
 }

@@ -20,7 +20,8 @@ pub fn list(layout: &Layout) -> io::Result<DirectoryList> {
     let directories = scratch::volume_names(&layout.local_volumes())?;
     let sealed_by =
         directories.iter().filter_map(|name| Some((name.clone(), seals::sealed_by(layout, name)?))).collect();
-    Ok(DirectoryList { directories, sealed_by })
+    let used = directories.iter().filter(|name| seals::was_used(layout, name)).cloned().collect();
+    Ok(DirectoryList { directories, sealed_by, used })
 }
 
 /// Records a transfer of a volume.
@@ -130,6 +131,17 @@ mod tests {
         assert_eq!(refusal(&layout, ["v", "t", "target"]), Some(PermissionDenied));
         assert_eq!(open(&layout, "v", &request(true)).unwrap_err().kind(), ResourceBusy, "a late request");
         local::link(&layout, "pod", "data", &dir).unwrap();
+    }
+
+    #[test]
+    fn the_use_of_a_new_directory_outlives_its_pod() {
+        let root = tempfile::tempdir().unwrap();
+        let (layout, _) = opened(root.path());
+        let dir = local::create(&layout, "w--1").unwrap();
+        assert!(list(&layout).unwrap().used.is_empty());
+        local::link(&layout, "pod", "data", &dir).unwrap();
+        layout.remove_volumes("pod").unwrap();
+        assert_eq!(list(&layout).unwrap().used, ["w--1"]);
     }
 
     #[test]

@@ -62,6 +62,7 @@ pub fn link(layout: &Layout, uid: &str, name: &str, path: &Path) -> io::Result<(
     fs::metadata(path)?;
     if let Some(copy) = &mut guard {
         seals::check_start(layout, path, uses(layout, uid, path)?)?;
+        seals::record_use(layout, path)?;
         interrupt_copy(copy, path);
     }
     let links = layout.local_links(uid);

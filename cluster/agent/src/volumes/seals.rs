@@ -43,6 +43,9 @@ struct Record {
     ended: VecDeque<String>,
     #[serde(default)]
     has_backup: bool,
+    /// A pod has had this directory, so the transfer that created it has committed.
+    #[serde(default)]
+    was_used: bool,
 }
 
 /// Records a request. Fails with `ResourceBusy` if its transfer has ended.
@@ -115,6 +118,25 @@ pub fn check_start(layout: &Layout, path: &Path, is_user: bool) -> io::Result<()
             Err(io::Error::other(format!("the volume is being moved or restored (transfer {id})")))
         }
     }
+}
+
+/// Records that a pod is about to use `path`, if a transfer has created its directory.
+pub fn record_use(layout: &Layout, path: &Path) -> io::Result<()> {
+    let volume = volume_at(layout, path).filter(|volume| parse_directory(volume).is_some());
+    let Some(volume) = volume.filter(|volume| !was_used(layout, volume)) else { return Ok(()) };
+    match write(layout, volume, &Record { was_used: true, ..read(layout, volume)? }) {
+        // A full disk must not keep the pods off their volume.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            tracing::warn!(volume, %error, "first use of a transferred volume not recorded");
+            Ok(())
+        }
+        written => written,
+    }
+}
+
+/// Returns whether [`record_use`] has recorded a pod.
+pub fn was_used(layout: &Layout, volume: &str) -> bool {
+    read(layout, volume).is_ok_and(|record| record.was_used)
 }
 
 /// Records that a backup of the volume is about to be uploaded.

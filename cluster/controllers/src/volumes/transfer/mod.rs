@@ -6,8 +6,7 @@
 //! - A seal is lifted, and a directory is retired, only after the decision is stored. Names of directories and IDs of transfers
 //!   are not reused, so a deposed leader's late request harms no later transfer.
 //! - No directory is retired unless the volume's own one exists, or the volume is deleted.
-//!
-//! Only the store records a commit until the old directory is retired. If a restore of the store loses it, the transfer can still fail.
+//! - A transfer does not fail while its target reports that a pod has had the new directory, as after a restore of the store.
 //!
 //! `plan` and `cleanup` decide on a `snapshot`; `calls` has their requests; `found` recovers from a restore of the store.
 

@@ -42,7 +42,7 @@ pub(super) fn plan(snapshot: &Snapshot) -> Step {
     let mut next = match advance(snapshot) {
         Ok(next) => next,
         Err(Halt::Call(call)) => return Step::Call(call),
-        Err(Halt::Fail(reason)) if may_fail(transfer) => fail(snapshot, reason),
+        Err(Halt::Fail(reason)) if may_fail(snapshot) => fail(snapshot, reason),
         Err(Halt::Blocked(reason) | Halt::Fail(reason)) => blocked(snapshot, reason),
     };
     next.message = next.message.chars().take(MAX_MESSAGE_CHARS).collect();
@@ -73,8 +73,8 @@ fn advance(snapshot: &Snapshot) -> Result<Transfer, Halt> {
     match transfer.phase {
         Phase::Done | Phase::Failed => return Ok(transfer.clone()),
         Phase::Committed => return replace_pods(snapshot),
-        _ if !may_fail(transfer) => return Ok(follow(snapshot)),
-        _ if has_happened(snapshot)? => {}
+        _ if !decides(transfer) => return Ok(follow(snapshot)),
+        _ if snapshot.is_target_used()? || has_happened(snapshot)? => {}
         _ => check_wanted(snapshot)?,
     }
     let Some(target) = transfer.target() else {
@@ -97,9 +97,13 @@ fn advance(snapshot: &Snapshot) -> Result<Transfer, Halt> {
 }
 
 /// A prepared member leaves the decision to the first one of its group.
-fn may_fail(transfer: &Transfer) -> bool {
-    let decides = transfer.group.keys().next().is_none_or(|first| *first == transfer.volume);
-    transfer.phase < Phase::Prepared || (transfer.phase == Phase::Prepared && decides)
+fn decides(transfer: &Transfer) -> bool {
+    let is_first = transfer.group.keys().next().is_none_or(|first| *first == transfer.volume);
+    transfer.phase < Phase::Prepared || (transfer.phase == Phase::Prepared && is_first)
+}
+
+fn may_fail(snapshot: &Snapshot) -> bool {
+    decides(&snapshot.transfer) && !matches!(snapshot.is_target_used(), Ok(true))
 }
 
 fn follow(snapshot: &Snapshot) -> Transfer {
@@ -148,8 +152,8 @@ fn check_wanted(snapshot: &Snapshot) -> Result<(), Halt> {
 fn open_source(snapshot: &Snapshot, target: &Place, is_complete: bool) -> Result<bool, Halt> {
     let transfer = &snapshot.transfer;
     let is_restore = matches!(transfer.source, Source::Backup(_));
-    let Some(from) = transfer.from.as_ref().filter(|from| !is_restore || snapshot.is_ready(&from.node))
-    else {
+    let is_needed = !is_restore && !snapshot.is_target_used()?;
+    let Some(from) = transfer.from.as_ref().filter(|from| is_needed || snapshot.is_ready(&from.node)) else {
         return Ok(false);
     };
     if !snapshot.exists(from)? {
@@ -210,7 +214,7 @@ fn after_job(snapshot: &Snapshot, outcome: &JobOutcome) -> Result<Transfer, Halt
 }
 
 fn group_has_reached(snapshot: &Snapshot, phase: Phase) -> Result<bool, Halt> {
-    if snapshot.members().count() + 1 < snapshot.transfer.group.len() {
+    if snapshot.members().count() + 1 < snapshot.transfer.group.len() && !snapshot.is_target_used()? {
         return Err(Halt::Blocked("another volume of the pod does not take part".to_owned()));
     }
     Ok(snapshot.members().all(|own| own.phase >= phase))
@@ -268,7 +272,7 @@ fn blocked(snapshot: &Snapshot, reason: String) -> Transfer {
         snapshot.pods.iter().all(|pod| is_terminal(pod) || (is_active(pod) && node_name(pod).is_some()));
     let is_harmless = transfer.phase == Phase::Copying || (transfer.phase == Phase::Stopping && pods_run);
     let limit_s = if is_harmless { LONG_LIMIT_S } else { SHORT_LIMIT_S };
-    if may_fail(transfer) && snapshot.seconds_since(since_s) > limit_s {
+    if may_fail(snapshot) && snapshot.seconds_since(since_s) > limit_s {
         return fail(snapshot, reason);
     }
     Transfer { message: reason, blocked_since_s: Some(since_s), ..transfer.clone() }

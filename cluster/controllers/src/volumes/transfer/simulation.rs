@@ -36,6 +36,7 @@ struct World {
     /// Sources whose transfer was cancelled.
     ended: BTreeSet<Place>,
     jobs: BTreeSet<Place>,
+    used: BTreeSet<Place>,
     down: BTreeSet<String>,
     /// Directories of the running pod.
     mounts: Vec<Place>,
@@ -98,6 +99,7 @@ impl World {
         let here = || self.directories.keys().filter(move |own| own.node == node);
         DirectoryList {
             directories: here().map(|own| own.directory.clone()).collect(),
+            used: here().filter(|own| self.used.contains(*own)).map(|own| own.directory.clone()).collect(),
             sealed_by: here()
                 .filter_map(|own| Some((own.directory.clone(), self.seals.get(own)?.clone())))
                 .collect(),
@@ -120,6 +122,7 @@ impl World {
         let is_usable = |own: &Place| own.node == places[0].node && !self.seals.contains_key(own);
         if self.mounts.is_empty() && places.iter().all(is_usable) {
             self.mounts.clone_from(&places);
+            self.used.extend(places.iter().cloned());
         }
         for (index, place) in self.mounts.iter().enumerate() {
             *self.directories.get_mut(place).unwrap() += 1;
@@ -336,9 +339,10 @@ fn a_store_of_any_earlier_time_finds_the_moved_data() {
 }
 
 #[test]
-fn a_store_from_the_middle_of_a_move_completes_it_while_the_source_exists() {
-    for rounds in 0..8 {
-        let mut world = World::new(rounds, &Source::Node);
+fn a_store_from_the_middle_of_a_move_completes_it_despite_a_cancel_or_a_lost_source() {
+    for seed in 0..24 {
+        let rounds = seed % 8;
+        let mut world = World::new(seed, &Source::Node);
         let sources = world.directories.clone();
         (0..rounds).for_each(|_| world.round());
         let saved = world.volumes.clone();
@@ -346,6 +350,11 @@ fn a_store_from_the_middle_of_a_move_completes_it_while_the_source_exists() {
         world.run_pod();
         world.directories.extend(sources);
         world.volumes = saved;
+        match seed / 8 {
+            0 => {}
+            1 => _ = cancel(&mut world.volumes[0]),
+            _ => _ = world.down.insert("n1".into()),
+        }
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
     }

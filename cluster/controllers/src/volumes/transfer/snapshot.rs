@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use rules::{
     volume_jobs::DirectoryList,
-    volume_transfer::{Place, Transfer, is_ready},
+    volume_transfer::{Place, Source, Transfer, is_ready, parse_directory},
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
 use std::sync::Arc;
@@ -72,6 +72,26 @@ impl Snapshot {
             .ask::<DirectoryList>(Call::List(place.node.clone()))?
             .sealed_by
             .contains_key(&place.directory))
+    }
+
+    /// Returns whether a pod has had a new directory of the group. That proves a commit which a restore of the store has lost.
+    pub fn is_target_used(&self) -> Result<bool, Halt> {
+        let transfer = &self.transfer;
+        // The failure of a found transfer lifts no seal, and retires nothing.
+        let target = transfer.target().filter(|_| transfer.source != Source::Found && !self.is_deleted());
+        let Some(target) = target else { return Ok(false) };
+        let is_of_group = |directory: &String| {
+            *directory == target.directory
+                || parse_directory(directory)
+                    .is_some_and(|(volume, id)| transfer.group.get(volume).is_some_and(|own| own == id))
+        };
+        match self.exists(&target) {
+            Ok(true) => {
+                Ok(self.ask::<DirectoryList>(Call::List(target.node.clone()))?.used.iter().any(is_of_group))
+            }
+            Err(Halt::Call(call)) => Err(Halt::Call(call)),
+            Ok(false) | Err(_) => Ok(false),
+        }
     }
 
     pub fn node(&self, node: &str) -> Option<&Node> {

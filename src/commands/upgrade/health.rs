@@ -7,8 +7,10 @@ pub use faults::monitor::health::{MAX_SILENCE_MS, Members};
 use faults::monitor::health::{MEMBERS, check_members};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::Api;
+use kube::api::ListParams;
+use rules::volume_transfer::Transfer;
 use serde_json::Value;
 
 use crate::commands::admin::connect;
@@ -58,15 +60,45 @@ pub fn check_quorum(machine: &Installation) -> Result<()> {
     }
 }
 
+/// Returns an error while volumes are being moved or restored. A node knows only of those that it is the source of.
+pub fn check_transfers(machine: &Installation) -> Result<()> {
+    let mut names = Vec::new();
+    if let Some(agent) = &machine.agent {
+        names = ::agent::transfer_sources(&agent.data_dir).context("read the local volumes")?;
+    }
+    // Going back may be the only way to repair a server that is not ready.
+    if let Some(server) = machine.server.as_ref().filter(|_| names.is_empty() && is_serving(machine)) {
+        names = block_on(unfinished_transfers(server)).context("list the volumes")?;
+    }
+    ensure!(
+        names.is_empty(),
+        "release 0.3 cannot finish the move or restore of {}. Wait until `trireme volume list -A` shows its end, \
+         or use `trireme volume cancel`",
+        names.join(", ")
+    );
+    Ok(())
+}
+
+async fn unfinished_transfers(settings: &server::Settings) -> Result<Vec<String>> {
+    let api = Api::<PersistentVolume>::all(server_client(settings)?);
+    let volumes = api.list(&ListParams::default()).await.map_err(api_error)?;
+    let transfers = volumes.items.iter().filter_map(Transfer::read);
+    Ok(transfers.filter(|transfer| !transfer.has_ended()).map(|transfer| transfer.volume).collect())
+}
+
 fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, all).await.context("the API does not respond")? })
 }
 
+fn server_client(settings: &server::Settings) -> Result<kube::Client> {
+    let endpoints = connect::server_endpoints(&settings.data_dir)?;
+    Ok(client::connect(client::Endpoints { urls: settings.urls(), ..endpoints })?)
+}
+
 /// Returns the members of the store if the server is ready.
 async fn server_members(settings: &server::Settings) -> Result<Value> {
-    let endpoints = connect::server_endpoints(&settings.data_dir)?;
-    let client = client::connect(client::Endpoints { urls: settings.urls(), ..endpoints })?;
+    let client = server_client(settings)?;
     client
         .request_text(request("GET", "/readyz", None)?)
         .await

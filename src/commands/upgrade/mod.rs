@@ -84,6 +84,10 @@ fn undo(services: &[Service], program: &Path, new: &[u8], options: &Options) -> 
     }
     if !options.force {
         services.iter().try_for_each(|service| health::check_quorum(&service.settings)).context(UNHEALTHY)?;
+        services
+            .iter()
+            .try_for_each(|service| health::check_transfers(&service.settings))
+            .context("nothing was changed (--force continues anyway)")?;
     }
     if options.dry_run {
         println!("{DRY_RUN}");

@@ -89,15 +89,15 @@ impl RelayConnection {
 
     fn request(&self, method: &Method, file: &str, body: &Bytes) -> io::Result<Bytes> {
         let mut delays = Backoff::jittered(Duration::from_millis(100), Duration::from_secs(2));
-        let mut first_failure = None;
+        let mut retries = Retries::default();
         loop {
             self.job.check()?;
             let attempt = bounded(&self.job.cancel, REQUEST_TIMEOUT, self.send(method, file, body.clone()));
-            let (error, patience) = match self.network.block_on(attempt) {
+            let (error, is_throttled) = match self.network.block_on(attempt) {
                 Ok((status, response)) if status.is_success() => return Ok(response),
                 Ok((status, response)) => match status.as_u16() {
-                    429 => (refusal(status, &response), REQUEST_TIMEOUT),
-                    502..=504 => (refusal(status, &response), RETRY_TIMEOUT),
+                    429 => (refusal(status, &response), true),
+                    502..=504 => (refusal(status, &response), false),
                     _ => return Err(refusal(status, &response)),
                 },
                 Err(error) => {
@@ -105,10 +105,10 @@ impl RelayConnection {
                         let _entered = self.network.enter();
                         servers.switch();
                     }
-                    (error, RETRY_TIMEOUT)
+                    (error, false)
                 }
             };
-            if first_failure.get_or_insert_with(Instant::now).elapsed() > patience {
+            if !retries.allow(is_throttled, Instant::now()) {
                 return Err(error);
             }
             std::thread::sleep(delays.next_delay());
@@ -124,8 +124,51 @@ impl RelayConnection {
     }
 }
 
+/// Time limits for the repetitions of one request.
+#[derive(Default)]
+struct Retries {
+    throttled_since: Option<Instant>,
+    failing_since: Option<Instant>,
+}
+
+impl Retries {
+    /// Returns whether to try again. A server that throttles is running, so its response ends a series of failures.
+    fn allow(&mut self, is_throttled: bool, now: Instant) -> bool {
+        if is_throttled {
+            self.failing_since = None;
+            return now - *self.throttled_since.get_or_insert(now) <= REQUEST_TIMEOUT;
+        }
+        now - *self.failing_since.get_or_insert(now) <= RETRY_TIMEOUT
+    }
+}
+
 fn refusal(status: StatusCode, body: &[u8]) -> io::Error {
     let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let kind = if status == StatusCode::NOT_FOUND { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
     io::Error::new(kind, format!("backup target: {}", body["message"].as_str().unwrap_or(status.as_str())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttling_and_failures_have_separate_limits() {
+        let start = Instant::now();
+        let mut retries = Retries::default();
+        for (second, status, is_allowed) in [
+            (0, 429, true),
+            (100, 503, true),
+            (120, 429, true),
+            (200, 503, true),
+            (231, 503, false),
+            (601, 429, false),
+        ] {
+            assert_eq!(
+                retries.allow(status == 429, start + Duration::from_secs(second)),
+                is_allowed,
+                "{second}"
+            );
+        }
+    }
 }

@@ -57,7 +57,8 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
 pub fn provisioner_advice(provisioner: &str) -> Option<String> {
     let is_local =
         ["local-path", "hostpath", "openebs.io/local"].into_iter().any(|part| provisioner.contains(part));
-    (is_local && provisioner != LOCAL_PROVISIONER).then(|| {
+    // The name of a CSI driver has no slash. Its class comes with its installation.
+    (is_local && provisioner.contains('/') && provisioner != LOCAL_PROVISIONER).then(|| {
         format!(
             "The provisioner {provisioner} is not built in. Unless you have installed it, create the StorageClass again \
              with the provisioner {LOCAL_PROVISIONER} and the volumeBindingMode WaitForFirstConsumer"
@@ -286,6 +287,14 @@ mod tests {
 
     fn reserved_for(name: &str, uid: &str) -> Value {
         json!({ "claimRef": { "name": name, "namespace": "ns", "uid": uid } })
+    }
+
+    #[test]
+    fn csi_drivers_get_no_advice() {
+        assert!(provisioner_advice("k8s.io/minikube-hostpath").is_some());
+        for name in ["hostpath.csi.k8s.io", "kubevirt.io.hostpath-provisioner", LOCAL_PROVISIONER] {
+            assert_eq!(provisioner_advice(name), None);
+        }
     }
 
     #[test]

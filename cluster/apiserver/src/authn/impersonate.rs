@@ -18,6 +18,10 @@ pub(super) async fn impersonated_user(
     if requested.is_empty() {
         return Ok(None);
     }
+    // Some views refuse constrained impersonation, and the wildcards of an administrator permit both sorts.
+    if request.info.view.is_some() && authorize_unconstrained(authorizer, user, &requested).await.is_ok() {
+        return Ok(Some(build_user(&requested)));
+    }
     let constrained = constrained::impersonate(authorizer, user, &request.attributes(), &requested).await;
     let refusal = match constrained {
         Ok(Constrained { user, constraint }) => {

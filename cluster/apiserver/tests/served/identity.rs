@@ -83,6 +83,7 @@ async fn impersonation_can_be_limited_to_some_requests() {
             {"apiGroups": ["authentication.k8s.io"], "resources": ["users"], "resourceNames": ["bob"],
                 "verbs": ["impersonate:user-info"]},
             {"apiGroups": [""], "resources": ["pods"], "verbs": ["impersonate-on:user-info:list"]},
+            {"apiGroups": [""], "resources": ["pods"], "verbs": ["impersonate-on:user-info:get"]},
         ],
     });
     admin.post(&format!("{ROLES}/clusterroles"), &role).await.expect(201);
@@ -107,6 +108,12 @@ async fn impersonation_can_be_limited_to_some_requests() {
         "services is forbidden: User \"ada\" cannot impersonate-on:user-info:list resource \"services\" in API group \"\" in the namespace \"default\""
     );
     get(pods, "eve").await.expect(403);
+    let why = "/trireme/v1/namespaces/default/pods/missing/why";
+    let refused = get(why, "bob").await.expect(403);
+    assert_eq!(refused["message"], "this path is not available with constrained impersonation");
+    for (name, code) in [("bob", 404), ("eve", 403)] {
+        admin.request(http::Method::GET, why, &[("impersonate-user", name)], "").await.expect(code);
+    }
     cluster.stop().await;
 }
 

@@ -4,13 +4,14 @@
 //! missing parts and keeps the others.
 //!
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
-//! - `port`: the port of a new cluster; `next_steps`: the last lines of the output
+//! - `patience`: the time limit of the start; `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `images`: image settings of the nodes, and the address of the registry
 //! - `resolver`: the name servers of the nodes; `foreground`: supervises the cluster
 
 mod foreground;
 mod images;
 mod next_steps;
+mod patience;
 mod port;
 mod ready;
 mod resolver;

@@ -9,12 +9,13 @@ use client::kube::Api;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 
+use super::patience::Patience;
 use super::start::tail;
 use crate::host::process::Process;
 use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::local::local_cluster::{connect, is_ready};
 
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const PROCESS_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns when each node has the condition Ready=True, and its agent listens. The condition may be that of an earlier agent.
@@ -24,30 +25,35 @@ pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
         let client = connect(files, cluster)?;
         let nodes: BTreeSet<String> = cluster.node_hosts().map(|node| node.name).collect();
         let mut ready = BTreeSet::new();
-        let result = tokio::time::timeout(READY_TIMEOUT, async {
-            tokio::select! {
-                result = wait_until_ready(files, client, &nodes, &mut ready) => result,
-                error = wait_for_exit(files, &nodes) => Err(error),
-            }
-        });
-        match result.await {
-            Ok(result) => result,
-            Err(_) => {
-                let missing: Vec<&String> = nodes.difference(&ready).collect();
-                bail!(
-                    "nodes not ready after {} s: {missing:?}. Last lines of {}:\n{}",
-                    READY_TIMEOUT.as_secs(),
-                    files.log(missing[0]).display(),
-                    tail(&files.log(missing[0]))
-                )
-            }
-        }
+        let waited = tokio::select! {
+            result = wait_until_ready(files, client, &nodes, &mut ready) => return result,
+            error = wait_for_exit(files, &nodes) => return Err(error),
+            waited = wait_for_timeout(files, cluster) => waited,
+        };
+        let missing: Vec<&String> = nodes.difference(&ready).collect();
+        bail!(
+            "nodes not ready after {} s: {missing:?}. Last lines of {}:\n{}",
+            waited.as_secs(),
+            files.log(missing[0]).display(),
+            tail(&files.log(missing[0]))
+        )
     })
+}
+
+/// Returns the time that has passed. The work of servers counts, too, because the nodes wait for them.
+async fn wait_for_timeout(files: &Files, cluster: &Cluster) -> Duration {
+    let hosts: Vec<String> =
+        cluster.node_hosts().chain(cluster.server_hosts()).map(|host| host.name).collect();
+    let mut patience = Patience::start();
+    while !patience.is_over(files, &hosts) {
+        tokio::time::sleep(PROCESS_INTERVAL).await;
+    }
+    patience.waited
 }
 
 /// Returns an error when the process of one of the nodes has exited, since that node will not become ready.
 async fn wait_for_exit(files: &Files, nodes: &BTreeSet<String>) -> anyhow::Error {
-    let mut tick = tokio::time::interval(Duration::from_millis(250));
+    let mut tick = tokio::time::interval(PROCESS_INTERVAL);
     loop {
         tick.tick().await;
         // A process that was killed but does not exit counts as exited.

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use pki::JoinRole;
 
+use super::patience::Patience;
 use super::tokens::create_token;
 use crate::daemons::{agent, server};
 use crate::host::notify::Listener;
@@ -21,8 +22,6 @@ use crate::support::data_dir::Defaults;
 use crate::support::families::{CLUSTER_CIDRS, PerFamily};
 use crate::support::{private_files, progress};
 
-/// Timeout for the servers or the balancer to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The nodes share a disk with the user's other data, which may be almost full permanently. Therefore pressure begins
 /// only when little space is left in bytes.
 const EVICTION_HARD: [&str; 3] = ["memory.available<100Mi", "nodefs.available<1Gi", "nodefs.inodesFree<1%"];
@@ -153,7 +152,7 @@ fn start_servers(
 }
 
 fn wait_until_ready(files: &Files, mut waiting: BTreeSet<String>, notify: &Listener) -> Result<()> {
-    let deadline = Instant::now() + READY_TIMEOUT;
+    let mut patience = Patience::start();
     while !waiting.is_empty() {
         // The wait is short, so that a server that has exited is noticed.
         if let Some(ready) = notify.next(Duration::from_millis(200))? {
@@ -168,11 +167,11 @@ fn wait_until_ready(files: &Files, mut waiting: BTreeSet<String>, notify: &Liste
                 );
             }
         }
-        if Instant::now() > deadline {
+        if !waiting.is_empty() && patience.is_over(files, &waiting) {
             let names: Vec<&str> = waiting.iter().map(String::as_str).collect();
             bail!(
                 "not ready after {} s: {}. See {}",
-                READY_TIMEOUT.as_secs(),
+                patience.waited.as_secs(),
                 names.join(", "),
                 files.log(names[0]).display()
             );

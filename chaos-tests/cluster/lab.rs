@@ -14,8 +14,9 @@ use faults::schedule::Hosts;
 
 const SERVERS: u8 = 3;
 const NODES: u8 = 3;
-/// Sizes of the disks, in MiB. A node has disk pressure with less than 1 GiB free.
-const SERVER_DISK: u64 = 512;
+/// Sizes of the disks, in MiB. A node has disk pressure with less than 1 GiB free, and a server refuses the backups of
+/// volumes with less than about 800 MiB. The images are sparse.
+const SERVER_DISK: u64 = 1536;
 const NODE_DISK: u64 = 3072;
 const VOLUME_DISK: u64 = 32;
 

@@ -95,6 +95,11 @@ impl Trial<'_> {
             &Executor { cluster: &cluster, kinds: &kinds::all(), journal: &journal, clock, stop: self.stop },
             self.schedule,
         );
+        if self.shows_progress {
+            println!(
+                "The faults are over. Waiting some minutes at most for the user's last rounds, and for healing."
+            );
+        }
         driver.finish();
         let rounds = user.map(Background::finish).unwrap_or_default();
         let healed = until_healthy(HEALING_TIMEOUT, clock);

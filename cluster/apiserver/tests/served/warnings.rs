@@ -149,4 +149,11 @@ async fn ignored_fields_cause_warnings() {
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert!(!has_warning(&admin.merge(&format!("{pods}/a"), &label).await), "only once");
     assert!(!has_warning(&admin.post(pods, &pod("b", &json!({}))).await));
+    let misspelled = json!({"metadata": {"annotations": {"trireme.io/backups": "true"}}});
+    let response = admin.merge(&format!("{pods}/b"), &misspelled).await;
+    assert_eq!(
+        response.headers["warning"],
+        "299 - \"trireme.io/backups: no effect: did you mean trireme.io/backup?\""
+    );
+    assert!(!has_warning(&admin.merge(&format!("{pods}/b"), &label).await), "only once");
 }

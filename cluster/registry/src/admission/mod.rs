@@ -10,7 +10,7 @@
 //! - `dynamic`: calls webhooks and policies; `configured`: their current configuration; `matching`: their rules and
 //!   selectors; `webhooks`, `policy`: their implementation; `expressions`: variables of their CEL expressions
 //! - `expected_namespace`: the options `namespaceUID` and `assumedNamespace`
-//! - `metrics`
+//! - `misspelled_keys`: warnings about annotations and labels; `metrics`
 
 mod admin_access;
 mod attributes;
@@ -36,6 +36,7 @@ mod images;
 mod limit_range;
 mod matching;
 mod metrics;
+mod misspelled_keys;
 mod namespace;
 mod node_restriction;
 mod nodes;
@@ -184,6 +185,7 @@ impl Admission {
         quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
         unserved::warn(attributes, object);
         ignored_fields::warn(attributes, object);
+        misspelled_keys::warn(attributes, object);
         Ok(())
     }
 

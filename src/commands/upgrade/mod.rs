@@ -19,7 +19,7 @@ use crate::host::privilege;
 use crate::host::services::{Unit, has_manager};
 use crate::support::release::RELEASE;
 use crate::support::{duration, errors, progress};
-use service::{Service, digest};
+use service::{Service, is_same};
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
 const UNHEALTHY: &str = "nothing was changed, because the cluster is not healthy (--force continues anyway)";
@@ -68,17 +68,17 @@ pub fn run(options: &Options) -> Result<()> {
     let lock =
         File::open(program.parent().unwrap_or(&program)).context("open the directory of the program")?;
     ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
-    let new = digest(Path::new(OWN_PROGRAM))?;
+    let new = Path::new(OWN_PROGRAM);
     if options.rollback {
-        return undo(&services, &program, &new, options);
+        return undo(&services, &program, new, options);
     }
-    upgrade(services, &program, &new, options)
+    upgrade(services, &program, new, options)
 }
 
 /// Goes back, if this program is installed or runs.
-fn undo(services: &[Service], program: &Path, new: &[u8], options: &Options) -> Result<()> {
+fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> Result<()> {
     let is_running = services.iter().any(|service| service.runs(new));
-    if !is_running && digest(program)? != new {
+    if !is_running && !is_same(program, new)? {
         println!("Nothing to do: this machine does not have release {RELEASE}.");
         return Ok(());
     }
@@ -98,18 +98,14 @@ fn undo(services: &[Service], program: &Path, new: &[u8], options: &Options) -> 
     Ok(())
 }
 
-fn upgrade(mut services: Vec<Service>, program: &Path, new: &[u8], options: &Options) -> Result<()> {
+fn upgrade(mut services: Vec<Service>, program: &Path, new: &Path, options: &Options) -> Result<()> {
     if !options.force {
         progress::step("health", || services.iter().try_for_each(Service::check)).context(UNHEALTHY)?;
     }
     services.retain(|service| !service.runs(new));
     let Some(first) = services.first() else {
         println!("Nothing to do: release {RELEASE} is running.");
-        return if options.dry_run || digest(program)? == new {
-            Ok(())
-        } else {
-            install(Path::new(OWN_PROGRAM), program)
-        };
+        return if options.dry_run || is_same(program, new)? { Ok(()) } else { install(new, program) };
     };
     if options.dry_run {
         println!("{DRY_RUN}");
@@ -118,10 +114,10 @@ fn upgrade(mut services: Vec<Service>, program: &Path, new: &[u8], options: &Opt
     progress::step("program", || {
         // A package manager may have replaced the file already: the running process has the previous program.
         let running = first.running_program().unwrap_or_else(|| program.to_owned());
-        if digest(&running)? != new {
+        if !is_same(&running, new)? {
             install(&running, &previous(program))?;
         }
-        install(Path::new(OWN_PROGRAM), program)
+        install(new, program)
     })?;
     let Err(error) = services.iter().try_for_each(|service| service.restart(options.timeout)) else {
         println!("Upgraded to release {RELEASE}.");
@@ -141,8 +137,7 @@ fn roll_back(services: &[Service], program: &Path, timeout: Duration) -> Result<
         saved.display()
     );
     progress::step("previous program", || install(&saved, program))?;
-    let old = digest(&saved)?;
-    for service in services.iter().filter(|service| !service.runs(&old)) {
+    for service in services.iter().filter(|service| !service.runs(&saved)) {
         let Err(error) = service.restart(timeout) else { continue };
         if service.settings.server.is_none() || health::is_serving(&service.settings) {
             return Err(error);

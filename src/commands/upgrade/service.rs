@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
-use ring::digest::SHA256;
 
 use super::health;
 use crate::daemons::installation::{self, Installation};
@@ -67,9 +66,9 @@ impl Service {
         self.pid().map(|pid| format!("/proc/{pid}/exe").into())
     }
 
-    /// Returns whether it runs the program with this digest.
-    pub fn runs(&self, program: &[u8]) -> bool {
-        self.running_program().is_some_and(|path| digest(&path).is_ok_and(|running| running == program))
+    /// Returns whether it runs a copy of this program.
+    pub fn runs(&self, program: &Path) -> bool {
+        self.running_program().is_some_and(|path| is_same(&path, program).unwrap_or(false))
     }
 
     /// Returns an error unless the service is healthy, and with a server all other servers.
@@ -131,17 +130,41 @@ impl Service {
     }
 }
 
-/// Returns the SHA-256 digest of a file.
-///
-/// It uses ring, whose assembly is fast also in a debug build and on processors without SHA instructions.
-pub fn digest(program: &Path) -> Result<Vec<u8>> {
-    let mut file = File::open(program).with_context(|| format!("open {}", program.display()))?;
-    let mut hash = ring::digest::Context::new(&SHA256);
-    let mut block = vec![0; 1 << 16];
+/// Returns whether two files have the same content.
+pub fn is_same(one: &Path, other: &Path) -> Result<bool> {
+    let open = |path: &Path| File::open(path).with_context(|| format!("open {}", path.display()));
+    has_same_bytes(open(one)?, open(other)?)
+        .with_context(|| format!("compare {} with {}", one.display(), other.display()))
+}
+
+fn has_same_bytes(mut one: File, mut other: File) -> std::io::Result<bool> {
+    if one.metadata()?.len() != other.metadata()?.len() {
+        return Ok(false);
+    }
+    let mut block = vec![0_u8; 1 << 16];
+    let mut other_block = block.clone();
     loop {
-        match file.read(&mut block).with_context(|| format!("read {}", program.display()))? {
-            0 => return Ok(hash.finish().as_ref().to_vec()),
-            length => hash.update(&block[..length]),
+        let length = one.read(&mut block)?;
+        other.read_exact(&mut other_block[..length])?;
+        if length == 0 || block[..length] != other_block[..length] {
+            return Ok(length == 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_are_compared_to_their_last_byte() {
+        let dir = tempfile::tempdir().unwrap();
+        let [one, other] = ["one", "other"].map(|name| dir.path().join(name));
+        let start = "x".repeat(100_000);
+        std::fs::write(&one, format!("{start}a")).unwrap();
+        for (end, expected) in [("a", true), ("b", false), ("aa", false), ("", false)] {
+            std::fs::write(&other, format!("{start}{end}")).unwrap();
+            assert_eq!(is_same(&one, &other).unwrap(), expected, "{end}");
         }
     }
 }

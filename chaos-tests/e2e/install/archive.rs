@@ -13,6 +13,8 @@ pub fn run() {
     let machines: Vec<Machine> = (1..=3).map(|number| workstation.add(number)).collect();
     workstation.sh("mkdir release && tar -xzf dist/trireme-*-$(dpkg --print-architecture).tar.gz -C release --strip-components=1");
     workstation.copy(&previous, "/root/previous");
+    // The programs are sent about sixty times, and the default cipher needs twice the CPU time.
+    workstation.sh("echo 'Ciphers aes128-gcm@openssh.com' >/root/.ssh/config");
     install_previous(workstation, &machines);
 
     let containers = workload::containers(workstation);

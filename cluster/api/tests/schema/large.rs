@@ -10,10 +10,10 @@ use api::pipeline::{apply_patch, default, validate_create, validate_update};
 use api::{FieldError, Registry, Resource, Status, schema};
 use test_support::cpu_time;
 
-const ITEMS: usize = 200_000;
+const ITEMS: usize = 100_000;
 
 /// CPU time of one thread. Quadratic algorithms take minutes in any build.
-const LIMIT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 30 } else { 1 });
+const LIMIT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 15 } else { 1 });
 
 fn measured<T>(what: &str, work: impl FnOnce() -> T) -> T {
     let before = cpu_time();

@@ -9,13 +9,13 @@ profile=$(realpath -m "$1")
 cd "$(dirname "$0")/../.."
 target_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 counters=$(realpath -m "$target_dir/counters")
-profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
+profdata=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
 
 fail() {
     echo "$0: $1" >&2 && exit 1
 }
 [ "$(id -u)" -eq 0 ] || fail "must run as root"
-[ -x "$profdata" ] || fail "llvm-profdata is missing: run \`rustup component add llvm-tools\`"
+[ -x "$profdata" ] || fail "llvm-profdata is missing: run \`rustup component add llvm-tools\`, or set LLVM_PROFDATA to that of rustc's version of LLVM"
 for tool in /usr/sbin/nginx /usr/sbin/haproxy wrk; do
     command -v $tool >/dev/null || fail "$tool is missing: run \`apt-get install nginx-light haproxy wrk\`"
 done

@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 
 use super::collection::{Collection, DeliveryContext, STEP_DELIVERIES, collection_of};
 use super::event::{WatchEnd, WatchRequest};
+use super::history_index::HistoryIndex;
 use super::memory::EventMemory;
 use super::shards::Shards;
 use super::watcher::{QueueLimits, Watcher};
@@ -21,7 +22,7 @@ use crate::locks::MutexGuard;
 use crate::metrics::{Metrics, WatchMetrics};
 use crate::object::Revision;
 use crate::sabotage::{self, Sabotage};
-use crate::state::Root;
+use crate::state::{Change, Root};
 
 /// Changes that are passed on before other tasks have their turn.
 const CHUNK_CHANGES: usize = 256;
@@ -30,6 +31,7 @@ const CHUNK_CHANGES: usize = 256;
 pub(crate) struct Hub {
     /// State whose history is being delivered.
     root: ArcSwap<Root>,
+    history_index: HistoryIndex,
     /// Every change up to this revision was passed to its collection.
     routed: AtomicU64,
     /// By the hash of their name.
@@ -62,6 +64,7 @@ impl Hub {
         let memory = EventMemory::new(metrics.watches.bytes.clone());
         Arc::new(Hub {
             root: ArcSwap::default(),
+            history_index: HistoryIndex::default(),
             routed: AtomicU64::new(0),
             collections: Shards::default(),
             watchers: Shards::default(),
@@ -84,6 +87,29 @@ impl Hub {
     /// Returns the newest state whose changes are being delivered.
     pub(super) fn root(&self) -> Arc<Root> {
         self.root.load_full()
+    }
+
+    /// Advances `position` in the history of `root`, by at most one revision with matching changes, and passes those to `found`.
+    /// Returns the number of changes read, at least one. `position` must be retained, and older than the state.
+    pub(crate) fn read_history(
+        &self,
+        root: &Root,
+        request: &WatchRequest,
+        position: &mut Revision,
+        mut found: impl FnMut(&Change),
+    ) -> usize {
+        let mut work = 0;
+        let first = root.position_after(self.history_index.skip(root, request, *position, &mut work));
+        let revision = root.history.get(first).map_or(root.revision, |change| change.revision);
+        let changes = (first..).map_while(|index| root.history.get(index));
+        for change in changes.take_while(|change| change.revision == revision) {
+            work += 1;
+            if request.matches(change) {
+                found(change);
+            }
+        }
+        *position = revision;
+        work.max(1)
     }
 
     /// Registers a watcher that ends when this member is isolated.

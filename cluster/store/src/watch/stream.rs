@@ -156,18 +156,14 @@ impl WatchStream {
         if self.position < root.oldest_revision {
             return Err(WatchEnd::Compacted);
         }
-        let first = root.position_after(self.position);
-        let stop = budget.map_or(usize::MAX, |budget| first + budget);
-        for index in first..root.history.len() {
-            let change = &root.history[index];
-            let is_next_revision = change.revision > self.position;
-            if is_next_revision && (index >= stop || budget.is_some() && !self.ready.is_empty()) {
+        let mut work = 0;
+        while self.position < root.revision {
+            if budget.is_some_and(|budget| work >= budget || !self.ready.is_empty()) {
                 return Ok(false);
             }
-            self.position = change.revision;
-            if self.watcher.request.matches(change) {
+            work += self.hub.read_history(root, &self.watcher.request, &mut self.position, |change| {
                 self.ready.push_back(Event::from_change(change, self.hub.memory()));
-            }
+            });
         }
         Ok(true)
     }

@@ -440,3 +440,25 @@ fn events_of_a_transaction_become_available_together() {
     assert_eq!(failing_seed(None), None);
     assert!(failing_seed(Some(Sabotage::EventsQueuedSingly)).is_some());
 }
+
+#[tokio::test]
+async fn resumed_watches_find_their_changes_in_every_block_of_the_history() {
+    let mut sim = Sim::new(100);
+    for n in 0..700 {
+        let key = format!("/core/{}/{}", if n % 3 == 0 { "pods" } else { "maps" }, n % 7);
+        sim.apply(vec![put("/core/other/a", "1"), put(&key, &(n % 101).to_string())]);
+    }
+    sim.trim_history(1300);
+    sim.dispatch();
+    for from in [50, 127, 128, 129, 300, 640, 700] {
+        for node in [None, Some("1"), Some("27"), Some("28"), Some("none")] {
+            let field = node.map(|node| ("node".to_owned(), node.to_owned()));
+            let request = WatchRequest { field, ..request("/core/pods/", from) };
+            let history = sim.state.root.history.iter();
+            let matching = history.filter(|change| change.revision > from && request.matches(change));
+            let expected: Vec<_> =
+                matching.map(|change| format!("{}@{}", change.object.key, change.revision)).collect();
+            assert_eq!(drain(&mut sim.try_watch(request).unwrap()).await, expected, "{from} {node:?}");
+        }
+    }
+}

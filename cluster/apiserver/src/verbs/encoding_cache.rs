@@ -27,6 +27,8 @@ pub(crate) enum Form {
     ProtobufResponse,
     /// JSON with the fields that the pod network needs.
     Network,
+    /// The same as the event of this revision. It is empty if the event is not sent.
+    NetworkEvent(Revision),
     /// JSON of a custom resource as it is served, with a hash of the version and of its definition's revision.
     Served(u64),
     /// An empty item, which records that a custom resource is served as it is stored under this revision of its definition.

@@ -11,7 +11,7 @@ use api::meta::NETWORK_ONLY_HEADER;
 use api::value::{flag, items, items_mut, remove};
 use bytes::Bytes;
 use registry::encryption::DecryptError;
-use registry::storage::{Event, Object, Revision};
+use registry::storage::{Event, Object, Revision, WatchStream};
 use store::EventKind;
 use tokio::time::Instant;
 
@@ -49,25 +49,38 @@ pub(super) fn encode_initial(cache: &EncodingCache, object: &Object) -> Result<B
     cache.get_or_encode(Form::Network, object, || Ok(encode("ADDED", reduced(object)?, object)))
 }
 
+/// Keeps the changes of Nodes that are not sent, such as their periodic status, from waking the watch.
+pub(super) fn ignore_unsent_events(call: &Call, cache: &EncodingCache, events: &WatchStream) {
+    if call.resource.plural == "nodes" {
+        let cache = cache.clone();
+        events.wake_only_for(move |event| !matches!(encode_event(&cache, event), Ok(None)));
+    }
+}
+
 /// Encodes an event; `None` if it changes none of the fields.
-pub(super) fn encode_event(event: &Event) -> Result<Option<Bytes>, DecryptError> {
+pub(super) fn encode_event(cache: &EncodingCache, event: &Event) -> Result<Option<Bytes>, DecryptError> {
     let line = match event.encoding(ENCODING_SLOT) {
         Some(line) => line,
         None => {
-            let new = reduced(&event.object)?;
-            event.encoding_or_init(ENCODING_SLOT, || match (event.kind, &event.previous) {
-                (EventKind::Delete, _) => encode("DELETED", new, &event.object),
-                (EventKind::Put, None) => encode("ADDED", new, &event.object),
-                (EventKind::Put, Some(old))
-                    if reduced(old).is_ok_and(|old| old == new) && !may_be_awaited(&new) =>
-                {
-                    Bytes::new()
-                }
-                (EventKind::Put, Some(_)) => encode("MODIFIED", new, &event.object),
-            })
+            // Watches that read the history do not share their events.
+            let form = Form::NetworkEvent(event.revision);
+            let line = cache.get_or_encode(form, &event.object, || encode_change(event))?;
+            event.encoding_or_init(ENCODING_SLOT, || line)
         }
     };
     Ok((!line.is_empty()).then(|| line.clone()))
+}
+
+fn encode_change(event: &Event) -> Result<Bytes, DecryptError> {
+    let new = reduced(&event.object)?;
+    Ok(match (event.kind, &event.previous) {
+        (EventKind::Delete, _) => encode("DELETED", new, &event.object),
+        (EventKind::Put, None) => encode("ADDED", new, &event.object),
+        (EventKind::Put, Some(old)) if reduced(old).is_ok_and(|old| old == new) && !may_be_awaited(&new) => {
+            Bytes::new()
+        }
+        (EventKind::Put, Some(_)) => encode("MODIFIED", new, &event.object),
+    })
 }
 
 /// Returns whether a deleted pod may wait until the nodes confirm the revision of this slice.

@@ -5,7 +5,7 @@ use registry::pipeline::Writer;
 use registry::served::{ServedCell, is_outdated_definition};
 use registry::storage::read_error_status;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api::{Resource, Status};
@@ -42,6 +42,9 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 const EARLY_BOOKMARK_HEADER: &str = "trireme-early-bookmark";
 /// Interval between two bookmarks of a watch.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
+/// For nodes, the interval is this time for each watch of the pod network on the server, up to the interval of Kubernetes.
+const BOOKMARK_INTERVAL_PER_FEED: Duration = Duration::from_millis(50);
+const LONGEST_BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A watch without timeoutSeconds ends after 30 to 60 minutes (Kubernetes' --min-request-timeout), so that the load
 /// is distributed again after a restart.
 const MIN_TIMEOUT_SECONDS: u64 = 1800;
@@ -125,6 +128,9 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         }
         Err(WatchError::Compacted(compacted)) => return Ok(only_error(reply, accept, &expired(&compacted))),
     };
+    if part == Part::Network {
+        network_feed::ignore_unsent_events(call, &watches.encodings, &events);
+    }
     let timeout = timeout(query)?;
     // Watches indexed by a field's value are not counted: an event costs only those that it matches.
     let is_counted = selection.watch_index_field().is_none();
@@ -139,6 +145,7 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         last_event_revision: start.from,
         is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
+        network_feeds: call.user.node().filter(|_| bookmarks).map(|_| Arc::downgrade(&watches.network_feeds)),
         pacer: (part == Part::Network).then(|| Pacer::new(&watches.network_feeds)),
         _node: network_feed::register_node(call, &watches.proxy_waits, start.from),
         start,
@@ -302,6 +309,8 @@ struct WatchState {
     is_bookmark_due: bool,
     /// Set while some initial events were sent, and more follow.
     listing_since: Option<Instant>,
+    /// See [`Watches::network_feeds`]. Set if the client is a node that gets bookmarks.
+    network_feeds: Option<Weak<()>>,
     pacer: Option<Pacer>,
     events: WatchStream,
     deadline: std::pin::Pin<Box<Sleep>>,
@@ -450,6 +459,11 @@ impl WatchState {
     fn progress(&mut self, revision: Revision, batch: &mut Batch) {
         self.sent = self.sent.max(revision);
         let is_due = std::mem::replace(&mut self.is_bookmark_due, true);
+        if is_due && let Some(feeds) = &self.network_feeds {
+            let interval = BOOKMARK_INTERVAL_PER_FEED * feeds.strong_count() as u32;
+            self.events
+                .set_progress_interval(Some(interval.clamp(BOOKMARK_INTERVAL, LONGEST_BOOKMARK_INTERVAL)));
+        }
         if self.bookmarks && is_due && self.sent > self.bookmark_revision {
             self.bookmark_revision = self.sent;
             batch.push(self.encoder.bookmark(self.sent, false));

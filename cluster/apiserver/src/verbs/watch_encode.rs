@@ -79,7 +79,7 @@ impl Encoder {
         match self.part {
             Part::PodIdentity => return pod_identities::encode_event(event),
             Part::Ownership => return ownership::encode_event(event),
-            Part::Network => return network_feed::encode_event(event),
+            Part::Network => return network_feed::encode_event(&self.encodings, event),
             Part::Negotiated => {}
         }
         let previous = event.previous.as_ref();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use store::WatchEnd;
 
-use super::item::WatchItem;
+use super::item::{Event, WatchItem};
 use super::renewals::RenewalWatch;
 use crate::encryption::Vault;
 
@@ -31,6 +31,12 @@ impl WatchStream {
     /// See [`store::WatchStream::set_progress_interval`].
     pub fn set_progress_interval(&mut self, interval: Option<Duration>) {
         self.raw.set_progress_interval(interval);
+    }
+
+    /// See [`store::WatchStream::wake_only_for`].
+    pub fn wake_only_for(&self, is_wanted: impl Fn(&Event) -> bool + Send + Sync + 'static) {
+        let vault = self.vault.clone();
+        self.raw.wake_only_for(move |raw| is_wanted(&Event::from_raw(raw.clone(), &vault)));
     }
 
     /// See [`store::WatchStream::is_within_revision`].

@@ -178,6 +178,9 @@ impl Inner {
                 if step.budget == 0 {
                     break;
                 }
+                if watcher.filter.get().is_some_and(|is_wanted| !events.iter().any(is_wanted)) {
+                    continue;
+                }
                 step.budget -= 1;
                 delivery.last_watcher = *id;
                 step.delivered += events.len() as u64;

@@ -91,6 +91,12 @@ impl WatchStream {
         self.progress.timer = None;
     }
 
+    /// Spares the watch the wake-ups for new revisions of which it wants no event. It may still get unwanted events, as from the
+    /// history. `is_wanted` runs during the delivery to all watchers, and must be quick. Only the first call has an effect.
+    pub fn wake_only_for(&self, is_wanted: impl Fn(&Arc<Event>) -> bool + Send + Sync + 'static) {
+        self.watcher.filter.get_or_init(|| Box::new(is_wanted));
+    }
+
     /// Returns whether the next event has the same revision as the last one delivered. It is available at once. A
     /// client that resumes from this revision would miss it.
     #[must_use]

@@ -462,3 +462,18 @@ async fn resumed_watches_find_their_changes_in_every_block_of_the_history() {
         }
     }
 }
+
+#[tokio::test]
+async fn unwanted_revisions_are_not_queued() {
+    let mut sim = Sim::new(100);
+    let mut watches = [sim.watch("/a/", 0), sim.watch("/a/", 0)];
+    watches[0].wake_only_for(|event| event.revision == 2);
+    for watch in &mut watches {
+        watch.set_progress_interval(None);
+        assert_eq!(available(watch), ["=0"]);
+    }
+    (0..3).for_each(|_| sim.put("/a/1"));
+    sim.dispatch();
+    assert_eq!(available(&mut watches[0]), ["/a/1@2"]);
+    assert_eq!(available(&mut watches[1]).len(), 3);
+}

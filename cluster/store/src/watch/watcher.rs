@@ -1,7 +1,7 @@
 //! One watcher: its request, and its bounded queue.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use super::event::{Event, WatchEnd, WatchRequest};
@@ -16,12 +16,16 @@ pub(crate) struct QueueLimits {
     pub bytes: u64,
 }
 
+type Filter = Box<dyn Fn(&Arc<Event>) -> bool + Send + Sync>;
+
 /// The hub's view of a watcher.
 pub(super) struct Watcher {
     pub id: u64,
     pub request: WatchRequest,
     /// The watcher follows the local state and stays open without a quorum.
     pub is_local: bool,
+    /// A revision is queued only if this accepts one of its events.
+    pub filter: OnceLock<Filter>,
     queue: Mutex<Queue>,
 }
 
@@ -62,7 +66,7 @@ pub(super) enum Taken {
 
 impl Watcher {
     pub(super) fn new(id: u64, request: WatchRequest, is_local: bool) -> Self {
-        Watcher { id, request, is_local, queue: Mutex::default() }
+        Watcher { id, request, is_local, filter: OnceLock::new(), queue: Mutex::default() }
     }
 
     /// Accepts events after this revision.

@@ -280,6 +280,25 @@ impl Store {
         WatchStream::start_local(hub, request, cfg.timings.progress)
     }
 
+    /// Returns the key of each event that a watch would get, at least up to the applied revision `until`.
+    ///
+    /// # Errors
+    /// The revision of the request is older than the history.
+    pub fn changed_keys(&self, request: &WatchRequest, until: Revision) -> Result<Vec<Arc<str>>, Compacted> {
+        let root = self.inner.published.root();
+        if request.from < root.oldest_revision || until > root.revision {
+            return Err(root.compacted(request.from));
+        }
+        let mut keys = Vec::new();
+        let mut position = request.from;
+        while position < until {
+            self.inner
+                .hub
+                .read_history(&root, request, &mut position, |change| keys.push(change.object.key.clone()));
+        }
+        Ok(keys)
+    }
+
     /// Checks whether clients may read the local state. An isolated member refuses, because its state may be
     /// arbitrarily old.
     ///

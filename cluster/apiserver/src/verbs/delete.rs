@@ -69,7 +69,7 @@ pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
     let view = call.store().fresh_view().await?;
     call.check_definition(&view)?;
     let manager = call.field_manager();
-    let objects: Vec<Object> = selection.objects(&view, None).collect::<Result<_, _>>()?;
+    let objects: Vec<Object> = selection.objects(call.store(), &view).await?;
     let mut objects = selection.filter_converted(call, objects).await?;
     if let Some(limit) = requested_limit(call)? {
         objects.truncate(limit);

@@ -28,7 +28,7 @@ pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply
     if call.accept.representation == Representation::Metadata {
         return Err(call.list_not_acceptable());
     }
-    let (objects, next, remaining) = select_page(&selection, &page).await?;
+    let (objects, next, remaining) = select_page(call, &selection, &page).await?;
     objects.iter().try_for_each(Object::check_key)?;
     let mut meta = json!({"resourceVersion": page.view.revision().to_string()});
     if let Some(last) = next {
@@ -61,13 +61,15 @@ const OBJECTS_PER_YIELD: usize = 500;
 
 /// Returns the objects of the page, the last key if more objects follow, and the number of those.
 async fn select_page(
+    call: &Call,
     selection: &Selection,
     page: &Page,
 ) -> Result<(Vec<Object>, Option<String>, usize), DecryptError> {
     let limit = page.limit.unwrap_or(usize::MAX);
     let mut objects = Vec::new();
     let mut more = false;
-    for (index, object) in page.view.range(&selection.prefix, page.after.as_deref()).enumerate() {
+    let candidates = selection.candidates(call.store(), &page.view, page.after.as_deref()).await;
+    for (index, object) in candidates.enumerate() {
         if index % OBJECTS_PER_YIELD == OBJECTS_PER_YIELD - 1 {
             tokio::task::yield_now().await;
         }

@@ -11,7 +11,7 @@ use registry::encryption::{DecryptError, is_secret_field};
 use super::call::Call;
 use super::encoding_cache::{EncodingCache, Form};
 use registry::convert;
-use registry::storage::{Object, View};
+use registry::storage::{Object, Store, View};
 
 /// Ends each name and value of cached fields. UTF-8 never has this byte.
 const SEPARATOR: u8 = 0xff;
@@ -128,17 +128,30 @@ impl Selection {
         self.fields.requirements.iter().find(equal).map(|r| (r.field.clone(), r.value.clone()))
     }
 
-    /// Returns the matching objects after a key, in key order.
-    pub(super) fn objects<'v>(
+    /// Returns the objects after a key that may match, in key order.
+    pub(super) async fn candidates<'v>(
         &'v self,
+        store: &Store,
         view: &'v View,
         after: Option<&'v str>,
-    ) -> impl Iterator<Item = Result<Object, DecryptError>> + 'v {
+    ) -> Box<dyn Iterator<Item = Object> + Send + 'v> {
+        if let Some((field, value)) = self.watch_index_field()
+            && let Some(mut found) = store.find_by_field(view, &self.prefix, &field, &value).await
+        {
+            found.retain(|object| after.is_none_or(|after| *object.key > *after));
+            return Box::new(found.into_iter());
+        }
+        Box::new(view.range(&self.prefix, after))
+    }
+
+    /// Returns the matching objects, in key order.
+    pub(super) async fn objects(&self, store: &Store, view: &View) -> Result<Vec<Object>, DecryptError> {
+        let candidates = self.candidates(store, view, None).await;
         let selected = |object: Object| match self.matches(&object) {
             Ok(matches) => matches.then_some(Ok(object)),
             Err(why) => Some(Err(why)),
         };
-        view.range(&self.prefix, after).filter_map(selected)
+        candidates.filter_map(selected).collect()
     }
 }
 

@@ -246,8 +246,7 @@ async fn resolve_start(
     }
     leases::refresh(call, selection).await;
     let view = leases::served(call, call.view().await?);
-    let objects =
-        if wants_initial { selection.objects(&view, None).collect::<Result<_, _>>()? } else { Vec::new() };
+    let objects = if wants_initial { selection.objects(call.store(), &view).await? } else { Vec::new() };
     let objects = match part {
         Part::Negotiated => initial_events(call, encodings, selection, objects).await?,
         Part::PodIdentity | Part::Ownership | Part::Network => {

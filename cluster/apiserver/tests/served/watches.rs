@@ -167,3 +167,36 @@ async fn an_idle_cache_catches_up_without_waiting_for_a_periodic_bookmark() {
     assert!(pods.revision() >= revision);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pods_of_a_node_are_exact_before_and_after_the_revision_of_their_index() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    const ON_NODE: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let account = json!({"metadata": {"name": "app"}});
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    let create = async |name: &str, node: &str| {
+        let spec = json!({"nodeName": node, "serviceAccountName": "app", "containers": [{"name": "c", "image": "i"}]});
+        admin.post(PODS, &json!({"metadata": {"name": name}, "spec": spec})).await.expect(201)
+    };
+    let names = async |query: &str| {
+        let list = admin.get(&format!("{ON_NODE}&{query}")).await.expect(200);
+        let pods = list["items"].as_array().unwrap();
+        pods.iter().map(|pod| pod["metadata"]["name"].as_str().unwrap()).collect::<String>()
+    };
+    let first = create("b", "n1").await;
+    admin.delete(&format!("{PODS}/b?gracePeriodSeconds=0")).await.expect(200);
+    create("c", "n1").await;
+    assert_eq!(names("").await, "c");
+    create("a", "n1").await;
+    create("d", "n2").await;
+    assert_eq!(names("").await, "ac");
+    let version = first["metadata"]["resourceVersion"].as_str().unwrap();
+    assert_eq!(names(&format!("resourceVersion={version}&resourceVersionMatch=Exact")).await, "b");
+    let page = admin.get(&format!("{ON_NODE}&limit=1")).await.expect(200);
+    assert_eq!(names(&format!("continue={}", page["metadata"]["continue"].as_str().unwrap())).await, "c");
+    let events = admin.watch(&format!("{ON_NODE}&watch=1"), |e| e.len() == 2).await;
+    assert_eq!(event_types(&events), expected(&[("ADDED", "a"), ("ADDED", "c")]));
+    cluster.stop().await;
+}

@@ -12,6 +12,7 @@
 mod events;
 mod item;
 mod object;
+mod pods_by_node;
 mod renewals;
 
 pub use events::WatchStream;
@@ -49,6 +50,7 @@ pub struct Store {
     vault: Arc<Vault>,
     stages: Stages,
     renewals: Arc<Renewals>,
+    pods_by_node: pods_by_node::PodsByNode,
 }
 
 /// Status for a read whose freshness could not be confirmed.
@@ -89,7 +91,7 @@ pub struct Applied {
 impl Store {
     pub fn new(raw: store::Store, vault: Arc<Vault>, stages: Stages) -> Self {
         let renewals = Arc::new(Renewals::new(raw.clone(), vault.clone()));
-        Self { raw, vault, stages, renewals }
+        Self { raw, vault, stages, renewals, pods_by_node: pods_by_node::PodsByNode::default() }
     }
 
     pub fn vault(&self) -> &Arc<Vault> {
@@ -181,6 +183,22 @@ impl Store {
         let mut events = self.raw.follow(request)?;
         events.set_progress_interval(None);
         Ok(WatchStream::new(events, self.vault.clone()))
+    }
+
+    /// Returns objects of a view in key order, among which are all with this prefix and this value of a field. Returns `None` if
+    /// the field has no index.
+    pub async fn find_by_field(
+        &self,
+        view: &View,
+        prefix: &str,
+        field: &str,
+        value: &str,
+    ) -> Option<Vec<Object>> {
+        if prefix != pods_by_node::PODS || field != pods_by_node::NODE_NAME {
+            return None;
+        }
+        let keys = self.pods_by_node.keys(&self.raw, &view.raw, value).await;
+        Some(keys.iter().filter_map(|key| view.get(key)).collect())
     }
 
     /// Refuses requests, also reads of a local view, on a server without a quorum: its state may be arbitrarily old, and its

@@ -195,12 +195,21 @@ impl Authorizers {
         }
         let chain = self.chain.load_full();
         let mut decision = Decision::no_opinion("");
-        for entry in chain.iter() {
+        for (index, entry) in chain.iter().enumerate() {
             let opinion = match &entry.authorizer {
                 ChainAuthorizer::AlwaysAllow => Decision::allow(""),
                 ChainAuthorizer::AlwaysDeny => Decision::no_opinion("Everything is forbidden."),
                 ChainAuthorizer::Node if user.node().is_none() => continue,
-                ChainAuthorizer::Node => node::decide(&self.store, &self.graph, user, attributes).await?,
+                ChainAuthorizer::Node => {
+                    let is_rbac_next = chain
+                        .get(index + 1)
+                        .is_some_and(|next| matches!(next.authorizer, ChainAuthorizer::Rbac));
+                    let is_allowed_next = || {
+                        is_rbac_next
+                            && matches!(self.rbac.read().decide(user, attributes).verdict, Verdict::Allow)
+                    };
+                    node::decide(&self.store, &self.graph, user, attributes, &is_allowed_next).await?
+                }
                 ChainAuthorizer::Rbac => self.rbac.read().decide(user, attributes),
                 ChainAuthorizer::Webhook(hook) => hook.decide(user, attributes).await,
             };

@@ -50,12 +50,14 @@ enum Opinion {
 /// Common rules of all nodes, from the bootstrap policy: changes of the ClusterRole in the store have no effect.
 static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| rules_of_role("system:node"));
 
-/// Returns allow or no opinion; the other authorizers may still allow the request.
+/// Returns allow or no opinion; the other authorizers may still allow the request. `is_allowed_next` returns whether the next
+/// one does.
 pub(super) async fn decide(
     store: &Store,
     graph: &RwLock<Graph>,
     user: &User,
     attributes: &Attributes<'_>,
+    is_allowed_next: &(dyn Fn() -> bool + Sync),
 ) -> Result<Decision, Status> {
     let Some(node) = user.node() else { return Ok(Decision::no_opinion("")) };
     if node.is_empty() {
@@ -68,7 +70,7 @@ pub(super) async fn decide(
             true => Ok(Decision::allow("")),
             false => Ok(Decision::no_opinion("")),
         },
-        Opinion::Related(kind) => related(store, graph, node, kind, attributes).await,
+        Opinion::Related(kind) => related(store, graph, node, kind, attributes, is_allowed_next).await,
     }
 }
 
@@ -262,6 +264,7 @@ async fn related(
     node: &str,
     kind: Kind,
     attributes: &Attributes<'_>,
+    is_allowed_next: &(dyn Fn() -> bool + Sync),
 ) -> Result<Decision, Status> {
     let (name, namespace, _) = target_names(attributes);
     let known = match kind {
@@ -270,7 +273,11 @@ async fn related(
         }
         _ => graph.write().is_related(node, kind, namespace, name),
     };
-    if known || is_related(graph, &store.fresh_view().await?, node, kind, (namespace, name)) {
+    // Roles let every agent watch some ConfigMaps. That needs neither a linearizable read nor a search of the namespace's pods.
+    if known
+        || (!is_allowed_next()
+            && is_related(graph, &store.fresh_view().await?, node, kind, (namespace, name)))
+    {
         return Ok(Decision::allow(""));
     }
     Ok(Decision::no_opinion(format!("no relationship found between node '{node}' and this object")))

@@ -136,6 +136,7 @@ fn endpoints(access: Access) -> Result<client::Endpoints> {
     };
     Ok(client::Endpoints {
         has_slow_pings: false,
+        resume_delay: std::time::Duration::ZERO,
         urls: vec![access.server],
         trust,
         ca_pem: access.ca_pem.unwrap_or_default(),

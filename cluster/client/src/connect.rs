@@ -9,7 +9,7 @@ use http::{HeaderValue, Request, Response, Uri};
 use kube::client::Body;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use std::{fmt, io, sync::Arc};
+use std::{fmt, io, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, sync::watch};
 use tokio_rustls::TlsConnector;
 use tower::{BoxError, Service};
@@ -32,6 +32,8 @@ pub struct Endpoints {
     /// The servers have so many clients that frequent pings would be most of their work. A server that hangs is then noticed
     /// later, unless the caller limits the time of its requests.
     pub has_slow_pings: bool,
+    /// Time for which a watch waits before it resumes on a new connection. Other requests connect at once.
+    pub resume_delay: Duration,
 }
 
 /// Certificates that servers may have.
@@ -171,7 +173,13 @@ fn target(
     };
     let tls = TlsConnector::from(Arc::new(tls_config(endpoints)?));
     let pings = has_pings.then_some(if endpoints.has_slow_pings { SLOW_PINGS } else { FAST_PINGS });
-    Ok(Target { servers, tls, server_name: server_name.map(name).transpose()?, pings })
+    Ok(Target {
+        servers,
+        tls,
+        server_name: server_name.map(name).transpose()?,
+        pings,
+        resume_delay: endpoints.resume_delay,
+    })
 }
 
 /// Like [`connect`], but servers and credentials may change while the client is in use. After a change of

@@ -63,6 +63,8 @@ pub(crate) struct Target {
     /// Name that certificates must be valid for; `None` for the host of the URL.
     pub server_name: Option<ServerName<'static>>,
     pub pings: Option<Pings>,
+    /// See [`crate::Endpoints::resume_delay`].
+    pub resume_delay: Duration,
 }
 
 /// Interval of HTTP/2 keepalive pings, and their timeout with a near and fast server.

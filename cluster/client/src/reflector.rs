@@ -91,6 +91,7 @@ impl Reflector {
         let mut newest = None;
         let mut wants_bookmark = false;
         loop {
+            let began = tokio::time::Instant::now();
             let end = tokio::select! {
                 end = self.watch(&mut resume, wants_bookmark) => end,
                 () = self.restart.notified() => {
@@ -106,7 +107,9 @@ impl Reflector {
                 }
                 end => end,
             };
-            if resume.is_some() && resume != newest {
+            // The revision of an idle cluster does not advance.
+            let has_lasted = matches!(end, WatchEnd::Closed) && began.elapsed() > BACKOFF.longest();
+            if resume.is_some() && (resume != newest || has_lasted) {
                 newest = resume;
                 backoff.reset();
             }

@@ -145,7 +145,13 @@ impl Service<Request<Body>> for Transport {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let inner = self.0.clone();
-        Box::pin(async move { inner.send(request).await })
+        let delay = inner.delay_for(request.uri());
+        Box::pin(async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            inner.send(request).await
+        })
     }
 }
 
@@ -178,6 +184,16 @@ impl Inner {
                 }
             }
         }
+    }
+
+    /// Returns the time for which a request waits before it is sent.
+    fn delay_for(&self, uri: &Uri) -> Duration {
+        let has = |parameter: &str| uri.query().unwrap_or_default().split('&').any(|own| own == parameter);
+        let is_resumed = has("watch=true") && !has("sendInitialEvents=true");
+        if !is_resumed || self.open_connection().is_some_and(|connection| connection.is_open()) {
+            return Duration::ZERO;
+        }
+        self.target.lock().resume_delay
     }
 
     /// Addresses the request to `server` and adds the bearer token.

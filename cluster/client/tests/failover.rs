@@ -152,6 +152,27 @@ async fn get(client: &kube::Client) -> String {
 }
 
 #[tokio::test]
+async fn only_watches_that_resume_on_a_new_connection_are_delayed() {
+    let authority = authority();
+    let (address, _tasks) = serve("one", acceptor(&authority), Log::default()).await;
+    let urls = vec![format!("https://{address}")];
+    let endpoints = Endpoints { urls, ca_pem: authority.pem, ..Default::default() };
+    let delayed_by = |resume_delay| connect(Endpoints { resume_delay, ..endpoints.clone() }).unwrap();
+    let resumed =
+        || Request::get("/api/v1/configmaps?watch=true&resourceVersion=7").body(Vec::new()).unwrap();
+
+    let client = delayed_by(wait::TIMEOUT * 2);
+    let cache: Cache<ConfigMap> = Cache::start(Api::all(client.clone()));
+    tokio::time::timeout(wait::TIMEOUT, cache.synced()).await.expect("a first list does not wait");
+    assert!(tokio::time::timeout(wait::TIMEOUT, client.request_stream(resumed())).await.is_ok());
+
+    let delay = std::time::Duration::from_millis(200);
+    let began = std::time::Instant::now();
+    assert!(delayed_by(delay).request_stream(resumed()).await.is_ok());
+    assert!(began.elapsed() >= delay);
+}
+
+#[tokio::test]
 async fn fails_over_to_another_server_and_resumes_watches() {
     let authority = authority();
     let log = Log::default();

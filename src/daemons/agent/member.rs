@@ -54,8 +54,8 @@ impl Member {
         let join = settings.join.clone();
         let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(published));
-        let pings = agent::slow_down_pings(caches.nodes.clone(), endpoints.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(pings));
+        let size = agent::follow_cluster_size(settings.name.clone(), caches.nodes.clone(), endpoints.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(size));
         let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
         let registry = prometheus::Registry::new();
         let renewer = CertificateManager {

@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use client::{Cache, Endpoints};
 use futures::StreamExt;
@@ -9,6 +10,10 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use rules::nodes::LARGE_CLUSTER_NODES;
 use tokio::sync::watch;
+
+/// The nodes of a large cluster resume their watches within this time for each node, up to a limit.
+const RESUME_TIME_PER_NODE: Duration = Duration::from_millis(2);
+const LONGEST_RESUME_TIME: Duration = Duration::from_secs(10);
 
 /// Keeps the client's server list in step with the published endpoints, followed by the servers of `join` as a last
 /// resort. Returns when the cache ends.
@@ -33,14 +38,28 @@ pub async fn follow(
     }
 }
 
-/// Makes the client's pings rare once the cluster is large. Heartbeats still move it away from a server that hangs.
-pub async fn slow_down_pings(nodes: Cache<Node>, endpoints: watch::Sender<Endpoints>) {
+/// Calls [`adapt_to_cluster_size`] as nodes are added and removed. Returns when the cache ends.
+pub async fn follow_cluster_size(node_name: String, nodes: Cache<Node>, endpoints: watch::Sender<Endpoints>) {
     let mut changes = nodes.changes();
     while changes.next().await.is_some() {
-        if nodes.len() >= LARGE_CLUSTER_NODES {
-            return endpoints.send_modify(|endpoints| endpoints.has_slow_pings = true);
-        }
+        let count = nodes.len();
+        endpoints.send_if_modified(|endpoints| adapt_to_cluster_size(endpoints, &node_name, count));
     }
+}
+
+/// Adapts a node's client to a large cluster, and returns whether that has changed it.
+///
+/// Pings become rare: heartbeats still move the client away from a server that hangs. After the loss of a connection, each node
+/// resumes its watches at a time of its own. The first tenth of that period is left to elections and heartbeats.
+pub fn adapt_to_cluster_size(endpoints: &mut Endpoints, node_name: &str, nodes: usize) -> bool {
+    let rounded = nodes - nodes % LARGE_CLUSTER_NODES;
+    let period = LONGEST_RESUME_TIME.min(RESUME_TIME_PER_NODE * rounded as u32);
+    let mut hasher = DefaultHasher::new();
+    // Independent of the node's choice of a server.
+    ("resume", node_name).hash(&mut hasher);
+    let delay = period * (100 + (hasher.finish() % 900) as u32) / 1000;
+    endpoints.has_slow_pings |= rounded > 0;
+    std::mem::replace(&mut endpoints.resume_delay, delay) != delay
 }
 
 /// URLs of the endpoints, rotated by a hash of the node name to spread the load, then those of `join`; `None` if the
@@ -74,6 +93,20 @@ fn urls(node_name: &str, slice: &EndpointSlice, join: &[String]) -> Option<Vec<S
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn only_the_nodes_of_large_clusters_resume_at_different_times() {
+        let mut endpoints = Endpoints::default();
+        assert!(!adapt_to_cluster_size(&mut endpoints, "n", LARGE_CLUSTER_NODES - 1));
+        assert!(endpoints.resume_delay.is_zero() && !endpoints.has_slow_pings);
+        let mut by_second = [0; 10];
+        for node in 0..900 {
+            adapt_to_cluster_size(&mut endpoints, &format!("node-{node}"), 20_000);
+            by_second[endpoints.resume_delay.as_secs() as usize] += 1;
+        }
+        assert!(by_second[0] == 0 && by_second.iter().all(|nodes| *nodes < 170), "{by_second:?}");
+        assert!(endpoints.has_slow_pings);
+    }
 
     #[test]
     fn published_servers_come_before_those_of_the_command_line() {

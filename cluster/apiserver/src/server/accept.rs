@@ -36,7 +36,8 @@ const MAX_CONCURRENT_STREAMS: u32 = 1000;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 const MAX_HEADER_BYTES: u32 = 64 << 10;
-const LISTEN_BACKLOG: u32 = 1024;
+/// The default limit of Linux. All nodes of a failed server connect at once for their heartbeats.
+const LISTEN_BACKLOG: u32 = 4096;
 /// Pause after a failed accept(2), for example when the process has no free file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time for which a stopping server keeps a new connection open. Its first request is on the way, and clients do not repeat

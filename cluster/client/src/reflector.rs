@@ -163,6 +163,8 @@ impl Reflector {
                 Ok(Some(Err(error))) => return classify_error(kube::Error::ReadEvents(error)),
                 Ok(Some(Ok(line))) => line,
             };
+            // A list from a server in this process never has to wait, and would keep the thread until its end.
+            tokio::task::coop::consume_budget().await;
             match lenient::event(&line) {
                 Ok(Some(event)) => self.apply(event, &mut is_list, resume),
                 Ok(None) => {}

@@ -130,6 +130,7 @@ async fn run(context: ControllerContext, controller: Arc<dyn AnyController>, sou
     tasks.spawn(async move {
         while let Some(key) = keys.next().await {
             adds.add(key);
+            tokio::task::coop::consume_budget().await;
         }
     });
     let clock = WallClock::from_now();
@@ -165,6 +166,8 @@ async fn run_worker(controller: Arc<dyn AnyController>, queue: Queue<ObjectKey>)
             }
         }
         queue.done(&key);
+        // Most reconciliations of a new leader wait for nothing, and the scheduler needs these threads.
+        tokio::task::coop::consume_budget().await;
     }
 }
 

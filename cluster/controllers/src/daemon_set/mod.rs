@@ -7,7 +7,7 @@ use crate::{
     api_errors::{error_message, ignore_not_found, is_namespace_terminating},
     batch::{slow_start_batch, wait_for_all},
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
+    controller::{Controller, changed_keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
     history::{construct_history, delete_revisions, hash_of, revisions_of},
     indexes::claimable,
     objects::{
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: ControllerContext) {
         keys
     });
     let all = caches.daemon_sets.clone();
-    let nodes = mapped_keys(&caches.nodes, move |change| {
+    let nodes = keys_of_changes(caches.nodes.later_changes(), move |change| {
         let relevant = |node: &Node| {
             let spec = node.spec.clone().unwrap_or_default();
             (node.metadata.labels.clone(), spec.taints, spec.unschedulable)

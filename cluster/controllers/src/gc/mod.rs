@@ -105,6 +105,7 @@ impl Collector {
                 }
             }
             self.queue.done(&uid);
+            tokio::task::coop::consume_budget().await;
         }
     }
 

@@ -51,6 +51,8 @@ const PARALLEL_WRITES: usize = 16;
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a heartbeat from which a node has its own timer. So the search finds it before its first probe is due.
 const NEEDS_TIMER: Duration = OVERDUE.saturating_sub(SCAN_INTERVAL);
+/// A review of the zones reads all nodes. Without a pause, reviews would take a whole core while many nodes join or fail.
+const REVIEW_PAUSE_PER_NODE: Duration = Duration::from_micros(30);
 
 pub(crate) async fn run(
     context: ControllerContext,
@@ -131,6 +133,10 @@ impl Controller for NodeLifecycleController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         if *key == all_zones() {
+            let nodes = self.context.caches.nodes.len();
+            if nodes >= rules::nodes::LARGE_CLUSTER_NODES {
+                tokio::time::sleep(REVIEW_PAUSE_PER_NODE * nodes as u32).await;
+            }
             return Ok(self.review_zones());
         }
         let Some(node) = self.context.caches.nodes.get("", &key.name) else {

@@ -76,7 +76,7 @@ fn on_added_and_deleted_nodes(context: &ControllerContext) -> Keys {
 /// Returns the Services with topology aware routing when the size of a zone changes.
 fn routed_by_zone(context: &ControllerContext) -> Keys {
     let services = context.caches.services.clone();
-    mapped_keys(&context.caches.nodes, move |change| {
+    keys_of_changes(context.caches.nodes.later_changes(), move |change| {
         let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().and_then(zones::contribution));
         let all = if old == new { Vec::new() } else { services.list() };
         let routed = all.iter().filter(|service| zones::is_automatic(service));

@@ -20,7 +20,7 @@ use super::{LOCAL_PROVISIONER, keep_data};
 use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, keys_of_changes, run_controller},
     objects::{api_in, name, namespace, version_precondition},
 };
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
@@ -44,10 +44,9 @@ const RELEASE_RECHECK: Duration = Duration::from_secs(5);
 pub(crate) async fn run(context: ControllerContext) {
     let volumes = context.caches.volumes.clone();
     // A node that returns may have directories to remove.
-    let nodes = mapped_keys(&context.caches.nodes, move |change| {
-        let is_new = change.old.is_none();
-        let terminating =
-            volumes.list().into_iter().filter(|v| is_new && v.metadata.deletion_timestamp.is_some());
+    let nodes = keys_of_changes(context.caches.nodes.later_changes(), move |change| {
+        let all = if change.old.is_none() { volumes.list() } else { Vec::new() };
+        let terminating = all.into_iter().filter(|v| v.metadata.deletion_timestamp.is_some());
         terminating.map(|volume| ObjectKey::from_object(&*volume)).collect::<Vec<_>>()
     });
     let sources = vec![changed_keys(&context.caches.claims), changed_keys(&context.caches.volumes), nodes];

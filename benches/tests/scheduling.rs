@@ -59,10 +59,13 @@ fn all_workloads_start_on_simulated_nodes() {
         "--placed-per-node=30",
         "--pods=8",
         "--clients=4",
-        "--steady-seconds=3",
+        "--steady-seconds=1.5",
+        "--reconnect",
     ]);
     command.arg("--program").arg(test_support::program());
     let shown = run(command.args(WORKLOADS));
     has_all_workloads(&shown);
-    assert!(shown.contains(" events/s") && !shown.contains("\n0 events/s"), "{shown}");
+    let (_, busy) = shown.split_once("with API calls").expect("a phase with changes of endpoints");
+    assert!(busy.contains(" events/s") && !busy.contains("\n0 events/s"), "{shown}");
+    assert!(shown.contains("10 agents have reopened all watches"), "{shown}");
 }

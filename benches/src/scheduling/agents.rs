@@ -2,38 +2,45 @@
 //! for heartbeats and watches. It discards the objects: the caches of thousands of nodes do not fit on one machine.
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use agent::{Heartbeat, NameClaim};
-use anyhow::{Result, bail};
-use client::k8s_openapi::api::core::v1::{Node, Pod, Service};
-use client::k8s_openapi::api::discovery::v1::EndpointSlice;
-use client::k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
-use client::kube::api::{Api, Patch, PatchParams};
-use client::{Cache, Endpoints, Route, WatchHandler};
+use anyhow::{Context, Result};
+use client::k8s_openapi::api::core::v1::Node;
+use client::kube::api::{Api, DynamicObject, Patch, PatchParams};
+use client::kube::core::{ApiResource, GroupVersionKind};
+use client::{Cache, CacheBuilder, Endpoints, Route, Servers, WatchHandler};
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, watch};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
-use super::workloads;
-use crate::control_plane::ControlPlane;
+use super::requests::revision_in;
+use super::workloads::{self, NAMESPACE};
+use crate::connection::target::Target;
+use crate::control_plane::START_TIMEOUT;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-const STATUS_INTERVAL: Duration = Duration::from_secs(300);
-/// Nodes that list the cluster at the same time.
-const CONCURRENT_STARTS: usize = 8;
+const POLICY_RESOURCES: [&str; 3] =
+    ["clusternetworkpolicies", "adminnetworkpolicies", "baselineadminnetworkpolicies"];
 
-/// Shared state of the simulated nodes.
-pub struct Agents {
-    pki: pki::Pki,
-    urls: Vec<String>,
-    count: usize,
-    starting: Semaphore,
-    /// Number of nodes that have listed all Nodes.
-    pub started: watch::Sender<usize>,
-    /// Number of received watch events.
-    pub events: Arc<AtomicU64>,
+/// As in the agent, heartbeats do not share a thread with watches.
+static HEARTBEATS: LazyLock<Runtime> = LazyLock::new(|| {
+    Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread for heartbeats")
+});
+
+/// One simulated agent. It stops when it is dropped.
+pub struct Agent {
+    number: usize,
+    client: client::kube::Client,
+    /// The connection of the watches.
+    pub servers: Servers,
+    pub watches: Vec<Arc<WatchCounts>>,
+    /// Returns the age of the last acknowledged heartbeat.
+    pub silence: Box<dyn Fn() -> Duration + Send + Sync>,
+    tasks: JoinSet<()>,
 }
 
 /// Returns the address of a node. The servers probe it when heartbeats are late, so it is on the loopback interface.
@@ -41,129 +48,151 @@ fn address(number: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 1).to_bits() + number as u32)
 }
 
-/// Returns the first status patch of an agent.
-fn status(number: usize) -> Value {
+/// Adds the status that an agent reports to a Node.
+pub fn add_status(node: &mut Value, number: usize) {
     let image =
         |n| json!({"names": [format!("example.com/app-{n}@sha256:{n:064}")], "sizeBytes": 50_000_000});
-    json!({"status": {
-        "addresses": [{"type": "InternalIP", "address": address(number)}],
-        "nodeInfo": {"containerRuntimeVersion": "trireme://simulated"},
-        "images": (0..20).map(image).collect::<Vec<_>>(),
-    }})
+    let status = &mut node["status"];
+    status["addresses"] = json!([{"type": "InternalIP", "address": address(number)}]);
+    status["nodeInfo"] = json!({"containerRuntimeVersion": "trireme://simulated"});
+    status["images"] = (0..20).map(image).collect();
 }
 
-impl Agents {
-    pub fn new(servers: &ControlPlane, count: usize) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self {
-            pki: pki::Pki::load(&servers.dir.path().join("0/pki"))?,
-            urls: servers.target.servers.iter().map(|server| format!("https://{server}")).collect(),
-            count,
-            starting: Semaphore::new(CONCURRENT_STARTS),
-            started: watch::Sender::new(0),
-            events: Arc::default(),
-        }))
-    }
-
-    /// Runs one registered node until it fails.
-    pub async fn run(self: Arc<Self>, number: usize) -> Result<()> {
-        let (permit, name) = (self.starting.acquire().await?, workloads::node_name(number));
-        let certificate = self.pki.issue_client(&format!("system:node:{name}"), &["system:nodes"])?;
-        let mut urls = self.urls.clone();
-        urls.rotate_left(number % self.urls.len());
+impl Agent {
+    /// Starts the heartbeats of a registered node, which is one of `count`.
+    pub fn start(pki: &pki::Pki, target: &Target, node: Node, number: usize, count: usize) -> Result<Self> {
+        let name = workloads::node_name(number);
+        let certificate = pki.issue_client(&format!("system:node:{name}"), &["system:nodes"])?;
+        let mut urls: Vec<_> = target.servers.iter().map(|server| format!("https://{server}")).collect();
+        urls.rotate_left(number % target.servers.len());
         let identity = Some((certificate.cert_pem, certificate.key_pem));
-        let has_slow_pings = self.count >= rules::nodes::LARGE_CLUSTER_NODES;
-        let endpoints =
-            Endpoints { urls, ca_pem: self.pki.ca_pem(), identity, has_slow_pings, ..Endpoints::default() };
+        let mut endpoints = Endpoints { urls, ca_pem: pki.ca_pem(), identity, ..Endpoints::default() };
+        agent::adapt_to_cluster_size(&mut endpoints, &name, count);
         let (client, servers) = client::connect_live(watch::channel(endpoints).1, Route::default())?;
-        let nodes = Api::<Node>::all(client.clone());
-        let node = patch_status(&nodes, number, status(number)).await;
-        drop(permit);
         let heartbeat = Heartbeat {
             claim: NameClaim {
                 client: client.clone(),
                 node_name: name.clone(),
                 address: address(number).into(),
             },
-            servers: Some(servers),
+            servers: Some(servers.clone()),
             node: watch::channel(Some(Arc::new(node))).1,
             is_deleted: watch::channel(false).1,
             interval: HEARTBEAT_INTERVAL,
             record: Arc::default(),
         };
-        let counter =
-            || Arc::new(Counter { events: self.events.clone(), is_listed: watch::Sender::default() });
-        let of_nodes = counter();
-        let other = counter();
-        let mut is_listed = of_nodes.is_listed.subscribe();
-        let watches = async {
-            // After the first status of all nodes, because permits are granted in order.
-            let permit = self.starting.acquire().await;
-            let end_start = async {
-                drop(is_listed.wait_for(|is_listed| *is_listed).await);
-                drop(permit);
-                self.started.send_modify(|started| *started += 1);
-            };
-            tokio::join!(
-                end_start,
-                self.report_status(&nodes, number),
-                Cache::builder(nodes.clone()).network_only().deliver_to(of_nodes),
-                Cache::builder(nodes.clone())
-                    .fields(&format!("metadata.name={name}"))
-                    .deliver_to(other.clone()),
-                Cache::builder(Api::<Pod>::all(client.clone()))
-                    .fields(&format!("spec.nodeName={name}"))
-                    .deliver_to(other.clone()),
-                Cache::builder(Api::<EndpointSlice>::all(client.clone()))
-                    .network_only()
-                    .deliver_to(other.clone()),
-                Cache::builder(Api::<Service>::all(client.clone())).deliver_to(other.clone()),
-                Cache::builder(Api::<ServiceCIDR>::all(client.clone())).deliver_to(other.clone()),
-                Cache::builder(Api::<NetworkPolicy>::all(client.clone())).deliver_to(other.clone()),
-            )
+        let record = heartbeat.record.clone();
+        let sending = async move {
+            let Err(error) = heartbeat.send_forever().await;
+            eprintln!("the heartbeats of {name} have ended: {error}");
         };
-        tokio::select! {
-            Err(error) = heartbeat.send_forever() => Err(error.into()),
-            _ = watches => bail!("the watches have ended"),
-        }
+        let mut tasks = JoinSet::new();
+        tasks.spawn_on(sending, HEARTBEATS.handle());
+        Ok(Self {
+            number,
+            client,
+            servers,
+            watches: Vec::new(),
+            silence: Box::new(move || record.silence()),
+            tasks,
+        })
     }
 
-    async fn report_status(&self, nodes: &Api<Node>, number: usize) {
-        let first = tokio::time::Instant::now() + STATUS_INTERVAL.mul_f64(number as f64 / self.count as f64);
-        let mut ticks = tokio::time::interval_at(first, STATUS_INTERVAL);
-        loop {
-            ticks.tick().await;
-            let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": format!("{:.0}", jiff::Timestamp::now())});
-            patch_status(nodes, number, json!({"status": {"conditions": [ready]}})).await;
+    /// Starts the watches and the reports of the status. Returns when all lists are complete.
+    pub async fn start_watches(&mut self, count: usize, has_pods: bool) -> Result<()> {
+        for builder in self.watch_builders(has_pods) {
+            let counts = Arc::new(WatchCounts::default());
+            self.tasks.spawn(builder.deliver_to(counts.clone()));
+            self.watches.push(counts);
         }
+        for (index, counts) in self.watches.iter().enumerate() {
+            let mut lists = counts.lists.subscribe();
+            let listed = async { lists.wait_for(|lists| *lists > 0).await.map(drop) };
+            let listed = tokio::time::timeout(START_TIMEOUT, listed).await;
+            listed.with_context(|| format!("watch {index} of node {} has no list", self.number))??;
+        }
+        self.tasks.spawn(report_status(Api::all(self.client.clone()), self.number, count));
+        Ok(())
+    }
+
+    /// Returns the watches of an agent in a cluster without NetworkPolicies, whose pods mount only their tokens.
+    fn watch_builders(&self, has_pods: bool) -> Vec<CacheBuilder<DynamicObject>> {
+        let resource = |group: &str, plural: &str| {
+            ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, "v1", ""), plural)
+        };
+        let all = |group: &str, plural: &str| {
+            Cache::<DynamicObject>::builder(Api::all_with(self.client.clone(), &resource(group, plural)))
+        };
+        let config_map = |namespace: &str, name: &str| {
+            let api = Api::namespaced_with(self.client.clone(), namespace, &resource("", "configmaps"));
+            Cache::<DynamicObject>::builder(api).fields(&format!("metadata.name={name}"))
+        };
+        let name = workloads::node_name(self.number);
+        let mut builders = vec![
+            all("", "nodes").network_only(),
+            all("", "nodes").fields(&format!("metadata.name={name}")),
+            all("", "pods").fields(&format!("spec.nodeName={name}")).consistent(),
+            all("discovery.k8s.io", "endpointslices").network_only(),
+            // For the proxy, and for environment variables.
+            all("", "services"),
+            all("", "services"),
+            all("networking.k8s.io", "servicecidrs"),
+            all("networking.k8s.io", "networkpolicies").consistent(),
+            config_map("kube-system", "coredns").consistent(),
+            config_map("kube-system", "coredns-custom").consistent(),
+            // For the CAs, and for the key that signs tokens.
+            config_map("kube-system", "kube-root-ca.crt").consistent(),
+            config_map("kube-system", "kube-root-ca.crt"),
+        ];
+        builders.extend(POLICY_RESOURCES.map(|plural| {
+            let selector = format!("metadata.name={plural}.policy.networking.k8s.io");
+            all("apiextensions.k8s.io", "customresourcedefinitions").fields(&selector).consistent()
+        }));
+        builders.extend(has_pods.then(|| config_map(NAMESPACE, "kube-root-ca.crt")));
+        builders
     }
 }
 
-/// Repeats the request until it succeeds: the node's server may have been killed.
-async fn patch_status(nodes: &Api<Node>, number: usize, patch: Value) -> Node {
+async fn report_status(nodes: Api<Node>, number: usize, count: usize) {
     let name = workloads::node_name(number);
-    let patch = Patch::Strategic(patch);
+    let interval = rules::nodes::status_interval(count);
+    let first = tokio::time::Instant::now() + interval.mul_f64(rand::random());
+    let mut ticks = tokio::time::interval_at(first, interval);
     loop {
-        match nodes.patch_status(&name, &PatchParams::default(), &patch).await {
-            Ok(node) => return node,
-            Err(error) => eprintln!("status of {name}: {error}"),
+        ticks.tick().await;
+        let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": format!("{:.0}", jiff::Timestamp::now())});
+        let patch = Patch::Strategic(json!({"status": {"conditions": [ready]}}));
+        if let Err(error) = nodes.patch_status(&name, &PatchParams::default(), &patch).await {
+            eprintln!("status of {name}: {error}");
+            ticks.reset_after(HEARTBEAT_INTERVAL);
         }
-        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 
-/// Counts the events of watches.
-struct Counter {
-    events: Arc<AtomicU64>,
-    is_listed: watch::Sender<bool>,
+/// Counters of one watch.
+#[derive(Default)]
+pub struct WatchCounts {
+    /// Events after the lists.
+    pub events: AtomicU64,
+    /// Complete lists.
+    pub lists: watch::Sender<u64>,
+    /// Set whenever the watch has resumed or completed a list.
+    pub is_open: AtomicBool,
+    is_listing: AtomicBool,
 }
 
-impl WatchHandler for Counter {
-    fn begin(&self, _is_list: bool) {}
+impl WatchHandler for WatchCounts {
+    fn begin(&self, is_list: bool) {
+        self.is_listing.store(is_list, Relaxed);
+        self.is_open.store(!is_list, Relaxed);
+    }
 
-    /// The watch resumes from its last bookmark.
-    fn put(&self, _object: &str) -> Option<u64> {
-        self.events.fetch_add(1, Ordering::Relaxed);
-        None
+    fn put(&self, object: &str) -> Option<u64> {
+        if self.is_listing.load(Relaxed) {
+            return None;
+        }
+        self.events.fetch_add(1, Relaxed);
+        revision_in(object)
     }
 
     fn delete(&self, object: &str) -> Option<u64> {
@@ -171,6 +200,14 @@ impl WatchHandler for Counter {
     }
 
     fn end_list(&self, _revision: u64) {
-        self.is_listed.send_replace(true);
+        self.begin(false);
+        self.lists.send_modify(|lists| *lists += 1);
+    }
+
+    fn watch_failed(&self, error: client::kube::Error) {
+        self.is_open.store(false, Relaxed);
+        if *self.lists.borrow() == 0 {
+            eprintln!("first list of an agent: {error}");
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! pods. Their heartbeats and other watches are in `agents`.
 
 use std::collections::HashSet;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,21 +10,25 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use http::Method;
-use http_body_util::BodyExt;
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::agents::Agents;
-use super::objects::{self, collection_path, object};
+use super::agents::{self, Agent};
+use super::objects::{self, Creation, collection_path, object};
+use super::requests::{RetryingClient, follow};
 use super::servers::wait_for_nodes;
-use super::workloads::{self, NAMESPACE, VOLUME_LIMIT};
+use super::workloads::{self, NAMESPACE};
 use crate::connection::client::ApiClient;
 use crate::connection::target::Target;
 
 /// Connections for registrations, and for the status of pods.
 const CONNECTIONS: usize = 32;
 const SLICES: usize = 100;
+/// Nodes that list the cluster at the same time.
+const CONCURRENT_STARTS: usize = 12;
+/// Patch of the status of a pod that has started.
+pub const RUNNING: &str = r#"{"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True"}]}}"#;
 
 /// Step in the life of a pod, with its name and the time at which the watch showed it.
 pub enum Progress {
@@ -32,61 +37,89 @@ pub enum Progress {
 }
 
 pub struct Fleet {
+    pub agents: Vec<Agent>,
+    /// Names of the nodes that have ever had an unknown condition.
+    dead: watch::Receiver<HashSet<String>>,
     progress: mpsc::UnboundedReceiver<Progress>,
+    progress_sender: mpsc::UnboundedSender<Progress>,
     tasks: JoinSet<Result<()>>,
 }
 
 impl Fleet {
-    /// Registers the nodes. Only `reports_status` makes pods running.
-    pub async fn start(target: &Target, nodes: usize, reports_status: bool) -> Result<Fleet> {
-        try_join_all((0..CONNECTIONS.min(nodes)).map(|first| register(target, first, nodes))).await?;
-        wait_for_nodes(&mut ApiClient::connect(target, 0).await?).await?;
+    /// Registers the nodes. With `pki`, each has an agent that sends heartbeats from then on.
+    pub async fn start(target: &Target, nodes: usize, pki: Option<&pki::Pki>) -> Result<Fleet> {
         let mut tasks = JoinSet::new();
+        let (names, dead) = watch::channel(HashSet::new());
+        let from = RetryingClient::new(target, 0).revision().await?;
+        tasks.spawn(follow(target.clone(), "/api/v1/nodes?watch=true".to_owned(), from, move |event| {
+            if event.contains("\"status\":\"Unknown\"") {
+                let event: Value = serde_json::from_str(event)?;
+                names.send_if_modified(|names| names.insert(objects::name(&event["object"]).to_owned()));
+            }
+            Ok(())
+        }));
+        let agents = try_join_all((0..CONNECTIONS).map(|first| register(target, first, nodes, pki))).await?;
+        // Controllers annotate a Node by the size of the cluster, at its next change. That must not fall into a measurement.
+        try_join_all((0..CONNECTIONS).map(|first| touch_early_nodes(target, first, nodes))).await?;
+        wait_for_nodes(&mut ApiClient::connect(target, 0).await?).await?;
         let (progress_sender, progress) = mpsc::unbounded_channel();
+        Ok(Fleet { agents: agents.into_iter().flatten().collect(), dead, progress, progress_sender, tasks })
+    }
+
+    /// Follows the later changes of pods. Only `reports_status` makes pods running.
+    pub async fn follow_pods(&mut self, target: &Target, reports_status: bool) -> Result<()> {
         let (work_sender, work) = mpsc::unbounded_channel();
         let work = Arc::new(Mutex::new(work));
         for connection in 0..CONNECTIONS {
-            tasks.spawn(update_pods(ApiClient::connect(target, connection).await?, work.clone()));
+            self.tasks.spawn(update_pods(RetryingClient::new(target, connection), work.clone()));
         }
-        let watch =
-            PodWatch { progress: progress_sender, work: work_sender, reports_status, bound: HashSet::new() };
-        tasks.spawn(watch.run(ApiClient::connect(target, 0).await?));
-        Ok(Fleet { progress, tasks })
+        let progress = self.progress_sender.clone();
+        let mut pods = PodWatch { progress, work: work_sender, reports_status, bound: HashSet::new() };
+        let path =
+            format!("{}?watch=true&fieldSelector=spec.nodeName!%3D", collection_path("Pod", NAMESPACE));
+        let from = RetryingClient::new(target, 0).revision().await?;
+        self.tasks.spawn(follow(target.clone(), path, from, move |event| pods.on_event(event)));
+        Ok(())
     }
 
-    /// Starts the agents of the nodes, and returns when all have listed the cluster.
-    pub async fn start_agents(&mut self, agents: &Arc<Agents>, nodes: usize) -> Result<()> {
-        (0..nodes).for_each(|number| drop(self.tasks.spawn(agents.clone().run(number))));
-        let mut started = agents.started.subscribe();
-        tokio::select! {
-            all = started.wait_for(|started| *started == nodes) => Ok(all.map(drop)?),
-            Some(ended) = self.tasks.join_next() => ended?,
+    /// Creates the EndpointSlices, and starts the watches of the agents. Returns when all have listed the cluster.
+    pub async fn start_watches(&mut self, target: &Target, has_pods: bool) -> Result<()> {
+        let mut client = RetryingClient::new(target, 0);
+        for number in 0..SLICES {
+            Creation::new(&slice(number, true)).send(&mut client).await?;
         }
+        let count = self.agents.len();
+        let groups = self.agents.chunks_mut(count.div_ceil(CONCURRENT_STARTS).max(1));
+        let starts = groups.map(|group| async move {
+            for agent in group {
+                agent.start_watches(count, has_pods).await?;
+            }
+            anyhow::Ok(())
+        });
+        try_join_all(starts).await.map(drop)
     }
 
     /// Starts to change EndpointSlices, at this rate per second.
-    pub async fn change_endpoints(&mut self, target: &Target, rate: f64) -> Result<()> {
-        let mut client = ApiClient::connect(target, 0).await?;
-        for number in 0..SLICES {
-            objects::create(&mut client, &slice(number, true)).await?;
-        }
-        let target = target.clone();
+    pub fn change_endpoints(&mut self, target: &Target, rate: f64) {
+        let mut client = RetryingClient::new(target, 0);
         let mut ticks = tokio::time::interval(Duration::from_secs_f64(1.0 / rate));
         self.tasks.spawn(async move {
             for change in 0.. {
                 ticks.tick().await;
                 let slice = slice(change % SLICES, change / SLICES % 2 == 1);
-                let path = objects::path(&slice);
                 let patch = json!({"endpoints": slice["endpoints"]});
-                if let Err(error) = client.expect(Method::PATCH, &path, patch.to_string().into(), &[]).await {
-                    // Its server may have been killed.
-                    eprintln!("{path}: {error:#}");
-                    client = ApiClient::connect(&target, 1).await?;
-                }
+                client.send(Method::PATCH, &objects::path(&slice), patch.to_string().into(), &[]).await?;
             }
             Ok(())
         });
-        Ok(())
+    }
+
+    /// Returns the number of nodes that were ever taken for dead. Fails if a part of the simulation has stopped.
+    pub fn dead_nodes(&mut self) -> Result<usize> {
+        if let Some(ended) = self.tasks.try_join_next() {
+            ended??;
+        }
+        Ok(self.dead.borrow().len())
     }
 
     /// Returns the next step of any pod, or the failure of a node.
@@ -111,13 +144,35 @@ fn slice(number: usize, is_first_ready: bool) -> Value {
     slice
 }
 
-/// Registers the nodes of one connection.
-async fn register(target: &Target, first: usize, nodes: usize) -> Result<()> {
-    let mut client = ApiClient::connect(target, first).await?;
-    for node in (first..nodes).step_by(CONNECTIONS) {
-        for object in [workloads::node(node), objects::csi_node(&workloads::node_name(node), VOLUME_LIMIT)] {
-            objects::create(&mut client, &object).await?;
+/// Registers the nodes of one connection. They bring their pod CIDRs, which the controller would assign one after the other.
+async fn register(target: &Target, first: usize, nodes: usize, pki: Option<&pki::Pki>) -> Result<Vec<Agent>> {
+    let mut client = RetryingClient::new(target, first);
+    let mut started = Vec::new();
+    for number in (first..nodes).step_by(CONNECTIONS) {
+        let mut node = workloads::node(number);
+        let network = Ipv4Addr::from_bits(Ipv4Addr::new(10, 128, 0, 0).to_bits() + 256 * number as u32);
+        let cidr = format!("{network}/24");
+        node["spec"] = json!({"podCIDR": cidr, "podCIDRs": [cidr]});
+        if pki.is_some() {
+            agents::add_status(&mut node, number);
         }
+        Creation::new(&node).send(&mut client).await?;
+        if let Some(pki) = pki {
+            let stored = serde_json::from_value(client.get(&objects::path(&node)).await?)?;
+            started.push(Agent::start(pki, target, stored, number, nodes)?);
+        }
+    }
+    Ok(started)
+}
+
+/// Changes the nodes of one connection that were registered before the cluster had reached its last step of size.
+async fn touch_early_nodes(target: &Target, first: usize, nodes: usize) -> Result<()> {
+    const EARLY_NODES: usize = 2500;
+    let mut client = RetryingClient::new(target, first);
+    let patch = json!({"status": {"nodeInfo": {"operatingSystem": "linux"}}}).to_string();
+    for number in (first..nodes.min(EARLY_NODES)).step_by(CONNECTIONS) {
+        let path = format!("/api/v1/nodes/{}/status", workloads::node_name(number));
+        client.send(Method::PATCH, &path, patch.clone().into(), &[]).await?;
     }
     Ok(())
 }
@@ -125,16 +180,17 @@ async fn register(target: &Target, first: usize, nodes: usize) -> Result<()> {
 /// Path of a pod, and whether it is terminating.
 type Work = (String, bool);
 
-async fn update_pods(mut client: ApiClient, work: Arc<Mutex<mpsc::UnboundedReceiver<Work>>>) -> Result<()> {
-    let running =
-        json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
-    let running = Bytes::from(running.to_string());
+async fn update_pods(
+    mut client: RetryingClient,
+    work: Arc<Mutex<mpsc::UnboundedReceiver<Work>>>,
+) -> Result<()> {
+    let running = Bytes::from(RUNNING);
     loop {
         let next = work.lock().await.recv().await;
         match next {
-            Some((path, true)) => objects::delete(&mut client, &path).await?,
+            Some((path, true)) => client.delete(&path).await?,
             Some((path, false)) => {
-                drop(client.expect(Method::PATCH, &format!("{path}/status"), running.clone(), &[404]).await?)
+                drop(client.send(Method::PATCH, &format!("{path}/status"), running.clone(), &[404]).await?)
             }
             None => return Ok(()),
         }
@@ -150,20 +206,6 @@ struct PodWatch {
 }
 
 impl PodWatch {
-    async fn run(mut self, mut client: ApiClient) -> Result<()> {
-        let query = "watch=true&timeoutSeconds=86400&fieldSelector=spec.nodeName!%3D";
-        let path = format!("{}?{query}", collection_path("Pod", NAMESPACE));
-        let mut body = client.open(Method::GET, &path, Bytes::new()).await?.into_body();
-        let mut text = String::new();
-        while let Some(frame) = body.frame().await {
-            text.push_str(std::str::from_utf8(&frame?.into_data().unwrap_or_default())?);
-            let complete = text.rfind('\n').map_or(0, |end| end + 1);
-            text[..complete].lines().try_for_each(|event| self.on_event(event))?;
-            text.drain(..complete);
-        }
-        bail!("the watch of pods has ended")
-    }
-
     /// Searches the text, since parsing each event would cost more than scheduling its pod.
     fn on_event(&mut self, event: &str) -> Result<()> {
         let Some((_, rest)) =
@@ -177,6 +219,8 @@ impl PodWatch {
             self.bound.remove(&name);
         } else if event.contains("\"deletionTimestamp\":") {
             self.work.send((path, true))?;
+        } else if name.starts_with("placed-") {
+            // It was bound before this watch began.
         } else if self.bound.insert(name.clone()) {
             self.progress.send(Progress::Bound(name, Instant::now()))?;
             if self.reports_status {

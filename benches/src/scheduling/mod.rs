@@ -5,15 +5,19 @@
 //! | `workloads.rs`, `objects.rs` | pods to schedule; objects and their URLs |
 //! | `decisions.rs` | decisions alone, in this process |
 //! | `throughput.rs`, `fleet.rs`, `agents.rs` | through the API of three servers; simulated nodes; the load of their agents |
+//! | `phases.rs`, `calls.rs`, `requests.rs` | idle cost, failover and reconnection; latency of API calls meanwhile; retries |
 //! | `compare.rs`, `random.rs` | equal decisions for random clusters |
 //! | `servers.rs` | kube-scheduler; waiting for controllers |
 
 mod agents;
+mod calls;
 mod compare;
 mod decisions;
 mod fleet;
 mod objects;
+mod phases;
 mod random;
+mod requests;
 mod servers;
 mod throughput;
 mod workloads;

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
+use super::requests::RetryingClient;
 use crate::connection::client::ApiClient;
 
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -140,13 +141,14 @@ impl Creation {
         Self { name: name(&object).to_owned(), path: collection_of(&object), body: object.to_string().into() }
     }
 
-    pub async fn send(&self, client: &mut ApiClient) -> Result<()> {
-        client.expect(Method::POST, &self.path, self.body.clone(), &[409]).await.map(drop)
+    pub async fn send(&self, client: &mut RetryingClient) -> Result<()> {
+        client.send(Method::POST, &self.path, self.body.clone(), &[409]).await.map(drop)
     }
 }
 
 pub async fn create(client: &mut ApiClient, object: &Value) -> Result<()> {
-    Creation::new(object).send(client).await
+    let Creation { path, body, .. } = Creation::new(object);
+    client.expect(Method::POST, &path, body, &[409]).await.map(drop)
 }
 
 pub async fn get(client: &mut ApiClient, path: &str) -> Result<Value> {

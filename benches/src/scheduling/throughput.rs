@@ -1,25 +1,29 @@
 //! Pods per second through the API: created by clients, bound by a scheduler, and reported as running by simulated nodes.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use http::Method;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-use super::agents::Agents;
-use super::fleet::{Fleet, Progress};
+use super::fleet::{Fleet, Progress, RUNNING};
 use super::objects::{self, Creation, object};
-use super::servers::{Programs, create_namespace, poll, wait_for_claims};
-use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, Workload};
+use super::phases::{Phases, memory};
+use super::requests::RetryingClient;
+use super::servers::{Programs, create_namespace, wait_for_claims};
+use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, VOLUME_LIMIT, Workload};
 use crate::connection::client::ApiClient;
 use crate::connection::target::Target;
-use crate::control_plane::{ControlPlane, Process};
-use crate::measure::{Latencies, cpu_seconds, resident, written_bytes};
+use crate::control_plane::{AuditLevel, ControlPlane, Process};
+use crate::measure::{Latencies, cpu_seconds};
 
 const PEER: &str = "kube-scheduler";
+/// Clients that create the placed pods. Many writes at a time share their entries in the log.
+const PLACING_CLIENTS: usize = 192;
+const PODS_PER_REPORT: usize = 25_000;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -35,6 +39,9 @@ pub struct Args {
     /// Pods that are created on each node before the measurement.
     #[arg(long, default_value_t = 0)]
     placed_per_node: usize,
+    /// Also reports the placed pods as running, which takes a second write for each.
+    #[arg(long)]
+    placed_running: bool,
     /// Pods to schedule in each workload.
     #[arg(long, default_value_t = 5000)]
     pods: usize,
@@ -50,12 +57,15 @@ pub struct Args {
     /// Changes of EndpointSlices per second, which every node receives.
     #[arg(long, default_value_t = 5.0)]
     endpoint_changes: f64,
-    /// Duration in seconds of the measurement without new pods. It begins after as long a pause, of at most 10 s.
+    /// Duration in seconds of each measurement besides the workloads. The idle one begins after as long a pause, of at most 10 s.
     #[arg(long, default_value_t = 10.0)]
     steady_seconds: f64,
     /// The nodes send no heartbeats and watch nothing, as in Kubernetes' scheduler_perf.
     #[arg(long)]
     without_agents: bool,
+    /// Closes the watches of all agents at once, and measures the time until all are open again.
+    #[arg(long)]
+    reconnect: bool,
     /// Kills the server of the scheduler at the end, and measures the time until the next pod is bound.
     #[arg(long)]
     failover: bool,
@@ -66,6 +76,8 @@ struct Run<'a> {
     /// Stops before the servers.
     fleet: Fleet,
     servers: ControlPlane,
+    began: Instant,
+    phase_began: Instant,
 }
 
 pub async fn run(args: &Args) -> Result<()> {
@@ -73,28 +85,42 @@ pub async fn run(args: &Args) -> Result<()> {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     ensure!(!args.failover || args.servers >= 3, "--failover needs at least three servers");
-    let servers = ControlPlane::start(args.programs.program.clone(), args.servers, "1h")?;
+    let duration = Duration::try_from_secs_f64(args.steady_seconds).context("--steady-seconds")?;
+    let began = Instant::now();
+    let program = args.programs.program.clone();
+    let servers = match args.without_agents {
+        true => ControlPlane::start(program, args.servers, "1h")?,
+        false => ControlPlane::start_with(program, args.servers, Vec::new(), AuditLevel::Off)?,
+    };
+    println!("{} servers, with their logs in {}", args.servers, servers.dir.path().display());
     let mut client = ApiClient::connect(&servers.target, 0).await?;
     create_namespace(&mut client, &object("Namespace", "", NAMESPACE, Value::Null)).await?;
     objects::create(&mut client, &objects::priority_class(HIGH_PRIORITY)).await?;
     objects::create(&mut client, &object("CSIDriver", "", objects::DRIVER, json!({"attachRequired": false})))
         .await?;
-    let fleet = Fleet::start(&servers.target, args.nodes, !args.bind_only).await?;
-    let mut run = Run { args, servers, fleet };
-    let placed = args.nodes * args.placed_per_node;
-    for first in (0..placed).step_by(args.nodes) {
-        let pods: Vec<_> = (first..first + args.nodes)
-            .map(|number| workloads::placed_pod(number, args.nodes, args.placed_per_node))
-            .collect();
-        run.place(&pods, None).await?;
-    }
-    println!(
-        "{} servers, {} nodes, {placed} placed pods, {} pods in each workload\n",
-        args.servers, args.nodes, args.pods
-    );
+    let pki = pki::Pki::load(&servers.dir.path().join("0/pki"))?;
+    let fleet = Fleet::start(&servers.target, args.nodes, (!args.without_agents).then_some(&pki)).await?;
+    let mut run = Run { args, servers, fleet, began, phase_began: began };
+    run.end_phase(&format!("{} nodes registered", args.nodes))?;
+    run.populate().await?;
     if !args.without_agents {
-        run.start_agents().await?;
+        run.measure_agents(duration).await?;
     }
+    // The later phases are worth running after a long set-up.
+    let measured = measure_workloads(&mut run).await.inspect_err(|error| eprintln!("workloads: {error:#}"));
+    if args.reconnect {
+        run.phases(duration).reconnect_all().await?;
+        run.end_phase("reconnection")?;
+    }
+    if args.failover {
+        run.phases(duration).fail_over().await?;
+        run.end_phase("failover")?;
+    }
+    measured
+}
+
+async fn measure_workloads(run: &mut Run<'_>) -> Result<()> {
+    let args = run.args;
     println!(
         "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms | events | pods/s until the last event |"
     );
@@ -108,31 +134,26 @@ pub async fn run(args: &Args) -> Result<()> {
             println!("| {} | ratio | {:.1}x | | | | | | |", workload.name(), own / theirs);
         }
     }
-    print_memory(&run.servers)?;
-    if args.failover { fail_over(&mut run.servers).await } else { Ok(()) }
+    run.end_phase(&format!("workloads of {} pods", args.pods))
 }
 
-fn print_memory(servers: &ControlPlane) -> Result<()> {
-    let memory = servers.pids().into_iter().map(|pid| Ok(format!("{} MB", resident(pid)? / 1_000_000)));
-    println!("\nresident memory of the servers: {}\n", memory.collect::<Result<Vec<_>>>()?.join(", "));
-    Ok(())
-}
-
-/// Kills the scheduler's leader, and prints the time until another server has bound a pod.
-async fn fail_over(servers: &mut ControlPlane) -> Result<()> {
-    let path = objects::path(&object("Lease", "kube-system", "kube-scheduler", Value::Null));
-    let lease = objects::get(&mut ApiClient::connect(&servers.target, 0).await?, &path).await?;
-    let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
-    let leader = (0..servers.processes.len()).find(|number| holder.starts_with(&format!("server-{number}_")));
-    let leader = leader.with_context(|| format!("unexpected holder of the scheduler's Lease: {holder:?}"))?;
-    let mut client = ApiClient::connect(&servers.target, leader + 1).await?;
-    let pod = Workload::Basic.pod("failover", 0, 1).0;
+/// Creates the share of one client of the placed pods.
+async fn create_placed(target: &Target, args: &Args, first: usize) -> Result<()> {
+    let mut client = RetryingClient::new(target, first);
     let began = Instant::now();
-    drop(servers.processes.remove(leader));
-    objects::create(&mut client, &pod).await?;
-    poll(&mut client, &objects::path(&pod), |pod| pod["spec"]["nodeName"].is_string()).await?;
-    println!("first binding after kill -9 of the scheduler's server: {:.2} s", began.elapsed().as_secs_f64());
-    print_memory(servers)
+    for number in (first..args.nodes * args.placed_per_node).step_by(PLACING_CLIENTS) {
+        let pod = workloads::placed_pod(number, args.nodes, args.placed_per_node);
+        Creation::new(&pod).send(&mut client).await?;
+        if args.placed_running {
+            client
+                .send(Method::PATCH, &format!("{}/status", objects::path(&pod)), RUNNING.into(), &[])
+                .await?;
+        }
+        if (number + 1).is_multiple_of(PODS_PER_REPORT) {
+            println!("about {} pods after {:.0?}", number + 1, began.elapsed());
+        }
+    }
+    Ok(())
 }
 
 /// Measurements of placing some pods.
@@ -146,35 +167,53 @@ struct Placed {
 }
 
 impl Run<'_> {
-    /// Starts the agents, and prints their steady load.
-    async fn start_agents(&mut self) -> Result<()> {
-        let agents = Agents::new(&self.servers, self.args.nodes)?;
-        let began = Instant::now();
-        self.fleet.start_agents(&agents, self.args.nodes).await?;
-        let start = began.elapsed().as_secs_f64();
-        if self.args.endpoint_changes > 0.0 {
-            self.fleet.change_endpoints(&self.servers.target, self.args.endpoint_changes).await?;
-        }
-        let mut client = ApiClient::connect(&self.servers.target, 0).await?;
-        let pids = self.servers.pids();
-        let mut totals = async || {
-            let list = objects::get(&mut client, "/api/v1/namespaces").await?;
-            let revision: f64 = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;
-            let events = agents.events.load(Ordering::Relaxed) as f64;
-            anyhow::Ok([cpu_seconds(&pids)?, revision, events, written_bytes(pids[0])? as f64])
-        };
-        let duration = Duration::try_from_secs_f64(self.args.steady_seconds).context("--steady-seconds")?;
-        tokio::time::sleep(duration.min(rules::nodes::LEASE_INTERVAL)).await;
-        let before = totals().await?;
-        let began = Instant::now();
-        tokio::time::sleep(duration).await;
-        let after = totals().await?;
-        let seconds = began.elapsed().as_secs_f64();
-        let [cores, writes, events, bytes] = std::array::from_fn(|n| (after[n] - before[n]) / seconds);
+    fn phases(&mut self, duration: Duration) -> Phases<'_> {
+        Phases { servers: &mut self.servers, agents: &self.fleet.agents, nodes: self.args.nodes, duration }
+    }
+
+    /// Prints the duration of a phase, and the state after it.
+    fn end_phase(&mut self, name: &str) -> Result<()> {
+        let took = std::mem::replace(&mut self.phase_began, Instant::now()).elapsed().as_secs();
+        let memory = memory(&self.servers)?;
+        let dead = self.fleet.dead_nodes()?;
+        let total = self.began.elapsed().as_secs();
         println!(
-            "agents started in {start:.0} s. Without new pods: {cores:.3} cores of the servers, {writes:.1} writes/s,"
+            "[{total} s] {name}: {took} s. Nodes ever taken for dead: {dead}. Resident memory: {memory}\n"
         );
-        println!("{events:.0} events/s, {:.0} MB a day to the disk of a server\n", bytes * 86_400.0 / 1e6);
+        Ok(())
+    }
+
+    /// Creates the objects that exist before the measurements.
+    async fn populate(&mut self) -> Result<()> {
+        let args = self.args;
+        let target = &self.servers.target;
+        if args.workloads.iter().any(|own| matches!(own, Workload::CsiLimits | Workload::Churn)) {
+            let csi_node =
+                |number| Creation::new(&objects::csi_node(&workloads::node_name(number), VOLUME_LIMIT));
+            let csi_nodes: Vec<_> = (0..args.nodes).map(csi_node).collect();
+            create_all(target, &csi_nodes, args.clients, None).await?;
+        }
+        let placed = args.nodes * args.placed_per_node;
+        try_join_all((0..PLACING_CLIENTS).map(|first| create_placed(target, args, first))).await?;
+        self.fleet.follow_pods(target, !args.bind_only).await?;
+        let state = if args.placed_running { "running" } else { "without a reported status" };
+        self.end_phase(&format!("{placed} pods placed, {state}"))
+    }
+
+    /// Starts the watches of the agents, and prints their load: first idle, then while endpoints change.
+    async fn measure_agents(&mut self, duration: Duration) -> Result<()> {
+        self.fleet.start_watches(&self.servers.target, self.args.placed_per_node > 0).await?;
+        let watches: usize = self.fleet.agents.iter().map(|agent| agent.watches.len()).sum();
+        self.end_phase(&format!("{watches} watches started"))?;
+        tokio::time::sleep(duration.min(Duration::from_secs(10))).await;
+        self.phases(duration).measure_cost("idle").await?;
+        self.end_phase("idle")?;
+        let rate = self.args.endpoint_changes;
+        if rate > 0.0 {
+            self.fleet.change_endpoints(&self.servers.target, rate);
+            self.phases(duration).measure_calls().await?;
+            self.end_phase(&format!("{rate} changes of endpoints a second, which continue"))?;
+        }
         Ok(())
     }
 
@@ -238,7 +277,7 @@ impl Run<'_> {
 
     async fn count_events(&self) -> Result<u64> {
         let path = format!("/api/v1/namespaces/{NAMESPACE}/events?limit=1");
-        let list = objects::get(&mut ApiClient::connect(&self.servers.target, 0).await?, &path).await?;
+        let list = RetryingClient::new(&self.servers.target, 0).get(&path).await?;
         Ok(list["items"].as_array().map_or(0, Vec::len) as u64
             + list["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))
     }
@@ -269,9 +308,9 @@ impl Run<'_> {
     async fn delete_all(&self, pods: &[Value]) -> Result<()> {
         let clients = self.args.clients.min(pods.len());
         let delete = async |number: usize| {
-            let mut client = ApiClient::connect(&self.servers.target, number).await?;
+            let mut client = RetryingClient::new(&self.servers.target, number);
             for pod in pods.iter().skip(number).step_by(clients) {
-                objects::delete(&mut client, &objects::path(pod)).await?;
+                client.delete(&objects::path(pod)).await?;
             }
             anyhow::Ok(())
         };
@@ -289,7 +328,8 @@ async fn create_all(
     let began = Instant::now();
     let clients = clients.min(objects.len());
     let create = async |first: usize| {
-        let mut client = ApiClient::connect(target, first).await?;
+        let mut client = RetryingClient::new(target, first);
+        client.connect().await?;
         let mut times = Vec::new();
         for (number, object) in objects.iter().enumerate().skip(first).step_by(clients) {
             let due = rate.map(|rate| began + Duration::from_secs_f64(number as f64 / rate));

@@ -32,7 +32,8 @@ pub struct Endpoints {
     /// The servers have so many clients that frequent pings would be most of their work. A server that hangs is then noticed
     /// later, unless the caller limits the time of its requests.
     pub has_slow_pings: bool,
-    /// Time for which a watch waits before it resumes on a new connection. Other requests connect at once.
+    /// Time for which a watch waits before it resumes on a new connection; a third of it for EndpointSlices. Other requests
+    /// connect at once.
     pub resume_delay: Duration,
 }
 

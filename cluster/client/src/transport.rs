@@ -193,7 +193,9 @@ impl Inner {
         if !is_resumed || self.open_connection().is_some_and(|connection| connection.is_open()) {
             return Duration::ZERO;
         }
-        self.target.lock().resume_delay
+        let delay = self.target.lock().resume_delay;
+        // Endpoints come first: deleted pods wait only 5 s for the proxies of a lost server's nodes.
+        if uri.path().ends_with("/endpointslices") { delay / 3 } else { delay }
     }
 
     /// Addresses the request to `server` and adds the bearer token.

@@ -23,6 +23,7 @@ use crate::measure::{Latencies, cpu_seconds};
 const PEER: &str = "kube-scheduler";
 /// Clients that create the placed pods. Many writes at a time share their entries in the log.
 const PLACING_CLIENTS: usize = 192;
+const LONGEST_CALLS: Duration = Duration::from_secs(15);
 const PODS_PER_REPORT: usize = 25_000;
 
 #[derive(clap::Args)]
@@ -57,7 +58,8 @@ pub struct Args {
     /// Changes of EndpointSlices per second, which every node receives.
     #[arg(long, default_value_t = 5.0)]
     endpoint_changes: f64,
-    /// Duration in seconds of each measurement besides the workloads. The idle one begins after as long a pause, of at most 10 s.
+    /// Duration in seconds of the idle measurement. It begins after as long a pause, of at most 10 s. The measurements of API
+    /// calls take as long, but at most 15 s.
     #[arg(long, default_value_t = 10.0)]
     steady_seconds: f64,
     /// The nodes send no heartbeats and watch nothing, as in Kubernetes' scheduler_perf.
@@ -109,11 +111,11 @@ pub async fn run(args: &Args) -> Result<()> {
     // The later phases are worth running after a long set-up.
     let measured = measure_workloads(&mut run).await.inspect_err(|error| eprintln!("workloads: {error:#}"));
     if args.reconnect {
-        run.phases(duration).reconnect_all().await?;
+        run.phases(duration.min(LONGEST_CALLS)).reconnect_all().await?;
         run.end_phase("reconnection")?;
     }
     if args.failover {
-        run.phases(duration).fail_over().await?;
+        run.phases(duration.min(LONGEST_CALLS)).fail_over().await?;
         run.end_phase("failover")?;
     }
     measured
@@ -211,7 +213,7 @@ impl Run<'_> {
         let rate = self.args.endpoint_changes;
         if rate > 0.0 {
             self.fleet.change_endpoints(&self.servers.target, rate);
-            self.phases(duration).measure_calls().await?;
+            self.phases(duration.min(LONGEST_CALLS)).measure_calls().await?;
             self.end_phase(&format!("{rate} changes of endpoints a second, which continue"))?;
         }
         Ok(())

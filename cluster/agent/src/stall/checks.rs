@@ -13,8 +13,10 @@ use super::decide::{Stall, StallTimer, TICK};
 use super::disk;
 use super::limit::{TIMEOUT_TICKS, TimeLimit};
 
-/// Interval of test writes while no check is overdue.
+/// Interval of the checks of a disk while no check is overdue.
 const DISK_INTERVAL: Duration = Duration::from_secs(10);
+/// One in this many checks of a healthy disk is a write. The others read.
+const CHECKS_PER_WRITE: u64 = 12;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The current fault of one check.
@@ -107,11 +109,17 @@ impl Checks {
 
 async fn check_disk(dir: PathBuf, fault: Fault, mut stall: watch::Receiver<Option<Stall>>) {
     let hangs = format!("the disk of {} does not respond", dir.display());
-    let mut file = None;
+    let mut file: Option<std::fs::File> = None;
     let mut limit = TimeLimit::default();
-    loop {
+    for check in 0_u64.. {
         let path = dir.clone();
-        let write = crate::blocking::run_apart(move || disk::write(&path, file));
+        // Only writes can show that a stall is over, or that a slow disk is fast again.
+        let may_read =
+            !check.is_multiple_of(CHECKS_PER_WRITE) && limit.extra_ticks == 0 && stall.borrow().is_none();
+        let write = crate::blocking::run_apart(move || match file {
+            Some(open) if may_read && disk::seems_healthy(&open) => Ok(open),
+            other => disk::write(&path, other),
+        });
         let result = attempt_within(&mut limit, write, &fault, &hangs).await.flatten();
         let error = result.as_ref().err().filter(|error| disk::is_broken(error));
         let failure = error.map(|error| format!("the disk of {} fails: {error}", dir.display()));

@@ -4,7 +4,7 @@
 //! Node and of pods. The usual writers of those conditions read its results, so they agree with it while they run, and
 //! undo its writes afterwards. Agents of all releases overwrite both conditions when they start.
 //!
-//! - `checks`: finds faults; `disk`: the test write; `decide`: the node's state that follows from faults (pure)
+//! - `checks`: finds faults; `disk`: the test write and read; `decide`: the node's state that follows from faults (pure)
 //! - `limit`: the time limit for a slow disk (pure)
 //! - `containers`: finds containers that must get no traffic; `report`: writes to the API
 

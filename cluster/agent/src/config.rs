@@ -116,8 +116,8 @@ impl AgentConfig {
 pub struct Timings {
     /// Renewal interval of the node's Lease.
     pub heartbeat: Duration,
-    /// Longest interval between two writes of the Node's status, changed or not.
-    pub status_refresh: Duration,
+    /// Longest interval between two writes of the Node's status, changed or not. By default it depends on the number of nodes.
+    pub status_refresh: Option<Duration>,
     /// Time without heartbeats after which the cluster considers a silent machine unreachable.
     pub monitor_grace: Duration,
     /// Longest back-off of container restarts in seconds, if it is shorter than the default.
@@ -128,7 +128,7 @@ impl Default for Timings {
     fn default() -> Self {
         Timings {
             heartbeat: Duration::from_secs(1),
-            status_refresh: Duration::from_secs(300),
+            status_refresh: None,
             monitor_grace: MONITOR_GRACE,
             max_restart_delay_s: None,
         }

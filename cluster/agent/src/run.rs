@@ -381,6 +381,7 @@ impl Agent {
             record: self.record.clone(),
             fencer,
             status_refresh: self.cfg.timings.status_refresh,
+            neighbours: self.cfg.neighbours.clone(),
             monitor_grace: self.cfg.timings.monitor_grace,
         }
     }

@@ -17,6 +17,12 @@ pub const LEASE_INTERVAL: Duration = Duration::from_secs(10);
 /// Reason of the condition Ready while the node's disk, agent or runtime does not work. The status is True at first.
 pub const STALLED: &str = "Stalled";
 
+/// Returns the interval at which an agent writes an unchanged status in a cluster of this size. It is a kubelet's 5 minutes in
+/// a small cluster. A large one gets one such write in 2 s on average, whatever its size.
+pub fn status_interval(nodes: usize) -> Duration {
+    Duration::from_secs((2 * nodes as u64).max(300))
+}
+
 /// Returns the node's condition Ready.
 pub fn ready_condition(node: &Node) -> Option<&NodeCondition> {
     node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
@@ -48,4 +54,17 @@ pub fn agent_address(node: &Node) -> Option<SocketAddr> {
     let endpoint = status.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());
     let port = endpoint.and_then(|agent| u16::try_from(agent.port).ok()).filter(|port| *port != 0);
     Some(SocketAddr::new(ip, port.unwrap_or(AGENT_PORT)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unchanged_statuses_are_rarer_in_large_clusters() {
+        assert_eq!(
+            [0, 3, 150, 151, 5_000].map(|nodes| status_interval(nodes).as_secs()),
+            [300, 300, 300, 302, 10_000]
+        );
+    }
 }

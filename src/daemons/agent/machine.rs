@@ -52,6 +52,9 @@ pub struct MachineOptions {
     /// Longest back-off before the restart of a container, from 1s to 5m [default: 5m].
     #[arg(long, value_name = "DURATION")]
     max_container_restart_period: Option<String>,
+    /// Interval at which an unchanged status of the node is written, at least 10s [default: 5m, or 2s for each node if that is longer].
+    #[arg(long, value_name = "DURATION")]
+    node_status_report_frequency: Option<String>,
     /// Maximum number of processes and threads per pod; -1 or 0 disables the limit [default: -1].
     #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
     #[serde(alias = "podPidsLimit")]
@@ -113,6 +116,7 @@ impl MachineOptions {
             single_process_oom_kill: self.single_process_oom_kill.or(file.single_process_oom_kill),
             allow_missing_cgroups: self.allow_missing_cgroups.or(file.allow_missing_cgroups),
             max_container_restart_period: text(|o| &o.max_container_restart_period),
+            node_status_report_frequency: text(|o| &o.node_status_report_frequency),
             pod_max_pids: self.pod_max_pids.or(file.pod_max_pids),
             eviction_hard: list(|o| &o.eviction_hard),
             eviction_soft: list(|o| &o.eviction_soft),
@@ -142,6 +146,7 @@ impl MachineOptions {
         [config.reserved_cpu_millis, config.reserved_memory_bytes, config.reserved_disk_bytes] =
             [0, 1, 2].map(|i: usize| system[i] + kube[i]);
         config.timings.max_restart_delay_s = self.max_restart_delay_s()?;
+        config.timings.status_refresh = self.status_refresh()?;
         if let Some(dir) = &self.pod_logs_dir {
             config.log_dir.clone_from(dir);
         }
@@ -163,6 +168,16 @@ impl MachineOptions {
     /// Returns whether the user accepts a node that does not enforce all limits.
     pub fn allows_missing_cgroups(&self) -> bool {
         self.allow_missing_cgroups == Some(true)
+    }
+
+    fn status_refresh(&self) -> Result<Option<std::time::Duration>> {
+        let Some(text) = &self.node_status_report_frequency else { return Ok(None) };
+        match api::duration::parse(text) {
+            // kubeadm writes 0s for the default.
+            Some(interval) if interval.is_zero() => Ok(None),
+            Some(interval) if interval.as_secs() >= 10 => Ok(Some(interval)),
+            _ => bail!("invalid --node-status-report-frequency {text:?}: must be at least 10s"),
+        }
     }
 
     fn max_restart_delay_s(&self) -> Result<Option<u32>> {

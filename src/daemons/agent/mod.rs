@@ -418,6 +418,8 @@ mod tests {
         let built = build(keys).unwrap();
         assert_eq!((built.reserved_cpu_millis, built.eviction.thresholds.len()), (1100, 1));
         assert_eq!(built.timings.max_restart_delay_s, Some(30));
+        let timings = build("nodeStatusReportFrequency: 1m").unwrap().timings;
+        assert_eq!(timings.status_refresh.map(|interval| interval.as_secs()), Some(60));
         assert_eq!((built.images.max_parallel_pulls, built.images.gc.high_percent), (Some(1), 90));
         let limits = settings("cpuCFSQuota: false\nsingleProcessOOMKill: true").machine.enforcement();
         assert!(limits.no_cpu_quota && limits.single_process_oom_kill);
@@ -425,6 +427,7 @@ mod tests {
             "maxParallelImagePulls: 0",
             "maxParallelImagePulls: 2\nserializeImagePulls: true",
             "maxContainerRestartPeriod: 6m",
+            "nodeStatusReportFrequency: 1s",
         ] {
             assert!(build(invalid).is_err(), "{invalid}");
         }

@@ -99,6 +99,11 @@ impl Neighbours {
         *self.known.lock() = Some(others.collect());
     }
 
+    /// Returns the number of known agents, including this one.
+    pub fn agent_count(&self) -> usize {
+        1 + self.known.lock().as_ref().map_or(0, BTreeMap::len)
+    }
+
     /// Returns the address of another node's agent.
     pub fn address(&self, node: &str) -> Option<SocketAddr> {
         Some(self.known.lock().as_ref()?.get(node)?.address)

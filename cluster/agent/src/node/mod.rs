@@ -24,11 +24,13 @@ use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use rules::fencing::FENCES;
+use rules::nodes::status_interval;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::contact::ContactRecord;
+use crate::contact::neighbours::Neighbours;
 use crate::events::EventRecorder;
 use crate::fencer::Fencer;
 pub use claim::{NameClaim, NameConflict};
@@ -58,8 +60,9 @@ pub struct NodeReporter {
     pub events: EventRecorder,
     pub record: Arc<ContactRecord>,
     pub fencer: Arc<Fencer>,
-    /// Longest interval between two writes of the status, changed or not.
-    pub status_refresh: Duration,
+    /// Longest interval between two writes of the status, changed or not. By default it depends on the number of agents.
+    pub status_refresh: Option<Duration>,
+    pub neighbours: Arc<Neighbours>,
     /// Time without heartbeats after which the loss of all API servers has been logged.
     pub monitor_grace: Duration,
 }
@@ -149,7 +152,8 @@ impl NodeReporter {
         // The cluster marked the node as unreachable in the meantime, or another client added a resource.
         let contradicted = written_at.is_some_and(|(_, revision)| status::revision(node) > revision)
             && status::contradicts(known, status);
-        let old = written_at.is_none_or(|(at, _)| at.elapsed() >= self.status_refresh);
+        let interval = self.status_refresh.unwrap_or_else(|| status_interval(self.neighbours.agent_count()));
+        let old = written_at.is_none_or(|(at, _)| at.elapsed() >= interval);
         old || contradicted
     }
 

@@ -43,6 +43,6 @@ pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {
         "evictionPressureTransitionPeriod": format!("{}s", cfg.eviction.transition.as_secs()),
         "systemReserved": reserved, "enforceNodeAllocatable": ["pods"],
         "nodeLeaseDurationSeconds": 5, "nodeStatusUpdateFrequency": heartbeat,
-        "nodeStatusReportFrequency": format!("{}s", cfg.timings.status_refresh.as_secs()),
+        "nodeStatusReportFrequency": format!("{}s", cfg.timings.status_refresh.unwrap_or(rules::nodes::status_interval(1)).as_secs()),
     }})
 }

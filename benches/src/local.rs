@@ -92,7 +92,8 @@ impl Drop for Lab {
     }
 }
 
-fn execute(program: impl AsRef<Path>, line: &str, dir: &Path) -> Result<String> {
+/// Runs a program in `dir` with the words of `line`, and returns its output.
+pub fn execute(program: impl AsRef<Path>, line: &str, dir: &Path) -> Result<String> {
     let program = program.as_ref();
     let mut command = Command::new(program);
     command.args(line.split(' ')).current_dir(dir).env("TRIREME_CACHE_DIR", dir.join("cache"));

@@ -14,6 +14,7 @@
 //! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
+//! | `idle.rs` | disk writes, CPU time and memory of an idle cluster |
 //! | `local.rs` | times of the commands of a local cluster |
 //! | `volume_backup.rs` | backups and restores of a volume, beside restic |
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
@@ -34,6 +35,7 @@ mod frames;
 mod gateway;
 mod grpc;
 mod history;
+mod idle;
 mod load;
 mod local;
 mod measure;
@@ -86,6 +88,8 @@ enum Command {
     Scheduler(scheduling::Benchmark),
     /// Measures a node: latency of pods and containers, memory, CPU, leftovers.
     Node(node::Args),
+    /// Measures the disk writes, CPU time and memory of an idle cluster with a virtual IP.
+    Idle(idle::Args),
     /// Measures up, image load, save, reset, clone and down of a local cluster.
     Local(local::Args),
     /// Measures backups and a restore of a volume beside restic.
@@ -135,6 +139,7 @@ fn main() -> Result<()> {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))
         }
         Command::Node(args) => runtime(Builder::new_multi_thread())?.block_on(node::run(args)),
+        Command::Idle(args) => runtime(Builder::new_current_thread())?.block_on(idle::run(args)),
         Command::Local(args) => runtime(Builder::new_current_thread())?.block_on(local::run(args)),
         Command::VolumeBackup(args) => volume_backup::run(&args),
         Command::Gateway(args) => gateway::run(&args),

@@ -44,6 +44,7 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             registry: prometheus::Registry::new(),
             failed_holder: None,
             heartbeats: config.heartbeats,
+            lease_heartbeats: None,
             quiescent: Some(config.quiescent),
             shared: SharedCaches::start(&client),
             node_monitoring: config.node_monitoring,

@@ -7,11 +7,13 @@
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
+//! - [`lease_heartbeats`]: the interface between electors and the heartbeats of their server
 
 pub mod atomic_file;
 mod backoff;
 pub mod config_file;
 pub mod deadline;
+pub mod lease_heartbeats;
 mod log_limit;
 pub mod panics;
 mod secret;

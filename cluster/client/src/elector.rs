@@ -6,9 +6,16 @@
 //!
 //! While the store is quiescent, all servers are healthy. The holder then writes a longer lease duration and renews less often.
 //! When quiescence ends, it renews at once, and the others wait only for the usual duration from then on.
+//!
+//! While its heartbeats reach all servers, the holder stores the longer duration once, with a marker, and then writes nothing.
+//! The others count each heartbeat as a renewal. A heartbeat that fails is followed at once by a write without the marker.
 
 use crate::Cache;
 use crate::lease_duration::LeaseDuration;
+use crate::lease_rules::{
+    QUIESCENT_LEASE, Step, epoch, is_held_by, marked_holder, renewal_delay, set_marker, step,
+};
+use base::lease_heartbeats::LeaseHeartbeats;
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -20,7 +27,7 @@ use kube::{
     api::{ObjectMeta, PostParams},
 };
 use prometheus::{IntGaugeVec, Opts, Registry};
-use std::{future::Future, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -30,14 +37,10 @@ const RETRY: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a holder that can neither renew nor read the lease stops working.
 const RENEW_DEADLINE: Duration = Duration::from_secs(30);
-/// A lease that was last renewed this many lease durations ago, by our clock, is acquired at once when it is first
-/// seen.
-const STALE_DURATIONS: i32 = 5;
-/// Duration of a lease while the store is quiescent, and the interval of its renewals.
-const QUIESCENT_LEASE: Duration = Duration::from_secs(15);
+/// Interval of writes while the store is quiescent.
 const QUIESCENT_RENEW: Duration = Duration::from_secs(10);
-/// That duration in release 0.2.
-const EARLIER_QUIESCENT_LEASE: Duration = Duration::from_secs(6);
+/// Interval of heartbeats while the store is quiescent.
+const QUIESCENT_HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// The lease held and its epoch, which guard every write of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +56,7 @@ pub struct Leadership {
 }
 
 /// Lease to acquire, identity, and timing.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ElectorConfig {
     /// Namespace of the Lease, usually `kube-system`.
     pub namespace: String,
@@ -71,6 +74,8 @@ pub struct ElectorConfig {
     pub failed_holder: Option<FailedHolder>,
     /// Quiescence state of this server's store. If set, identities must end with `_` and the server's member ID.
     pub quiescent: Option<watch::Receiver<bool>>,
+    /// Renews the lease without writes. Needs `quiescent`, and a client that sees stored Leases, as one in the server does.
+    pub heartbeats: Option<Arc<dyn LeaseHeartbeats>>,
 }
 
 /// Last process that was detected as failed: the part of its identity after the last `_`. A false report only
@@ -89,6 +94,7 @@ impl ElectorConfig {
             registry: None,
             failed_holder: None,
             quiescent: None,
+            heartbeats: None,
         }
     }
 }
@@ -166,18 +172,6 @@ pub async fn run_while_leading<F, Fut>(
     }
 }
 
-/// Next action, given the current lease.
-#[derive(Debug, PartialEq)]
-enum Step {
-    /// No lease exists: create one.
-    Create,
-    /// The lease is free, or has our identity from an unanswered attempt or an earlier start of this server, which
-    /// may still have writes in flight: acquire it, in a new epoch. The write succeeds only if our view was not stale.
-    Acquire,
-    /// Another process holds it until this moment at least.
-    WaitUntil(Instant),
-}
-
 /// Acquires and renews the lease.
 struct Candidate {
     cfg: ElectorConfig,
@@ -244,7 +238,7 @@ impl Candidate {
             if seen.as_ref().map(|(lease, _)| &lease.spec) != now.as_ref().map(|lease| &lease.spec) {
                 seen = now.map(|lease| ((*lease).clone(), Instant::now()));
             }
-            let held = seen.as_ref().map(|(lease, at)| (lease, *at));
+            let held = seen.as_ref().map(|(lease, at)| (lease, self.last_renewal(lease, *at)));
             let awake =
                 awake_since.filter(|_| self.cfg.quiescent.is_some()).map(|since| (since, self.cfg.lease));
             let mut step = step(&self.cfg.identity, held, awake, Instant::now(), Timestamp::now());
@@ -280,6 +274,13 @@ impl Candidate {
         }
     }
 
+    /// Returns the time of the last write or heartbeat of a lease whose last write was `seen`.
+    fn last_renewal(&self, lease: &Lease, seen: Instant) -> Instant {
+        let marked = self.cfg.heartbeats.as_ref().zip(marked_holder(lease));
+        let silence = marked.and_then(|(heartbeats, holder)| heartbeats.silence(&self.cfg.name, holder));
+        silence.and_then(|silence| Instant::now().checked_sub(silence)).map_or(seen, |heard| heard.max(seen))
+    }
+
     fn is_quiescent(&self) -> bool {
         self.cfg.quiescent.as_ref().is_some_and(|quiescent| *quiescent.borrow())
     }
@@ -298,7 +299,11 @@ impl Candidate {
     async fn renew(&mut self, mut lease: Lease, shutdown: &CancellationToken) -> Option<Lease> {
         let mut is_extended = false;
         loop {
-            let interval = if is_extended { QUIESCENT_RENEW } else { self.cfg.renew };
+            let interval = match (is_extended, marked_holder(&lease)) {
+                (false, _) => self.cfg.renew,
+                (true, Some(_)) => QUIESCENT_HEARTBEAT,
+                (true, None) => QUIESCENT_RENEW,
+            };
             let due = Instant::now() + renewal_delay(interval, Timestamp::now());
             tokio::select! {
                 biased;
@@ -328,9 +333,19 @@ impl Candidate {
         }
     }
 
-    /// Repeats a renewal until it succeeds. Returns `None` if the lease has another epoch.
+    /// Renews the lease by a heartbeat, or else by a write with `duration`. Returns `None` if it has another epoch.
     async fn renew_once(&self, mut lease: Lease, duration: Duration) -> Option<Lease> {
+        // A slow holder writes, because the others learn from the stored duration how long to wait for it.
+        let is_heard = match self.cfg.heartbeats.as_ref().filter(|_| self.duration.get() == self.cfg.lease) {
+            Some(heartbeats) => heartbeats.send(&self.cfg.name, &self.cfg.identity).await,
+            None => false,
+        };
+        if is_heard && self.needs_no_write(&lease) {
+            return Some(lease);
+        }
+        let duration = if is_heard { QUIESCENT_LEASE } else { duration };
         loop {
+            set_marker(&mut lease, is_heard.then_some(self.cfg.identity.as_str()));
             let spec = lease.spec.get_or_insert_default();
             spec.renew_time = Some(MicroTime(Timestamp::now()));
             spec.lease_duration_seconds = Some(duration.as_secs().max(1) as i32);
@@ -348,7 +363,16 @@ impl Candidate {
         }
     }
 
+    /// Returns true if the lease is marked, nobody else has changed it, and no late renewal calls for a new revision.
+    fn needs_no_write(&self, lease: &Lease) -> bool {
+        let cached = self.cache.get(&self.cfg.namespace, &self.cfg.name);
+        cached.is_some_and(|cached| cached.metadata.resource_version == lease.metadata.resource_version)
+            && marked_holder(lease).is_some()
+            && self.confirmed.borrow().is_some()
+    }
+
     async fn release(&self, mut lease: Lease) {
+        set_marker(&mut lease, None);
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = None;
         spec.lease_duration_seconds = Some(1);
@@ -362,6 +386,7 @@ impl Candidate {
 
     fn acquired(&self, lease: &Lease) -> Lease {
         let mut lease = lease.clone();
+        set_marker(&mut lease, None);
         let spec = lease.spec.get_or_insert_default();
         spec.lease_transitions = Some(spec.lease_transitions.unwrap_or(0) + 1);
         self.set_holder(spec);
@@ -405,44 +430,6 @@ enum AttemptError {
     Timeout(#[from] tokio::time::error::Elapsed),
 }
 
-/// Decides the next action for a lease that was first seen in this state at `seen`. `awake` is the time since which the
-/// store is not quiescent, with the usual duration of a lease.
-fn step(
-    identity: &str,
-    lease: Option<(&Lease, Instant)>,
-    awake: Option<(Instant, Duration)>,
-    now: Instant,
-    clock: Timestamp,
-) -> Step {
-    let Some((lease, seen)) = lease else { return Step::Create };
-    let spec = lease.spec.clone().unwrap_or_default();
-    let holder = spec.holder_identity.as_deref().unwrap_or("");
-    let seconds = spec.lease_duration_seconds.unwrap_or(1).max(1);
-    let mut free_at = seen + api::duration::seconds(seconds.into());
-    // Slow servers, and other holders such as a kube-scheduler, keep the duration that they wrote.
-    let is_server = holder.rsplit_once('_').is_some_and(|(_, member)| member.parse::<u64>().is_ok());
-    let is_extended =
-        [QUIESCENT_LEASE, EARLIER_QUIESCENT_LEASE].contains(&Duration::from_secs(seconds as u64));
-    if let Some((since, usual)) = awake.filter(|_| is_server && is_extended) {
-        free_at = free_at.min(seen.max(since) + usual);
-    }
-    let stale = spec.renew_time.is_none_or(|renewed| {
-        clock.duration_since(renewed.0).as_secs() > i64::from(seconds.saturating_mul(STALE_DURATIONS))
-    });
-    if holder.is_empty() || holder == identity || stale || now >= free_at {
-        Step::Acquire
-    } else {
-        Step::WaitUntil(free_at)
-    }
-}
-
-/// Returns the time until the next multiple of `interval` on the clock. Leases that are renewed at the same moment share a
-/// log entry and its fsync, and a wake-up with the heartbeats of the store.
-fn renewal_delay(interval: Duration, clock: Timestamp) -> Duration {
-    let elapsed = clock.as_nanosecond().unsigned_abs() % interval.as_nanos().max(1);
-    interval - Duration::from_nanos(elapsed as u64)
-}
-
 /// Waits for the next failure of a process.
 async fn next_failure(failures: &mut Option<FailedHolder>) -> String {
     if let Some(receiver) = failures
@@ -451,17 +438,6 @@ async fn next_failure(failures: &mut Option<FailedHolder>) -> String {
         return receiver.borrow_and_update().clone();
     }
     std::future::pending().await
-}
-
-/// Returns whether the process with this unique part in its identity holds the lease.
-fn is_held_by(lease: &Lease, unique: &str) -> bool {
-    let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref()).unwrap_or("");
-    holder.rsplit_once('_').is_some_and(|(_, part)| part == unique)
-}
-
-fn epoch(lease: &Lease) -> String {
-    let spec = lease.spec.clone().unwrap_or_default();
-    format!("{}/{}", spec.holder_identity.unwrap_or_default(), spec.lease_transitions.unwrap_or(0))
 }
 
 fn leadership(lease: &Lease) -> Leadership {
@@ -477,78 +453,6 @@ fn leadership(lease: &Lease) -> Leadership {
 mod tests {
     use super::*;
 
-    fn lease(holder: &str, renewed: &str) -> Lease {
-        let spec = LeaseSpec {
-            holder_identity: Some(holder.into()),
-            lease_duration_seconds: Some(2),
-            lease_transitions: Some(4),
-            renew_time: Some(MicroTime(renewed.parse().unwrap())),
-            ..LeaseSpec::default()
-        };
-        Lease { spec: Some(spec), ..Lease::default() }
-    }
-
-    #[test]
-    fn when_a_lease_is_acquired() {
-        let start = Instant::now();
-        let clock: Timestamp = "2026-01-01T00:00:05Z".parse().unwrap();
-        let after = |seconds| start + Duration::from_secs(seconds);
-        let fresh = "2026-01-01T00:00:04Z";
-        for (holder, renewed, now, expected) in [
-            ("other", fresh, after(1), Step::WaitUntil(after(2))),
-            ("other", fresh, after(2), Step::Acquire),
-            ("", fresh, after(0), Step::Acquire),
-            ("me", fresh, after(0), Step::Acquire),
-            ("other", "2025-12-31T23:59:00Z", after(0), Step::Acquire),
-            // A holder whose clock runs ahead of ours is waited for nevertheless.
-            ("other", "2026-01-01T01:00:00Z", after(0), Step::WaitUntil(after(2))),
-        ] {
-            let lease = lease(holder, renewed);
-            assert_eq!(step("me", Some((&lease, start)), None, now, clock), expected, "{holder} {renewed}");
-        }
-        assert_eq!(step("me", None, None, start, clock), Step::Create);
-        assert_eq!(epoch(&lease("a", fresh)), "a/4");
-    }
-
-    #[test]
-    fn the_long_lease_of_a_server_is_short_after_quiescence() {
-        let start = Instant::now();
-        let after = |seconds| start + Duration::from_secs(seconds);
-        // Holder, duration, when its lease was seen, when quiescence ended, and when the lease is free.
-        for (holder, seconds, seen, awake, free) in [
-            ("server-1_77", 6, 0, None, 6),
-            ("server-1_77", 6, 0, Some(3), 5),
-            ("server-1_77", 6, 4, Some(3), 6),
-            ("server-1_77", 6, 0, Some(5), 6),
-            ("server-1_77", 8, 0, Some(3), 8),
-            ("host_0b6f1c52-7e0e-4a51-9c1e-3f0d2a6b8c11", 6, 0, Some(3), 6),
-        ] {
-            let mut lease = lease(holder, "2026-01-01T00:00:04Z");
-            lease.spec.get_or_insert_default().lease_duration_seconds = Some(seconds);
-            let awake = awake.map(|since| (after(since), Duration::from_secs(2)));
-            let found = step(
-                "me",
-                Some((&lease, after(seen))),
-                awake,
-                start,
-                "2026-01-01T00:00:05Z".parse().unwrap(),
-            );
-            assert_eq!(found, Step::WaitUntil(after(free)), "{holder} {seen} {awake:?}");
-        }
-    }
-
-    #[test]
-    fn renewals_are_aligned_and_at_most_one_interval_away() {
-        for (seconds, expected_ms) in [("05", 500), ("05.003", 497), ("05.499", 1), ("05.7", 300)] {
-            let clock = format!("2026-01-01T00:00:{seconds}Z").parse().unwrap();
-            assert_eq!(
-                renewal_delay(Duration::from_millis(500), clock).as_millis(),
-                expected_ms,
-                "{seconds}"
-            );
-        }
-    }
-
     #[tokio::test]
     async fn work_runs_only_while_leading() {
         let (sender, receiver) = watch::channel(None);
@@ -563,8 +467,7 @@ mod tests {
             }
         }));
         for n in 0..2 {
-            let held =
-                Leadership { epoch: format!("me/{n}"), ..leadership(&lease("me", "2026-01-01T00:00:00Z")) };
+            let held = Leadership { epoch: format!("me/{n}"), ..leadership(&Lease::default()) };
             sender.send_replace(Some(held));
             assert_eq!(entries.recv().await.unwrap(), format!("begin me/{n}"));
             if n == 0 {

@@ -23,7 +23,7 @@
 //! - `duplex.rs` a request that stays open in both directions
 //! - `wait.rs` waits for a state of one object
 //! - `queue.rs` work queues
-//! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
+//! - `elector.rs` leader election over a Lease; `lease_rules.rs` its decisions; `lease_duration.rs` longer Leases for slow holders;
 //!   `fenced_client.rs` the client of a leader
 //! - `unaggregated_client.rs` the client for resources behind an APIService
 //! - `recorder.rs` Events
@@ -41,6 +41,7 @@ mod elector;
 mod entry;
 mod fenced_client;
 mod lease_duration;
+mod lease_rules;
 mod lenient;
 pub mod machine_probe;
 pub mod newer_kinds;
@@ -56,6 +57,7 @@ mod transport;
 mod unaggregated_client;
 mod wait;
 
+pub use base::lease_heartbeats::LeaseHeartbeats;
 pub use cache::{Cache, CacheBuilder};
 pub use changes::{Change, Changes};
 pub use codec::{FromJson, ToJson, ToValue};

@@ -1,9 +1,11 @@
 //! Caches and leader election, with a fake API in the same process.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::Status;
-use client::{Cache, Elector, ElectorConfig, Leadership, wait_for_object};
+use client::{Cache, Elector, ElectorConfig, Leadership, LeaseHeartbeats, wait_for_object};
 use fake_api::FakeApi;
 use futures::StreamExt;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -296,4 +298,69 @@ async fn a_late_renewal_does_not_end_the_term() {
     }
     refuse(Some("one"));
     leadership.wait_for(Option::is_none).await.unwrap();
+}
+
+/// Heartbeats that arrive until they are broken.
+#[derive(Default)]
+struct FakeHeartbeats {
+    is_broken: AtomicBool,
+    last: Mutex<Option<tokio::time::Instant>>,
+}
+
+impl LeaseHeartbeats for FakeHeartbeats {
+    fn send<'a>(&'a self, _: &'a str, _: &'a str) -> futures::future::BoxFuture<'a, bool> {
+        let arrives = !self.is_broken.load(Ordering::Relaxed);
+        if arrives {
+            *self.last.lock().unwrap() = Some(tokio::time::Instant::now());
+        }
+        Box::pin(std::future::ready(arrives))
+    }
+
+    fn silence(&self, _: &str, _: &str) -> Option<Duration> {
+        self.last.lock().unwrap().map(|at| at.elapsed())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_replace_writes_and_do_not_delay_a_failover() {
+    let server = FakeApi::default();
+    let heartbeats = Arc::new(FakeHeartbeats::default());
+    let quiescent = watch::Sender::new(false);
+    let start = |identity| {
+        let mut config = ElectorConfig::new("kube-scheduler", identity);
+        config.quiescent = Some(quiescent.subscribe());
+        config.heartbeats = Some(heartbeats.clone());
+        Elector::start(server.client(), config, CancellationToken::new())
+    };
+    let holder = start("server-1_77");
+    leads(&holder).await;
+    let standby = start("server-2_88");
+    // The clock is paused, so this takes no time.
+    let later_lease = async || {
+        let mut leadership = standby.leadership();
+        assert!(
+            tokio::time::timeout(Duration::from_secs(20), leadership.wait_for(Option::is_some))
+                .await
+                .is_err()
+        );
+        server.get(&format!("{LEASES}/kube-scheduler")).unwrap()
+    };
+    let stored = later_lease().await;
+    for is_quiescent in [true, false, true, false] {
+        quiescent.send_replace(is_quiescent);
+        assert_eq!(later_lease().await, stored);
+    }
+    for (is_broken, seconds) in [(true, 2), (false, 15)] {
+        heartbeats.is_broken.store(is_broken, Ordering::Relaxed);
+        let lease = later_lease().await;
+        assert_eq!(lease["metadata"]["annotations"][api::meta::RENEWED_BY_HEARTBEATS].is_null(), is_broken);
+        assert_eq!(lease_duration(&server), seconds);
+    }
+
+    heartbeats.is_broken.store(true, Ordering::Relaxed);
+    refuse_holder(&server, Some("server-1_77"));
+    let failed = tokio::time::Instant::now();
+    holder.confirmed().wait_for(Option::is_none).await.unwrap();
+    assert_eq!(leads(&standby).await.epoch, "server-2_88/1");
+    assert!(failed.elapsed() < Duration::from_millis(2100), "{:?}", failed.elapsed());
 }

@@ -135,6 +135,8 @@ pub struct Options {
     pub registry: prometheus::Registry,
     /// Reports servers that have died, so that their leases are taken over at once.
     pub failed_holder: Option<FailedHolder>,
+    /// Renews the Lease without writes. Needs `quiescent`.
+    pub lease_heartbeats: Option<Arc<dyn client::LeaseHeartbeats>>,
     /// Quiescence state of the store. The Lease is renewed less often during quiescence.
     pub quiescent: Option<tokio::sync::watch::Receiver<bool>>,
     /// Heartbeats that are not written to Leases: names of nodes, one on each line.
@@ -296,6 +298,7 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     let mut config = ElectorConfig::new("kube-controller-manager", &options.identity);
     config.registry = Some(options.registry.clone());
     config.failed_holder.clone_from(&options.failed_holder);
+    config.heartbeats.clone_from(&options.lease_heartbeats);
     config.quiescent.clone_from(&options.quiescent);
     let metrics = QueueMetrics::new(&options.registry);
     // Before the Leases are listed, which stands for all earlier heartbeats.

@@ -87,6 +87,8 @@ pub struct Options {
     pub registry: prometheus::Registry,
     /// Reports failed servers, so that their Leases are acquired before they expire.
     pub failed_holder: Option<FailedHolder>,
+    /// Renews the Lease without writes. Needs `quiescent`.
+    pub lease_heartbeats: Option<std::sync::Arc<dyn client::LeaseHeartbeats>>,
     /// Quiescence state of the store. The Lease is renewed less often during quiescence.
     pub quiescent: Option<watch::Receiver<bool>>,
     /// Caches shared with other components of this process; `None` starts new ones.
@@ -101,6 +103,7 @@ impl Options {
             config: Config::default(),
             registry,
             failed_holder: None,
+            lease_heartbeats: None,
             quiescent: None,
             caches: None,
         }
@@ -118,6 +121,7 @@ async fn run_elector(client: kube::Client, options: Options, shutdown: Cancellat
     let mut config = ElectorConfig::new("kube-scheduler", &options.identity);
     config.registry = Some(options.registry.clone());
     config.failed_holder.clone_from(&options.failed_holder);
+    config.heartbeats.clone_from(&options.lease_heartbeats);
     config.quiescent.clone_from(&options.quiescent);
     let metrics = Metrics::new(&options.registry);
     let caches = options.caches.clone().unwrap_or_else(|| Caches::start(&client));

@@ -390,6 +390,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         let mut options = scheduler::Options::new(&identity, (*registry).clone());
         options.config = settings.scheduler.clone();
         options.failed_holder = Some(lost.clone());
+        options.lease_heartbeats = Some(api.lease_heartbeats());
         options.quiescent = Some(store.quiescent());
         options.caches = Some(scheduler_caches::start(&shared, &client));
         scheduler::run(client, options, stop.clone()).boxed()
@@ -408,6 +409,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         },
         registry: (*registry).clone(),
         failed_holder: Some(lost),
+        lease_heartbeats: Some(api.lease_heartbeats()),
         quiescent: Some(store.quiescent()),
         heartbeats: Some(Arc::new(store.broadcasts().subscribe())),
         external: Vec::from_iter(gateway),

@@ -1,7 +1,7 @@
 //! Messages to all servers: a broadcast if all of them respond, and else one log entry.
 //!
 //! Either way they arrive at the receivers of [`store::Broadcasts::subscribe`]. A message that begins with `{` is a report of
-//! `proxy_wait`; any other one has the names of nodes that have sent a heartbeat, one on each line.
+//! `proxy_wait` or a heartbeat of a server; any other one has the names of nodes that have sent a heartbeat, one on each line.
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use api::User;
+use base::lease_heartbeats::LeaseHeartbeats;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -11,11 +12,12 @@ use tokio_util::task::TaskTracker;
 use super::accept::{self, HttpsServer};
 use super::handle::service_for;
 use super::start_error::StartError;
-use super::{build, endpoints, tls_files};
+use super::{build, endpoints, identity_lease, tls_files};
 use crate::bootstrap;
 use crate::config::Config;
 use crate::health::{Startup, Step};
 use crate::in_process::ApiService;
+use crate::peers::server_heartbeats::ServerHeartbeats;
 
 /// A running API server replica.
 pub struct Apiserver {
@@ -23,6 +25,7 @@ pub struct Apiserver {
     address: SocketAddr,
     startup: Startup,
     tracker: TaskTracker,
+    heartbeats: Arc<ServerHeartbeats>,
 }
 
 /// Starts serving on `cfg.listen`. Returns when the listener is open. Bootstrap continues in the background;
@@ -44,20 +47,19 @@ impl Apiserver {
         let trust = cfg.pki.client_trust();
         let startup = Startup::default();
         let stop = CancellationToken::new();
-        let (stages, tasks) = build::server(&cfg, store, &startup, &stop)?;
+        let (stages, mut tasks) = build::server(&cfg, store, &startup, &stop)?;
         let cannot_listen = |source| StartError::Listen { addr: cfg.listen, source };
         let listener = accept::listen(cfg.listen).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
 
+        let writer = stages.routes.writer.clone();
+        let heartbeats = Arc::new(ServerHeartbeats::new(writer.store.clone()));
+        tasks.add_for(&heartbeats, |heartbeats| async move { heartbeats.receive().await });
+        tasks.add(identity_lease::run(cfg.name.clone(), writer.clone(), heartbeats.clone(), startup.clone()));
         let tracker = TaskTracker::new();
         tasks.spawn(&tracker, &stop);
         // Not cancelled on shutdown: it then removes the registration of this server.
-        tracker.spawn(endpoints::run(
-            cfg.clone(),
-            stages.routes.writer.clone(),
-            startup.clone(),
-            stop.clone(),
-        ));
+        tracker.spawn(endpoints::run(cfg.clone(), writer, heartbeats.clone(), startup.clone(), stop.clone()));
         // Not cancelled either: the last audit events follow the last requests.
         if let Some(audit) = stages.audit.clone() {
             let stop = stop.clone();
@@ -66,7 +68,7 @@ impl Apiserver {
         let server = Arc::new(HttpsServer { cfg, stages: Arc::new(stages), stop });
         tracker.spawn(accept::accept_loop(server.clone(), listener, Arc::new(tls), trust, tracker.clone()));
         tracing::info!(%address, name = server.cfg.name, "serving the Kubernetes API");
-        Ok(Self { server, address, startup, tracker })
+        Ok(Self { server, address, startup, tracker, heartbeats })
     }
 
     /// Returns an in-process client of the API with this identity, without a socket.
@@ -79,6 +81,12 @@ impl Apiserver {
     #[must_use]
     pub fn renewals(&self) -> &registry::storage::Renewals {
         self.server.stages.routes.writer.store.renewals()
+    }
+
+    /// Returns the heartbeats by which the electors of this server renew their Leases.
+    #[must_use]
+    pub fn lease_heartbeats(&self) -> Arc<dyn LeaseHeartbeats> {
+        self.heartbeats.clone()
     }
 
     /// Returns the DNS names and IP addresses in this server's certificate.

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::handle::RequestStages;
 use super::start_error::StartError;
 use super::tasks::{Tasks, create_bootstrap_objects};
-use super::{identity_lease, key_rotation, tls_files};
+use super::{key_rotation, tls_files};
 use crate::aggregate::{Aggregation, Aggregator};
 use crate::audit::{Audit, AuditConfig};
 use crate::authn::{Authn, Settings};
@@ -61,7 +61,6 @@ pub(super) fn server(
 
     let mut tasks = builder.tasks;
     tasks.add_for(cfg, |cfg| async move { tls_files::reload(&cfg).await });
-    tasks.add(identity_lease::run(cfg.name.clone(), writer.clone(), startup.clone()));
     if !cfg.is_standalone {
         tasks.add(key_rotation::follow(
             cfg.name.clone(),

@@ -1,50 +1,47 @@
 //! Endpoints of the `kubernetes` Service: the running servers. As in Kubernetes, every server registers itself and
-//! maintains the endpoints: it renews a key with a short TTL, and updates Endpoints and EndpointSlice when the keys of
+//! maintains the endpoints: it renews a key (`registration.rs`), and updates Endpoints and EndpointSlice when the keys of
 //! the servers change, or a user has changed these objects. The EndpointSlice also tells the service proxies which other
 //! addresses are reserved.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
 use api::json::{Value, json};
 use api::reserved_addresses::{ANNOTATION, ReservedAddresses};
-use bytes::Bytes;
 use futures::StreamExt;
-use parking_lot::Mutex;
-use store::{AlignedTimer, Guard, Op, Put, Rejection, Txn};
+use store::{AlignedTimer, Op, Txn};
 use tokio_util::sync::CancellationToken;
 
+use super::registration;
 use crate::config::Config;
 use crate::health::{Startup, Step};
-use crate::peers::running_servers::{Disk, KEY_PREFIX, address_field, key_of, running_servers};
+use crate::peers::running_servers::{KEY_PREFIX, key_of, running_servers};
+use crate::peers::server_heartbeats::ServerHeartbeats;
 use api::User;
 use registry::pipeline::{Writer, server_write};
-use registry::storage::{Object, Revision, STORE_BACKOFF, Store, View, WatchItem, WatchRequest, WriteError};
+use registry::storage::{Revision, STORE_BACKOFF, Store, View, WatchItem, WatchRequest};
 
-/// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
-const REGISTRATION_TTL: Duration = Duration::from_secs(6);
-const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// The same while the store is quiescent, which shows that all servers run. When that ends, each renews its key at once.
-const QUIESCENT_TTL: Duration = Duration::from_secs(90);
-const QUIESCENT_RENEW_INTERVAL: Duration = Duration::from_secs(60);
-const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval of the checks for changes by users and for changes of the members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Keys of the Endpoints and the EndpointSlice.
 const OBJECT_KEYS: [&str; 2] =
     ["/core/endpoints/default/kubernetes", "/discovery.k8s.io/endpointslices/default/kubernetes"];
 
-pub(super) async fn run(cfg: Arc<Config>, writer: Arc<Writer>, startup: Startup, stop: CancellationToken) {
+pub(super) async fn run(
+    cfg: Arc<Config>,
+    writer: Arc<Writer>,
+    heartbeats: Arc<ServerHeartbeats>,
+    startup: Startup,
+    stop: CancellationToken,
+) {
     let store = &writer.store;
     let key = key_of(&cfg.name, store.status().id);
-    let disk = Mutex::new(None);
     tokio::select! {
-        () = measure_disk(&cfg.data_dir, &disk) => {}
-        () = renew_registration(&cfg, store, &startup, &key, &disk) => {}
-        () = remove_stale_registrations(store) => {}
-        () = reconcile_loop(&writer, cfg.api_service_ip()) => {}
+        () = registration::run(&cfg, store, &heartbeats, &startup, &key) => {}
+        () = reconcile_loop(&writer, &startup, cfg.api_service_ip()) => {}
         () = stop.cancelled() => {}
     }
     // Removes the endpoint at once, instead of when the key expires.
@@ -54,91 +51,9 @@ pub(super) async fn run(cfg: Arc<Config>, writer: Arc<Writer>, startup: Startup,
     }
 }
 
-/// Runs apart from the renewals, which a hanging disk must not delay.
-async fn measure_disk(data_dir: &Path, disk: &Mutex<Option<Disk>>) {
-    let timer = AlignedTimer::from_host_clock();
-    loop {
-        let dir = data_dir.to_owned();
-        let measured = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&dir)).await;
-        *disk.lock() = measured.ok().and_then(Result::ok).map(|space| Disk {
-            free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
-            total_bytes: space.f_blocks.saturating_mul(space.f_frsize),
-        });
-        timer.tick(DISK_CHECK_INTERVAL).await;
-    }
-}
-
-async fn renew_registration(
-    cfg: &Config,
-    store: &Store,
-    startup: &Startup,
-    key: &str,
-    disk: &Mutex<Option<Disk>>,
-) {
-    let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    let is_passive = store.status().is_passive();
-    // The address of an active server is reserved as an endpoint.
-    let unpublished = cfg.advertise.parse::<SocketAddr>().ok().filter(|_| is_passive);
-    let reserved = ReservedAddresses {
-        servers: cfg.virtual_address.into_iter().chain(unpublished).collect(),
-        pool: cfg.load_balancer_pool.iter().copied().collect(),
-    };
-    let value = || {
-        let disk = *disk.lock();
-        let mut value = json!({"machine": machine.trim(), "reserved": reserved, "disk": disk});
-        value[address_field(is_passive)] = Value::from(cfg.advertise.as_str());
-        Bytes::from(value.to_string())
-    };
-    let timer = AlignedTimer::from_host_clock();
+async fn reconcile_loop(writer: &Writer, startup: &Startup, service_ip: IpAddr) {
     startup.wait_for(&[Step::Bootstrap]).await;
-    loop {
-        // The leader may still accept the writes of a server that refuses all requests.
-        if store.check_contact().is_err() {
-            timer.tick(RENEW_INTERVAL).await;
-            continue;
-        }
-        let mut quiescent = store.quiescent();
-        let is_quiescent = *quiescent.borrow_and_update();
-        let ttl = Some(if is_quiescent { QUIESCENT_TTL } else { REGISTRATION_TTL });
-        let put = Put { key: key.to_owned(), value: value(), ttl, ..Put::default() };
-        let renewal = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
-        // Concurrently, so that the next attempt follows a slow one at once.
-        match tokio::join!(renewal, timer.tick(RENEW_INTERVAL)) {
-            (Err(error), ()) => tracing::debug!(%error, "cannot register this server"),
-            (Ok(_), ()) if is_quiescent => tokio::select! {
-                () = timer.tick(QUIESCENT_RENEW_INTERVAL) => {}
-                _ = quiescent.changed() => {}
-            },
-            (Ok(_), ()) => {}
-        }
-    }
-}
-
-/// Removes the keys of servers that have not renewed them within the usual TTL after a start or the end of quiescence.
-async fn remove_stale_registrations(store: &Store) {
-    let mut quiescent = store.quiescent();
-    // The sender lives as long as the store.
-    while quiescent.wait_for(|is_quiescent| !is_quiescent).await.is_ok() {
-        let guard = |key: Object| Guard::AtRevision { key: key.key.to_string(), revision: key.revision };
-        let view = store.fresh_view().await;
-        let keys: Option<Vec<_>> = view.ok().map(|view| view.range(KEY_PREFIX, None).collect());
-        // New quiescence shows that all servers run.
-        let is_over =
-            tokio::time::timeout(REGISTRATION_TTL, async { drop(quiescent.changed().await) }).await.is_ok();
-        let Some(keys) = keys.filter(|_| !is_over) else { continue };
-        let mut is_certain = true;
-        for key in keys {
-            let ops = vec![Op::Delete { key: key.key.to_string() }];
-            let outcome = store.propose(Txn { guards: vec![guard(key)], ops }).await;
-            is_certain &= matches!(outcome, Ok(_) | Err(WriteError::Rejected(Rejection::Conflict { .. })));
-        }
-        if is_certain {
-            drop(quiescent.changed().await);
-        }
-    }
-}
-
-async fn reconcile_loop(writer: &Writer, service_ip: IpAddr) {
+    let timer = AlignedTimer::from_host_clock();
     let mut backoff = STORE_BACKOFF;
     loop {
         let Ok(view) = writer.store.local_view().await else {
@@ -149,10 +64,18 @@ async fn reconcile_loop(writer: &Writer, service_ip: IpAddr) {
         let Ok(mut events) = writer.store.follow(request) else { continue };
         let mut checked = Observed::default();
         loop {
-            match events.next().await {
-                Some(Ok(WatchItem::Event(_))) => reconcile(writer, service_ip, &mut checked).await,
-                Some(Ok(WatchItem::Progress(_))) => {}
-                _ => break,
+            reconcile(writer, service_ip, &mut checked).await;
+            let changed = async {
+                while let Some(Ok(item)) = events.next().await {
+                    if matches!(item, WatchItem::Event(_)) {
+                        return true;
+                    }
+                }
+                false
+            };
+            tokio::select! {
+                is_open = changed => if !is_open { break },
+                () = timer.tick(CHECK_INTERVAL) => {}
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
@@ -197,7 +120,7 @@ impl Observed {
 
 /// Writes the endpoints if the servers or the objects have changed since they were `checked`.
 async fn reconcile(writer: &Writer, service_ip: IpAddr, checked: &mut Observed) {
-    // Most events are renewals, and need no quorum read. A change that the local view lacks causes another event.
+    // Most checks find no change, and need no quorum read. A later check finds a change that the local view lacks.
     if writer.store.local_view().await.is_ok_and(|view| Observed::from_view(&writer.store, &view) == *checked)
     {
         return;

@@ -6,20 +6,30 @@ use std::time::Duration;
 
 use api::delete::DeleteOptions;
 use api::json::{Value, json};
+use api::meta::RENEWED_BY_HEARTBEATS;
 use api::{Status, User};
+use base::lease_heartbeats::LeaseHeartbeats;
 use jiff::Timestamp;
 use registry::pipeline::{Writer, server_write};
 use sha2::{Digest, Sha256};
 use store::AlignedTimer;
 
 use crate::health::{Startup, Step};
+use crate::peers::server_heartbeats::ServerHeartbeats;
 
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const IDENTITY: &str = "kube-apiserver";
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
+/// Age at which a Lease is written in spite of heartbeats. Servers of all releases find expired ones by the stored time.
+const REWRITE_AGE_S: i64 = 1800;
 const LEASE_DURATION_S: i64 = 3600;
 
-pub(super) async fn run(server_name: String, writer: Arc<Writer>, startup: Startup) {
+pub(super) async fn run(
+    server_name: String,
+    writer: Arc<Writer>,
+    heartbeats: Arc<ServerHeartbeats>,
+    startup: Startup,
+) {
     startup.wait_for(&[Step::Bootstrap]).await;
     // With the member ID, because two servers may have been given the same name.
     let hash = Sha256::digest(format!("{server_name}/{}", writer.store.status().id));
@@ -27,14 +37,21 @@ pub(super) async fn run(server_name: String, writer: Arc<Writer>, startup: Start
     let holder = format!("{name}_{}", uuid::Uuid::new_v4());
     let timer = AlignedTimer::from_host_clock();
     loop {
-        if let Err(status) = renew(&writer, &server_name, &name, &holder).await {
+        let is_heard = heartbeats.send(&name, &holder).await;
+        if let Err(status) = renew(&writer, &server_name, &name, &holder, is_heard).await {
             tracing::debug!("cannot renew the identity Lease: {status}");
         }
         timer.tick(RENEW_INTERVAL).await;
     }
 }
 
-async fn renew(writer: &Writer, server_name: &str, name: &str, holder: &str) -> Result<(), Status> {
+async fn renew(
+    writer: &Writer,
+    server_name: &str,
+    name: &str,
+    holder: &str,
+    is_heard: bool,
+) -> Result<(), Status> {
     let served = writer.served.get();
     let user = User::server();
     let now = Timestamp::now();
@@ -52,12 +69,15 @@ async fn renew(writer: &Writer, server_name: &str, name: &str, holder: &str) -> 
     });
     if exists {
         let edit = |lease: &mut Value| {
+            let needs_write = !is_heard || !is_current(lease, holder, now);
+            lease["metadata"]["annotations"][RENEWED_BY_HEARTBEATS] = holder.into();
             lease["spec"] = spec.clone();
-            true
+            needs_write
         };
         writer.edit(write, name, edit).await?;
     } else {
         let mut metadata = json!({"name": name, "labels": {IDENTITY_LABEL: IDENTITY}});
+        metadata["annotations"] = json!({RENEWED_BY_HEARTBEATS: holder});
         if api::names::label_value(server_name).is_empty() {
             metadata["labels"]["kubernetes.io/hostname"] = server_name.into();
         }
@@ -76,16 +96,39 @@ async fn renew(writer: &Writer, server_name: &str, name: &str, holder: &str) -> 
     Ok(())
 }
 
+/// Returns true if a heartbeat of `holder` is enough to renew the Lease.
+fn is_current(lease: &Value, holder: &str, now: Timestamp) -> bool {
+    lease["spec"]["holderIdentity"] == holder
+        && lease["metadata"]["annotations"][RENEWED_BY_HEARTBEATS] == holder
+        && age_s(lease, now).is_some_and(|age| (0..REWRITE_AGE_S).contains(&age))
+}
+
+fn age_s(lease: &Value, now: Timestamp) -> Option<i64> {
+    let renewed: Timestamp = lease["spec"]["renewTime"].as_str()?.parse().ok()?;
+    Some(now.duration_since(renewed).as_secs())
+}
+
 fn is_expired(lease: &Value, now: Timestamp) -> bool {
-    let renewed = lease["spec"]["renewTime"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
     let duration = lease["spec"]["leaseDurationSeconds"].as_i64().unwrap_or(0);
     lease["metadata"]["labels"][IDENTITY_LABEL] == IDENTITY
-        && renewed.is_none_or(|renewed| now.duration_since(renewed).as_secs() > duration)
+        && age_s(lease, now).is_none_or(|age| age > duration)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn heartbeats_replace_writes_for_half_of_the_duration() {
+        let spec = json!({"holderIdentity": "a", "renewTime": "2026-01-01T01:00:00.000000Z"});
+        let lease = json!({"metadata": {"annotations": {RENEWED_BY_HEARTBEATS: "a"}}, "spec": spec});
+        for (holder, time, expected) in
+            [("a", "01:29", true), ("a", "01:30", false), ("a", "00:59", false), ("b", "01:01", false)]
+        {
+            let now = format!("2026-01-01T{time}:00Z").parse().unwrap();
+            assert_eq!(is_current(&lease, holder, now), expected, "{holder} {time}");
+        }
+    }
 
     #[test]
     fn only_identity_leases_expire() {

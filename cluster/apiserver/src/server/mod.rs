@@ -2,7 +2,7 @@
 //!
 //! - `apiserver`: start and stop; `start_error`: errors at start; `build`: creates and connects the parts
 //! - `accept`: connections; `tls_files`: their certificates; `handle`: the stages of a request
-//! - `tasks`: background tasks, among them `endpoints`, `identity_lease` and `key_rotation`
+//! - `tasks`: background tasks, among them `endpoints`, `registration`, `identity_lease` and `key_rotation`
 
 mod accept;
 mod apiserver;
@@ -11,6 +11,7 @@ mod endpoints;
 mod handle;
 mod identity_lease;
 mod key_rotation;
+mod registration;
 mod start_error;
 mod tasks;
 mod tls_files;

@@ -25,6 +25,7 @@ mod health;
 mod history;
 mod history_gaps;
 mod identity;
+mod idle;
 mod invalid_input;
 mod jobs;
 mod kept_volumes;

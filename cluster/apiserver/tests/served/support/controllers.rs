@@ -11,10 +11,24 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
 }
 
 pub fn start_with(api: &Apiserver, pki: &Pki, node_monitoring: NodeMonitoring) -> DropGuard {
+    run(api, pki, node_monitoring, None)
+}
+
+/// Starts controllers that renew their Lease by heartbeats, as those of the program do.
+pub fn start_on_member(api: &Apiserver, pki: &Pki, store: &store::Store) -> DropGuard {
+    run(api, pki, NodeMonitoring::default(), Some(store))
+}
+
+fn run(
+    api: &Apiserver,
+    pki: &Pki,
+    node_monitoring: NodeMonitoring,
+    store: Option<&store::Store>,
+) -> DropGuard {
     let groups = ["system:authenticated"];
     let client = client::in_process(api.in_process("system:kube-controller-manager", &groups));
     let options = Options {
-        identity: format!("{}_controllers", api.local_addr()),
+        identity: format!("{}_{}", api.local_addr(), store.map_or(0, |store| store.status().id)),
         cluster_cidrs: vec![("10.244.0.0/16".parse().unwrap(), 24)],
         load_balancer_addresses: Vec::new(),
         pki: pki.clone(),
@@ -25,7 +39,8 @@ pub fn start_with(api: &Apiserver, pki: &Pki, node_monitoring: NodeMonitoring) -
         },
         registry: prometheus::Registry::new(),
         failed_holder: None,
-        quiescent: None,
+        lease_heartbeats: store.map(|_| api.lease_heartbeats()),
+        quiescent: store.map(store::Store::quiescent),
         heartbeats: None,
         external: Vec::new(),
         selection: Default::default(),

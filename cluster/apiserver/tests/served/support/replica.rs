@@ -34,7 +34,7 @@ impl Replica {
         config.registry = registry;
         let api = apiserver::start(config, store.clone()).await.unwrap();
         ready(&api).await;
-        let _controllers = controllers::start(&api, &pki);
+        let _controllers = controllers::start_on_member(&api, &pki, &store);
         Replica { api, store, pki, peer, _controllers }
     }
 

@@ -4,6 +4,7 @@
 use api::Status;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::call::Call;
@@ -20,7 +21,12 @@ struct ContinueToken {
     rv: i64,
     /// Last key of the previous page.
     start: String,
+    /// Time of the previous page, in seconds since the Unix epoch. Releases before 0.4 omit and ignore it.
+    issued: Option<i64>,
 }
+
+/// Age at which a token expires, as with the compaction of Kubernetes. The history of an idle cluster is much longer.
+const TOKEN_LIFETIME_S: i64 = 300;
 
 /// Revision in a token that continues at the newest one.
 const LATEST_REVISION: i64 = -1;
@@ -36,7 +42,22 @@ may show up in the list.";
 
 impl ContinueToken {
     fn new(rv: i64, start: &str) -> Self {
-        Self { v: "meta.k8s.io/v1".into(), rv, start: start.to_owned() }
+        Self {
+            v: "meta.k8s.io/v1".into(),
+            rv,
+            start: start.to_owned(),
+            issued: Some(Timestamp::now().as_second()),
+        }
+    }
+
+    /// A token for the newest revision does not expire.
+    fn is_expired(&self, newest: Revision, now_s: i64) -> bool {
+        Revision::try_from(self.rv).is_ok_and(|revision| revision < newest)
+            && self.issued.is_some_and(|issued| now_s.saturating_sub(issued) >= TOKEN_LIFETIME_S)
+    }
+
+    fn expired_error(&self) -> Status {
+        Status::expired(EXPIRED_MESSAGE).with_continue(Self::new(LATEST_REVISION, &self.start).encode())
     }
 
     fn decode(text: &str) -> Option<Self> {
@@ -45,7 +66,7 @@ impl ContinueToken {
     }
 
     fn encode(&self) -> String {
-        // A struct of two strings and a number always serializes.
+        // A struct of strings and numbers always serializes.
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
     }
 }
@@ -118,12 +139,15 @@ impl Page {
         }
         let token =
             ContinueToken::decode(token).ok_or_else(|| Status::bad_request("continue key is not valid"))?;
+        let newest = call.store().local_view().await?.revision();
+        if token.is_expired(newest, Timestamp::now().as_second()) {
+            return Err(token.expired_error());
+        }
         let view = match Revision::try_from(token.rv) {
             Ok(revision) => {
                 let view = Self::view_at_revision(call, revision).await;
                 view.map_err(|error| match error.code {
-                    410 => Status::expired(EXPIRED_MESSAGE)
-                        .with_continue(ContinueToken::new(LATEST_REVISION, &token.start).encode()),
+                    410 => token.expired_error(),
                     _ => error,
                 })?
             }
@@ -145,4 +169,25 @@ fn version_match_error(message: &str) -> Status {
         "Invalid",
         format!("ListOptions.meta.k8s.io \"\" is invalid: resourceVersionMatch: Forbidden: {message}"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_token_expires_once_the_store_has_changed() {
+        for (rv, age_s, expected) in [
+            (7, 299, false),
+            (7, 300, true),
+            (7, -900, false),
+            (8, 900, false),
+            (LATEST_REVISION, 900, false),
+        ] {
+            let token = ContinueToken::decode(&ContinueToken::new(rv, "a").encode()).unwrap();
+            assert_eq!(token.is_expired(8, token.issued.unwrap() + age_s), expected, "{rv} {age_s}");
+        }
+        let without_time = URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":7,"start":"a"}"#);
+        assert!(!ContinueToken::decode(&without_time).unwrap().is_expired(8, i64::MAX));
+    }
 }

@@ -463,7 +463,9 @@ impl WatchState {
             self.events
                 .set_progress_interval(Some(interval.clamp(BOOKMARK_INTERVAL, LONGEST_BOOKMARK_INTERVAL)));
         }
-        if self.bookmarks && is_due && self.sent > self.bookmark_revision {
+        // Proxies and client libraries end a silent watch. The watches of nodes are too many for repeated bookmarks.
+        let is_useful = self.sent > self.bookmark_revision || self.network_feeds.is_none();
+        if self.bookmarks && is_due && is_useful {
             self.bookmark_revision = self.sent;
             batch.push(self.encoder.bookmark(self.sent, false));
         }

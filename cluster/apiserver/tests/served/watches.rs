@@ -153,6 +153,23 @@ async fn the_bookmark_of_a_table_has_a_row_with_its_annotation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_bookmark_needs_no_new_revision() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let list = admin.get(MAPS).await.expect(200);
+    let version = list["metadata"]["resourceVersion"].as_str().unwrap();
+    let path = format!(
+        "{MAPS}?watch=1&allowWatchBookmarks=true&timeoutSeconds=9&fieldSelector=metadata.name%3Dx&resourceVersion={version}"
+    );
+    let request = http::Request::get(path).header("trireme-early-bookmark", "true");
+    let mut body = admin.send(request.body(Full::default()).unwrap()).await.into_body();
+    let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert!(String::from_utf8_lossy(&first).contains("BOOKMARK"));
+    drop(body);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_idle_cache_catches_up_without_waiting_for_a_periodic_bookmark() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

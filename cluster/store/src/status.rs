@@ -95,6 +95,16 @@ impl Store {
         }
     }
 
+    /// Returns true while this member needs a change about every 10 s to free memory or disk space. Only changes age the
+    /// history, evict unused values and compact the value files.
+    #[must_use]
+    pub fn needs_writes(&self) -> bool {
+        let root = self.inner.published.root();
+        root.has_large_history()
+            || root.bytes > self.inner.cfg.limits.unused_in_memory
+            || self.inner.metrics.sizes.value_files_bytes.get() > 0
+    }
+
     /// Checks the result of the last comparison with the other members.
     ///
     /// # Errors

@@ -25,6 +25,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// TTL of a registration that heartbeats renew, and the interval of its writes.
 const LONG_TTL: Duration = Duration::from_secs(7200);
 const REWRITE_INTERVAL: Duration = Duration::from_secs(3600);
+/// Interval of those writes while the store needs changes for its maintenance. The next renewal rounds it up to 10 s.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(9);
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -93,9 +95,9 @@ async fn renew(
             let exists = store.local_view().await.is_ok_and(|view| view.get(key).is_some());
             let disk = *disk.lock();
             let free = disk.map_or(0, |disk| disk.free_bytes);
-            let is_current = written.is_some_and(|(at, stored)| {
-                at.elapsed() < REWRITE_INTERVAL && stored.abs_diff(free) <= stored / 100
-            });
+            let interval = if store.needs_writes() { MAINTENANCE_INTERVAL } else { REWRITE_INTERVAL };
+            let is_current = written
+                .is_some_and(|(at, stored)| at.elapsed() < interval && stored.abs_diff(free) <= stored / 100);
             if is_heard && exists && is_current {
                 return;
             }

@@ -302,6 +302,10 @@ impl Store {
         self.raw.quiescent()
     }
 
+    pub fn needs_writes(&self) -> bool {
+        self.raw.needs_writes()
+    }
+
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.raw.leadership()
     }

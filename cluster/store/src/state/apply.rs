@@ -15,7 +15,7 @@ use crate::raft::{
 };
 use crate::sabotage::{self, Sabotage, invariant};
 use crate::state::changed_keys::ChangedKeys;
-use crate::state::root::{Change, Checkpoint, Root};
+use crate::state::root::{Change, Checkpoint, MIN_CHANGES, Root};
 
 /// Minimum number of changes between two checkpoints of the history. A large store has as many changes between
 /// them as objects: undoing these costs no more than listing the objects, and a checkpoint keeps a copy of every
@@ -24,9 +24,6 @@ const CHECKPOINT_CHANGES: u64 = 4096;
 
 /// Name of the field that a lease guard compares.
 const EPOCH_FIELD: &str = "epoch";
-
-/// Number of changes that the history retains whatever their age, if their size permits it.
-const MIN_CHANGES: usize = 1000;
 
 /// Retention limits of the history.
 #[derive(Debug, Clone)]

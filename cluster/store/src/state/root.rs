@@ -31,9 +31,14 @@ pub(crate) struct Change {
     pub previous: Option<Arc<Object>>,
 }
 
-/// Longest time between two changes that counts, in milliseconds. In a cluster that runs, Leases change more often: a
-/// longer time is an outage, or a jump of a clock.
+/// Longest time between two changes that counts, in milliseconds. A longer time is an outage, a jump of a clock, or an
+/// idle cluster with a small history: see [`crate::Store::needs_writes`].
 const MAX_PAUSE_MS: u64 = 10_000;
+
+/// Number of changes that the history retains whatever their age, if their size permits it.
+pub(super) const MIN_CHANGES: usize = 1000;
+/// Size of the history, in bytes, that an idle store may keep.
+const IDLE_HISTORY_BYTES: u64 = 32 << 20;
 
 impl Change {
     /// Returns the time since the change before this one, in milliseconds, without pauses.
@@ -118,6 +123,11 @@ impl Root {
         let stored =
             stored.and_then(|object| Version::parse(std::str::from_utf8(&object.value.bytes()).ok()?));
         stored.unwrap_or(Version::FIRST)
+    }
+
+    /// Returns true if small changes would free memory by pushing others out of the history.
+    pub(crate) fn has_large_history(&self) -> bool {
+        self.history.len() > MIN_CHANGES || self.history_bytes > IDLE_HISTORY_BYTES
     }
 
     pub(crate) fn view(&self) -> View {

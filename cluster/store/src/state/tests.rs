@@ -224,6 +224,20 @@ fn history_is_trimmed_by_time_and_by_size() {
 }
 
 #[test]
+fn a_large_history_needs_writes_only_for_its_window() {
+    let mut sim = Sim::default();
+    for _ in 0..2_000 {
+        sim.put("a", "()");
+    }
+    for write in 1..100 {
+        sim.now_ms += 10_000;
+        sim.put("b", "()");
+        sim.state.trim_history(&limits());
+        assert_eq!(sim.state.root.has_large_history(), write <= 30, "{write}");
+    }
+}
+
+#[test]
 fn a_snapshot_contains_state_history_and_sessions() {
     let mut sim = Sim { now_ms: 1_000, ..Sim::default() };
     for step in 0..900u64 {

@@ -238,13 +238,15 @@ impl Candidate {
             if seen.as_ref().map(|(lease, _)| &lease.spec) != now.as_ref().map(|lease| &lease.spec) {
                 seen = now.map(|lease| ((*lease).clone(), Instant::now()));
             }
-            let held = seen.as_ref().map(|(lease, at)| (lease, self.last_renewal(lease, *at)));
+            let silence = seen.as_ref().and_then(|(lease, _)| self.silence(lease));
+            let heard = silence.and_then(|silence| Instant::now().checked_sub(silence));
+            let held = seen.as_ref().map(|(lease, at)| (lease, heard.map_or(*at, |heard| heard.max(*at))));
             let awake =
                 awake_since.filter(|_| self.cfg.quiescent.is_some()).map(|since| (since, self.cfg.lease));
             let mut step = step(&self.cfg.identity, held, awake, Instant::now(), Timestamp::now());
             let has_failed =
                 held.zip(failed.take()).is_some_and(|((lease, _), failed)| is_held_by(lease, &failed));
-            if has_failed && matches!(step, Step::WaitUntil(_)) {
+            if (has_failed || silence == Some(Duration::MAX)) && matches!(step, Step::WaitUntil(_)) {
                 step = Step::Acquire;
             }
             let attempt = match (step, &seen) {
@@ -274,11 +276,9 @@ impl Candidate {
         }
     }
 
-    /// Returns the time of the last write or heartbeat of a lease whose last write was `seen`.
-    fn last_renewal(&self, lease: &Lease, seen: Instant) -> Instant {
-        let marked = self.cfg.heartbeats.as_ref().zip(marked_holder(lease));
-        let silence = marked.and_then(|(heartbeats, holder)| heartbeats.silence(&self.cfg.name, holder));
-        silence.and_then(|silence| Instant::now().checked_sub(silence)).map_or(seen, |heard| heard.max(seen))
+    /// Returns the time since the last heartbeat for a marked lease, or [`Duration::MAX`] if its holder has left the cluster.
+    fn silence(&self, lease: &Lease) -> Option<Duration> {
+        self.cfg.heartbeats.as_ref()?.silence(&self.cfg.name, marked_holder(lease)?)
     }
 
     fn is_quiescent(&self) -> bool {

@@ -102,7 +102,12 @@ impl LeaseHeartbeats for ServerHeartbeats {
         Box::pin(self.renew(Renewed::Lease { name: name.to_owned(), holder: holder.to_owned() }))
     }
 
+    /// The silence of a server that is not a member, as after a restore, is [`Duration::MAX`].
     fn silence(&self, name: &str, holder: &str) -> Option<Duration> {
+        let id = holder.rsplit_once('_').and_then(|(_, id)| id.parse::<u64>().ok());
+        if id.is_some_and(|id| self.store.status().members.iter().all(|member| member.id != id)) {
+            return Some(Duration::MAX);
+        }
         self.last(&Renewed::Lease { name: name.to_owned(), holder: holder.to_owned() }).map(|at| at.elapsed())
     }
 }

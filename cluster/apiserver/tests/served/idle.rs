@@ -32,6 +32,8 @@ async fn the_revision_of_an_idle_cluster_stands_still() {
     for id in 1..=3 {
         assert!(is_registered(&servers[0], id).await, "{id}");
     }
+    let silences = ["s_3", "s_4"].map(|holder| servers[0].api.lease_heartbeats().silence("unused", holder));
+    assert_eq!(silences, [None, Some(Duration::MAX)], "only a member is waited for");
 
     servers[2].store.kill().await;
     wait::until_async("only the failed server loses its registration", async || {

@@ -138,8 +138,8 @@ impl Heartbeat {
 
     fn connect(&mut self) -> Result<Option<Link>, client::ConnectError> {
         let Some(main) = self.servers.take() else { return Ok(None) };
-        let link =
-            Link::new(main, format!("{}/{}", self.claim.leases().resource_url(), self.claim.node_name))?;
+        let path = format!("{}/{}", self.claim.leases().resource_url(), self.claim.node_name);
+        let link = Link::new(main, path, self.interval)?;
         self.claim.client = link.client.clone();
         Ok(Some(link))
     }

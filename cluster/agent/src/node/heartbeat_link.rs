@@ -1,21 +1,23 @@
 //! The connection for heartbeats: its [stream](rules::heartbeats), and the move to another server.
+//!
+//! Invariant: a stream that has never answered costs no heartbeat. A patch takes its place within one interval.
 
 use std::time::Duration;
 
 use client::{Duplex, Servers};
 use rules::heartbeats::{Answer, BEAT, MEDIA_TYPE};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-/// Time after which a server that has refused a stream is asked again.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(30);
+/// Number of intervals after which a server that has refused a stream is asked again.
+const REFUSAL_PAUSE: u32 = 30;
+/// This many streams in a row that fail while patches work count as a refusal. A proxy may buffer or reject them.
+const ATTEMPTS: u32 = 3;
 
 /// Reason why a heartbeat was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BeatError {
     #[error("the stream has ended")]
     Ended,
-    #[error("the server responds with {0}")]
-    Unavailable(http::StatusCode),
     #[error(transparent)]
     Request(#[from] kube::Error),
 }
@@ -23,7 +25,7 @@ pub(super) enum BeatError {
 impl BeatError {
     pub fn is_server_error(&self) -> bool {
         match self {
-            BeatError::Ended | BeatError::Unavailable(_) => true,
+            BeatError::Ended => true,
             BeatError::Request(kube::Error::Api(status)) => status.code >= 500,
             BeatError::Request(_) => false,
         }
@@ -33,6 +35,8 @@ impl BeatError {
 enum Stream {
     Closed,
     Open(Duplex),
+    /// A new stream gave no answer. The next patch shows whether the server works.
+    Failed,
     Refused(Instant),
 }
 
@@ -42,7 +46,10 @@ pub(super) struct Link {
     /// The connection with the agent's watches.
     main: Servers,
     lease_path: String,
+    interval: Duration,
     stream: Stream,
+    /// See [`ATTEMPTS`].
+    failed_streams: u32,
     /// Server that has opened or refused the stream; `None` through another node.
     server: Option<String>,
     /// Server on which a heartbeat has failed since the last success.
@@ -50,9 +57,19 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(main: Servers, lease_path: String) -> Result<Link, client::ConnectError> {
+    pub fn new(main: Servers, lease_path: String, interval: Duration) -> Result<Link, client::ConnectError> {
         let (client, own) = main.connect_separately()?;
-        Ok(Link { client, own, main, lease_path, stream: Stream::Closed, server: None, failed: None })
+        Ok(Link {
+            client,
+            own,
+            main,
+            lease_path,
+            interval,
+            stream: Stream::Closed,
+            failed_streams: 0,
+            server: None,
+            failed: None,
+        })
     }
 
     /// Sends a heartbeat on the stream, which it opens if necessary. Returns `None` if the server offers no stream.
@@ -61,14 +78,12 @@ impl Link {
         if self.server != self.own.current() {
             self.stream = Stream::Closed;
         }
-        if matches!(self.stream, Stream::Refused(at) if at.elapsed() < REFUSAL_PAUSE) {
+        if matches!(self.stream, Stream::Refused(at) if at.elapsed() < self.interval * REFUSAL_PAUSE) {
             return Ok(None);
         }
-        let stream = match std::mem::replace(&mut self.stream, Stream::Closed) {
-            Stream::Open(stream) => Some(stream),
-            Stream::Closed | Stream::Refused(_) => self.open().await?,
+        let Stream::Open(stream) = std::mem::replace(&mut self.stream, Stream::Closed) else {
+            return Ok(self.first_beat().await);
         };
-        let Some(stream) = stream else { return Ok(None) };
         let Some((stream, answer)) = stream.exchange(BEAT).await else {
             self.failed = self.failed.take().or_else(|| self.server.clone());
             return Err(BeatError::Ended);
@@ -77,12 +92,27 @@ impl Link {
         Ok(Some(Answer::from_bytes(answer)))
     }
 
-    async fn open(&mut self) -> Result<Option<Duplex>, BeatError> {
-        let opened = Duplex::open(&self.client, &self.lease_path, MEDIA_TYPE).await?;
+    async fn first_beat(&mut self) -> Option<Answer> {
+        let opened = timeout(self.interval, self.open()).await;
         self.server = self.own.current();
-        match opened {
-            Ok(stream) => Ok(Some(stream)),
-            Err(code) if code.is_server_error() => Err(BeatError::Unavailable(code)),
+        if let Ok(Ok(answer)) = opened {
+            self.failed_streams = 0;
+            return answer;
+        }
+        tracing::debug!(?opened, "the heartbeat stream does not answer, sending a patch");
+        self.stream = Stream::Failed;
+        Some(Answer::Refused)
+    }
+
+    /// Opens a stream and sends a heartbeat. Returns `None` if the server offers no stream.
+    async fn open(&mut self) -> Result<Option<Answer>, BeatError> {
+        match Duplex::open(&self.client, &self.lease_path, MEDIA_TYPE).await? {
+            Ok(stream) => {
+                let (stream, answer) = stream.exchange(BEAT).await.ok_or(BeatError::Ended)?;
+                self.stream = Stream::Open(stream);
+                Ok(Some(Answer::from_bytes(answer)))
+            }
+            Err(code) if code.is_server_error() => Err(BeatError::Ended),
             Err(code) => {
                 tracing::debug!(%code, "the server offers no heartbeat stream, sending patches");
                 self.stream = Stream::Refused(Instant::now());
@@ -100,6 +130,12 @@ impl Link {
 
     /// The main connection has all the watches: it moves only when another server has proved to be better.
     pub fn succeeded(&mut self) {
+        if matches!(self.stream, Stream::Failed) {
+            self.failed_streams = self.failed_streams.saturating_add(1);
+            self.server = self.own.current();
+            self.stream =
+                if self.failed_streams < ATTEMPTS { Stream::Closed } else { Stream::Refused(Instant::now()) };
+        }
         let failed = self.failed.take();
         if failed.is_some() && failed == self.main.current() && failed != self.own.current() {
             self.main.switch();

@@ -376,11 +376,8 @@ impl LeaseServer {
     }
 }
 
-#[tokio::test]
-async fn heartbeats_are_patches_only_for_a_promise_or_a_changed_lease() {
-    let server = Arc::new(LeaseServer::default());
-    let shared = server.clone();
-    let url = format!("https://{}", serve(move |request| shared.clone().respond(request)).await);
+fn send_heartbeats(server: SocketAddr) -> Arc<agent::contact::ContactRecord> {
+    let url = format!("https://{server}");
     let route = Route { server_name: Some("kubernetes.default.svc"), detour: None };
     let (client, servers) = client::connect_live(endpoints(&[url]), route).unwrap();
     let record = Arc::new(agent::contact::ContactRecord::default());
@@ -394,6 +391,31 @@ async fn heartbeats_are_patches_only_for_a_promise_or_a_changed_lease() {
         record: record.clone(),
     };
     tokio::spawn(heartbeat.send_forever());
+    record
+}
+
+#[tokio::test]
+async fn heartbeats_are_patches_behind_a_proxy_that_buffers_or_rejects_streams() {
+    for code in [200_u16, 411, 502] {
+        let server = Arc::new(LeaseServer::default());
+        let shared = server.clone();
+        let proxy = serve(move |request| {
+            if request.headers()["content-type"] != MEDIA_TYPE {
+                return shared.clone().respond(request);
+            }
+            let nothing = Body::from_stream(futures::stream::pending::<std::io::Result<Vec<u8>>>());
+            http::Response::builder().status(code).header("content-type", MEDIA_TYPE).body(nothing).unwrap()
+        });
+        send_heartbeats(proxy.await);
+        eventually("heartbeats arrive as patches", || server.unstored_patches.load(SeqCst) > 4).await;
+    }
+}
+
+#[tokio::test]
+async fn heartbeats_are_patches_only_for_a_promise_or_a_changed_lease() {
+    let server = Arc::new(LeaseServer::default());
+    let shared = server.clone();
+    let record = send_heartbeats(serve(move |request| shared.clone().respond(request)).await);
     eventually("the Lease is stored at the start", || record.promise().is_some()).await;
     server.wait_for_beats().await;
     let promise = record.promise();

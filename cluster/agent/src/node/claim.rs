@@ -23,13 +23,13 @@ const NAMESPACE: &str = "kube-node-lease";
 const ADDRESS: &str = "trireme.io/address";
 /// Duration given in the Lease, as by a kubelet.
 pub(super) const LEASE_S: i32 = 40;
-/// Bounds of the time for which a Lease is watched for renewals. Agents write it every 10 s, those of earlier releases every second.
+/// Bounds of the time for which a Lease is watched for one renewal. These are 10 or 11 s apart.
 const OBSERVATION_S: (i32, i32) = (5, 15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time after which an agent that has run before starts without an answer of a server.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit of a claim.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit of a claim: two observations, and 15 s for its requests.
+const TIMEOUT: Duration = Duration::from_secs(45);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Reason why this machine may not use its node name.
@@ -105,13 +105,13 @@ impl NameClaim {
     async fn claim(&self, is_new: bool) -> Result<(), ClaimError> {
         let leases = self.leases();
         let name = self.node_name.clone();
-        let lease = leases.get_opt(&name).await?;
+        let mut lease = leases.get_opt(&name).await?;
         let node = Api::<Node>::all(self.client.clone()).get_opt(&name).await?;
         // Kubelets and earlier releases do not annotate the Lease.
         let registered = || rules::nodes::agent_address(node.as_ref()?).map(|agent| agent.ip());
         let other = lease.as_ref().and_then(holder).or_else(registered);
         if let Some(address) = other.filter(|other| *other != self.address) {
-            if let Some(lease) = &lease
+            if let Some(lease) = &mut lease
                 && self.is_renewed(lease).await?
             {
                 return Err(NameConflict::InUse { name, address }.into());
@@ -134,12 +134,16 @@ impl NameClaim {
         Ok(())
     }
 
-    /// Returns whether the holder of the Lease is alive.
-    async fn is_renewed(&self, lease: &Lease) -> kube::Result<bool> {
+    /// Returns whether the holder of the Lease is alive. Updates `lease` after a late renewal, which would fail the takeover.
+    async fn is_renewed(&self, lease: &mut Lease) -> kube::Result<bool> {
         let Some(renewed) = self.next_renewal(lease).await? else { return Ok(false) };
         // The servers can show the last heartbeat of a holder after its death, but only once.
         let may_be_late = renewed.annotations().contains_key(api::meta::RENEWED_BY_HEARTBEATS);
-        Ok(!may_be_late || self.next_renewal(&renewed).await?.is_some())
+        if !may_be_late || holder(&renewed) != holder(lease) {
+            return Ok(true);
+        }
+        *lease = renewed;
+        Ok(self.next_renewal(lease).await?.is_some())
     }
 
     /// Returns the Lease if it is renewed within its duration. Clocks are not compared.

@@ -286,6 +286,27 @@ async fn a_second_machine_gets_a_name_only_when_no_pod_can_run_twice() {
     no_pod.expect("the machine was replaced");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_late_renewal_of_a_dead_machine_does_not_fail_the_takeover_of_its_name() {
+    let api = FakeApi::default();
+    let renew = |second: u32| {
+        let annotations = json!({"trireme.io/address": "127.0.0.1", RENEWED_BY_HEARTBEATS: "n1"});
+        let spec = json!({"holderIdentity": "n1", "renewTime": format!("2030-01-01T00:00:{second}.000000Z")});
+        let metadata = json!({"name": "n1", "annotations": annotations});
+        api.put(LEASE, json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec}));
+    };
+    renew(10);
+    let claim =
+        agent::NameClaim { client: api.client(), node_name: "n1".to_owned(), address: [127, 0, 0, 2].into() };
+    let late = async {
+        tokio::time::sleep(Duration::from_millis(14_900)).await;
+        renew(20);
+    };
+    let (claimed, ()) = tokio::join!(claim.at_start(false), late);
+    claimed.unwrap();
+    assert_eq!(api.get(LEASE).unwrap()["metadata"]["annotations"]["trireme.io/address"], "127.0.0.2");
+}
+
 /// API server that serves only its version and heartbeats, and only to clients with a certificate.
 async fn api_server() -> SocketAddr {
     serve(|request| {

@@ -47,14 +47,32 @@ impl Broadcasts {
 
     /// Sends a message to the receivers of all members, this one included. Returns whether each has confirmed it in time.
     pub async fn send(&self, message: Bytes) -> bool {
-        self.deliver_here(message.clone());
-        let send = async |id| match self.accepts(id) {
-            true => {
-                self.peers.call::<_, ()>(id, Kind::Broadcast, &Raw(&message), TIMEOUT).await.map_err(drop)
+        self.send_to(message, self.peers.others()).await
+    }
+
+    /// Like [`Self::send`], but does not wait for the `absent` members, nor for passive ones that are connected.
+    pub async fn send_to_active(&self, message: Bytes, absent: &[MemberId]) -> bool {
+        let mut awaited = Vec::new();
+        for id in self.peers.others() {
+            if absent.contains(&id) || (self.peers.is_passive(id) && !self.peers.is_disconnected(id)) {
+                tokio::spawn(self.clone().call(id, message.clone()));
+            } else {
+                awaited.push(id);
             }
-            false => Err(()),
-        };
-        try_join_all(self.peers.others().into_iter().map(send)).await.is_ok()
+        }
+        self.send_to(message, awaited).await
+    }
+
+    async fn send_to(&self, message: Bytes, members: Vec<MemberId>) -> bool {
+        self.deliver_here(message.clone());
+        try_join_all(members.into_iter().map(|id| self.clone().call(id, message.clone()))).await.is_ok()
+    }
+
+    async fn call(self, member: MemberId, message: Bytes) -> Result<(), ()> {
+        if !self.accepts(member) {
+            return Err(());
+        }
+        self.peers.call::<_, ()>(member, Kind::Broadcast, &Raw(&message), TIMEOUT).await.map_err(drop)
     }
 
     /// Passes a message to the receivers of this member alone.

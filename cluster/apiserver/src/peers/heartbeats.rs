@@ -5,8 +5,8 @@
 //!
 //! | servers | way |
 //! |---|---|
-//! | all respond | a broadcast with the names of the nodes, one on each line |
-//! | one does not respond | the same names in one log entry |
+//! | all that are active and running respond | a broadcast with the names of the nodes, one on each line |
+//! | one of these does not respond | the same names in one log entry |
 //! | one runs release 0.2, or that entry fails three times | the agent's patch of its Lease |
 
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl HeartbeatRelay {
     }
 
     async fn send_batches(&self, store: &Store) {
-        let mut sender = PeerSender::default();
+        let mut sender = PeerSender::for_heartbeats();
         loop {
             self.has_arrived.notified().await;
             let (names, callers): (Vec<_>, Vec<_>) =

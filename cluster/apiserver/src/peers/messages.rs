@@ -8,21 +8,64 @@ use std::time::Duration;
 use bytes::Bytes;
 use registry::storage::{Event, Store, View};
 use store::{EventKind, Op, Priority, Put, Txn};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+
+use super::running_servers::is_registered;
 
 /// Prefix of the keys with each server's last message.
 const KEY_PREFIX: &str = "/trireme/heartbeats/";
 const KEY_TTL: Duration = Duration::from_secs(60);
 /// Time after a failed broadcast in which messages do not wait for another one.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+const CONTROLLERS_LEASE: &str = "/coordination.k8s.io/leases/kube-system/kube-controller-manager";
+/// Time in which a quorum must confirm that a server is absent.
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Broadcasts heartbeats. Returns whether all servers that act on their absence have them.
+///
+/// Invariant: an active server may miss them only if, after their arrival, a quorum has shown that it is neither registered nor
+/// runs the controllers. If it takes these over later, it restarts all grace periods. A server that is cut off from this one alone
+/// stays registered. A server that is passive or not registered removes no registration.
+pub(super) async fn broadcast_heartbeats(store: &Store, message: Bytes) -> bool {
+    // The fencing of release 0.3 also counts heartbeats from before a server's term.
+    if !store.broadcasts().are_renewals_supported() {
+        return store.broadcasts().send(message).await;
+    }
+    let mut absent = absent_members(store, store.local_view().await.ok());
+    if !absent.is_empty() {
+        absent =
+            absent_members(store, timeout(READ_TIMEOUT, store.fresh_view()).await.ok().and_then(Result::ok));
+    }
+    store.broadcasts().send_to_active(message, &absent).await
+}
+
+/// Without a view, no member counts as absent.
+fn absent_members(store: &Store, view: Option<View>) -> Vec<u64> {
+    let Some(view) = view else { return Vec::new() };
+    let may_run_controllers = |id: u64| match view.get(CONTROLLERS_LEASE).map(|lease| lease.parse_value()) {
+        Some(Ok(lease)) => {
+            lease["spec"]["holderIdentity"].as_str().is_some_and(|holder| holder.ends_with(&format!("_{id}")))
+        }
+        Some(Err(_)) => true,
+        None => false,
+    };
+    let members = store.status().members.into_iter().map(|member| member.id);
+    members.filter(|id| !is_registered(&view, *id) && !may_run_controllers(*id)).collect()
+}
 
 /// Sends messages, one after the other.
 #[derive(Default)]
 pub(crate) struct PeerSender {
     retry_at: Option<Instant>,
+    sends_heartbeats: bool,
 }
 
 impl PeerSender {
+    /// Returns a sender that needs to reach only the servers of [`broadcast_heartbeats`].
+    pub(super) fn for_heartbeats() -> Self {
+        Self { retry_at: None, sends_heartbeats: true }
+    }
+
     /// Returns whether the next message goes into the log, because a broadcast has just failed.
     pub(crate) fn uses_log(&self) -> bool {
         self.retry_at.is_some_and(|at| at > Instant::now())
@@ -31,7 +74,13 @@ impl PeerSender {
     /// Returns whether all servers have the message, or will get it from the log.
     pub(crate) async fn send(&mut self, store: &Store, message: &str) -> bool {
         if !self.uses_log() {
-            if store.broadcasts().send(Bytes::from(message.to_owned())).await {
+            let bytes = Bytes::from(message.to_owned());
+            let is_sent = if self.sends_heartbeats {
+                broadcast_heartbeats(store, bytes).await
+            } else {
+                store.broadcasts().send(bytes).await
+            };
+            if is_sent {
                 return true;
             }
             self.retry_at = Some(Instant::now() + RETRY_DELAY);

@@ -73,6 +73,12 @@ impl RunningServer {
     }
 }
 
+/// Returns whether a member has a registration with its ID.
+pub(crate) fn is_registered(view: &View, member: u64) -> bool {
+    let suffix = format!("/{member}");
+    view.range(KEY_PREFIX, None).any(|object| object.key.ends_with(&suffix))
+}
+
 pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer> {
     view.range(KEY_PREFIX, None).filter_map(|object| {
         let value: Value = object.parse_value().ok()?;

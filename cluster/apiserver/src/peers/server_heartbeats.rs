@@ -1,8 +1,8 @@
 //! Heartbeats by which a server renews its Leases and its registration without a write.
 //!
 //! Invariant: a heartbeat replaces a write only if a quorum has just confirmed the leader, the sender has applied all entries of
-//! its log, and every member has received the heartbeat and understands it. In any other case the sender writes. So a server that
-//! misses heartbeats sees a new revision instead, and its attempt to take over or delete the object fails.
+//! its log, and every active, registered server has received the heartbeat and understands it. In any other case the sender writes.
+//! So such a server that misses heartbeats sees a new revision instead, and its attempt to take over or delete the object fails.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use registry::storage::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
+
+use super::messages::broadcast_heartbeats;
 
 /// Longest delay of the write that follows a failed heartbeat.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -51,7 +53,8 @@ impl ServerHeartbeats {
     pub(crate) async fn renew(&self, renewed: Renewed) -> bool {
         let broadcasts = self.store.broadcasts();
         let message = serde_json::to_vec(&renewed).expect("the fields are text");
-        let send = async { self.store_works().await && broadcasts.send(message.into()).await };
+        let send =
+            async { self.store_works().await && broadcast_heartbeats(&self.store, message.into()).await };
         broadcasts.are_renewals_supported() && tokio::time::timeout(TIMEOUT, send).await.unwrap_or(false)
     }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::health::{Startup, Step};
-use crate::peers::running_servers::{Disk, KEY_PREFIX, address_field};
+use crate::peers::running_servers::{Disk, KEY_PREFIX, address_field, is_registered};
 use crate::peers::server_heartbeats::{Renewed, ServerHeartbeats};
 
 /// A server that has not renewed its registration for this long is not an endpoint.
@@ -143,6 +143,11 @@ async fn remove_silent(store: &Store, heartbeats: &ServerHeartbeats) {
             continue;
         }
         let Ok(view) = store.local_view().await else { continue };
+        // The others do not make sure that such a server gets their heartbeats.
+        let status = store.status();
+        if status.is_passive() || !is_registered(&view, status.id) {
+            continue;
+        }
         let stored: Vec<_> =
             view.range(KEY_PREFIX, None).map(|object| (object.key.to_string(), object.revision)).collect();
         drop(view);

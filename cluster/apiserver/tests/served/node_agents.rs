@@ -80,7 +80,7 @@ async fn a_heartbeat_stream_reports_the_stored_lease_and_ends_with_its_server() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
+async fn heartbeats_reach_all_servers_and_use_the_log_only_if_a_registered_one_is_away() {
     let dir = tempfile::tempdir().unwrap();
     let servers = start_three_replicas(dir.path()).await;
     let node = |name: &str| Client {
@@ -100,7 +100,7 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
 
     let mut received: Vec<_> = servers.iter().map(|server| server.store.broadcasts().subscribe()).collect();
     // On a busy machine a broadcast can time out.
-    let without_log = async {
+    let without_log = async || {
         loop {
             let before = logged().await;
             assert_eq!(heartbeat(&n1, "n1").await.expect(200), lease);
@@ -109,7 +109,7 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), without_log)
+    tokio::time::timeout(Duration::from_secs(30), without_log())
         .await
         .expect("a heartbeat without a log entry");
     for heartbeats in &mut received {
@@ -119,12 +119,22 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
     servers[2].store.kill().await;
     let before = logged().await;
     assert_eq!(heartbeat(&n2, "n2").await.expect(200), other);
-    assert!(logged().await > before);
+    let key = "/trireme/servers/s3/3".to_owned();
+    let view = servers[0].store.view(store::Consistency::Linearizable).await.unwrap();
+    // On a busy machine the registration can have expired.
+    assert!(logged().await > before || view.get(&key).is_none());
     receives(&mut received[1], "n2").await;
     assert!(
         servers[0].store.broadcasts().are_renewals_supported(),
         "the last report of a dead server counts"
     );
+
+    // If this fails, the registration expires a little later.
+    let _ = servers[0]
+        .store
+        .propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Delete { key }] })
+        .await;
+    tokio::time::timeout(Duration::from_secs(30), without_log()).await.expect("no entry for a dead server");
 
     let patched = heartbeat(&admin, "n1").await.expect(200);
     assert_eq!(patched["spec"]["renewTime"], RENEWED, "the header counts only from the node itself");

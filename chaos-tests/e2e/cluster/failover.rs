@@ -1,8 +1,14 @@
 //! `kill -9` of the leader, of an agent, and of several processes at once.
 
+use std::process::Command;
+
+use serde_json::Value;
+use test_support::wait;
+
 use crate::cluster::images::BUSYBOX;
+use crate::cluster::kubectl::Follow;
 use crate::cluster::local::{Cluster, text};
-use crate::cluster::writer;
+use crate::cluster::{tools, writer};
 
 /// Number of writes that must be acknowledged during a failover.
 const WRITES: usize = 600;
@@ -12,7 +18,11 @@ pub fn leader(cluster: &Cluster) {
     let pid = rustix::process::Pid::from_raw(cluster.pid(&killed)).expect("a pid");
     let kill =
         move || rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("the leader runs");
+    let leases = list_lease(cluster, &killed);
     let written = writer::write_through(cluster, WRITES, kill);
+    let survivor = if killed == "server-1" { "server-2" } else { "server-1" };
+    let query = format!("&watch=true&resourceVersion={}", version(&leases));
+    let renewals = Follow::start(request_lease(cluster, survivor, &query));
     println!("    longest gap between acknowledged writes: {} ms", written.longest_gap.as_millis());
     let lost: Vec<_> = written.acknowledged.difference(&written.present).collect();
     assert!(lost.is_empty(), "acknowledged writes lost: {lost:?}");
@@ -27,6 +37,53 @@ pub fn leader(cluster: &Cluster) {
     assert_ne!(cluster.leader(), killed, "the restarted server must be a follower");
     cluster.k("-n hello scale deploy/hello --replicas=3");
     cluster.k("-n hello rollout status deploy/hello --timeout=120s");
+    assert_renewed(cluster, &leases["items"][0], &renewals);
+}
+
+/// The watch shows a renewal, and no server has an older Lease afterwards.
+fn assert_renewed(cluster: &Cluster, before: &Value, watch: &Follow) {
+    let time = |lease: &Value| lease["spec"]["renewTime"].as_str().expect("a time").to_owned();
+    let event: Value = serde_json::from_str(&watch.wait_for(|line| line.contains("MODIFIED"))).expect("JSON");
+    let renewed = &event["object"];
+    assert!(version(renewed) > version(before) && time(renewed) != time(before), "{before} {renewed}");
+    for server in ["server-1", "server-2", "server-3"] {
+        let read = list_lease(cluster, server)["items"][0].take();
+        let is_same = version(&read) == version(renewed) && time(&read) == time(renewed);
+        assert!(is_same || version(&read) > version(renewed), "{server}: {renewed} {read}");
+    }
+}
+
+fn version(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).expect("a version")
+}
+
+fn list_lease(cluster: &Cluster, server: &str) -> Value {
+    wait::until(&format!("{server} lists the Lease"), || {
+        let output = request_lease(cluster, server, "").output().expect("kubectl runs");
+        serde_json::from_slice::<Value>(&output.stdout).map_err(|error| format!("{error}: {}", text(&output)))
+    })
+}
+
+/// Returns a command that asks one server for the Lease of node-1.
+fn request_lease(cluster: &Cluster, server: &str, query: &str) -> Command {
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    let path = format!("--raw={leases}?fieldSelector=metadata.name%3Dnode-1{query}");
+    let url = format!("--server=https://{}:6443", server.replace("server-", "10.200.0.1"));
+    let kubectl = tools::kubectl().display().to_string();
+    let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
+    cluster.command(&[
+        "node",
+        "shell",
+        server,
+        "--",
+        "env",
+        "NO_PROXY=*",
+        &kubectl,
+        &kubeconfig,
+        &url,
+        "get",
+        &path,
+    ])
 }
 
 const COUNTER: &str = r#"

@@ -1,7 +1,7 @@
 //! Heartbeats of nodes without a log entry for each.
 //!
-//! Any server may run the controllers next, and must not take a node's last heartbeat for older than it is: it would mark
-//! a healthy node as unreachable. So a heartbeat is acknowledged only when every server has it, or will get it from the log:
+//! The server that runs the controllers must not take a node's last heartbeat for older than it is: it would mark a healthy
+//! node as unreachable. So a heartbeat is acknowledged only when every active, running server has it, or will get it from the log:
 //!
 //! | servers | way |
 //! |---|---|

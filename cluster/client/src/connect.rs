@@ -184,8 +184,8 @@ fn target(
 }
 
 /// Like [`connect`], but servers and credentials may change while the client is in use. After a change of
-/// credentials or pings new requests use a new connection; requests and watches on the old one finish normally. A change of
-/// servers interrupts nothing. The bearer token does not change.
+/// credentials or pings new requests use a new connection; requests and watches on the old one finish normally, but
+/// get only 20 s if the pings have changed. A change of servers interrupts nothing. The bearer token does not change.
 pub fn connect_live(
     endpoints: watch::Receiver<Endpoints>,
     route: Route,
@@ -208,8 +208,7 @@ fn follow(
             let now = endpoints.borrow_and_update().clone();
             match target(&now, server_name, has_pings) {
                 Ok(target) => {
-                    let is_new = (&now.ca_pem, &now.identity, now.has_slow_pings)
-                        != (&used.ca_pem, &used.identity, used.has_slow_pings);
+                    let is_new = (&now.ca_pem, &now.identity) != (&used.ca_pem, &used.identity);
                     follower.update_target(target, is_new);
                     used = now;
                 }

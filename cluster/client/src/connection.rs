@@ -68,7 +68,7 @@ pub(crate) struct Target {
 }
 
 /// Interval of HTTP/2 keepalive pings, and their timeout with a near and fast server.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pings {
     interval: Duration,
     timeout: Duration,

@@ -35,6 +35,8 @@ const UNAVAILABLE_PENALTY: Duration = Duration::from_secs(3);
 const DETOUR_DELAY: Duration = Duration::from_millis(1000);
 /// Interval of attempts to connect directly while a detour is in use.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// After a change of the pings, the requests and lists on the old connection have this time to finish.
+const DRAIN_TIME: Duration = Duration::from_secs(20);
 /// Maximum attempts for a repeatable request, each with a new connection.
 const ATTEMPTS: u32 = 3;
 
@@ -91,19 +93,38 @@ impl Transport {
     }
 
     /// Sets the servers and credentials for new connections. The current connection gets no new requests if its
-    /// server is no longer in the list, or if credentials have changed.
+    /// server is no longer in the list, or if credentials or pings have changed.
     pub fn update_target(&self, target: Target, has_new_credentials: bool) {
         let servers = target.servers.clone();
+        let has_new_pings = self.0.target.lock().pings != target.pings;
         *self.0.target.lock() = Arc::new(target);
         let is_known = |connection: &Connection| {
             connection.is_detour
                 || servers.iter().any(|server| server.authority == connection.server.authority)
         };
         let mut state = self.0.state.lock();
-        if matches!(&*state, ConnectionState::Open(connection) if has_new_credentials || !is_known(connection))
-        {
+        let ConnectionState::Open(connection) = &*state else { return };
+        if has_new_pings {
+            self.close_later(connection);
+        }
+        if has_new_pings || has_new_credentials || !is_known(connection) {
             *state = ConnectionState::Closed;
         }
+    }
+
+    /// Closes a replaced connection, which its watches would keep open for minutes.
+    fn close_later(&self, connection: &Connection) {
+        let inner = Arc::downgrade(&self.0);
+        let close = connection.close.clone();
+        let drained = tokio::time::sleep(DRAIN_TIME);
+        tokio::spawn(async move {
+            drained.await;
+            let Some(inner) = inner.upgrade() else { return };
+            // Watches resume without a delay on a connection that is open.
+            if inner.connection().await.is_ok() {
+                close.cancel();
+            }
+        });
     }
 
     pub fn is_direct(&self) -> bool {

@@ -173,6 +173,30 @@ async fn only_watches_that_resume_on_a_new_connection_are_delayed() {
 }
 
 #[tokio::test]
+async fn slow_pings_move_the_watches_and_spare_a_connection_without_pings() {
+    let authority = authority();
+    let (address, _tasks) = serve("one", acceptor(&authority), Log::default()).await;
+    let urls = vec![format!("https://{address}")];
+    let (endpoints, followed) =
+        tokio::sync::watch::channel(Endpoints { urls, ca_pem: authority.pem, ..Default::default() });
+    let (client, servers) = connect_live(followed, Route::default()).unwrap();
+    let (heartbeats, separate) = servers.connect_separately().unwrap();
+    get(&heartbeats).await;
+    let cache: Cache<ConfigMap> = Cache::start(Api::all(client));
+    cache.synced().await;
+
+    endpoints.send_modify(|endpoints| endpoints.has_slow_pings = true);
+    let replaced =
+        async || wait::check(servers.current(), |server| server.is_none() || cache.revision() == 8);
+    wait::until_async("the connection is replaced", replaced).await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(20)).await;
+    tokio::time::resume();
+    tokio::time::timeout(wait::TIMEOUT, cache.reached(8)).await.expect("the watch resumes");
+    assert!(separate.current().is_some());
+}
+
+#[tokio::test]
 async fn fails_over_to_another_server_and_resumes_watches() {
     let authority = authority();
     let log = Log::default();

@@ -35,6 +35,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CONCURRENT_STREAMS: u32 = 1000;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
+/// A streamed response is encoded this far ahead of its client. Thousands of starting agents list all Nodes at once.
+const STREAM_SEND_BUFFER: usize = 128 << 10;
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// The default limit of Linux. All nodes of a failed server connect at once for their heartbeats.
 const LISTEN_BACKLOG: u32 = 4096;
@@ -84,7 +86,8 @@ pub(super) async fn accept_loop(
                 let acceptor =
                     TlsAcceptor::from(cfg.pki.with_external_certificate(&tls, local, reserved.clone()));
                 let serving = serve_connection(server.clone(), acceptor, trust, stream, address);
-                tasks.spawn(base::panics::catch_future(serving));
+                // Boxed, because the future around it would hold two copies.
+                tasks.spawn(base::panics::catch_future(Box::pin(serving)));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -136,13 +139,13 @@ async fn serve_connection(
         let stages = shared.clone();
         let peer = client.clone();
         let span = request_span.clone();
+        let (mut parts, body) = request.into_parts();
+        let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
+        let is_head = parts.method == Method::HEAD;
+        // Boxed with the request, because the task of an HTTP/2 stream keeps the memory of its future as long as a watch lasts.
+        let handling = boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade));
         async move {
-            let (mut parts, body) = request.into_parts();
-            let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
-            let is_head = parts.method == Method::HEAD;
-            // Boxed, because the task of an HTTP/2 stream keeps the memory of this future as long as a watch lasts.
-            let reply =
-                boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade)).instrument(span).await;
+            let reply = handling.instrument(span).await;
             Ok::<_, std::convert::Infallible>(if is_head { reply::without_body(reply) } else { reply })
         }
     });
@@ -204,6 +207,7 @@ fn http_builder(header_timeout: Duration) -> Builder<StreamExecutor> {
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_send_buf_size(STREAM_SEND_BUFFER)
         .max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);

@@ -162,7 +162,7 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         _watcher_count: watcher_count,
         ended: false,
     };
-    let pieces = watches.stall_monitor.monitor(stream::unfold(state, WatchState::next));
+    let pieces = watches.stall_monitor.monitor(stream::unfold(Box::new(state), WatchState::next));
     *reply.body_mut() = ApiBody::stream(pieces);
     match socket::is_websocket_request(&call.request) {
         true => socket::upgrade_to_websocket(&call.request, Content::Events, reply, watches.stop.clone()),
@@ -323,8 +323,8 @@ struct WatchState {
 }
 
 impl WatchState {
-    /// Returns the next piece of the body.
-    async fn next(mut self) -> Option<(Result<Bytes, BoxError>, Self)> {
+    /// Returns the next piece of the body. The state is boxed, because this future would hold two copies of it.
+    async fn next(mut self: Box<Self>) -> Option<(Result<Bytes, BoxError>, Box<Self>)> {
         if self.ended {
             return None;
         }
@@ -418,7 +418,8 @@ impl WatchState {
                 self.sent = event.revision;
                 let line = match self.encoder.resource.custom {
                     None => self.encoder.event(&self.selection, &event).map_err(Status::from),
-                    Some(_) => self.encoder.custom_event(&self.selection, &event).await,
+                    // Boxed, because every watch would otherwise have room for the call of a webhook.
+                    Some(_) => Box::pin(self.encoder.custom_event(&self.selection, &event)).await,
                 };
                 match line {
                     Ok(Some(line)) => {

@@ -352,6 +352,7 @@ impl WatchState {
             let item = tokio::select! {
                 item = self.events.next() => item,
                 () = self.deadline.as_mut() => {
+                    self.advance_node(&mut batch).await;
                     self.add_last_bookmark(&mut batch);
                     None
                 }
@@ -448,10 +449,23 @@ impl WatchState {
         }
     }
 
+    /// Advances the watch of a node to the current revision. Its last bookmark may be older than the history of a busy cluster.
+    async fn advance_node(&mut self, batch: &mut Batch) {
+        if self.network_feeds.is_some() {
+            while !self.ended
+                && (batch.is_empty() || self.events.is_within_revision())
+                && let Some(item) = self.events.next().now_or_never()
+            {
+                self.handle_item(item, batch).await;
+            }
+            self.sent = self.sent.max(self.events.drained_revision().unwrap_or(0));
+        }
+    }
+
     /// Lets the client resume after the events that were filtered out. The history may lose them before it reconnects.
     fn add_last_bookmark(&self, batch: &mut Batch) {
         let is_behind = self.sent > self.bookmark_revision.max(self.last_event_revision);
-        if self.bookmarks && is_behind && !self.events.is_within_revision() {
+        if self.bookmarks && is_behind && !self.ended && !self.events.is_within_revision() {
             batch.push(self.encoder.bookmark(self.sent, false));
         }
     }

@@ -217,3 +217,23 @@ async fn the_pods_of_a_node_are_exact_before_and_after_the_revision_of_their_ind
     assert_eq!(event_types(&events), expected(&[("ADDED", "a"), ("ADDED", "c")]));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_watch_of_a_node_ends_with_the_current_revision() {
+    const WATCH: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1&watch=1&timeoutSeconds=1\
+        &allowWatchBookmarks=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let node = cluster.user("system:node:n1", &["system:nodes"]);
+    // A write that takes longer than the watch needs another attempt.
+    test_support::wait::until_async("a bookmark follows an unrelated write", async || {
+        let mut body = node.send(http::Request::get(WATCH).body(Full::default()).unwrap()).await.into_body();
+        assert!(body.frame().await.is_some());
+        let map = json!({"metadata": {"generateName": "a-"}});
+        admin.post("/api/v1/namespaces/default/configmaps", &map).await.expect(201);
+        let rest = body.collect().await.unwrap().to_bytes();
+        test_support::wait::check(rest, |rest| String::from_utf8_lossy(rest).contains("BOOKMARK"))
+    })
+    .await;
+    cluster.stop().await;
+}

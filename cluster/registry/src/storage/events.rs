@@ -33,6 +33,11 @@ impl WatchStream {
         self.raw.set_progress_interval(interval);
     }
 
+    /// See [`store::WatchStream::drained_revision`]. Returns `None` for a watch with renewals, which holds events back.
+    pub fn drained_revision(&self) -> Option<store::Revision> {
+        self.renewals.is_none().then(|| self.raw.drained_revision())
+    }
+
     /// See [`store::WatchStream::wake_only_for`].
     pub fn wake_only_for(&self, is_wanted: impl Fn(&Event) -> bool + Send + Sync + 'static) {
         let vault = self.vault.clone();

@@ -5,16 +5,16 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::name,
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Changes, EventType, ObjectKey, Recorder};
+use futures::{FutureExt, StreamExt};
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Node, NodeSpec};
+use k8s_openapi::api::core::v1::Node;
 use kube::{
     Api,
     api::{Patch, PatchParams},
 };
 use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
+    collections::{BTreeSet, HashMap},
     time::Duration,
 };
 use tokio::sync::Mutex;
@@ -34,8 +34,9 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidrs: Vec<(IpNet, u
             .collect(),
     });
     let recorder = context.recorder("cidrAllocator");
-    let controller =
-        NodeIpamController { context: context.clone(), cluster_cidrs, recorder, attempts: Mutex::default() };
+    let state =
+        Mutex::new(State { changes: nodes.changes(), used: UsedRanges::default(), attempts: HashMap::new() });
+    let controller = NodeIpamController { context: context.clone(), cluster_cidrs, recorder, state };
     run_controller(context, controller, vec![changed_keys(&nodes), freed]).await;
 }
 
@@ -43,9 +44,16 @@ struct NodeIpamController {
     context: ControllerContext,
     cluster_cidrs: Vec<(IpNet, u8)>,
     recorder: Recorder,
-    /// Nodes with the ranges of failed writes, which may have been applied nevertheless. The lock serializes assignments: two
-    /// at a time would choose the same range.
-    attempts: Mutex<HashMap<ObjectKey, Arc<Node>>>,
+    /// The lock serializes assignments: two at a time would choose the same range.
+    state: Mutex<State>,
+}
+
+struct State {
+    /// Changes of the cache that `used` lacks.
+    changes: Changes<Node>,
+    used: UsedRanges,
+    /// Ranges of failed writes, which may have been applied nevertheless.
+    attempts: HashMap<ObjectKey, Vec<IpNet>>,
 }
 
 impl Controller for NodeIpamController {
@@ -55,24 +63,26 @@ impl Controller for NodeIpamController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let nodes = &self.context.caches.nodes;
-        let mut attempts = self.attempts.lock().await;
+        let mut state = self.state.lock().await;
+        let State { changes, used, attempts } = &mut *state;
+        while let Some(Some(change)) = changes.next().now_or_never() {
+            used.update(&change.key.name, change.old.as_deref(), change.new.as_deref());
+        }
         let Some(node) = nodes.get("", &key.name).filter(|n| ranges_of(n).is_empty()) else {
             attempts.remove(key);
             return Ok(None);
         };
-        let all = [nodes.list(), attempts.values().cloned().collect()].concat();
-        let first_free = || self.cluster_cidrs.iter().map(|(cidr, size)| plan(*cidr, *size, &all)).collect();
-        let ranges = attempts.get(key).map(|attempt| ranges_of(attempt)).or_else(first_free);
+        let attempted: Vec<IpNet> = attempts.values().flatten().copied().collect();
+        let first_free = || {
+            self.cluster_cidrs.iter().map(|(cidr, size)| used.first_free(*cidr, *size, &attempted)).collect()
+        };
+        let ranges = attempts.get(key).cloned().or_else(first_free);
         let Some(ranges) = ranges else {
             let message = format!("Node {} has no pod addresses: all ranges are in use", key.name);
             self.recorder.event_for(&*node, EventType::Warning, "CIDRNotAvailable", message);
             return Ok(None);
         };
-        let spec = NodeSpec {
-            pod_cidrs: Some(ranges.iter().map(IpNet::to_string).collect()),
-            ..NodeSpec::default()
-        };
-        attempts.insert(key.clone(), Arc::new(Node { spec: Some(spec), ..Node::default() }));
+        attempts.insert(key.clone(), ranges.clone());
         let patch = serde_json::json!({ "metadata": { "uid": node.metadata.uid },
             "spec": { "podCIDR": ranges[0], "podCIDRs": ranges } });
         let api: Api<Node> = Api::all(self.context.client.clone());
@@ -89,15 +99,27 @@ fn ranges_of(node: &Node) -> Vec<IpNet> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Returns the first range of the cluster that no node has.
-fn plan(cluster: IpNet, mask_size: u8, nodes: &[Arc<Node>]) -> Option<IpNet> {
-    let length = mask_size.max(cluster.prefix_len());
-    // Ranges of another size exist if nodes were created manually.
-    let (same_length, other_lengths): (HashSet<IpNet>, HashSet<IpNet>) =
-        nodes.iter().flat_map(|node| ranges_of(node)).partition(|range| range.prefix_len() == length);
-    let overlaps =
-        |range: &IpNet| other_lengths.iter().any(|other| other.contains(range) || range.contains(other));
-    cluster.subnets(length).ok()?.find(|range| !same_length.contains(range) && !overlaps(range))
+/// Ranges with the names of their nodes, by first address. Those of manually created nodes may have any size, and overlap.
+#[derive(Default)]
+struct UsedRanges(BTreeSet<(IpNet, String)>);
+
+impl UsedRanges {
+    fn update(&mut self, node: &str, old: Option<&Node>, new: Option<&Node>) {
+        let entry = |range: IpNet| (range.trunc(), node.to_owned());
+        for range in old.into_iter().flat_map(ranges_of) {
+            self.0.remove(&entry(range));
+        }
+        self.0.extend(new.into_iter().flat_map(ranges_of).map(entry));
+    }
+
+    /// Returns the first range of the cluster that is neither used nor attempted.
+    fn first_free(&self, cluster: IpNet, mask_size: u8, attempted: &[IpNet]) -> Option<IpNet> {
+        let mut used = self.0.iter().map(|(range, _)| range).peekable();
+        cluster.subnets(mask_size.max(cluster.prefix_len())).ok()?.find(|range| {
+            while used.next_if(|other| other.broadcast() < range.network()).is_some() {}
+            used.peek().is_none_or(|other| other.network() > range.broadcast()) && !attempted.contains(range)
+        })
+    }
 }
 
 #[cfg(test)]
@@ -105,6 +127,27 @@ mod tests {
     use super::*;
     use crate::testing::object;
     use serde_json::json;
+    use std::sync::Arc;
+
+    fn plan(cluster: IpNet, mask_size: u8, nodes: &[Arc<Node>]) -> Option<IpNet> {
+        let mut used = UsedRanges::default();
+        nodes.iter().for_each(|node| used.update("n", None, Some(&**node)));
+        used.first_free(cluster, mask_size, &[])
+    }
+
+    #[test]
+    fn a_range_is_free_without_nodes_and_attempts() {
+        let range: IpNet = "10.244.0.0/24".parse().unwrap();
+        let node = object::<Node>(json!({ "spec": { "podCIDR": "10.244.0.7/24" } }));
+        let mut used = UsedRanges::default();
+        used.update("a", None, Some(&node));
+        used.update("b", None, Some(&node));
+        used.update("a", Some(&node), None);
+        assert_eq!(used.first_free(range, 24, &[]), None);
+        used.update("b", Some(&node), None);
+        assert_eq!(used.first_free(range, 24, &[]), Some(range));
+        assert_eq!(used.first_free(range, 24, &[range]), None);
+    }
 
     #[test]
     fn the_first_free_range() {

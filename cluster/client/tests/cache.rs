@@ -115,6 +115,24 @@ async fn a_cache_whose_revision_expired_lists_again() {
     assert!(received.iter().any(|c| &*c.key.name == "a" && c.new.is_none()), "{received:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_watches_that_end_early_are_repeated_with_a_backoff() {
+    let server = FakeApi::default();
+    let cache = Cache::start(Api::<Lease>::all(server.client()));
+    cache.synced().await;
+    let resumes_at_once = async |lasted_s: u64| {
+        tokio::time::sleep(Duration::from_secs(lasted_s)).await;
+        let requests = server.requests().len();
+        server.end_watches();
+        tokio::time::sleep(Duration::from_millis(60)).await;
+        server.requests().len() > requests
+    };
+    for _ in 0..3 {
+        assert!(resumes_at_once(5).await);
+    }
+    assert!(!resumes_at_once(0).await);
+}
+
 #[tokio::test]
 async fn a_cache_follows_a_server_without_streaming_lists() {
     for code in [422, 500] {

@@ -99,6 +99,37 @@ async fn bind(admin: &Client, name: &str, node: &str, spec: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_role_gives_a_node_only_what_it_names_and_only_while_it_is_bound() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let n1 = node(&cluster, "n1").await;
+    let n2 = node(&cluster, "n2").await;
+    let secret = |name: &str| format!("{NAMESPACE}/secrets/{name}");
+    let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": ["named", "used"], "verbs": ["get"]});
+    admin
+        .post(&format!("{RBAC}/roles"), &json!({"metadata": {"name": "r"}, "rules": [rule]}))
+        .await
+        .expect(201);
+    let binding = json!({
+        "metadata": {"name": "r"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r"},
+        "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "system:node:n1"}],
+    });
+    admin.post(&format!("{RBAC}/rolebindings"), &binding).await.expect(201);
+    bind(&admin, "p", "n1", json!({"volumes": [{"name": "v", "secret": {"secretName": "used"}}]})).await;
+    n1.until_code(&secret("named"), 404).await;
+    n1.get(&secret("used")).await.expect(404);
+    n1.get(&secret("other")).await.expect(403);
+    n1.get(&format!("{NAMESPACE}/secrets?fieldSelector=metadata.name%3Dnamed")).await.expect(403);
+    n2.get(&secret("named")).await.expect(403);
+    admin.delete(&format!("{RBAC}/rolebindings/r")).await.expect(200);
+    n1.until_code(&secret("named"), 403).await;
+    n1.get(&secret("used")).await.expect(404);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nodes_can_read_only_objects_that_their_pods_use() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use registry::storage::Revision;
+use rules::nodes::LARGE_CLUSTER_NODES;
 use serde::{Deserialize, Serialize};
 use store::MemberId;
 use tokio::time::Instant;
@@ -73,9 +74,11 @@ impl Ledger {
     }
 
     pub(super) fn close_watch(&mut self, node: &str, now: Instant) {
+        // The nodes of a large cluster wait for up to 3.4 s before they resume this watch on a new connection.
+        let time = if self.nodes.len() < LARGE_CLUSTER_NODES { RECONNECT_TIME } else { NODE_PATIENCE };
         let known = self.nodes.get_mut(node).expect("a node with a watch is not removed");
         known.watches -= 1;
-        known.expires = (known.watches == 0).then_some(now + RECONNECT_TIME);
+        known.expires = (known.watches == 0).then_some(now + time);
     }
 
     /// Records a confirmation. Returns whether a wait may depend on it.
@@ -289,5 +292,17 @@ mod tests {
         first.receive(third.take_report(3).unwrap(), start + PATIENCE);
         first.ask(30, &[3], start + PATIENCE);
         assert_eq!(first.confirmed(), 22, "the server has returned, and the second one was removed");
+    }
+
+    #[test]
+    fn a_node_of_a_large_cluster_counts_while_it_delays_its_watch() {
+        let mut ledger = Ledger::default();
+        let now = Instant::now();
+        (0..LARGE_CLUSTER_NODES).for_each(|node| ledger.open_watch(&node.to_string(), 1));
+        ledger.close_watch("0", now);
+        for (seconds, counts) in [(4, true), (5, false)] {
+            ledger.expire(now + Duration::from_secs(seconds));
+            assert_eq!(ledger.nodes.contains_key("0"), counts);
+        }
     }
 }

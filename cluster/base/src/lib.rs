@@ -4,6 +4,7 @@
 //!
 //! - [`atomic_file`]: replaces a file in one step, with a stated durability
 //! - [`Backoff`]: growing delays between attempts; [`LogLimit`]: limits repeated log lines
+//! - [`CompactBytes`]: bytes that share their memory with similar ones
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
@@ -11,6 +12,7 @@
 
 pub mod atomic_file;
 mod backoff;
+mod compact_bytes;
 pub mod config_file;
 pub mod deadline;
 pub mod lease_heartbeats;
@@ -20,5 +22,6 @@ mod secret;
 pub mod system_file;
 
 pub use backoff::Backoff;
+pub use compact_bytes::{CompactBytes, WholeBytes};
 pub use log_limit::LogLimit;
 pub use secret::Secret;

@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::CompactBytes;
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use store::{Guard, Head, Pairs, Put, Revision, SpliceRange};
@@ -112,6 +113,14 @@ impl Object {
             Some(vault) => f(&vault.open(&self.stored)?),
         }
         Ok(())
+    }
+
+    /// See [`store::Value::compact_bytes`].
+    pub fn compact_bytes(&self) -> Result<CompactBytes, DecryptError> {
+        match &self.vault {
+            None => Ok(self.stored.value.compact_bytes()),
+            Some(vault) => Ok(CompactBytes::new(&vault.open(&self.stored)?)),
+        }
     }
 
     /// See [`store::Value::prefetch`].

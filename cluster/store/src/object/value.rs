@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use base::CompactBytes;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use triomphe::ThinArc;
 
 use crate::blocking::block_in_place;
 use crate::disk::DiskFile;
@@ -24,18 +24,8 @@ pub struct Value {
 }
 
 enum Location {
-    Memory(SharedBytes),
+    Memory(CompactBytes),
     File(FileRange),
-}
-
-/// Bytes behind a pointer of one word; [`Bytes`] would take four in each version of an object.
-#[derive(Clone)]
-struct SharedBytes(ThinArc<(), u8>);
-
-impl AsRef<[u8]> for SharedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.0.slice
-    }
 }
 
 /// Temporary file with values. It is only appended to.
@@ -107,9 +97,32 @@ impl Value {
     pub fn with_bytes<T>(&self, f: impl FnOnce(&[u8]) -> T) -> T {
         self.count_use();
         if let Location::Memory(bytes) = &*self.location.lock() {
-            return f(bytes.as_ref());
+            return f(&bytes.read());
         }
         f(&self.peek())
+    }
+
+    /// Like [`Value::bytes`], for readers that keep many values for long: it does not expand a delta.
+    #[must_use]
+    pub fn compact_bytes(&self) -> CompactBytes {
+        self.count_use();
+        self.resident().unwrap_or_else(|| CompactBytes::new(&self.peek()))
+    }
+
+    /// Keeps the bytes as a delta, if one of the candidates is similar and in memory. It never reads the disk.
+    pub(crate) fn share_with<'a>(&self, candidates: impl Iterator<Item = &'a Value>) {
+        if let Some(delta) =
+            self.resident().and_then(|own| own.as_delta(candidates.filter_map(Value::resident)))
+        {
+            self.set_location(Location::Memory(delta));
+        }
+    }
+
+    fn resident(&self) -> Option<CompactBytes> {
+        match &*self.location.lock() {
+            Location::Memory(bytes) => Some(bytes.clone()),
+            Location::File(_) => None,
+        }
     }
 
     fn count_use(&self) {
@@ -123,7 +136,11 @@ impl Value {
 
     pub(crate) fn read(&self) -> io::Result<Bytes> {
         let range = match &*self.location.lock() {
-            Location::Memory(bytes) => return Ok(Bytes::from_owner(bytes.clone())),
+            Location::Memory(bytes) => {
+                return Ok(bytes
+                    .whole()
+                    .map_or_else(|| Bytes::from(bytes.read().into_owned()), Bytes::from_owner));
+            }
             Location::File(range) => range.clone(),
         };
         let mut bytes = vec![0; self.len()];
@@ -151,13 +168,13 @@ impl Value {
     /// Appends the bytes to a buffer, if they are in memory. Returns whether they are.
     pub(crate) fn append_from_memory(&self, buffer: &mut Vec<u8>) -> bool {
         let Location::Memory(bytes) = &*self.location.lock() else { return false };
-        buffer.extend_from_slice(bytes.as_ref());
+        buffer.extend_from_slice(&bytes.read());
         true
     }
 
-    /// Returns whether the value is in memory, and no reader holds its bytes: only then does a move free them.
+    /// Returns whether the value is in memory, and no reader or other value holds its bytes: only then does a move free them.
     pub(crate) fn is_evictable(&self) -> bool {
-        matches!(&*self.location.lock(), Location::Memory(bytes) if ThinArc::strong_count(&bytes.0) == 1)
+        matches!(&*self.location.lock(), Location::Memory(bytes) if bytes.is_unique())
     }
 
     /// Returns whether the value is in a file for which `condition` holds.
@@ -184,7 +201,7 @@ impl Value {
 
 impl Location {
     fn in_memory(bytes: &[u8]) -> Location {
-        Location::Memory(SharedBytes(ThinArc::from_header_and_slice((), bytes)))
+        Location::Memory(CompactBytes::new(bytes))
     }
 
     /// Counts a value of this length as garbage in its file.

@@ -15,6 +15,7 @@ use crate::raft::{
 };
 use crate::sabotage::{self, Sabotage, invariant};
 use crate::state::changed_keys::ChangedKeys;
+use crate::state::deltas::share_value;
 use crate::state::root::{Change, Checkpoint, MIN_CHANGES, Root};
 
 /// Minimum number of changes between two checkpoints of the history. A large store has as many changes between
@@ -303,6 +304,7 @@ impl State {
     /// Updates sizes, expiry times and history after a change of the objects.
     fn record_change(&mut self, change: Change) {
         let root = &mut self.root;
+        share_value(&root.objects, &change.object, change.previous.as_ref());
         if let Some(previous) = &change.previous {
             root.bytes -= previous.memory_bytes();
             if let Some(at_ms) = previous.expires_ms {
@@ -323,6 +325,7 @@ impl State {
 
     /// Inserts or replaces an object of a snapshot's oldest revision, without history.
     pub(crate) fn load_object(&mut self, object: Arc<Object>) {
+        share_value(&self.root.objects, &object, None);
         let expiry = object.expires_ms.map(|at_ms| (at_ms.get(), object.key.clone()));
         self.root.bytes += object.memory_bytes();
         let replaced = self.root.objects.insert(object.key.clone(), object);

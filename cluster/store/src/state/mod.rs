@@ -2,11 +2,12 @@
 //!
 //! `root.rs` is the immutable state that readers share; `apply.rs` applies log entries to it, deterministically;
 //! `published.rs` is the newest state that readers see; `checksum.rs` compares the objects of replicas;
-//! `changed_keys.rs` records what the next incremental snapshot writes.
+//! `changed_keys.rs` records what the next incremental snapshot writes; `deltas.rs` lets similar values share memory.
 
 mod apply;
 mod changed_keys;
 mod checksum;
+mod deltas;
 mod published;
 mod root;
 #[cfg(test)]

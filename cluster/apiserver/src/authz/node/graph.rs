@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::json::Value;
 use api::pod_references::{self, References};
-use bytes::Bytes;
+use base::CompactBytes;
 use store::EventKind;
 
 use registry::storage::{Event, Object, View};
@@ -30,7 +30,7 @@ pub(crate) struct Graph {
     pods: HashMap<ObjectKey, BoundPod>,
     /// JSON of the bound pods whose references are not indexed yet, by node and key. A node sends its requests to one server,
     /// so the others never parse its pods.
-    unparsed: HashMap<Box<str>, HashMap<Box<str>, Bytes>>,
+    unparsed: HashMap<Box<str>, HashMap<Box<str>, CompactBytes>>,
     /// For each kind in [`KINDS`]: object to nodes, with the number of pods on the node that refer to it.
     users: [HashMap<ObjectKey, HashMap<Arc<str>, u32>>; KINDS.len()],
     volumes: HashMap<Arc<str>, Volume>,
@@ -64,10 +64,10 @@ fn node_of(pod: &Object) -> &str {
 
 /// Returns the object's bytes. If they cannot be decrypted, logs the error and returns none, so that the object
 /// grants no permissions.
-fn bytes_of(object: &Object) -> Bytes {
-    object.bytes().unwrap_or_else(|why| {
+fn bytes_of(object: &Object) -> CompactBytes {
+    object.compact_bytes().unwrap_or_else(|why| {
         tracing::error!("the node authorizer ignores an object, so a node may lack permissions: {why}");
-        Bytes::new()
+        CompactBytes::new(&[])
     })
 }
 
@@ -86,7 +86,7 @@ impl Graph {
                 self.volumes.clear();
                 self.by_secret.clear();
                 let all = view.range(VOLUMES, None);
-                all.for_each(|volume| self.set_volume(&volume.key, Some(&bytes_of(&volume))));
+                all.for_each(|volume| self.set_volume(&volume.key, Some(&*bytes_of(&volume).read())));
             }
         }
     }
@@ -103,15 +103,18 @@ impl Graph {
     /// Updates the index after a change of a persistent volume.
     pub(crate) fn volume_changed(&mut self, event: &Event) {
         let bytes = (event.kind == EventKind::Put).then(|| bytes_of(&event.object));
-        self.set_volume(&event.object.key, bytes.as_deref());
+        self.set_volume(&event.object.key, bytes.as_ref().map(CompactBytes::read).as_deref());
     }
 
     /// Updates the references of a pod. `before`: node of the pod before the change (empty: none); `now`: its current
     /// node and bytes, none if it was deleted.
-    pub(super) fn set_pod(&mut self, key: &str, before: Option<&str>, now: Option<(&str, Bytes)>) {
+    pub(super) fn set_pod(&mut self, key: &str, before: Option<&str>, now: Option<(&str, CompactBytes)>) {
         let was_unparsed = before.is_some_and(|node| self.remove_unparsed(node, key));
         let Some((node, bytes)) = now else { return self.remove_pod(key) };
-        let may_have_new_references = || MUTABLE_REFERENCE_FIELDS.iter().any(|field| contains(&bytes, field));
+        let may_have_new_references = || {
+            let text = bytes.read();
+            MUTABLE_REFERENCE_FIELDS.iter().any(|field| contains(&text, field))
+        };
         if before == Some(node) && !was_unparsed && (node.is_empty() || !may_have_new_references()) {
             return;
         }
@@ -204,7 +207,7 @@ impl Graph {
     /// Returns whether a pod on the node refers to the object, directly or through a volume.
     pub(super) fn is_related(&mut self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
         for (key, bytes) in self.unparsed.remove(node).unwrap_or_default() {
-            self.add_pod(&key, node, &bytes);
+            self.add_pod(&key, node, &bytes.read());
         }
         match kind {
             Kind::Volume => self.has_volume(node, name),

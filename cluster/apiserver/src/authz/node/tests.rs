@@ -143,7 +143,7 @@ fn change(graph: &mut Graph, old: Option<&Value>, new: Option<&Value>) {
     let before = old.map(node);
     let now = new.map(|pod| (node(pod), pod.to_string()));
     let now = now.as_ref().map(|(node, text)| (node.as_str(), text.as_bytes()));
-    graph.set_pod(POD, before.as_deref(), now.map(|(node, bytes)| (node, bytes.to_vec().into())));
+    graph.set_pod(POD, before.as_deref(), now.map(|(node, bytes)| (node, base::CompactBytes::new(bytes))));
 }
 
 #[test]

@@ -6,7 +6,10 @@ use crate::{
     plugin_set::{Plugin, PluginSet},
     plugins::{pod_affinity::are_related, topology_spread::may_count},
     queue::{Event, QueueState},
-    state::{columns::NodeId, pod_info::PodInfo},
+    state::{
+        columns::NodeId,
+        pod_info::{PodInfo, scheduler_name},
+    },
 };
 use client::Change;
 use k8s_openapi::api::core::v1::Pod;
@@ -25,14 +28,15 @@ impl SchedulingLoop {
         let node =
             pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).filter(|name| !name.is_empty());
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
+        let info = || match change.stored.clone() {
+            Some(stored) => PodInfo::packed(pod, stored),
+            None => PodInfo::new(pod.clone()),
+        };
         match node {
             _ if matches!(phase, "Succeeded" | "Failed") => self.remove_pod(&uid),
-            Some(node) => {
-                let packed = change.stored.clone().map(|stored| PodInfo::packed(pod, stored));
-                self.on_assigned(packed.unwrap_or_else(|| PodInfo::new(pod.clone())), node);
-            }
+            Some(node) => self.on_assigned(info(), node),
             None if pod.metadata.deletion_timestamp.is_some() => self.remove_pod(&uid),
-            None => self.on_pending(PodInfo::new(pod.clone())),
+            None => self.on_pending(info()),
         }
     }
 
@@ -41,7 +45,7 @@ impl SchedulingLoop {
         self.queue.backoff_limits = config.backoff;
         self.config = config;
         let mut parked: Vec<_> = self.gated.drain().chain(self.foreign.drain()).map(|(_, pod)| pod).collect();
-        parked.sort_by_key(|pod| pod.pod.metadata.creation_timestamp.clone());
+        parked.sort_by_cached_key(|pod| pod.pod.read_once().metadata.creation_timestamp.clone());
         parked.into_iter().for_each(|pod| self.on_pending(pod));
         self.queue.wake_all(Instant::now(), "ForceActivate");
     }
@@ -83,9 +87,12 @@ impl SchedulingLoop {
     /// its nomination.
     pub(super) fn on_pending(&mut self, pod: Arc<PodInfo>) {
         let uid = pod.uid().to_owned();
-        let has_gates = pod.spec().scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
+        // Batch systems keep thousands of pods waiting behind gates or for their own scheduler. These stay packed.
+        let object = pod.pod.read_once();
+        let gates = object.spec.as_ref().and_then(|spec| spec.scheduling_gates.as_ref());
+        let has_gates = gates.is_some_and(|gates| !gates.is_empty());
         let is_queued = self.queue.get(&uid).is_some();
-        match self.config.profile(pod.scheduler_name()) {
+        match self.config.profile(scheduler_name(&object)) {
             None if !is_queued => return drop(self.foreign.insert(uid, pod)),
             Some(profile) if has_gates && !is_queued && profile.has(Plugin::SchedulingGates) => {
                 return drop(self.gated.insert(uid, pod));

@@ -16,6 +16,14 @@ pub(crate) enum LazyPod {
 }
 
 impl LazyPod {
+    /// Returns the pod without keeping it in memory.
+    pub fn read_once(&self) -> Arc<Pod> {
+        match self {
+            LazyPod::Decoded(pod) => pod.clone(),
+            LazyPod::Packed(stored, decoded) => decoded.get().cloned().unwrap_or_else(|| stored.get()),
+        }
+    }
+
     pub fn shared(&self) -> &Arc<Pod> {
         match self {
             LazyPod::Decoded(pod) => pod,

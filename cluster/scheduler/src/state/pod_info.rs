@@ -112,7 +112,7 @@ impl PodInfo {
     }
 
     pub fn scheduler_name(&self) -> &str {
-        self.spec().scheduler_name.as_deref().unwrap_or("default-scheduler")
+        scheduler_name(&self.pod)
     }
 
     /// Returns the pod's PodGroup.
@@ -132,6 +132,10 @@ impl PodInfo {
     pub fn importance(&self) -> (i32, Reverse<Timestamp>) {
         (self.priority, Reverse(self.started))
     }
+}
+
+pub(crate) fn scheduler_name(pod: &Pod) -> &str {
+    pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or("default-scheduler")
 }
 
 fn is_disk(volume: &Volume) -> bool {

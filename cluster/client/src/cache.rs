@@ -43,7 +43,7 @@ impl<K: Cacheable + ToJson> CacheBuilder<K> {
         self
     }
 
-    /// Keeps at most `limit` objects decoded. The others are packed: kept as JSON, and decoded when they are read.
+    /// Keeps at most `limit` objects decoded, while they are used. The others are packed: kept as JSON, and decoded when they are read.
     /// Readers of such a cache should avoid [`Cache::list`] and [`Cache::changes`], which decode all objects.
     pub fn pack(mut self, limit: usize) -> Self {
         self.settings.packer = Some(Packer::new::<K>(limit));

@@ -125,6 +125,9 @@ from_json!(
 );
 
 to_json!(
+    apps::v1::Deployment,
+    apps::v1::ReplicaSet,
+    batch::v1::Job,
     certificates::v1::CertificateSigningRequest,
     coordination::v1::Lease,
     core::v1::Binding,

@@ -3,6 +3,7 @@
 use crate::{entry::Entry, object::ObjectKey};
 use std::{
     collections::{BTreeMap, HashMap},
+    ops::Bound::{Excluded, Included, Unbounded},
     sync::Arc,
 };
 
@@ -25,6 +26,14 @@ impl Contents {
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Entry>> {
         self.namespaces.get(namespace)?.get(name)
+    }
+
+    /// Returns the entry of a key, and its neighbours in the namespace.
+    pub fn around(&self, key: &ObjectKey) -> Vec<Arc<Entry>> {
+        let Some(entries) = self.namespaces.get(&key.namespace) else { return Vec::new() };
+        let before = entries.range::<str, _>((Unbounded, Included(&*key.name))).rev().take(2);
+        let after = entries.range::<str, _>((Excluded(&*key.name), Unbounded)).take(1);
+        before.chain(after).map(|(_, entry)| entry.clone()).collect()
     }
 
     pub fn len(&self) -> usize {

@@ -41,11 +41,14 @@ impl Settings {
         }
     }
 
-    /// Starts the tasks that fill a store and write its copy. They end when the guard is dropped.
+    /// Starts the tasks that fill a store, pack its objects and write its copy. They end when the guard is dropped.
     pub fn start(mut self, decode: Decode) -> (Arc<Store>, Arc<DropGuard>) {
         let indexes = std::mem::take(&mut self.indexes);
-        let store = Arc::new(Store::new(indexes, decode, self.packer.take()));
+        let store = Arc::new(Store::new(indexes, decode, self.packer.clone()));
         let stop = CancellationToken::new();
+        if let Some(packer) = self.packer.take() {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(packer.run()));
+        }
         if let Some(copy) = self.copy.take() {
             let writing = disk::maintain(copy, Arc::downgrade(&store));
             tokio::spawn(stop.clone().run_until_cancelled_owned(writing));

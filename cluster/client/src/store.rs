@@ -181,8 +181,17 @@ impl Store {
     /// Stores `object` and notifies the subscribers, unless the stored one is as new. Returns its revision.
     pub fn update(&self, object: Arc<dyn AnyObject>, text: Option<String>) -> u64 {
         let entry = self.entry(object, text);
-        let mut contents = self.contents.write();
         let key = &entry.key;
+        if self.packer.is_some() {
+            let similar = self.contents.read().around(key);
+            entry.share_text(similar.iter());
+            match similar.first().filter(|old| old.key == *key) {
+                Some(old) if old.revision == entry.revision => old.adopt_text(&entry),
+                Some(old) => entry.inherit_idle_limit(old),
+                None => {}
+            }
+        }
+        let mut contents = self.contents.write();
         if contents.get(&key.namespace, &key.name).is_none_or(|old| old.revision < entry.revision) {
             let old = contents.insert(&entry);
             self.notify(key, old.as_ref(), Some(&entry));
@@ -255,6 +264,7 @@ impl WatchHandler for Store {
         let (object, text) = (self.decode)(object)?;
         if let Some(list) = &mut *self.list.lock() {
             let entry = self.entry(object, text);
+            entry.share_text(list.values().next_back().into_iter());
             list.insert(entry.key.clone(), entry);
             return None;
         }

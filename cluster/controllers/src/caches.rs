@@ -80,8 +80,10 @@ pub(crate) const CLUSTER_INFO: &str = "cluster-info";
 /// as that of Secrets while a KMS is down, must not stop all controllers.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(10);
 
-/// Number of pods that are kept decoded: enough for a DaemonSet in the largest cluster. The others are kept as JSON.
+/// Maximum number of decoded pods: enough for a DaemonSet in the largest cluster. The others are kept as JSON.
 const DECODED_PODS: usize = 6000;
+/// The same for each kind with a pod template. A new leader reads all of them, and should decode each only once.
+const DECODED_WORKLOADS: usize = 20_000;
 
 pub(crate) struct Caches {
     pub pods: Cache<Pod>,
@@ -205,6 +207,7 @@ impl SharedCaches {
             replica_sets: by_selector(client, selector_of_replica_set)
                 .lazy()
                 .consistent()
+                .pack(DECODED_WORKLOADS)
                 .index(BY_CONTROLLER, controller_uid)
                 .index(ORPHANS, orphan_values)
                 .index(BY_LABEL, label_values)
@@ -247,7 +250,10 @@ impl Caches {
                 .index(BY_CONTROLLER, controller_uid)
                 .index(ORPHANS, orphan_values)
                 .start(),
-            jobs: managed(client),
+            jobs: Cache::builder(Api::all(client.clone()))
+                .pack(DECODED_WORKLOADS)
+                .index(BY_CONTROLLER, controller_uid)
+                .start(),
             cron_jobs: all(client),
             budgets: shared.budgets,
             resource_claims: shared.resource_claims,
@@ -362,7 +368,12 @@ impl Caches {
 }
 
 fn deployments(client: &kube::Client) -> Cache<Deployment> {
-    by_selector(client, selector_of_deployment).lazy().consistent().index(RELOADERS, reloader_values).start()
+    by_selector(client, selector_of_deployment)
+        .lazy()
+        .consistent()
+        .pack(DECODED_WORKLOADS)
+        .index(RELOADERS, reloader_values)
+        .start()
 }
 
 fn all<K>(client: &kube::Client) -> Cache<K>
@@ -370,13 +381,6 @@ where
     K: Cacheable + kube::Resource<DynamicType = ()>,
 {
     Cache::start(Api::all(client.clone()))
-}
-
-fn managed<K>(client: &kube::Client) -> Cache<K>
-where
-    K: Cacheable + kube::Resource<DynamicType = ()>,
-{
-    Cache::builder(Api::all(client.clone())).index(BY_CONTROLLER, controller_uid).start()
 }
 
 fn by_selector<K>(client: &kube::Client, values: fn(&K) -> Vec<String>) -> CacheBuilder<K>

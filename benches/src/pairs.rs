@@ -1,5 +1,5 @@
 //! Trireme beside Kubernetes: both control planes run at the same time, and are measured alternately, so that other load
-//! on the machine affects both.
+//! on the machine affects both. A second program of Trireme can be the third control plane.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,7 +14,9 @@ use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
 const SERVERS: usize = 3;
-/// Number of objects for which the target of memory is set.
+/// Position of Kubernetes among the control planes: after the program under test, and before that of `--before`.
+const KUBERNETES: usize = 1;
+/// Number of ConfigMaps with which memory is measured.
 const MEMORY_OBJECTS: usize = 13_000;
 /// Time for the controllers to finish their start, and duration of the measurement of idle CPU time. The kernel reports that
 /// in steps of 10 ms, which are 0.05 %.
@@ -50,6 +52,9 @@ impl Programs {
 pub struct Args {
     #[command(flatten)]
     programs: Programs,
+    /// Also measures this program of Trireme, such as a build from before a change.
+    #[arg(long, value_name = "FILE")]
+    before: Option<PathBuf>,
     /// Number of paired measurements of each kind of request.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pairs: u16,
@@ -72,8 +77,15 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let planes = args.programs.start(args.audit).await?;
-    println!("| request | measurement | Trireme | Kubernetes | ratio |\n|---|---|---|---|---|");
+    let mut planes = Vec::from(args.programs.start(args.audit).await?);
+    let mut columns = vec!["request", "measurement", "Trireme", "Kubernetes", "ratio"];
+    if args.before.is_some() {
+        let before = ControlPlane::start_with(args.before.clone(), SERVERS, Vec::new(), args.audit)?;
+        make_namespace(&before.target).await?;
+        planes.push(before);
+        columns.extend(["Trireme before", "ratio before"]);
+    }
+    println!("| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
     compare_idle(&planes).await?;
     if args.config_maps {
         compare_config_maps(&args, &planes).await
@@ -82,35 +94,39 @@ pub async fn run(args: Args) -> Result<()> {
     }
 }
 
-async fn compare_charts(args: &Args, planes: &[ControlPlane; 2]) -> Result<()> {
+async fn compare_charts(args: &Args, planes: &[ControlPlane]) -> Result<()> {
     for plane in planes {
         chart_load::prepare(&plane.target, args.size).await?;
     }
     tokio::time::sleep(SETTLE_TIME).await;
     compare_memory(planes, "the objects for these requests")?;
+    let mut cpu_times = Vec::new();
     for (name, request) in charts::STEADY.into_iter().chain(charts::GROWING) {
         let time = Duration::from_secs(args.seconds);
         let measure = async |plane: &ControlPlane| {
             chart_load::measure(&plane.target, &plane.pids(), request, args.size, time).await
         };
-        compare(args, planes, name, measure).await?;
+        cpu_times.push(compare(args, planes, name, measure).await?);
     }
-    let mut growth = [0.0; 2];
-    for (plane, growth) in planes.iter().zip(&mut growth) {
+    print_row(
+        &format!("geometric mean of these {}", cpu_times.len()),
+        "CPU, us",
+        0,
+        &geometric_means(&cpu_times),
+    );
+    let mut growth = Vec::new();
+    for plane in planes {
         let before = plane.megabytes(anonymous)?;
         chart_load::add_definitions(&plane.target, args.size).await?;
         tokio::time::sleep(SETTLE_TIME).await;
-        *growth = plane.megabytes(anonymous)? - before;
+        growth.push(plane.megabytes(anonymous)? - before);
     }
-    let ([own, theirs], count) = (growth, args.size.definitions());
-    println!(
-        "| {count} large definitions | growth of memory, MB | {own:.0} | {theirs:.0} | 1/{:.1} |",
-        theirs / own
-    );
+    let name = format!("{} large definitions", args.size.definitions());
+    print_row(&name, "growth of memory, MB", 0, &medians(&[growth]));
     Ok(())
 }
 
-async fn compare_config_maps(args: &Args, planes: &[ControlPlane; 2]) -> Result<()> {
+async fn compare_config_maps(args: &Args, planes: &[ControlPlane]) -> Result<()> {
     let compare = async |name: &str, work: Work| {
         for plane in planes {
             loops::prepare(&plane.target, work).await?;
@@ -120,7 +136,7 @@ async fn compare_config_maps(args: &Args, planes: &[ControlPlane; 2]) -> Result<
             let time = Duration::from_secs(args.seconds);
             loops::measure(&target, &plane.pids(), work, work.clients(args.clients), time).await
         };
-        compare(args, planes, name, measure).await
+        compare(args, planes, name, measure).await.map(drop)
     };
     // Creates come last: the faster side gets more objects from them.
     compare("get", Work::Get).await?;
@@ -140,8 +156,8 @@ pub async fn fill_for_memory(target: &Target) -> Result<()> {
     fill(target, config_maps(), MEMORY_OBJECTS - PREPARED_OBJECTS, object).await
 }
 
-/// Prints the CPU time of both sides without requests.
-async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
+/// Prints the CPU time of each control plane without requests.
+async fn compare_idle(planes: &[ControlPlane]) -> Result<()> {
     let used = || -> Result<Vec<f64>> {
         planes.iter().flat_map(ControlPlane::pids).map(|pid| cpu_seconds(&[pid])).collect()
     };
@@ -153,21 +169,21 @@ async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
     let seconds = started.elapsed().as_secs_f64();
     let percents: Vec<f64> =
         after.iter().zip(before).map(|(after, before)| (after - before) / seconds * 100.0).collect();
-    let (own, theirs) = percents.split_at(SERVERS);
     let row = |name: &str, combine: fn(f64, f64) -> f64| {
-        let [own, theirs] = [own, theirs].map(|side| side.iter().copied().fold(0.0, combine));
-        println!("| none | CPU of {name}, % of a core | {own:.2} | {theirs:.2} | 1/{:.1} |", theirs / own);
+        let mut rest = percents.iter().copied();
+        let figures: Vec<f64> =
+            planes.iter().map(|plane| rest.by_ref().take(plane.processes.len()).fold(0.0, combine)).collect();
+        print_row("none", &format!("CPU of {name}, % of a core"), 2, &medians(&[figures]));
     };
     row("all processes", |sum, next| sum + next);
     row("the busiest process", f64::max);
     Ok(())
 }
 
-fn compare_memory(planes: &[ControlPlane; 2], objects: &str) -> Result<()> {
+fn compare_memory(planes: &[ControlPlane], objects: &str) -> Result<()> {
     let row = |name: &str, measure: fn(u32) -> Result<u64>| -> Result<()> {
-        let own = planes[0].megabytes(measure)?;
-        let theirs = planes[1].megabytes(measure)?;
-        println!("| {objects} | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |", theirs / own);
+        let figures = planes.iter().map(|plane| plane.megabytes(measure)).collect::<Result<Vec<_>>>()?;
+        print_row(objects, &format!("{name}, MB"), 0, &medians(&[figures]));
         Ok(())
     };
     row("resident memory", resident)?;
@@ -175,25 +191,84 @@ fn compare_memory(planes: &[ControlPlane; 2], objects: &str) -> Result<()> {
     row("without pages of files", anonymous)
 }
 
-/// Prints the medians of both sides, and of their ratios.
+/// Measures the control planes in turn, and prints the results. Returns their CPU times.
 async fn compare(
     args: &Args,
-    planes: &[ControlPlane; 2],
+    planes: &[ControlPlane],
     name: &str,
     measure: impl AsyncFn(&ControlPlane) -> Result<Measurement>,
-) -> Result<()> {
-    let mut pairs = Vec::new();
+) -> Result<Vec<Figure>> {
+    let mut rounds: Vec<Vec<Measurement>> = Vec::new();
     for _ in 0..args.pairs {
-        pairs.push([measure(&planes[0]).await?, measure(&planes[1]).await?]);
+        let mut round = Vec::new();
+        for plane in planes {
+            round.push(measure(plane).await?);
+        }
+        rounds.push(round);
     }
-    let row = |measurement: &str, figure: fn(&Measurement) -> f64| {
-        let side = |side: usize| median(pairs.iter().map(|pair| figure(&pair[side])));
-        let ratio = median(pairs.iter().map(|[own, theirs]| figure(own) / figure(theirs)));
-        let ratio = if ratio < 1.0 { format!("1/{:.1}", 1.0 / ratio) } else { format!("{ratio:.1}x") };
-        println!("| {name} | {measurement} | {:.0} | {:.0} | {ratio} |", side(0), side(1));
+    let figures = |value: fn(&Measurement) -> f64| {
+        let values: Vec<Vec<f64>> = rounds.iter().map(|round| round.iter().map(value).collect()).collect();
+        medians(&values)
     };
-    row("per second", |measured| measured.per_second);
-    row("CPU, us", |measured| measured.cpu_us);
-    row("p99, ms", |measured| measured.p99_ms);
-    Ok(())
+    let cpu_times = figures(|measured| measured.cpu_us);
+    print_row(name, "per second", 0, &figures(|measured| measured.per_second));
+    print_row(name, "CPU, us", 0, &cpu_times);
+    print_row(name, "p99, ms", 0, &figures(|measured| measured.p99_ms));
+    Ok(cpu_times)
+}
+
+/// Result of one control plane.
+struct Figure {
+    value: f64,
+    /// Ratio to the result of Kubernetes.
+    ratio: f64,
+}
+
+/// Returns the medians of each control plane. Each round has a value for each of them.
+fn medians(rounds: &[Vec<f64>]) -> Vec<Figure> {
+    let figure = |plane: usize| Figure {
+        value: median(rounds.iter().map(|round| round[plane])),
+        ratio: median(rounds.iter().map(|round| round[plane] / round[KUBERNETES])),
+    };
+    (0..rounds[0].len()).map(figure).collect()
+}
+
+fn geometric_means(rows: &[Vec<Figure>]) -> Vec<Figure> {
+    let root = |product: f64| product.powf(1.0 / rows.len() as f64);
+    let figure = |plane: usize| Figure {
+        value: root(rows.iter().map(|row| row[plane].value).product()),
+        ratio: root(rows.iter().map(|row| row[plane].ratio).product()),
+    };
+    (0..rows[0].len()).map(figure).collect()
+}
+
+fn print_row(name: &str, measurement: &str, decimals: usize, figures: &[Figure]) {
+    println!("| {name} | {measurement} | {} |", cells(decimals, figures).join(" | "));
+}
+
+fn cells(decimals: usize, figures: &[Figure]) -> Vec<String> {
+    let value = |figure: &Figure| format!("{:.decimals$}", figure.value);
+    let ratio = |figure: &Figure| {
+        if figure.ratio < 1.0 {
+            format!("1/{:.1}", 1.0 / figure.ratio)
+        } else {
+            format!("{:.1}x", figure.ratio)
+        }
+    };
+    let mut cells = vec![value(&figures[0]), value(&figures[KUBERNETES]), ratio(&figures[0])];
+    cells.extend(figures[KUBERNETES + 1..].iter().flat_map(|before| [value(before), ratio(before)]));
+    cells
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_programs_are_compared_with_kubernetes() {
+        let rows = [medians(&[vec![1.0, 2.0, 4.0]]), medians(&[vec![4.0, 32.0, 64.0]])];
+        let means = geometric_means(&rows);
+        assert_eq!(cells(0, &means), ["2", "8", "1/4.0", "16", "2.0x"]);
+        assert_eq!(cells(1, &means[..2]), ["2.0", "8.0", "1/4.0"]);
+    }
 }

@@ -29,5 +29,5 @@ fn the_requests_of_charts_succeed() {
     let output = command.env_remove("KUBECONFIG").output().expect("the benchmark runs");
     let shown = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{shown}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(shown.matches("CPU of the servers each").count(), 13, "{shown}");
+    assert_eq!(shown.matches("CPU of the servers each").count(), 15, "{shown}");
 }

@@ -58,7 +58,9 @@ pub async fn measure(
             while events.frame().await.is_some() {}
         });
     }
-    let measured = loops::measure(&target, pids, Work::Chart(request, size), CLIENTS, time).await;
+    let work = loops::measure(&target, pids, Work::Chart(request, size), CLIENTS, time);
+    let measured =
+        if request == Request::PodLife { charts::with_node(&target, work).await } else { work.await };
     ensure!(watchers.try_join_next().is_none(), "a watch has ended");
     measured
 }

@@ -1,24 +1,26 @@
 //! Requests of real clusters: pods, Deployments and custom resources as client-go, kubectl and kubelets send them.
 
 mod objects;
+mod pod_life;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use http::Method;
+use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::Value;
 
+use self::objects::STRATEGIC;
+pub use self::pod_life::with_node;
 use super::objects::{NAMESPACE, pods};
-use crate::connection::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
+use crate::connection::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE, read};
 use crate::connection::target::Target;
 use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const LISTED: &str = "labelSelector=set%3Dlisted";
 const END_OF_LIST: &[u8] = b"k8s.io/initial-events-end";
 
@@ -54,11 +56,14 @@ pub enum Request {
     List(&'static str),
     StreamedList,
     Get,
+    GetAndPut,
     PatchStatus,
     WatchedPatchStatus,
     ApplyUnchanged,
     ApplyChanged,
     ApplyNew,
+    /// It needs [`with_node`].
+    PodLife,
     CreatePod,
     CreateCustom,
     /// The following ones only prepare the others.
@@ -67,17 +72,19 @@ pub enum Request {
 }
 
 /// Requests that leave the number of objects as it is.
-pub const STEADY: [(&str, Request); 10] = [
+pub const STEADY: [(&str, Request); 12] = [
     ("list pods as a table", Request::List(TABLE)),
     ("list pods as protobuf", Request::List(PROTOBUF)),
     ("list pods as JSON", Request::List(JSON)),
     ("list the metadata of pods", Request::List(METADATA)),
     ("streamed list of pods", Request::StreamedList),
     ("get a pod as protobuf", Request::Get),
+    ("get and put a pod", Request::GetAndPut),
     ("patch its status", Request::PatchStatus),
     ("the same with 20 watchers", Request::WatchedPatchStatus),
     ("apply an unchanged Deployment", Request::ApplyUnchanged),
     ("apply a changed Deployment", Request::ApplyChanged),
+    ("the whole life of a pod", Request::PodLife),
 ];
 
 /// Requests after which the faster of two control planes has more objects.
@@ -133,6 +140,8 @@ pub async fn send(client: &mut ApiClient, request: Request, size: Size, n: usize
         Request::List(accept) => (Method::GET, format!("{}?{LISTED}", pods()), [JSON, accept], Bytes::new()),
         Request::StreamedList => return streamed_list(client).await,
         Request::Get => (Method::GET, pod.clone(), [JSON, PROTOBUF], Bytes::new()),
+        Request::GetAndPut => return get_and_put(client, &pod, unused).await,
+        Request::PodLife => return pod_life::run(client, unused).await,
         Request::PatchStatus | Request::WatchedPatchStatus => patch_status(objects::readiness(unused)),
         Request::ApplyUnchanged => apply(format!("app-{}", n % size.deployments()), 0),
         Request::ApplyChanged => apply(format!("app-{}", n % size.deployments()), unused),
@@ -151,6 +160,20 @@ pub async fn send(client: &mut ApiClient, request: Request, size: Size, n: usize
         }
     };
     client.expect_as(method, &path, types, body, &[]).await.map(drop)
+}
+
+/// Changes an annotation of a pod. Retries after a conflict.
+async fn get_and_put(client: &mut ApiClient, path: &str, checksum: usize) -> Result<()> {
+    loop {
+        let pod = client.expect_as(Method::GET, path, [PROTOBUF; 2], Bytes::new(), &[]).await?;
+        let changed = objects::with_checksum(&pod, checksum).context("a pod has no checksum")?;
+        let (code, answer) =
+            read(client.open_as(Method::PUT, path, [PROTOBUF; 2], changed.into()).await?).await?;
+        if code != StatusCode::CONFLICT {
+            ensure!(code.is_success(), "PUT {path}: {code} {}", String::from_utf8_lossy(&answer));
+            return Ok(());
+        }
+    }
 }
 
 /// Watches until the bookmark after the initial events, as informers do.

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value, json};
 
 pub const GROUP: &str = "charts.trireme.example";
+pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const START: &str = "2026-01-01T00:00:00Z";
 
 /// Two containers, each with eleven variables, probes, resources and mounts. No scheduler takes such a pod.
@@ -16,6 +17,17 @@ pub fn pod(name: &str, set: &str) -> Value {
     (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
     (pod["metadata"]["name"], pod["metadata"]["labels"]["set"]) = (name.into(), set.into());
     pod
+}
+
+/// Returns a pod in protobuf with another value of one annotation. Its length stays the same.
+pub fn with_checksum(pod: &[u8], checksum: usize) -> Option<Vec<u8>> {
+    let start = position_after(pod, b"checksum/config\x12\x40")?;
+    Some([&pod[..start], format!("{checksum:064x}").as_bytes(), pod.get(start + 64..)?].concat())
+}
+
+/// Returns the offset after the first occurrence of `part`.
+pub fn position_after(bytes: &[u8], part: &[u8]) -> Option<usize> {
+    bytes.windows(part.len()).position(|window| window == part).map(|start| start + part.len())
 }
 
 /// Returns a kubelet's patch for a pod that has started.

@@ -22,6 +22,7 @@ use tracing::Instrument;
 
 use super::handle::{RequestStages, boxed, handle};
 use super::tls_files;
+use super::write_batch::batch_writes;
 use crate::config::Config;
 use crate::reply;
 use crate::request::{Peer, RequestBody};
@@ -150,6 +151,7 @@ async fn serve_connection(
         }
     });
     let builder = http_builder(server.cfg.header_timeout);
+    let (stream, flusher) = batch_writes(stream);
     let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(serving);
     let first_request_due = tokio::time::Instant::now() + FIRST_REQUEST_TIME;
@@ -158,16 +160,16 @@ async fn serve_connection(
         tokio::time::sleep_until(first_request_due).await;
     };
     let ended = tokio::select! {
-        ended = serving.as_mut() => ended,
+        ended = flusher.drive(serving.as_mut()) => ended,
         () = poll_when_woken(stopping) => {
             serving.as_mut().graceful_shutdown();
-            serving.await
+            flusher.drive(serving).await
         }
         () = poll_when_woken(peer.distrusted()) => {
             tracing::info!(parent: &span, "closing a connection: the client's certificate has expired, or its CA is no longer trusted");
             serving.as_mut().graceful_shutdown();
             // Requests in flight are answered. Watches have to reconnect with a valid certificate.
-            tokio::time::timeout(server.cfg.shutdown_grace, serving).await.unwrap_or(Ok(()))
+            tokio::time::timeout(server.cfg.shutdown_grace, flusher.drive(serving)).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {

@@ -1,7 +1,7 @@
 //! A running server.
 //!
 //! - `apiserver`: start and stop; `start_error`: errors at start; `build`: creates and connects the parts
-//! - `accept`: connections; `tls_files`: their certificates; `handle`: the stages of a request
+//! - `accept`: connections; `tls_files`: their certificates; `write_batch`: their writes; `handle`: the stages of a request
 //! - `tasks`: background tasks, among them `endpoints`, `registration`, `identity_lease` and `key_rotation`
 
 mod accept;
@@ -15,6 +15,7 @@ mod registration;
 mod start_error;
 mod tasks;
 mod tls_files;
+mod write_batch;
 
 pub use apiserver::{Apiserver, start};
 pub use build::check_files;

@@ -20,6 +20,8 @@ use registry::storage::Object;
 
 /// Size of one piece of a streamed list in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
+/// Leaves room for a last item of the size of a large pod, so that the piece is not copied to a larger buffer.
+const CHUNK_CAPACITY: usize = CHUNK_BYTES + (16 << 10);
 /// Maximum size of measured items that are kept, in bytes.
 const MAX_CACHED_BYTES: usize = 4 << 20;
 /// Number of items measured between yields to other tasks.
@@ -217,7 +219,7 @@ fn uncompressed(list_items: ListItems) -> ApiBody {
             // A fast client must not block other requests of this thread.
             tokio::task::yield_now().await;
         }
-        let mut buffer = BytesMut::with_capacity(CHUNK_BYTES + 4096);
+        let mut buffer = BytesMut::with_capacity(CHUNK_CAPACITY);
         list_items.append(&mut buffer, CHUNK_BYTES)?;
         Ok::<_, BoxError>((!buffer.is_empty()).then(|| (buffer.freeze(), list_items)))
     }))
@@ -227,7 +229,7 @@ fn compressed(list_items: ListItems) -> ApiBody {
     let encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
     ApiBody::stream(stream::try_unfold((list_items, encoder), |(mut list_items, mut encoder)| async move {
         let Some(mut gzip) = encoder.take() else { return Ok::<_, BoxError>(None) };
-        let mut buffer = BytesMut::with_capacity(CHUNK_BYTES + 4096);
+        let mut buffer = BytesMut::with_capacity(CHUNK_CAPACITY);
         loop {
             buffer.clear();
             let more = list_items.append(&mut buffer, CHUNK_BYTES)?;

@@ -26,6 +26,13 @@ pub(super) fn keeps_owners(list: &[Value], writer: &Identity, taken: &Set, relea
     has_taken && (1..=MAX_UPDATE_MANAGERS).contains(&list.len())
 }
 
+/// Returns whether such an update leaves an entry as it is, because another manager owns other fields with it.
+pub(super) fn is_unaffected(entry: &Value, writer: &Identity, taken: &Set, released: &Set) -> bool {
+    let fields = &entry["fieldsV1"];
+    Identity::read(entry, 0).is_ok_and(|id| id != *writer)
+        && !(is_leaf(fields) || overlaps(fields, taken) || overlaps(fields, released))
+}
+
 fn is_leaf(fields: &Value) -> bool {
     fields.as_object().is_none_or(|children| children.is_empty())
 }

@@ -351,15 +351,31 @@ impl Set {
             out.extend_from_slice(b"{}");
             return 1;
         }
-        let mut children: Vec<_> = self.0.iter().map(|(element, node)| (element.encode(), node)).collect();
-        children.sort_by(|a, b| a.0.cmp(&b.0));
         out.extend_from_slice(if is_member { br#"{".":{},"# } else { b"{" });
         let mut deepest = 0;
-        for (key, node) in children {
-            write_string(out, &key);
+        let mut write_value = |out: &mut Vec<u8>, node: &Node| {
             out.push(b':');
             deepest = deepest.max(node.children.write(out, node.member));
             out.push(b',');
+        };
+        // Fields come first, and are in the order of their keys already.
+        let mut items = Vec::new();
+        for (element, node) in &self.0 {
+            if let Element::Field(name) = element {
+                let start = out.len();
+                out.extend_from_slice(b"\"f");
+                write_string(out, name);
+                // The colon replaces the opening quote of the name.
+                out[start + 2] = b':';
+                write_value(out, node);
+            } else {
+                items.push((element.encode(), node));
+            }
+        }
+        items.sort_by(|a, b| a.0.cmp(&b.0));
+        for (key, node) in items {
+            write_string(out, &key);
+            write_value(out, node);
         }
         out.pop();
         out.push(b'}');

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use super::Writer;
 use super::compare::{Comparison, compare};
-use super::entries::{self, Entries, Entry, Identity};
-use super::same_owners::keeps_owners;
+use super::entries::{self, Entries, Entry, Identity, MAX_UPDATE_MANAGERS};
+use super::same_owners::{is_unaffected, keeps_owners};
 use super::set::Set;
 use super::typed::{Place, blank, reconcile};
 use crate::json::Value;
@@ -56,15 +56,21 @@ pub(super) fn update(schema: &Schema, old: Option<&Value>, new: &mut Value, writ
         schema.builtin
             && new["metadata"].is_object()
             && given.as_ref().is_none_or(|given| !writer.subresource.is_empty() || given == *stored)
-            && keeps_owners(stored, &change.id, &change.taken, &change.released)
     });
     match stored {
-        Some(stored) => {
+        Some(stored) if keeps_owners(stored, &change.id, &change.taken, &change.released) => {
             let mut list = given.unwrap_or_else(|| stored.clone());
             change.update_time(&mut list, writer.now);
             new["metadata"]["managedFields"] = list.into();
         }
-        None => {
+        Some(stored) if let Some((mut list, affected)) = change.split(stored) => {
+            let mut affected = reconciled(place, affected);
+            change.record(&mut affected, writer);
+            list.extend(affected.write());
+            entries::sort(&mut list);
+            new["metadata"]["managedFields"] = list.into();
+        }
+        _ => {
             let mut entries = reconciled(place, given_or_stored(old, given.as_deref()));
             if !entries.is_empty() || old.is_none() {
                 change.record(&mut entries, writer);
@@ -156,6 +162,19 @@ impl Change {
             time: Some(format_time(writer.now)),
             set,
         });
+    }
+
+    /// Returns the entries that stay as they are, and parses only the others. The manager of a pod's spec has most of its fields,
+    /// and no change of the status affects it. `None` if no entry stays, one is invalid, or some may have to be merged.
+    fn split(&self, list: &[Value]) -> Option<(Vec<Value>, Entries)> {
+        if list.len() >= MAX_UPDATE_MANAGERS {
+            return None;
+        }
+        let (kept, affected): (Vec<Value>, Vec<Value>) = list
+            .iter()
+            .cloned()
+            .partition(|entry| is_unaffected(entry, &self.id, &self.taken, &self.released));
+        if kept.is_empty() { None } else { Some((kept, Entries::read(&affected).ok()?)) }
     }
 
     /// Has the result of [`Change::record`] for a list whose fields stay as they are.

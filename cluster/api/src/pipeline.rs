@@ -17,8 +17,8 @@ use crate::patch::{self, PatchError};
 use crate::resource::Resource;
 use crate::schema;
 use crate::status::{Cause, Status};
-use crate::value::{copy, has, remove, same, set_default};
-use crate::{FieldError, ratchet, size_limits};
+use crate::value::{copy, has, items, items_mut, remove, same, set_default};
+use crate::{FieldError, json_value, ratchet, size_limits};
 
 /// Text of a `Warning: 299` header.
 pub type Warning = String;
@@ -57,6 +57,19 @@ pub fn default_status(resource: &Resource, object: &mut Value) {
     object["spec"] = scalars.map(|(name, value)| (name, value.clone())).collect();
     default(resource, object);
     object["spec"] = spec.into();
+}
+
+/// Lets the large parts that an update leaves unchanged be the stored ones. The later stages compare them several times.
+pub fn share_unchanged(subresource: Option<&str>, new: &mut Value, old: &Value) {
+    const MANAGERS: &str = "metadata.managedFields";
+    for name in ["spec", "status"] {
+        if let Some(part) = new.get_mut(name).filter(|_| subresource != Some(name)) {
+            part.share_if_equal(&old[name], json_value::to_vec);
+        }
+    }
+    for (entry, stored) in items_mut(new, MANAGERS).zip(items(old, MANAGERS)) {
+        entry.share_if_equal(stored, json_value::to_vec);
+    }
 }
 
 /// Prepares an object for admission: sets the namespace of the request, and drops the system fields of a new object.

@@ -81,3 +81,16 @@ fn literals_have_the_syntax_of_serde_json() {
     let literal = json!([shared]);
     assert!(literal[0].as_object().unwrap().is_shared_with(shared.as_object().unwrap()));
 }
+
+#[test]
+fn only_an_equal_object_becomes_a_copy_of_the_stored_one() {
+    for (number, is_equal) in [(1, true), (2, false)] {
+        let stored = parse_lazily(br#"{"spec":{"a":{"b":1}}}"#).unwrap();
+        let mut sent = json!({"a": {"b": number}});
+        sent.share_if_equal(&stored["spec"], crate::json_value::to_vec);
+        assert_eq!(sent.as_object().unwrap().is_shared_with(stored["spec"].as_object().unwrap()), is_equal);
+        assert_eq!(sent["a"]["b"].as_i64(), Some(number));
+        sent["a"]["b"] = Value::Null;
+        assert_eq!(stored["spec"]["a"]["b"].as_i64(), Some(1));
+    }
+}

@@ -103,6 +103,19 @@ impl Value {
         Value::Object(copy.unwrap_or_else(|| map.clone()))
     }
 
+    /// Makes this object a copy of a stored one that has the same JSON, so that they are compared in constant time. The stored
+    /// one gets these members, and is not parsed.
+    pub(crate) fn share_if_equal(&mut self, stored: &Value, to_json: fn(&Value) -> Vec<u8>) {
+        let (Value::Object(own), Value::Object(other)) = (&*self, stored) else { return };
+        let (Some(shared), Some(text)) = (&other.0, other.text()) else { return };
+        if own.text().is_some() || to_json(self) != text.as_bytes() {
+            return;
+        }
+        if let Value::Object(own) = std::mem::replace(self, stored.clone()) {
+            shared.members.get_or_init(|| own.into_members());
+        }
+    }
+
     /// Returns the nesting depth of objects and arrays.
     pub fn depth(&self) -> usize {
         let deepest = match self {

@@ -2,8 +2,8 @@
 
 use api::json::Value;
 use api::pipeline::{
-    check_sizes, default, default_status, identify, prepare_create, prepare_update, track_update,
-    validate_create, validate_requested, validate_update,
+    check_sizes, default, default_status, identify, prepare_create, prepare_update, share_unchanged,
+    track_update, validate_create, validate_requested, validate_update,
 };
 use api::{Resource, Status};
 
@@ -74,9 +74,7 @@ impl Decoded {
         if !self.is_checked {
             check_sizes(write.storage, write.subresource, &self.object, old)?;
             self.dedupe_owners("");
-            let keeps_spec = write.subresource == Some("status")
-                && old.is_some_and(|old| old["spec"] == self.object["spec"]);
-            (if keeps_spec { default_status } else { default })(write.storage, &mut self.object);
+            self.set_defaults(write, old);
         }
         let was_unchanged = self.tracked && old == Some(&self.object);
         let ctx = write.ctx();
@@ -101,6 +99,24 @@ impl Decoded {
         super::trace::propagate(write, view, &mut self.object, old);
         let is_checked = self.is_checked && old == Some(&self.object);
         Ok(Admitted { object: self.object, had_version, is_checked, was_unchanged, warnings: self.warnings })
+    }
+
+    /// Sets the defaults, and shares the unchanged parts with the stored object.
+    fn set_defaults(&mut self, write: &Write<'_>, old: Option<&Value>) {
+        let object = &mut self.object;
+        match old {
+            None => default(write.storage, object),
+            Some(old) if write.subresource == Some("status") => {
+                share_unchanged(write.subresource, object, old);
+                let keeps_spec = old["spec"] == object["spec"];
+                (if keeps_spec { default_status } else { default })(write.storage, object);
+            }
+            Some(old) => {
+                // Defaulting ends the sharing of all parts that it visits.
+                default(write.storage, object);
+                share_unchanged(write.subresource, object, old);
+            }
+        }
     }
 
     /// Removes duplicate owner references with Kubernetes' warning.

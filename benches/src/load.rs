@@ -58,20 +58,10 @@ pub async fn closed_loop(
     time: Duration,
 ) -> Result<LoadResult> {
     let channels = connect(&cluster.client_addrs(), CONNECTIONS.min(clients)).await?;
-    closed_loop_on(&channels, &cluster.pids(), work, clients, time).await
-}
-
-/// As [`closed_loop`], on existing connections.
-pub async fn closed_loop_on(
-    channels: &[GrpcChannel],
-    pids: &[u32],
-    work: Work,
-    clients: usize,
-    time: Duration,
-) -> Result<LoadResult> {
+    let pids = cluster.pids();
     let value = values::random(7, values::VALUE_BYTES);
     let counter = Arc::new(AtomicU64::new(0));
-    let cpu = cpu_seconds(pids)?;
+    let cpu = cpu_seconds(&pids)?;
     let started = Instant::now();
     let running = (0..clients).map(|client| {
         let channel = channels[client % channels.len()].clone();
@@ -84,7 +74,7 @@ pub async fn closed_loop_on(
                 let begun = Instant::now();
                 match work {
                     Work::Put => {
-                        channel.call(wire::PUT, wire::put_request(&key, &value, None)).await?;
+                        channel.call(wire::PUT, wire::put_request(&key, &value)).await?;
                     }
                     Work::Get => {
                         let answer = channel.call(wire::RANGE, wire::get_request(&key)).await?;
@@ -102,7 +92,7 @@ pub async fn closed_loop_on(
     }
     let seconds = started.elapsed().as_secs_f64();
     let count = latencies.len() as f64;
-    Ok(LoadResult { per_second: count / seconds, latencies, cpu_each: (cpu_seconds(pids)? - cpu) / count })
+    Ok(LoadResult { per_second: count / seconds, latencies, cpu_each: (cpu_seconds(&pids)? - cpu) / count })
 }
 
 /// Writes every key `times` times. Reads then find all keys, and the cluster's history and memory have reached the
@@ -116,7 +106,7 @@ pub async fn warm_up(cluster: &StoreCluster, times: u64) -> Result<()> {
         let value = value.clone();
         tokio::spawn(async move {
             for n in (first..KEYS * times).step_by(WRITERS as usize) {
-                channel.call(wire::PUT, wire::put_request(&key(n), &value, None)).await?;
+                channel.call(wire::PUT, wire::put_request(&key(n), &value)).await?;
             }
             Ok::<_, anyhow::Error>(())
         })
@@ -135,24 +125,12 @@ pub async fn open_loop(
     count: u64,
     request: impl Fn(u64) -> bytes::Bytes,
 ) -> Result<Latencies> {
-    let never = tokio_util::sync::CancellationToken::new();
-    open_loop_until(channels, per_second, count, request, &never).await
-}
-
-/// As [`open_loop`], but ends early when `end` is cancelled.
-pub async fn open_loop_until(
-    channels: &[GrpcChannel],
-    per_second: u64,
-    count: u64,
-    request: impl Fn(u64) -> bytes::Bytes,
-    end: &tokio_util::sync::CancellationToken,
-) -> Result<Latencies> {
     const TICK: Duration = Duration::from_millis(1);
     let started = tokio::time::Instant::now();
     let mut running = tokio::task::JoinSet::new();
     let mut latencies = Latencies::default();
     let mut sent = 0;
-    while sent < count && !end.is_cancelled() {
+    while sent < count {
         let due = (started.elapsed().as_secs_f64() * per_second as f64) as u64;
         while sent < due.min(count) {
             let channel = channels[sent as usize % channels.len()].clone();

@@ -8,9 +8,8 @@
 //! |---|---|
 //! | `store_bench/` | benchmarks of the store |
 //! | `api/` | load generator for any Kubernetes API server |
-//! | `pairs.rs`, `soak.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
+//! | `pairs.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
 //! | `envtest.rs` | start of the programs of envtest, and of a custom resource |
-//! | `history.rs` | cost of the history of objects |
 //! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
@@ -34,7 +33,6 @@ mod envtest;
 mod frames;
 mod gateway;
 mod grpc;
-mod history;
 mod idle;
 mod load;
 mod local;
@@ -45,7 +43,6 @@ mod pairs;
 mod program;
 mod scale;
 mod scheduling;
-mod soak;
 mod store_bench;
 mod tls;
 mod values;
@@ -63,9 +60,7 @@ use tokio::runtime::Builder;
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 #[derive(Parser)]
-#[command(
-    about = "Measures the store, the API server, the scheduler and a node, and compares them with their targets"
-)]
+#[command(about = "Measures the store, the API server, the scheduler and a node")]
 enum Command {
     /// Runs a benchmark of the store, or all.
     #[command(flatten)]
@@ -74,12 +69,8 @@ enum Command {
     Api(api::Args),
     /// Compares the requests per second, CPU time and memory of Trireme and Kubernetes in one run.
     Pairs(pairs::Args),
-    /// Compares the memory of Trireme and Kubernetes during hours of the same requests.
-    Soak(soak::Args),
     /// Compares the start of etcd and kube-apiserver, as envtest runs them, and the time until a new CRD is usable.
     Envtest(envtest::Args),
-    /// Compares writes with and without the history of objects.
-    History(history::Args),
     /// Measures servers with millions of objects, or tens of thousands of watches.
     #[command(subcommand)]
     Scale(scale::Benchmark),
@@ -131,9 +122,7 @@ fn main() -> Result<()> {
         Command::Member(args) => runtime(Builder::new_current_thread())?.block_on(member::run(args)),
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
         Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
-        Command::Soak(args) => runtime(Builder::new_multi_thread())?.block_on(soak::run(args)),
         Command::Envtest(args) => runtime(Builder::new_current_thread())?.block_on(envtest::run(args)),
-        Command::History(args) => runtime(Builder::new_multi_thread())?.block_on(history::run(args)),
         Command::Scale(benchmark) => runtime(Builder::new_multi_thread())?.block_on(scale::run(benchmark)),
         Command::Scheduler(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -22,17 +22,11 @@ use tokio::sync::mpsc;
 
 use crate::frames::{self, END_HEADERS, END_STREAM, Frame, Reader, SendWindow};
 use crate::wire::{self, MessageBuilder, PREFIX};
-use crate::{grpc, tls, values};
+use crate::{grpc, tls};
 
-/// Indexed field by which watches select objects.
-const NODE_FIELD: &str = "spec.nodeName";
 /// Maximum number of responses queued per connection, and written in one batch.
 const RESPONSE_QUEUE: usize = 4096;
 const RESPONSE_BATCH: usize = 128;
-/// Objects per transaction of the command `load`.
-const LOAD_TXN_OBJECTS: u64 = 64;
-/// Concurrent transactions of the command `load`.
-const LOAD_CONCURRENCY: usize = 16;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -78,12 +72,11 @@ pub async fn run(args: Args) -> Result<()> {
         history: store::DEFAULT_HISTORY,
         registry: prometheus::Registry::new(),
     };
-    let registry = config.registry.clone();
     let store = Store::open(config).await?;
     if args.begin {
         store.init_cluster().await?;
     }
-    let api = Arc::new(ClientApi { store, id: args.id, registry });
+    let api = Arc::new(ClientApi { store, id: args.id });
     let listener = tokio::net::TcpListener::bind(args.front).await?;
     loop {
         let (socket, _) = listener.accept().await?;
@@ -97,7 +90,6 @@ pub async fn run(args: Args) -> Result<()> {
 struct ClientApi {
     store: Store,
     id: u64,
-    registry: prometheus::Registry,
 }
 
 impl ClientApi {
@@ -174,11 +166,9 @@ impl ClientApi {
 
     async fn put(&self, message: &Bytes) -> Result<Bytes> {
         let request = wire::read_put(message);
-        let node = request.node.map(|node| String::from_utf8_lossy(node).into_owned());
         let put = Put {
             key: std::str::from_utf8(request.key)?.to_owned(),
             value: message.slice_ref(request.value),
-            fields: node.into_iter().map(|node| (NODE_FIELD.to_owned(), node)).collect(),
             ..Put::default()
         };
         let applied = self.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await?;
@@ -202,10 +192,9 @@ impl ClientApi {
 
     /// Sends the events of a watch until it ends or the client disconnects.
     async fn watch(&self, message: &[u8], stream: u32, responses: &mpsc::Sender<Vec<u8>>) -> Result<()> {
-        let (prefix, node) = wire::read_watch(message);
-        let field = node.map(|node| (NODE_FIELD.to_owned(), node));
+        let prefix = wire::read_watch(message);
         let from = self.store.status().revision;
-        let mut events = self.store.watch(WatchRequest { prefix, from, field })?;
+        let mut events = self.store.watch(WatchRequest { prefix, from, field: None })?;
         let mut created = MessageBuilder::new(64);
         created.bytes(1, wire::header(self.id, from, 0).inner()).int(3, 1);
         let mut out = Vec::new();
@@ -232,7 +221,7 @@ impl ClientApi {
         response.finish()
     }
 
-    /// Executes a command: `add ID ADDR`, `transfer`, `status`, `load COUNT BYTES` or `metrics`.
+    /// Executes a command: `add ID ADDR` or `transfer`.
     async fn command(&self, line: &str) -> Result<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
@@ -244,21 +233,6 @@ impl ClientApi {
                 self.store.transfer_leadership().await?;
                 Ok("transferred".to_owned())
             }
-            ["status"] => {
-                let status = self.store.status();
-                let healthy = status.healthy.is_ok();
-                Ok(format!("{} {} {} {healthy}", status.objects, status.applied, status.last_log))
-            }
-            ["load", count, bytes] => {
-                let started = Instant::now();
-                load(&self.store, count.parse()?, bytes.parse()?).await?;
-                Ok(format!("{:?}", started.elapsed()))
-            }
-            ["metrics"] => {
-                let mut out = String::new();
-                prometheus::TextEncoder::new().encode_utf8(&self.registry.gather(), &mut out)?;
-                Ok(out)
-            }
             _ => bail!("unknown command: {line}"),
         }
     }
@@ -269,28 +243,6 @@ fn message(body: &Bytes) -> Result<Bytes> {
         bail!("request without a message");
     }
     Ok(body.slice(PREFIX..))
-}
-
-/// Creates `count` objects with values of `bytes` bytes, and with keys, labels and fields like those of pods.
-async fn load(store: &Store, count: u64, bytes: usize) -> Result<()> {
-    let txns = (0..count).step_by(LOAD_TXN_OBJECTS as usize).map(|first| {
-        let put = |n| {
-            Op::Put(Put {
-                key: values::object_key(n),
-                value: values::random(n, bytes),
-                labels: values::object_labels(n),
-                fields: values::object_fields(n),
-                ..Put::default()
-            })
-        };
-        let ops = (first..count.min(first + LOAD_TXN_OBJECTS)).map(put).collect();
-        store.propose(Txn { guards: Vec::new(), ops })
-    });
-    let mut loading = futures::stream::iter(txns).buffer_unordered(LOAD_CONCURRENCY);
-    while let Some(done) = loading.next().await {
-        done?;
-    }
-    Ok(())
 }
 
 async fn write(mut socket: OwnedWriteHalf, mut outgoing: mpsc::Receiver<Vec<u8>>) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Generated keys, values, labels and fields.
+//! Generated values.
 
 use bytes::Bytes;
 
@@ -18,31 +18,4 @@ pub fn random(seed: u64, len: usize) -> Bytes {
     }
     out.truncate(len);
     Bytes::from(out)
-}
-
-/// Key of object `n`.
-pub fn object_key(n: u64) -> String {
-    format!("/core/pods/namespace-{}/web-{n:08}", n % 500)
-}
-
-/// Labels of object `n`.
-pub fn object_labels(n: u64) -> Vec<(String, String)> {
-    vec![
-        ("app".to_owned(), format!("web-{}", n % 1000)),
-        ("pod-template-hash".to_owned(), format!("{:08x}", n % 5000)),
-    ]
-}
-
-/// Indexed fields of object `n`.
-pub fn object_fields(n: u64) -> Vec<(String, String)> {
-    vec![
-        ("spec.nodeName".to_owned(), format!("node-{}", n % 5000)),
-        ("status.phase".to_owned(), "Running".to_owned()),
-    ]
-}
-
-/// Size of object `n` in bytes: key, value, labels and fields, without overhead.
-pub fn object_bytes(n: u64, value: usize) -> usize {
-    let pairs = object_labels(n).into_iter().chain(object_fields(n));
-    object_key(n).len() + value + pairs.map(|(k, v)| k.len() + v.len()).sum::<usize>()
 }

@@ -1,8 +1,7 @@
 //! Protobuf messages of etcd's v3 API that the benchmarks use, encoded by hand.
 //!
 //! Field numbers are those of etcd's `rpc.proto` and `kv.proto`. Members of the store (`member.rs`) accept the same
-//! messages, so that one client measures both. Two additional fields, the node of an object and the node of a watch,
-//! have a number that etcd does not use.
+//! messages, so that one client measures both.
 
 use bytes::Bytes;
 
@@ -16,9 +15,6 @@ pub const COMMAND: &str = "/trireme.Bench/Command";
 
 /// All methods.
 pub const METHODS: &[&str] = &[PUT, RANGE, WATCH, STATUS, MOVE_LEADER, COMMAND];
-
-/// Field number for the node of an object or a watch.
-const NODE: u64 = 1000;
 
 /// Size of the gRPC prefix of a message in bytes: compression flag and length.
 pub const PREFIX: usize = 5;
@@ -117,13 +113,10 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
-/// Encodes a `PutRequest`. Only members of the store support a node.
-pub fn put_request(key: &str, value: &[u8], node: Option<&str>) -> Bytes {
+/// Encodes a `PutRequest`.
+pub fn put_request(key: &str, value: &[u8]) -> Bytes {
     let mut message = MessageBuilder::new(key.len() + value.len() + 40);
     message.bytes(1, key.as_bytes()).bytes(2, value);
-    if let Some(node) = node {
-        message.bytes(NODE, node.as_bytes());
-    }
     message.finish()
 }
 
@@ -132,7 +125,6 @@ pub fn put_request(key: &str, value: &[u8], node: Option<&str>) -> Bytes {
 pub struct Put<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
-    pub node: Option<&'a [u8]>,
 }
 
 pub fn read_put(message: &[u8]) -> Put<'_> {
@@ -141,7 +133,6 @@ pub fn read_put(message: &[u8]) -> Put<'_> {
         match field {
             (1, Value::Bytes(key)) => put.key = key,
             (2, Value::Bytes(value)) => put.value = value,
-            (NODE, Value::Bytes(node)) => put.node = Some(node),
             _ => {}
         }
     }
@@ -155,38 +146,22 @@ pub fn get_request(key: &str) -> Bytes {
     message.finish()
 }
 
-/// Encodes a `WatchRequest` for a prefix. Only members of the store support a node.
-pub fn watch_request(prefix: &str, node: Option<&str>) -> Bytes {
+/// Encodes a `WatchRequest` for a prefix.
+pub fn watch_request(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
     }
     let mut create = MessageBuilder::new(128);
     create.bytes(1, prefix.as_bytes()).bytes(2, &end);
-    if let Some(node) = node {
-        create.bytes(NODE, node.as_bytes());
-    }
     let mut message = MessageBuilder::new(160);
     message.bytes(1, create.inner());
     message.finish()
 }
 
-/// Decodes prefix and node of a `WatchRequest`.
-pub fn read_watch(message: &[u8]) -> (String, Option<String>) {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut prefix = String::new();
-    let mut node = None;
-    for field in Fields(message) {
-        let (1, Value::Bytes(create)) = field else { continue };
-        for field in Fields(create) {
-            match field {
-                (1, Value::Bytes(bytes)) => prefix = text(bytes),
-                (NODE, Value::Bytes(bytes)) => node = Some(text(bytes)),
-                _ => {}
-            }
-        }
-    }
-    (prefix, node)
+/// Decodes the prefix of a `WatchRequest`.
+pub fn read_watch(message: &[u8]) -> String {
+    String::from_utf8_lossy(first_bytes(first_bytes(message))).into_owned()
 }
 
 /// Encodes a `KeyValue`.
@@ -285,12 +260,12 @@ mod tests {
 
     #[test]
     fn encoded_messages_can_be_decoded() {
-        let bytes = put_request("/a", &[7; 300], Some("n1"));
+        let bytes = put_request("/a", &[7; 300]);
         assert_eq!(bytes[1..PREFIX], ((bytes.len() - PREFIX) as u32).to_be_bytes());
         let put = read_put(&bytes[PREFIX..]);
-        assert_eq!((put.key, put.value.len(), put.node), (&b"/a"[..], 300, Some(&b"n1"[..])));
-        let watch = watch_request("/pods/", Some("n2"));
-        assert_eq!(read_watch(&watch[PREFIX..]), ("/pods/".to_owned(), Some("n2".to_owned())));
+        assert_eq!((put.key, put.value.len()), (&b"/a"[..], 300));
+        let watch = watch_request("/pods/");
+        assert_eq!(read_watch(&watch[PREFIX..]), "/pods/");
         let kv = key_value(b"/a", 3, 70_000, b"value");
         let mut event = MessageBuilder::new(0);
         event.bytes(2, kv.inner());

@@ -36,5 +36,5 @@ fn all_node_benchmarks_run() {
     // The comparison with crun or runc is printed only if one of them is installed.
     assert!(shown.contains("a container of `true`, without a cluster"), "{shown}");
     let leftovers = shown.lines().find(|line| line.starts_with("| leftovers")).unwrap_or_default();
-    assert!(leftovers.contains("reached"), "pods left resources behind:\n{shown}");
+    assert!(leftovers.ends_with("| 0.00 |"), "pods left resources behind:\n{shown}");
 }

@@ -26,14 +26,8 @@ fn all_store_benchmarks_run() {
             "puts, one client",
             "linearizable reads",
             "watchers of all objects",
-            "watchers by node name",
             "first acknowledged write",
             "planned leadership transfer",
-            "node heartbeats",
-            "steady writes",
-            "memory per object",
-            "a new member catches up",
-            "restart of one of the members",
         ],
     );
 }

@@ -33,8 +33,6 @@ const LISTED: usize = 1000;
 const PAIRS: usize = 3;
 /// Percentiles that are compared.
 const PERCENTILES: [f64; 2] = [0.5, 0.99];
-/// Target for the ratio of p99 with flood to p99 without.
-const MAX_RATIO: f64 = 2.0;
 
 #[derive(Clone, Copy, Debug)]
 enum Flood {
@@ -82,8 +80,7 @@ pub async fn run(bench: &Bench) -> Result<()> {
                 let [baseline, flooded] = [0, 1].map(|at: usize| median(times.iter().map(|pair| pair[at])));
                 format!("{baseline:.2} -> {flooded:.2} ms, {:.2}x", ratio(times))
             });
-            let verdict = if ratio(&times[1]) <= MAX_RATIO { "reached" } else { "MISSED" };
-            println!("  {what} of other clients: p50 {p50}; p99 {p99} (target <= {MAX_RATIO}x): {verdict}");
+            println!("  {what} of other clients: p50 {p50}; p99 {p99}");
         }
     }
     Ok(())

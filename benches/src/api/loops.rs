@@ -32,8 +32,6 @@ pub enum Work {
     Create,
     Get,
     Update,
-    /// Only for [`measure_deletions`].
-    Delete,
     List,
     /// All requests of an operator for one custom resource.
     Operator,
@@ -69,7 +67,7 @@ impl Work {
         match self {
             Work::List => LIST_CLIENTS,
             Work::Operator => OPERATOR_CLIENTS,
-            Work::Create | Work::Get | Work::Update | Work::Delete | Work::Chart(..) => usual,
+            Work::Create | Work::Get | Work::Update | Work::Chart(..) => usual,
         }
     }
 }
@@ -77,7 +75,7 @@ impl Work {
 /// Creates the objects that `work` needs.
 pub async fn prepare(target: &Target, work: Work) -> Result<()> {
     match work {
-        Work::Create | Work::Delete | Work::Operator | Work::Chart(..) => Ok(()),
+        Work::Create | Work::Operator | Work::Chart(..) => Ok(()),
         Work::Get | Work::Update => fill(target, config_maps(), KEYS, key).await,
         Work::List => {
             fill(target, config_maps(), LISTED, |n| config_map(&format!("l-{n}"), "list", "0")).await
@@ -99,7 +97,7 @@ pub(super) async fn run(bench: &Bench, work: Work, clients: usize) -> Result<()>
         }
         Work::List => (format!("list of {LISTED} objects"), format!(", {:.0} MB/s", bytes_per_second / 1e6)),
         Work::Operator => ("custom resources of an operator".to_owned(), String::new()),
-        Work::Delete | Work::Chart(..) => unreachable!("other benchmarks measure these"),
+        Work::Chart(..) => unreachable!("`chart_load` measures these"),
     };
     println!(
         "{name}, {clients} clients: {per_second:.0}/s, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms, \
@@ -121,17 +119,6 @@ pub async fn measure(
     time: Duration,
 ) -> Result<Measurement> {
     run_clients(target, pids, work, clients, (time, usize::MAX)).await
-}
-
-/// Creates this many objects, and measures their deletion.
-pub async fn measure_deletions(
-    target: &Target,
-    pids: &[u32],
-    clients: usize,
-    count: usize,
-) -> Result<Measurement> {
-    fill(target, config_maps(), count, |n| config_map(&format!("d-{n}"), "delete", "0")).await?;
-    run_clients(target, pids, Work::Delete, clients, (Duration::MAX, count)).await
 }
 
 /// Does `work` this many times.
@@ -204,9 +191,6 @@ async fn run_client(
             Work::Get => {
                 let path = format!("{}/k-{}", shared.path, n % KEYS);
                 client.expect(Method::GET, &path, Bytes::new(), &[]).await?;
-            }
-            Work::Delete => {
-                client.expect(Method::DELETE, &format!("{}/d-{n}", shared.path), Bytes::new(), &[]).await?;
             }
             Work::Update => read_modify_write(&mut client, &shared, n).await?,
             Work::Operator => operator::manage(&mut client, &format!("app-{}-{n}", shared.run)).await?,

@@ -5,7 +5,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `table.rs` | metrics with their targets, and the result table |
+//! | `table.rs` | metrics, and the result table |
 //! | `cluster.rs` | the cluster under test; processes and directories of the node |
 //! | `pods.rs` | creates, deletes and watches pods |
 //! | `pod_benchmarks.rs` | benchmarks that need a cluster |

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
 
@@ -15,8 +15,6 @@ use crate::measure::{Latencies, anonymous, disk_bytes, unnamed_file_bytes};
 const FILL_CLIENTS: usize = 256;
 /// Number of clients that read and update random objects.
 const CLIENTS: usize = 16;
-/// Number of objects that are updated while snapshots are measured, as the Leases of that many nodes are.
-const BUSY_OBJECTS: usize = 5_000;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -29,9 +27,6 @@ pub struct Args {
     /// Duration of the reads and of the updates in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Number of snapshots to measure while few objects are updated. Each takes about as many updates as there are objects.
-    #[arg(long, default_value_t = 0)]
-    snapshots: usize,
 }
 
 pub async fn run(args: Args) -> Result<()> {
@@ -47,18 +42,14 @@ pub async fn run(args: Args) -> Result<()> {
         let result = random_requests(&plane, &args, &method).await?;
         print_row(&plane, 0, &format!("{method} of random objects, {CLIENTS} clients"), &result)?;
     }
-    for _ in 0..args.snapshots {
-        let result = next_snapshot(&plane, BUSY_OBJECTS.min(args.objects)).await?;
-        print_row(&plane, 0, &format!("snapshot while {BUSY_OBJECTS} objects are updated"), &result)?;
-    }
     let began = Instant::now();
     plane.kill_and_restart(0)?;
     wait_for_object(&plane, 0, args.objects - 1).await?;
-    print_row(&plane, 0, "restart after `kill -9`", &format!("{:.0} s", began.elapsed().as_secs_f64()))?;
+    print_row(&plane, 0, "restart after `kill -9`", &format!("{:.1} s", began.elapsed().as_secs_f64()))?;
     let began = Instant::now();
     plane.add_server()?;
     wait_for_object(&plane, 1, args.objects - 1).await?;
-    print_row(&plane, 1, "a second server joins", &format!("{:.0} s", began.elapsed().as_secs_f64()))?;
+    print_row(&plane, 1, "a second server joins", &format!("{:.1} s", began.elapsed().as_secs_f64()))?;
     print_row(&plane, 0, "the first server then", "")
 }
 
@@ -97,41 +88,6 @@ async fn random_requests(plane: &ControlPlane, args: &Args, method: &Method) -> 
     futures::future::try_join_all((0..CLIENTS).map(client)).await?.into_iter().for_each(|own| all.join(own));
     let rate = all.len() as f64 / began.elapsed().as_secs_f64();
     Ok(format!("{rate:.0}/s, p99 {:.1} ms", all.percentile_ms(0.99)))
-}
-
-/// Updates the first `count` objects until a snapshot is complete; returns its cost.
-async fn next_snapshot(plane: &ControlPlane, count: usize) -> Result<String> {
-    let [snapshots, seconds, bytes] = snapshot_totals(plane).await?;
-    let update = async |first: usize, note: &str| {
-        let mut client = ApiClient::connect(&plane.target, 0).await?;
-        for n in (first..count).step_by(CLIENTS * 4) {
-            client
-                .expect(Method::PUT, &format!("{}/{}", config_maps(), name(n)), object(n, note), &[])
-                .await?;
-        }
-        anyhow::Ok(())
-    };
-    loop {
-        let note = rand::random::<u32>().to_string();
-        futures::future::try_join_all((0..CLIENTS * 4).map(|first| update(first, &note))).await?;
-        let now = snapshot_totals(plane).await?;
-        if now[0] > snapshots {
-            return Ok(format!("{:.1} s, {:.0} MB written", now[1] - seconds, (now[2] - bytes) / 1e6));
-        }
-    }
-}
-
-/// Returns the number of snapshots that the first server has made, their duration in seconds, and the bytes written.
-async fn snapshot_totals(plane: &ControlPlane) -> Result<[f64; 3]> {
-    let mut client = ApiClient::connect(&plane.target, 0).await?;
-    let metrics = client.expect(Method::GET, "/metrics", Bytes::new(), &[]).await?;
-    let metrics = String::from_utf8_lossy(&metrics);
-    let value = |suffix: &str| {
-        let name = format!("trireme_store_snapshot_{suffix} ");
-        let value = metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
-        value.with_context(|| format!("the server has no metric {name}"))
-    };
-    Ok([value("duration_seconds_count")?, value("duration_seconds_sum")?, value("written_bytes_total")?])
 }
 
 /// Returns when a server answers a linearizable read of object `n`.

@@ -9,7 +9,6 @@ use tokio::task::JoinSet;
 use crate::cluster::{StoreCluster, System, etcd_version};
 use crate::grpc::GrpcChannel;
 use crate::measure::{Latencies, median};
-use crate::store_bench::print_result;
 use crate::{Options, load, values, wire};
 
 /// Interval between write attempts at each member.
@@ -25,7 +24,6 @@ pub async fn run(options: &Options) -> Result<()> {
     let mut ours = StoreCluster::start(System::Trireme, &options.dir).await?;
     let mut our_times = all_kills(&mut ours, kills).await?;
     print("trireme", &mut our_times);
-    print_result("p99", our_times.percentile_ms(0.99), " ms", 500.0, false);
     let transfers = options.size(20, 2);
     let mut longest = Vec::new();
     for _ in 0..transfers {
@@ -33,7 +31,7 @@ pub async fn run(options: &Options) -> Result<()> {
     }
     println!("\nplanned leadership transfer, longest write during it, {transfers} transfers");
     println!("  trireme: median {:.1} ms", median(longest.iter().copied()));
-    print_result("longest", longest.into_iter().fold(0.0, f64::max), " ms", 50.0, false);
+    println!("  longest: {:.1} ms", longest.into_iter().fold(0.0, f64::max));
     drop(ours);
     if !options.alone && etcd_version().is_some() {
         let kills = options.size(5, 1);
@@ -74,7 +72,7 @@ async fn kill(cluster: &mut StoreCluster, leader: usize) -> Result<Duration> {
             survivors.push(GrpcChannel::connect(client_addr).await?);
         }
     }
-    let request = wire::put_request("/core/configmaps/default/after", &values::random(1, 1024), None);
+    let request = wire::put_request("/core/configmaps/default/after", &values::random(1, 1024));
     let killed = Instant::now();
     cluster.members[leader].kill()?;
     tokio::time::timeout(WRITE_TIMEOUT, first_write(&survivors, request))

@@ -5,13 +5,9 @@
 //! | `pairs.rs` | throughput and latency of puts and reads, compared with etcd |
 //! | `watch.rs` | delivery time of watch events |
 //! | `failover.rs` | write outage after a leader failure and during a leadership transfer |
-//! | `steady.rs` | long-term memory and disk usage; node heartbeats |
-//! | `large.rs` | one million objects: memory per object, restart, a new member |
 
 mod failover;
-mod large;
 mod pairs;
-mod steady;
 mod watch;
 
 use std::time::Duration;
@@ -34,32 +30,8 @@ pub enum StoreBenchmark {
     Reads(Options),
     /// Measures the delivery time of events with 1,000 watchers of all objects and 100 writes per second.
     WatchAll(Options),
-    /// Measures the delivery time of events with 10,000 watchers of one node each and 1,000 writes per second.
-    WatchNode(Options),
-    /// Measures the memory per object.
-    Memory(Options),
-    /// Measures a restart with 1,000,000 objects.
-    Restart(Options),
-    /// Measures write latency while a new member catches up.
-    CatchUp(Options),
     /// Measures write outages after leader failures and during leadership transfers.
     Failover(Options),
-    /// Measures memory and disk usage under continuous writes, extrapolated to 24 hours.
-    Steady(SteadyOptions),
-    /// Measures 10,000 node heartbeats per second.
-    Heartbeats(Options),
-}
-
-#[derive(clap::Args, Clone)]
-pub struct SteadyOptions {
-    #[command(flatten)]
-    pub common: Options,
-    /// Duration of the measurement in seconds.
-    #[arg(long, default_value_t = 100)]
-    pub seconds: u64,
-    /// Writes per second.
-    #[arg(long, default_value_t = 8_000)]
-    pub rate: u64,
 }
 
 /// Runs a benchmark and prints its results.
@@ -71,28 +43,14 @@ pub async fn run(benchmark: StoreBenchmark) -> Result<()> {
         StoreBenchmark::Single(options) => pairs::run(&options, &[pairs::SINGLE]).await,
         StoreBenchmark::Reads(options) => pairs::run(&options, &[pairs::READS]).await,
         StoreBenchmark::WatchAll(options) => watch::all_objects(&options).await,
-        StoreBenchmark::WatchNode(options) => watch::by_node(&options).await,
-        StoreBenchmark::Memory(options) => large::memory(&options).await,
-        StoreBenchmark::Restart(options) => {
-            large::run(&options, large::Parts { restart: true, catch_up: false }).await
-        }
-        StoreBenchmark::CatchUp(options) => {
-            large::run(&options, large::Parts { restart: false, catch_up: true }).await
-        }
         StoreBenchmark::Failover(options) => failover::run(&options).await,
-        StoreBenchmark::Steady(options) => steady::run(&options).await,
-        StoreBenchmark::Heartbeats(options) => steady::heartbeats(&options).await,
     }
 }
 
 async fn all(options: &Options) -> Result<()> {
     pairs::run(options, &[pairs::PUTS, pairs::SINGLE, pairs::READS]).await?;
     watch::all_objects(options).await?;
-    watch::by_node(options).await?;
-    failover::run(options).await?;
-    steady::heartbeats(options).await?;
-    steady::run(&SteadyOptions { common: options.clone(), seconds: 100, rate: 8_000 }).await?;
-    large::run(options, large::Parts { restart: true, catch_up: true }).await
+    failover::run(options).await
 }
 
 fn environment() -> String {
@@ -122,12 +80,4 @@ fn date(seconds: u64) -> String {
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
     let year = year_of_era + era * 400 + u64::from(month <= 2);
     format!("{year}-{month:02}-{day:02}")
-}
-
-/// Prints a result with its target. `least`: the target is a minimum.
-fn print_result(what: &str, figure: f64, unit: &str, target: f64, least: bool) {
-    let reached = if least { figure >= target } else { figure <= target };
-    let sign = if least { ">=" } else { "<=" };
-    let mark = if reached { "reached" } else { "MISSED" };
-    println!("  {what}: {figure:.2}{unit} (target {sign} {target}{unit}): {mark}");
 }

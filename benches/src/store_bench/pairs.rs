@@ -8,41 +8,19 @@ use crate::Options;
 use crate::cluster::{StoreCluster, System, etcd_version};
 use crate::load::{self, LoadResult, Work};
 use crate::measure::{fsyncs, median};
-use crate::store_bench::print_result;
 
-/// A workload, with targets relative to etcd.
+/// A workload for both clusters.
 #[derive(Clone, Copy)]
 pub struct Comparison {
     title: &'static str,
     work: Work,
     clients: usize,
-    /// Target for the ratio of operations per second.
-    least_ratio: f64,
-    /// Target for the ratio of operations per CPU second.
-    least_cpu_ratio: Option<f64>,
 }
 
-pub const PUTS: Comparison = Comparison {
-    title: "puts, 256 clients",
-    work: Work::Put,
-    clients: 256,
-    least_ratio: 3.0,
-    least_cpu_ratio: Some(5.0),
-};
-pub const SINGLE: Comparison = Comparison {
-    title: "puts, one client",
-    work: Work::Put,
-    clients: 1,
-    least_ratio: 3.0,
-    least_cpu_ratio: None,
-};
-pub const READS: Comparison = Comparison {
-    title: "linearizable reads, 256 clients",
-    work: Work::Get,
-    clients: 256,
-    least_ratio: 5.0,
-    least_cpu_ratio: None,
-};
+pub const PUTS: Comparison = Comparison { title: "puts, 256 clients", work: Work::Put, clients: 256 };
+pub const SINGLE: Comparison = Comparison { title: "puts, one client", work: Work::Put, clients: 1 };
+pub const READS: Comparison =
+    Comparison { title: "linearizable reads, 256 clients", work: Work::Get, clients: 256 };
 
 const SLICE: Duration = Duration::from_millis(2500);
 /// Number of times that every key is written before the measurement: more writes than the history keeps.
@@ -117,7 +95,6 @@ async fn one(
     if single {
         let fsync = median(fsync_ms);
         println!("  append of 1 KiB and fsync, same disk: p50 {fsync:.3} ms");
-        print_result("p50 in fsyncs", our.p50_ms / fsync, "", 3.0, false);
     }
     if etcd.is_none() {
         return Ok(());
@@ -126,17 +103,11 @@ async fn one(
     let all = ratios.iter().map(|ratio| format!("{ratio:.2}")).collect::<Vec<_>>().join(", ");
     println!("  ratios of the {} pairs: {all}", ratios.len());
     if single {
-        print_result("p50 relative to etcd", median(p50_ratios), "", 1.0 / comparison.least_ratio, false);
+        println!("  p50 relative to etcd: {:.2}x", median(p50_ratios));
     } else {
-        print_result("per second, relative to etcd", median(ratios), "x", comparison.least_ratio, true);
+        println!("  per second, relative to etcd: {:.2}x", median(ratios));
     }
-    let cpu_ratio = median(cpu_ratios);
-    match comparison.least_cpu_ratio {
-        Some(least) => {
-            print_result("per CPU second of the servers, relative to etcd", cpu_ratio, "x", least, true)
-        }
-        None => println!("  per CPU second of the servers, relative to etcd: {cpu_ratio:.2}x"),
-    }
+    println!("  per CPU second of the servers, relative to etcd: {:.2}x", median(cpu_ratios));
     Ok(())
 }
 

@@ -11,7 +11,6 @@ use futures::future::join_all;
 use crate::cluster::{StoreCluster, System, etcd_version};
 use crate::grpc::ResponseStream;
 use crate::measure::{Latencies, cpu_seconds};
-use crate::store_bench::print_result;
 use crate::wire::WatchResponse;
 use crate::{Options, load, values, wire};
 
@@ -33,8 +32,6 @@ struct WatchLoad {
     /// Writes per second.
     per_second: u64,
     time: Duration,
-    /// Each watcher selects the objects of one node; otherwise all objects.
-    by_node: bool,
 }
 
 /// Result of a measurement.
@@ -52,41 +49,19 @@ pub async fn all_objects(options: &Options) -> Result<()> {
         watchers: options.size(1000, 10),
         per_second: 100,
         time: options.size(Duration::from_secs(8), Duration::from_secs(1)),
-        by_node: false,
     };
     println!(
         "\n{} watchers of all objects, {} writes per second",
         parameters.watchers, parameters.per_second
     );
     let ours = StoreCluster::start(System::Trireme, &options.dir).await?;
-    let mut delivery = measure_and_print(&ours, parameters, "trireme").await?;
-    print_result("delivery p99", delivery.latencies.percentile_ms(0.99), " ms", 50.0, false);
+    let delivery = measure_and_print(&ours, parameters, "trireme").await?;
     drop(ours);
     if !options.alone && etcd_version().is_some() {
         let etcd = StoreCluster::start(System::Etcd, &options.dir).await?;
         let theirs = measure_and_print(&etcd, parameters, "etcd").await?;
         println!("  CPU of the servers, etcd relative to trireme: {:.2}x", theirs.cpu / delivery.cpu);
     }
-    Ok(())
-}
-
-/// Measures 10,000 watchers of one node each.
-pub async fn by_node(options: &Options) -> Result<()> {
-    let many = WatchLoad {
-        watchers: options.size(10_000, 100),
-        per_second: options.size(1000, 100),
-        time: options.size(Duration::from_secs(8), Duration::from_secs(1)),
-        by_node: true,
-    };
-    let few = WatchLoad { watchers: many.watchers / 100, ..many };
-    println!("\n{} watchers by node name, {} writes per second", many.watchers, many.per_second);
-    let ours = StoreCluster::start(System::Trireme, &options.dir).await?;
-    let first = measure_and_print(&ours, few, &format!("{} watchers", few.watchers)).await?;
-    let mut delivery = measure_and_print(&ours, many, &format!("{} watchers", many.watchers)).await?;
-    let again = measure_and_print(&ours, few, &format!("{} watchers", few.watchers)).await?;
-    print_result("delivery p99", delivery.latencies.percentile_ms(0.99), " ms", 20.0, false);
-    let flat = delivery.cpu / f64::midpoint(first.cpu, again.cpu);
-    print_result("CPU with a hundred times the watchers", flat, "x", 1.25, false);
     Ok(())
 }
 
@@ -109,22 +84,12 @@ async fn measure(cluster: &StoreCluster, parameters: WatchLoad) -> Result<Delive
     LazyLock::force(&EPOCH);
     let streams = open_watches(&cluster.client_addrs(), parameters).await?;
     let writes = parameters.per_second * parameters.time.as_secs();
-    let each = if parameters.by_node { None } else { Some(writes) };
-    let watching = streams.into_iter().enumerate().map(|(watcher, stream)| {
-        let expected = each.unwrap_or_else(|| {
-            let watcher = watcher as u64;
-            let watchers = parameters.watchers as u64;
-            writes / watchers + u64::from(watcher < writes % watchers)
-        });
-        tokio::spawn(follow(stream, expected))
-    });
-    let watching: Vec<_> = watching.collect();
+    let watching: Vec<_> = streams.into_iter().map(|stream| tokio::spawn(follow(stream, writes))).collect();
     let channels = load::connect(&cluster.client_addrs(), 1).await?;
     let value = values::random(3, values::VALUE_BYTES);
     let request = move |n: u64| {
-        let node = parameters.by_node.then(|| format!("node-{}", n % parameters.watchers as u64));
         let key = format!("{PREFIX}default/pod-{:06}", n % load::KEYS);
-        wire::put_request(&key, &with_timestamp(&value), node.as_deref())
+        wire::put_request(&key, &with_timestamp(&value))
     };
     let cpu = cpu_seconds(&cluster.pids())?;
     let mut written = load::open_loop(&channels, parameters.per_second, writes, request).await?;
@@ -135,7 +100,6 @@ async fn measure(cluster: &StoreCluster, parameters: WatchLoad) -> Result<Delive
     for delivery in done.context("events were not delivered in time")? {
         latencies.join(delivery??);
     }
-    ensure!(each.is_some() || latencies.len() as u64 == writes, "events were delivered twice");
     Ok(Delivery { latencies, write_p99: written.percentile_ms(0.99), cpu })
 }
 
@@ -144,8 +108,7 @@ async fn open_watches(client_addrs: &[SocketAddr], parameters: WatchLoad) -> Res
     let channels = load::connect(client_addrs, CONNECTIONS).await?;
     let mut streams = Vec::new();
     for watcher in 0..parameters.watchers {
-        let node = parameters.by_node.then(|| format!("node-{watcher}"));
-        let request = wire::watch_request(PREFIX, node.as_deref());
+        let request = wire::watch_request(PREFIX);
         streams.push(channels[watcher % channels.len()].stream(wire::WATCH, request)?);
     }
     for stream in &mut streams {

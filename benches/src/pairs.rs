@@ -6,18 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::api::loops::{self, Measurement, PREPARED_OBJECTS, Work};
-use crate::api::objects::{config_map, config_maps, fill, make_namespace};
-use crate::api::{Protocol, chart_load, charts};
-use crate::connection::target::Target;
+use crate::api::loops::Measurement;
+use crate::api::objects::make_namespace;
+use crate::api::{chart_load, charts};
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
 const SERVERS: usize = 3;
 /// Position of Kubernetes among the control planes: after the program under test, and before that of `--before`.
 const KUBERNETES: usize = 1;
-/// Number of ConfigMaps with which memory is measured.
-const MEMORY_OBJECTS: usize = 13_000;
 /// Time for the controllers to finish their start, and duration of the measurement of idle CPU time. The kernel reports that
 /// in steps of 10 ms, which are 0.05 %.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
@@ -61,19 +58,11 @@ pub struct Args {
     /// Duration of each measurement in seconds.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// Measures ConfigMaps of 1 KiB instead of pods, Deployments and custom resources.
-    #[arg(long)]
-    config_maps: bool,
     #[command(flatten)]
     size: charts::Size,
-    /// Number of clients for ConfigMaps, except for lists.
-    #[arg(long, default_value_t = 64)]
-    clients: usize,
     /// Audit level of both sides.
     #[arg(long, value_enum, default_value_t = AuditLevel::Metadata)]
     audit: AuditLevel,
-    #[command(flatten)]
-    protocol: Protocol,
 }
 
 pub async fn run(args: Args) -> Result<()> {
@@ -87,11 +76,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     println!("| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
     compare_idle(&planes).await?;
-    if args.config_maps {
-        compare_config_maps(&args, &planes).await
-    } else {
-        compare_charts(&args, &planes).await
-    }
+    compare_charts(&args, &planes).await
 }
 
 async fn compare_charts(args: &Args, planes: &[ControlPlane]) -> Result<()> {
@@ -124,36 +109,6 @@ async fn compare_charts(args: &Args, planes: &[ControlPlane]) -> Result<()> {
     let name = format!("{} large definitions", args.size.definitions());
     print_row(&name, "growth of memory, MB", 0, &medians(&[growth]));
     Ok(())
-}
-
-async fn compare_config_maps(args: &Args, planes: &[ControlPlane]) -> Result<()> {
-    let compare = async |name: &str, work: Work| {
-        for plane in planes {
-            loops::prepare(&plane.target, work).await?;
-        }
-        let measure = async |plane: &ControlPlane| {
-            let target = args.protocol.apply(&plane.target);
-            let time = Duration::from_secs(args.seconds);
-            loops::measure(&target, &plane.pids(), work, work.clients(args.clients), time).await
-        };
-        compare(args, planes, name, measure).await.map(drop)
-    };
-    // Creates come last: the faster side gets more objects from them.
-    compare("get", Work::Get).await?;
-    compare("list of 5,000", Work::List).await?;
-    compare("read-modify-write", Work::Update).await?;
-    compare_memory(planes, &format!("{PREPARED_OBJECTS} objects"))?;
-    for plane in planes {
-        fill_for_memory(&plane.target).await?;
-    }
-    compare_memory(planes, &format!("{MEMORY_OBJECTS} objects"))?;
-    compare("create", Work::Create).await
-}
-
-/// Adds objects to those of [`loops::prepare`], up to [`MEMORY_OBJECTS`].
-pub async fn fill_for_memory(target: &Target) -> Result<()> {
-    let object = |n| config_map(&format!("m-{n}"), "memory", "0");
-    fill(target, config_maps(), MEMORY_OBJECTS - PREPARED_OBJECTS, object).await
 }
 
 /// Prints the CPU time of each control plane without requests.

@@ -19,8 +19,6 @@ use crate::measure::{Latencies, cpu_seconds};
 const KEYS: usize = 1000;
 /// Number of objects for `list`.
 const LISTED: usize = 5000;
-/// Number of objects that [`prepare`] creates for all kinds of work.
-pub const PREPARED_OBJECTS: usize = KEYS + LISTED;
 /// Number of clients for `list`.
 const LIST_CLIENTS: usize = 4;
 /// Number of clients for `operator`.

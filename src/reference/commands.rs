@@ -28,16 +28,15 @@ pub fn page() -> String {
     INTRODUCTION.to_owned() + &index + &sections
 }
 
-/// Adds all visible commands without subcommands, with their full names.
+/// Adds all visible commands that run without a subcommand, with their full names.
 fn collect<'c>(command: &'c Command, name: &str, found: &mut Vec<(String, &'c Command)>) {
     let subcommands = command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help");
     for sub in subcommands {
         let name = format!("{name} {}", sub.get_name());
-        if sub.has_subcommands() {
-            collect(sub, &name, found);
-        } else {
-            found.push((name, sub));
+        if !sub.is_subcommand_required_set() {
+            found.push((name.clone(), sub));
         }
+        collect(sub, &name, found);
     }
 }
 

@@ -71,8 +71,8 @@ const ADJUSTMENT_PERIOD: Duration = Duration::from_secs(10);
 
 /// Concurrently executing requests per core of the machine.
 ///
-/// Kubernetes has 600 (400 reads and 200 writes) on any machine. On two cores its server answers about 1,100 reads
-/// per second, this one 20,000 (`docs/reference/performance.md`): more seats would not increase the throughput. A few requests
+/// Kubernetes has 600 (400 reads and 200 writes) on any machine. Requests take little CPU time here
+/// (`docs/reference/performance.md`), so more seats would not increase the throughput. A few requests
 /// keep a core busy while the others wait for a disk; any beyond that wait in the runtime's own queue, which is not
 /// fair. The cost of a flood for other users was simulated (`simulation`) for many values: above 8 executing requests
 /// per core they are delayed, below 2 the cores idle while writes wait for the disk. A level has between a fiftieth

@@ -13,7 +13,7 @@ const MAX_WRITE_SEATS: u32 = 10;
 /// Kubernetes' watchesPerSeat. A write with fewer watchers is an ordinary one.
 const WATCHES_PER_SEAT: usize = 10;
 /// Time for which one seat serves [`WATCHES_PER_SEAT`] watchers after a write. Kubernetes assumes 5 ms; here an event
-/// costs 8 to 18 us per watcher (`docs/reference/performance.md`).
+/// costs microseconds per watcher (`docs/reference/performance.md`).
 const EVENT_DELIVERY_TIME: Duration = Duration::from_micros(200);
 
 /// A list takes at most this part (a fifth) of its level. Kubernetes allows 15 % of the nominal seats; here it is a

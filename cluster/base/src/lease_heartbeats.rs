@@ -8,6 +8,7 @@ pub trait LeaseHeartbeats: Send + Sync {
     /// Returns true if the store works and every server has the heartbeat. Otherwise the holder must write the Lease.
     fn send<'a>(&'a self, name: &'a str, holder: &'a str) -> Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
 
-    /// Returns the time since this holder's last heartbeat, or `None` if there is no recent one.
+    /// Returns the time since this holder's last heartbeat, or `None` if there is no recent one. It is [`Duration::MAX`] for a
+    /// server that is not a member.
     fn silence(&self, name: &str, holder: &str) -> Option<Duration>;
 }

@@ -13,6 +13,7 @@ use super::encoding_cache::{EncodingCache, Form};
 use super::leases;
 use super::list_body::{ItemConverter, ItemEncoding, ListItems, ProtobufItems, body};
 use super::page::Page;
+use super::removed_keys;
 use super::select::Selection;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Representation};
@@ -28,8 +29,10 @@ pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply
     if call.accept.representation == Representation::Metadata {
         return Err(call.list_not_acceptable());
     }
-    let (objects, next, remaining) = select_page(call, &selection, &page).await?;
-    objects.iter().try_for_each(Object::check_key)?;
+    let (objects, next, remaining) = match select_page(call, &selection, &page).await {
+        Ok(selected) => selected,
+        Err(error) => return Err(removed_keys::status(call.store(), page.view.revision(), error).await),
+    };
     let mut meta = json!({"resourceVersion": page.view.revision().to_string()});
     if let Some(last) = next {
         meta["continue"] = page.token_after(&last).into();
@@ -81,6 +84,7 @@ async fn select_page(
             objects.push(object);
         }
     }
+    objects.iter().try_for_each(Object::check_key)?;
     let last = objects.last().filter(|_| more).map(|o: &Object| o.key.to_string());
     let counted = last.as_deref().filter(|_| selection.matches_all());
     let remaining = counted.map_or(0, |last| page.view.count_after(&selection.prefix, last));

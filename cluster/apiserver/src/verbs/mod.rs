@@ -17,6 +17,7 @@ mod ownership;
 mod page;
 mod patch;
 mod pod_identities;
+mod removed_keys;
 mod roll_annotations;
 mod scale;
 mod select;

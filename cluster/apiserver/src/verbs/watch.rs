@@ -417,12 +417,7 @@ impl WatchState {
         match item {
             Some(Ok(WatchItem::Event(event))) => {
                 self.sent = event.revision;
-                let line = match self.encoder.resource.custom {
-                    None => self.encoder.event(&self.selection, &event).map_err(Status::from),
-                    // Boxed, because every watch would otherwise have room for the call of a webhook.
-                    Some(_) => Box::pin(self.encoder.custom_event(&self.selection, &event)).await,
-                };
-                match line {
+                match self.encoder.event(&self.selection, &event).await {
                     Ok(Some(line)) => {
                         self.count.inc();
                         self.last_event_revision = event.revision;

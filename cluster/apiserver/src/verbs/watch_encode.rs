@@ -18,7 +18,7 @@ use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::{EncodingCache, Form};
 use super::list_body::ProtobufItems;
 use super::select::Selection;
-use super::{network_feed, ownership, pod_identities};
+use super::{network_feed, ownership, pod_identities, removed_keys};
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
 use registry::storage::{Event, Object, Store};
@@ -71,11 +71,22 @@ impl Encoder {
 
     /// Returns the event for this watch, or `None` if its selector matches the object neither before nor after the
     /// change.
-    pub(super) fn event(
+    pub(super) async fn event(
         &mut self,
         selection: &Selection,
         event: &Event,
-    ) -> Result<Option<Bytes>, DecryptError> {
+    ) -> Result<Option<Bytes>, Status> {
+        let line = match self.resource.custom {
+            None => self.stored_event(selection, event).map_err(Status::from),
+            // Boxed, because every watch would otherwise have room for the call of a webhook.
+            Some(_) => Box::pin(self.custom_event(selection, event)).await,
+        };
+        let check_keys = || event.previous.iter().chain([&event.object]).try_for_each(Object::check_key);
+        let Some(Err(error)) = line.is_err().then(check_keys) else { return line };
+        Err(Box::pin(removed_keys::status(&self.store, event.revision, error)).await)
+    }
+
+    fn stored_event(&mut self, selection: &Selection, event: &Event) -> Result<Option<Bytes>, DecryptError> {
         match self.part {
             Part::PodIdentity => return pod_identities::encode_event(event),
             Part::Ownership => return ownership::encode_event(event),
@@ -152,15 +163,11 @@ impl Encoder {
         Some(protobuf::watch_frame("ADDED", &ListWriter::body_of_item(&version, kind, &item)))
     }
 
-    /// Like [`Encoder::event`], for custom resources, whose objects may need conversion.
-    pub(super) async fn custom_event(
-        &mut self,
-        selection: &Selection,
-        event: &Event,
-    ) -> Result<Option<Bytes>, Status> {
+    /// Encodes an event of a custom resource, whose objects may need conversion.
+    async fn custom_event(&mut self, selection: &Selection, event: &Event) -> Result<Option<Bytes>, Status> {
         let previous = event.previous.as_ref();
         if self.part == Part::Ownership {
-            return Ok(self.event(selection, event)?);
+            return Ok(self.stored_event(selection, event)?);
         }
         let deleted = event.kind == EventKind::Delete;
         let mut before = previous.map_or(Ok(deleted), |p| selection.matches(p))?;
@@ -170,7 +177,7 @@ impl Encoder {
         }
         let reads_previous = before && (selection.needs_conversion() || !(now || deleted));
         if self.is_sent_as_stored(&event.object, previous.filter(|_| reads_previous)).await? {
-            return Ok(self.event(selection, event)?);
+            return Ok(self.stored_event(selection, event)?);
         }
         self.check_definition().await?;
         if selection.needs_conversion() {

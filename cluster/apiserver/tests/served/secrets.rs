@@ -374,6 +374,7 @@ async fn key_rotation_reencrypts_all_secrets_and_old_keys_can_be_pruned() {
     }
     let before = active_key(&wait_for_reencryption(&admin).await, "cluster");
     assert!(before["objects"].as_u64() >= Some(40), "{before}");
+    let earlier = admin.get(SECRETS).await.expect(200)["metadata"]["resourceVersion"].clone();
     admin.post(&format!("{STATUS}/rotate"), &json!({})).await.expect(200);
     let status = wait_for_reencryption(&admin).await;
     let after = active_key(&status, "cluster");
@@ -395,6 +396,12 @@ async fn key_rotation_reencrypts_all_secrets_and_old_keys_can_be_pruned() {
     ready(&server.api).await;
     let list = server.admin().get(SECRETS).await.expect(200);
     assert_eq!(list["items"].as_array().unwrap().len(), 40);
+    let path = format!("{SECRETS}?resourceVersion={}", earlier.as_str().unwrap());
+    server.admin().get(&format!("{path}&resourceVersionMatch=Exact")).await.expect(410);
+    // The selector needs the labels of the versions that the pruned key has encrypted.
+    let events =
+        server.admin().watch(&format!("{path}&watch=1&labelSelector=planted"), |e| !e.is_empty()).await;
+    assert_eq!(events[0]["object"]["code"], 410, "{events:?}");
     server.stop().await;
 }
 

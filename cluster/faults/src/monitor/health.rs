@@ -6,6 +6,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 use crate::api::{Api, full_name, is_ready, items, text};
+use crate::clock::StopRequest;
 
 /// Longest silence, in milliseconds, and largest backlog, in log entries, of a healthy member. An idle cluster has one heartbeat
 /// a second.
@@ -67,9 +68,24 @@ pub fn heartbeats(api: &Api) -> Result<BTreeMap<String, String>> {
     Ok(all.filter(|(node, _)| ready.contains(node)).collect())
 }
 
-/// Checks that these nodes have sent another heartbeat. A node stays Ready for 50 s after its agent has died.
-pub fn heartbeats_since(api: &Api, before: &BTreeMap<String, String>) -> Result<()> {
-    let now = heartbeats(api)?;
+/// Waits for a number of renewals of every node's Lease, up to `seconds` for each. `read` returns [`heartbeats`].
+///
+/// A node stays Ready for 50 s after its agent has died, and its last heartbeat can renew its Lease once more. Only a second
+/// renewal shows that it was alive at the start of the wait.
+pub fn wait_for_heartbeats(
+    stop: &StopRequest,
+    renewals: usize,
+    seconds: f64,
+    mut read: impl FnMut() -> Result<BTreeMap<String, String>>,
+) -> Result<()> {
+    let mut last = stop.retry(seconds, &mut read)?;
+    for _ in 0..renewals {
+        last = stop.retry(seconds, || read().and_then(|now| check_renewed(&last, &now).map(|()| now)))?;
+    }
+    Ok(())
+}
+
+fn check_renewed(before: &BTreeMap<String, String>, now: &BTreeMap<String, String>) -> Result<()> {
     match before.iter().find(|(node, time)| now.get(*node).is_none_or(|later| later == *time)) {
         Some((node, _)) => bail!("the node {node} sends no heartbeats"),
         None => Ok(()),
@@ -109,6 +125,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn one_late_renewal_does_not_show_that_a_node_is_alive() {
+        for (times, is_alive) in [("123", true), ("122", false), ("111", false)] {
+            let mut rest = times.chars();
+            let read = || Ok(BTreeMap::from([("n".to_owned(), rest.next().unwrap().to_string())]));
+            assert_eq!(
+                wait_for_heartbeats(&StopRequest::default(), 2, 0.0, read).is_ok(),
+                is_alive,
+                "{times}"
+            );
+        }
+    }
 
     #[test]
     fn a_server_restarts_only_while_the_other_voters_are_healthy() {

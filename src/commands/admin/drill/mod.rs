@@ -154,7 +154,7 @@ impl Drill<'_> {
         for (index, step) in steps.iter().enumerate() {
             let mut problems = self
                 .execute(step)
-                .and_then(|()| self.observe(&mut state))
+                .and_then(|()| self.observe(&mut state, index + 1 == steps.len()))
                 .unwrap_or_else(|error| vec![Problem::new(self.clock.now(), "step", format!("{error:#}"))]);
             if self.stop.is_set() {
                 // Waits were cut short.
@@ -286,13 +286,14 @@ impl Drill<'_> {
     }
 
     /// Waits until the servers are healthy, and for the pause. Returns the harm to healthy pods and nodes since `state`.
-    fn observe(&self, state: &mut State) -> Result<Vec<Problem>> {
+    fn observe(&self, state: &mut State, is_last: bool) -> Result<Vec<Problem>> {
         self.stop.retry(self.options.timeout.as_secs_f64(), || health::servers(&self.api))?;
         self.stop.wait(self.options.pause);
         self.stop.retry(RESPONSE_TIMEOUT, || self.check_servers())?;
-        let heartbeats = self.stop.retry(CHECK_TIMEOUT, || health::heartbeats(&self.api))?;
         let limit = RESPONSE_TIMEOUT + rules::nodes::LEASE_INTERVAL.as_secs_f64();
-        self.stop.retry(limit, || health::heartbeats_since(&self.api, &heartbeats))?;
+        // The first renewal may be that of an agent which has just died. The next step waits for the second one.
+        let renewals = if is_last { 2 } else { 1 };
+        health::wait_for_heartbeats(&self.stop, renewals, limit, || health::heartbeats(&self.api))?;
         let later = self.stop.retry(CHECK_TIMEOUT, || State::read(&self.api))?;
         let mut problems = Vec::new();
         for change in std::mem::replace(state, later).changes(state) {

@@ -250,7 +250,7 @@ impl Caches {
                 .index(BY_CONTROLLER, controller_uid)
                 .index(ORPHANS, orphan_values)
                 .start(),
-            jobs: Cache::builder(Api::all(client.clone()))
+            jobs: by_selector(client, selector_of_job)
                 .pack(DECODED_WORKLOADS)
                 .index(BY_CONTROLLER, controller_uid)
                 .start(),
@@ -421,6 +421,11 @@ pub(crate) fn reloader_values(deployment: &Deployment) -> Vec<String> {
             || container.env.iter().flatten().any(|variable| variable.name == "RELOADER_DEPLOYMENT_NAME")
     });
     Vec::from_iter(is_reloader.then(|| RELOADERS.to_owned()))
+}
+
+fn selector_of_job(job: &Job) -> Vec<String> {
+    let labels = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+    selector_values(&job.metadata, labels)
 }
 
 fn selector_of_replica_set(set: &ReplicaSet) -> Vec<String> {

@@ -13,7 +13,7 @@ use crate::{
     caches::BY_JOB,
     context::ControllerContext,
     controller::{Controller, changed_keys, keys_of_changes, pod_keys, run_controller},
-    indexes::claimable,
+    indexes::{claimable, selecting},
     objects::{
         adopt_and_release, api_in, controller_of, labels, name, namespace, owner_reference, selector, uid,
         uid_precondition, update_status,
@@ -57,7 +57,7 @@ fn adopting_jobs(jobs: &Cache<Job>, change: &Change<Pod>) -> Vec<ObjectKey> {
         let selector = selector(job.spec.as_ref()?.selector.as_ref()?)?;
         selector.matches_labels(labels(new)).then(|| ObjectKey::from_object(job))
     };
-    jobs.list_in(namespace(new)).iter().filter_map(|job| key(job)).collect()
+    selecting(jobs, new).iter().filter_map(|job| key(job)).collect()
 }
 
 struct JobController {

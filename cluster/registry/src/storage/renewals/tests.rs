@@ -62,7 +62,9 @@ impl Model {
         let key = format!("{SYSTEM_LEASES}{}", random.random_range(0..5_u8));
         // The clocks of holders and servers differ.
         let now = self.revision as i64 + random.random_range(0..100_i64);
-        match random.random_range(0..8_u8) {
+        match random.random_range(0..9_u8) {
+            // A restore loses the proposal, and skips revisions.
+            8 => (self.proposed, self.revision) = (None, self.revision + 1000),
             0 => self.write(key, None, now),
             1 => self.write(key, Some("foreign"), now),
             2 | 3 => self.write(key, Some("ours"), now),

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use agent::{Heartbeat, NameClaim};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use client::k8s_openapi::api::core::v1::Node;
 use client::kube::api::{Api, DynamicObject, Patch, PatchParams};
 use client::kube::core::{ApiResource, GroupVersionKind};
@@ -20,15 +20,18 @@ use tokio::task::JoinSet;
 use super::requests::revision_in;
 use super::workloads::{self, NAMESPACE};
 use crate::connection::target::Target;
-use crate::control_plane::START_TIMEOUT;
+use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const POLICY_RESOURCES: [&str; 3] =
     ["clusternetworkpolicies", "adminnetworkpolicies", "baselineadminnetworkpolicies"];
 
-/// As in the agent, heartbeats do not share a thread with watches.
-static HEARTBEATS: LazyLock<Runtime> = LazyLock::new(|| {
-    Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread for heartbeats")
+/// As in the agent, heartbeats do not share a thread with watches. With three servers, the nodes of each have a thread of their
+/// own, so that their handshakes after its death do not hold up the other nodes.
+static HEARTBEATS: LazyLock<[Runtime; 3]> = LazyLock::new(|| {
+    std::array::from_fn(|_| {
+        Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread for heartbeats")
+    })
 });
 
 /// One simulated agent. It stops when it is dropped.
@@ -87,7 +90,7 @@ impl Agent {
             eprintln!("the heartbeats of {name} have ended: {error}");
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(sending, HEARTBEATS.handle());
+        tasks.spawn_on(sending, HEARTBEATS[number % HEARTBEATS.len()].handle());
         Ok(Self {
             number,
             client,
@@ -96,6 +99,15 @@ impl Agent {
             silence: Box::new(move || record.silence()),
             tasks,
         })
+    }
+
+    /// Returns when a server has acknowledged a heartbeat in time.
+    pub async fn wait_for_contact(&self) -> Result<()> {
+        while (self.silence)() >= HEARTBEAT_INTERVAL {
+            ensure!((self.silence)() < START_TIMEOUT, "node {} has no contact", self.number);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Starts the watches and the reports of the status. Returns when all lists are complete.

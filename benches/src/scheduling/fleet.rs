@@ -159,7 +159,9 @@ async fn register(target: &Target, first: usize, nodes: usize, pki: Option<&pki:
         Creation::new(&node).send(&mut client).await?;
         if let Some(pki) = pki {
             let stored = serde_json::from_value(client.get(&objects::path(&node)).await?)?;
-            started.push(Agent::start(pki, target, stored, number, nodes)?);
+            let agent = Agent::start(pki, target, stored, number, nodes)?;
+            agent.wait_for_contact().await?;
+            started.push(agent);
         }
     }
     Ok(started)

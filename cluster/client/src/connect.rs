@@ -1,7 +1,7 @@
 //! API clients: over TLS to one of several servers, or in the same process.
 
 use crate::{
-    connection::{Detour, FAST_PINGS, SLOW_PINGS, Server, Target},
+    connection::{Detour, FAST_PINGS, SLOW_PINGS, SLOW_STAGGER, STAGGER, Server, Target},
     transport::Transport,
 };
 use base::Secret;
@@ -30,7 +30,7 @@ pub struct Endpoints {
     pub token: Option<Secret>,
     pub trust: Trust,
     /// The servers have so many clients that frequent pings would be most of their work. A server that hangs is then noticed
-    /// later, unless the caller limits the time of its requests.
+    /// later, unless the caller limits the time of its requests. A slow server also gets more time before the next is dialed.
     pub has_slow_pings: bool,
     /// Time for which a watch waits before it resumes on a new connection; a third of it for EndpointSlices. Other requests
     /// connect at once.
@@ -112,6 +112,11 @@ impl Servers {
         self.transport.is_direct()
     }
 
+    /// See [`Endpoints::has_slow_pings`].
+    pub fn have_many_clients(&self) -> bool {
+        self.endpoints.borrow().has_slow_pings
+    }
+
     /// Returns `HOST:PORT` of the server that the client is connected to directly.
     pub fn current(&self) -> Option<String> {
         self.transport.server().map(|server| server.to_string())
@@ -179,6 +184,7 @@ fn target(
         tls,
         server_name: server_name.map(name).transpose()?,
         pings,
+        stagger: if endpoints.has_slow_pings { SLOW_STAGGER } else { STAGGER },
         resume_delay: endpoints.resume_delay,
     })
 }

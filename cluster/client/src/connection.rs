@@ -24,7 +24,9 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 /// answers.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the next server is dialed, too; it is dialed at once if an attempt fails.
-const STAGGER: Duration = Duration::from_millis(150);
+pub(crate) const STAGGER: Duration = Duration::from_millis(150);
+/// The same in a large cluster. Its servers are slow while many nodes connect, and each further attempt costs them a handshake.
+pub(crate) const SLOW_STAGGER: Duration = Duration::from_secs(1);
 /// A near server that does not acknowledge data for this long is considered dead (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(crate) const FAST_PINGS: Pings =
@@ -63,6 +65,8 @@ pub(crate) struct Target {
     /// Name that certificates must be valid for; `None` for the host of the URL.
     pub server_name: Option<ServerName<'static>>,
     pub pings: Option<Pings>,
+    /// See [`STAGGER`].
+    pub stagger: Duration,
     /// See [`crate::Endpoints::resume_delay`].
     pub resume_delay: Duration,
 }
@@ -94,6 +98,7 @@ impl Connection {
 /// Dials `servers`, each shortly after the one before. Returns the first success, or the reasons of all failures.
 pub(crate) async fn race<T, F>(
     servers: Vec<Arc<Server>>,
+    stagger: Duration,
     connect: impl Fn(Arc<Server>) -> F,
 ) -> Result<T, Vec<String>>
 where
@@ -112,7 +117,7 @@ where
                 Ok(connected) => return Ok(connected),
                 Err(reason) => reasons.push(reason),
             },
-            () = tokio::time::sleep(STAGGER), if waiting.len() > 0 => {}
+            () = tokio::time::sleep(stagger), if waiting.len() > 0 => {}
         }
     }
 }

@@ -31,7 +31,7 @@ use tower::Service;
 const UNAVAILABLE_LIMIT: Duration = Duration::from_millis(700);
 /// Time for which it is then tried only after all others.
 const UNAVAILABLE_PENALTY: Duration = Duration::from_secs(3);
-/// Time after which a detour is tried, too, while no server has answered directly.
+/// Time after which a detour is tried, too, while no server has answered directly. It lasts for at least three attempts.
 const DETOUR_DELAY: Duration = Duration::from_millis(1000);
 /// Interval of attempts to connect directly while a detour is in use.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -146,12 +146,13 @@ impl Transport {
 
     /// Opens a TCP connection to the server in use, or else to the first that answers.
     pub async fn tcp(&self) -> io::Result<TcpStream> {
-        let servers = self.0.in_order(&self.0.target.lock().clone()).concat();
+        let target = self.0.target.lock().clone();
+        let servers = self.0.in_order(&target).concat();
         let connect = |server: Arc<Server>| async move {
             let tcp = tokio::time::timeout(CONNECT_TIMEOUT, connect_tcp(&server)).await;
             tcp.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| error.to_string())
         };
-        race(servers, connect).await.map_err(|reasons| io::Error::other(reasons.join("; ")))
+        race(servers, target.stagger, connect).await.map_err(|reasons| io::Error::other(reasons.join("; ")))
     }
 }
 
@@ -355,7 +356,7 @@ impl Inner {
     async fn dial(&self, target: &Target) -> Result<Connection, String> {
         let [available, last_resort] = self.in_order(target);
         let mut direct = std::pin::pin!(self.connect_directly(target, available));
-        let early = tokio::time::timeout(DETOUR_DELAY, &mut direct).await;
+        let early = tokio::time::timeout(DETOUR_DELAY.max(target.stagger * 3), &mut direct).await;
         let direct = match early {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(reasons)) => std::future::ready(Err(reasons)).left_future(),
@@ -415,7 +416,7 @@ impl Inner {
                 Err(_) => Err(format!("{}: timeout", server.authority)),
             }
         };
-        let connection = race(servers, connect).await?;
+        let connection = race(servers, target.stagger, connect).await?;
         *self.preferred.lock() = Some(connection.server.authority.clone());
         Ok(connection)
     }

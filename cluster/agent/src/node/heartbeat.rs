@@ -29,13 +29,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::claim::{LEASE_S, NameClaim, NameConflict};
+use super::heartbeat_limit::TimeLimit;
 use super::heartbeat_link::{BeatError, Link};
 use crate::contact::ContactRecord;
 
-/// The time limit of a heartbeat is this multiple of the time that the last one took, and at least two intervals. It
-/// doubles with each timeout.
-const TIMEOUT_FACTOR: u32 = 4;
-const LONGEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of consecutive failures after which the loss of contact is logged.
 const LOST_AFTER: u32 = 2;
 /// Number of moments in each interval at which agents send heartbeats. A server then wakes up once for many of them.
@@ -89,8 +86,7 @@ impl Heartbeat {
     /// Like [`Heartbeat::run`], in the current runtime.
     pub async fn send_forever(mut self) -> Result<std::convert::Infallible, HeartbeatError> {
         let mut session = Session { link: self.connect()?, ..Session::default() };
-        let shortest = self.interval * 2;
-        let mut limit = shortest;
+        let mut limit = TimeLimit::new(self.interval);
         let mut due = Instant::now();
         let mut is_lost = false;
         loop {
@@ -105,14 +101,15 @@ impl Heartbeat {
             let has_owner = self.owner().is_some_and(|owner| session.owners.contains(&owner));
             let must_write =
                 session.schedule.next(sent + self.interval / 2, !has_owner || self.record.needs_promise());
-            match self.send_within(limit, &mut session, must_write).await {
+            limit.is_large_cluster = session.link.as_ref().is_some_and(Link::is_in_large_cluster);
+            match self.send_within(&mut limit, &mut session, must_write).await {
                 Some(Ok(true)) => {
                     session.schedule.acknowledged(sent);
                     if must_write {
                         self.record.stored(sent_since_boot);
                     }
                     self.record.acknowledged(sent);
-                    limit = (sent.elapsed() * TIMEOUT_FACTOR).min(LONGEST_TIMEOUT).max(shortest);
+                    limit.acknowledged(sent.elapsed());
                     session.link.iter_mut().for_each(Link::succeeded);
                 }
                 Some(Ok(false)) => {
@@ -123,14 +120,16 @@ impl Heartbeat {
                 }
                 Some(Err(error)) => {
                     tracing::debug!(%error, "heartbeat failed");
+                    limit.disconnected();
                     if error.is_server_error() {
                         session.link.iter_mut().for_each(Link::failed);
                     }
                 }
                 None => {
-                    tracing::debug!(?limit, "heartbeat timed out");
-                    limit = (limit * 2).min(LONGEST_TIMEOUT).max(shortest);
-                    session.link.iter_mut().for_each(Link::failed);
+                    tracing::debug!(limit = ?limit.get(), "heartbeat timed out");
+                    if limit.exceeded(Instant::now()) {
+                        session.link.iter_mut().for_each(Link::failed);
+                    }
                 }
             }
         }
@@ -157,21 +156,30 @@ impl Heartbeat {
     /// leaves no gap.
     async fn send_within(
         &self,
-        limit: Duration,
+        limit: &mut TimeLimit,
         session: &mut Session,
         must_write: bool,
     ) -> Option<Result<bool, BeatError>> {
-        let first = timeout(limit, self.send(session, must_write)).await.ok()?;
+        let first = timeout(limit.get(), self.send(session, must_write, limit)).await.ok()?;
         match first {
-            Err(BeatError::Ended) => timeout(limit, self.send(session, must_write)).await.ok(),
+            Err(BeatError::Ended) => {
+                limit.disconnected();
+                timeout(limit.get(), self.send(session, must_write, limit)).await.ok()
+            }
             other => Some(other),
         }
     }
 
     /// Sends one heartbeat. Returns whether the Lease exists and names this machine.
-    async fn send(&self, session: &mut Session, must_write: bool) -> Result<bool, BeatError> {
+    async fn send(
+        &self,
+        session: &mut Session,
+        must_write: bool,
+        limit: &TimeLimit,
+    ) -> Result<bool, BeatError> {
         if !must_write && let Some(link) = &mut session.link {
-            let answer = link.beat().await?;
+            let first_limit = if limit.is_large_cluster { limit.get() / 2 } else { self.interval };
+            let answer = link.beat(first_limit).await?;
             if answer != Some(Answer::Refused) {
                 session
                     .schedule

@@ -1,6 +1,6 @@
 //! The connection for heartbeats: its [stream](rules::heartbeats), and the move to another server.
 //!
-//! Invariant: a stream that has never answered costs no heartbeat. A patch takes its place within one interval.
+//! Invariant: a stream that has never answered costs no heartbeat. A patch takes its place within the heartbeat's time limit.
 
 use std::time::Duration;
 
@@ -72,8 +72,13 @@ impl Link {
         })
     }
 
+    pub fn is_in_large_cluster(&self) -> bool {
+        self.main.have_many_clients()
+    }
+
     /// Sends a heartbeat on the stream, which it opens if necessary. Returns `None` if the server offers no stream.
-    pub async fn beat(&mut self) -> Result<Option<Answer>, BeatError> {
+    /// A new stream must answer within `first_limit`.
+    pub async fn beat(&mut self, first_limit: Duration) -> Result<Option<Answer>, BeatError> {
         // The client also leaves its connection when the credentials or the servers change.
         if self.server != self.own.current() {
             self.stream = Stream::Closed;
@@ -82,7 +87,7 @@ impl Link {
             return Ok(None);
         }
         let Stream::Open(stream) = std::mem::replace(&mut self.stream, Stream::Closed) else {
-            return Ok(self.first_beat().await);
+            return Ok(self.first_beat(first_limit).await);
         };
         let Some((stream, answer)) = stream.exchange(BEAT).await else {
             self.failed = self.failed.take().or_else(|| self.server.clone());
@@ -92,8 +97,8 @@ impl Link {
         Ok(Some(Answer::from_bytes(answer)))
     }
 
-    async fn first_beat(&mut self) -> Option<Answer> {
-        let opened = timeout(self.interval, self.open()).await;
+    async fn first_beat(&mut self, limit: Duration) -> Option<Answer> {
+        let opened = timeout(limit, self.open()).await;
         self.server = self.own.current();
         if let Ok(Ok(answer)) = opened {
             self.failed_streams = 0;

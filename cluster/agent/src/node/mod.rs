@@ -2,7 +2,8 @@
 //!
 //! - `resources`: capacity and allocatable resources; `status`: content of the Node object
 //! - `cloud`: external cloud providers
-//! - `claim`: one machine for each name; `heartbeat`: the node's Lease; `heartbeat_link`: the connection for it
+//! - `claim`: one machine for each name; `heartbeat`: the node's Lease; `heartbeat_link`: the connection for it;
+//!   `heartbeat_limit`: its time limit
 //! - this file: registration, and writes of the status
 //! - `shutdown`: graceful node shutdown; `dbus`: D-Bus client that receives its announcement
 
@@ -10,6 +11,7 @@ mod claim;
 mod cloud;
 mod dbus;
 mod heartbeat;
+mod heartbeat_limit;
 mod heartbeat_link;
 mod resources;
 mod shutdown;

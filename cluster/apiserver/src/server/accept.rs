@@ -12,6 +12,7 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
@@ -81,6 +82,7 @@ pub(super) async fn accept_loop(
             () = server.stop.cancelled() => return,
         };
         match accepted {
+            Ok((stream, _)) if is_abandoned(&stream) => {}
             Ok((stream, address)) => {
                 let trust = trust.snapshot();
                 let local = stream.local_addr().unwrap_or(cfg.listen).ip();
@@ -89,6 +91,8 @@ pub(super) async fn accept_loop(
                 let serving = serve_connection(server.clone(), acceptor, trust, stream, address);
                 // Boxed, because the future around it would hold two copies.
                 tasks.spawn(base::panics::catch_future(Box::pin(serving)));
+                // Handshakes are expensive. A flood of them waits in the backlog, and not before Raft and open connections.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -96,6 +100,11 @@ pub(super) async fn accept_loop(
             }
         }
     }
+}
+
+/// Returns whether the client has closed a connection while it waited in the backlog.
+fn is_abandoned(stream: &TcpStream) -> bool {
+    poll(&mut [PollFd::new(stream, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
 }
 
 /// Executor of HTTP/2 streams. A panic while a response is sent ends only that stream.

@@ -25,6 +25,8 @@ pub(super) const OVERDUE: Duration = Duration::from_millis(2500);
 /// Pause between two probes of a machine: a tenth of the time since its last heartbeat, within these limits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// The pause is at least this for each late node. Thousands are late when the servers are overloaded, and probes add to that.
+const PAUSE_PER_MACHINE: Duration = Duration::from_millis(4);
 /// Time for which only this server probes. Most machines that answer do so within it.
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Time limit of a probe by another node.
@@ -132,8 +134,9 @@ impl Prober {
             return address.map(|_| OVERDUE - since_heartbeat);
         };
         let mut histories = self.histories.lock();
+        let shortest = PAUSE_PER_MACHINE * histories.len() as u32;
         let history = histories.entry(node_name.clone()).or_default();
-        let pause = (since_heartbeat / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        let pause = (since_heartbeat / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE).max(shortest);
         let due = history.last.map(|(at, _)| at + pause).filter(|due| *due > now);
         if history.is_running || due.is_some() {
             return due.map(|due| due - now);

@@ -118,6 +118,11 @@ impl<'j> JsonReader<'j> {
         }
     }
 
+    /// Returns the offset of the next byte.
+    pub(crate) fn position(&self) -> usize {
+        self.at
+    }
+
     /// Returns whether the open array has another element; otherwise closes it.
     pub(crate) fn has_element(&mut self) -> Result<bool, InvalidJson> {
         self.has_more(b']')

@@ -59,7 +59,7 @@ pub fn default_status(resource: &Resource, object: &mut Value) {
     object["spec"] = spec.into();
 }
 
-/// Lets the large parts that an update leaves unchanged be the stored ones. The later stages compare them several times.
+/// Gives the large parts that an update leaves unchanged their stored text. The later stages compare them several times.
 pub fn share_unchanged(subresource: Option<&str>, new: &mut Value, old: &Value) {
     const MANAGERS: &str = "metadata.managedFields";
     for name in ["spec", "status"] {

@@ -90,7 +90,7 @@ pub fn write_row(
     match include {
         IncludeObject::None => row.key("object").extend_from_slice(b"null"),
         IncludeObject::Metadata => {
-            write_metadata(row.key("object"), &json_value::to_vec(&object["metadata"]), version)
+            write_metadata(row.key("object"), version, |out| json_value::write(out, &object["metadata"]))
         }
         IncludeObject::Object => row.key("object").extend_from_slice(json),
     }
@@ -101,15 +101,15 @@ pub fn write_row(
 /// Like [`partial_metadata`], from JSON to JSON without parsing it. Returns `None` if the JSON is invalid.
 pub fn write_partial_metadata(out: &mut Vec<u8>, json: &[u8], version: &str) -> Option<()> {
     let metadata = json_reader::find_member(std::str::from_utf8(json).ok()?, "metadata").ok()??;
-    write_metadata(out, metadata.as_bytes(), version);
+    write_metadata(out, version, |out| out.extend_from_slice(metadata.as_bytes()));
     Some(())
 }
 
-fn write_metadata(out: &mut Vec<u8>, metadata: &[u8], version: &str) {
+fn write_metadata(out: &mut Vec<u8>, version: &str, write: impl FnOnce(&mut Vec<u8>)) {
     let mut object = ObjectWriter::new(out);
     object.string("apiVersion", version);
     object.string("kind", "PartialObjectMetadata");
-    object.key("metadata").extend_from_slice(metadata);
+    write(object.key("metadata"));
     object.end();
 }
 

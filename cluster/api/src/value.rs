@@ -157,7 +157,11 @@ pub fn go_text(value: &Value) -> String {
 /// Both must be pruned and have their defaults.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
-        (Value::Object(x), Value::Object(y)) if x.is_shared_with(y) => true,
+        (Value::Object(x), Value::Object(y))
+            if x.is_shared_with(y) || x.text().is_some_and(|own| Some(own) == y.text()) =>
+        {
+            true
+        }
         (Value::Object(x), Value::Object(y)) => {
             x.iter().all(|(k, v)| same(v, y.get(k).unwrap_or(&NULL)))
                 && y.iter().all(|(k, v)| x.contains_key(k) || is_empty(v))

@@ -83,14 +83,24 @@ fn literals_have_the_syntax_of_serde_json() {
 }
 
 #[test]
-fn only_an_equal_object_becomes_a_copy_of_the_stored_one() {
+fn only_an_equal_object_gets_the_text_of_the_stored_one() {
     for (number, is_equal) in [(1, true), (2, false)] {
         let stored = parse_lazily(br#"{"spec":{"a":{"b":1}}}"#).unwrap();
         let mut sent = json!({"a": {"b": number}});
         sent.share_if_equal(&stored["spec"], crate::json_value::to_vec);
-        assert_eq!(sent.as_object().unwrap().is_shared_with(stored["spec"].as_object().unwrap()), is_equal);
+        assert_eq!(sent.as_object().unwrap().text().is_some(), is_equal);
         assert_eq!(sent["a"]["b"].as_i64(), Some(number));
         sent["a"]["b"] = Value::Null;
         assert_eq!(stored["spec"]["a"]["b"].as_i64(), Some(1));
+    }
+}
+
+#[test]
+fn parts_that_are_parsed_at_once_keep_their_text_and_depth() {
+    for part in [DOCUMENT, r#"{"a":[[{}]] }"#, r#" {"a":1}"#, "{}", "[{}]", "null"] {
+        let object = parse_lazily(format!(r#"{{"spec":{part},"other":{part}}}"#).as_bytes()).unwrap();
+        let [early, late] = ["spec", "other"].map(|name| (object[name].to_string(), object[name].depth()));
+        assert_eq!(early, late);
+        assert_eq!(object["spec"], crate::json_value::parse(part.as_bytes()).unwrap());
     }
 }

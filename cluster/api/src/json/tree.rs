@@ -37,6 +37,7 @@ struct Shared {
 }
 
 /// The JSON of an object, as a part of a document.
+#[derive(Clone)]
 struct Text {
     document: Arc<str>,
     range: Range<usize>,
@@ -49,7 +50,7 @@ pub fn parse_lazily(json: &[u8]) -> Option<Value> {
     let document: Arc<str> = Arc::from(str::from_utf8(json).ok()?);
     let mut parser = LevelParser { reader: JsonReader::from_text(&document), document: &document, offset: 0 };
     let value = match parser.reader.token().ok()? {
-        Token::Object => Value::Object(Map::from_members(parser.members()?)),
+        Token::Object => Value::Object(Map::from_members(parser.root_members()?)),
         _ => return None,
     };
     parser.reader.end().ok().map(|()| value).filter(|value| value.depth() <= MAX_DEPTH)
@@ -64,6 +65,29 @@ struct LevelParser<'d> {
 }
 
 impl LevelParser<'_> {
+    /// Like [`Self::members`], but also parses the first level of the parts that nearly every caller reads. This saves one
+    /// pass over their text.
+    fn root_members(&mut self) -> Option<Members> {
+        let mut members = Members::new();
+        while let Some(key) = self.reader.key().ok()? {
+            let is_read = matches!(&*key, "metadata" | "spec" | "status")
+                && self.document[self.reader.position()..].starts_with("{\"");
+            let value = if is_read { self.parsed_part()? } else { self.value()? };
+            members.insert(key.into_owned(), value);
+        }
+        Some(members)
+    }
+
+    /// Reads a member of the root that is an object, and keeps both its members and its text.
+    fn parsed_part(&mut self) -> Option<Value> {
+        let start = self.reader.position();
+        self.reader.token().ok()?;
+        let members = self.members()?;
+        let depth = 1 + members.iter().map(|(_, value)| value.depth()).max().unwrap_or(0);
+        let text = Text { document: self.document.clone(), range: start..self.reader.position(), depth };
+        Some(Value::Object(Map(Some(Arc::new(Shared { text: Some(text), members: members.into() })))))
+    }
+
     /// Reads the rest of an object that was just opened.
     fn members(&mut self) -> Option<Members> {
         let mut members = Members::new();
@@ -103,16 +127,17 @@ impl Value {
         Value::Object(copy.unwrap_or_else(|| map.clone()))
     }
 
-    /// Makes this object a copy of a stored one that has the same JSON, so that they are compared in constant time. The stored
-    /// one gets these members, and is not parsed.
+    /// Gives this object the text of a stored one that has the same JSON. They are then compared as texts, and the stored one is
+    /// not parsed for that.
     pub(crate) fn share_if_equal(&mut self, stored: &Value, to_json: fn(&Value) -> Vec<u8>) {
         let (Value::Object(own), Value::Object(other)) = (&*self, stored) else { return };
-        let (Some(shared), Some(text)) = (&other.0, other.text()) else { return };
-        if own.text().is_some() || to_json(self) != text.as_bytes() {
+        let (Some(text), Some(json)) = (other.unparsed(), other.text()) else { return };
+        if own.text().is_some() || to_json(self) != json.as_bytes() {
             return;
         }
-        if let Value::Object(own) = std::mem::replace(self, stored.clone()) {
-            shared.members.get_or_init(|| own.into_members());
+        if let Value::Object(own) = self {
+            let members = std::mem::take(own).into_members().into();
+            *own = Map(Some(Arc::new(Shared { text: Some(text.clone()), members })));
         }
     }
 

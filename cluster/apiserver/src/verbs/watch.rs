@@ -485,32 +485,30 @@ impl WatchState {
 /// Lines that are sent together. A single one is not copied.
 #[derive(Default)]
 struct Batch {
-    first: Option<Bytes>,
-    joined: BytesMut,
+    lines: Vec<Bytes>,
+    bytes: usize,
 }
 
 impl Batch {
     fn push(&mut self, line: Bytes) {
-        match (&self.first, self.joined.is_empty()) {
-            (None, true) => self.first = Some(line),
-            _ => {
-                if let Some(first) = self.first.take() {
-                    self.joined.extend_from_slice(&first);
-                }
-                self.joined.extend_from_slice(&line);
-            }
-        }
+        self.bytes += line.len();
+        self.lines.push(line);
     }
 
     fn len(&self) -> usize {
-        self.first.as_ref().map_or(0, Bytes::len) + self.joined.len()
+        self.bytes
     }
 
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    fn into_bytes(self) -> Option<Bytes> {
-        self.first.or_else(|| (!self.joined.is_empty()).then(|| self.joined.freeze()))
+    fn into_bytes(mut self) -> Option<Bytes> {
+        if self.lines.len() <= 1 {
+            return self.lines.pop();
+        }
+        let mut joined = BytesMut::with_capacity(self.bytes);
+        self.lines.iter().for_each(|line| joined.extend_from_slice(line));
+        Some(joined.freeze())
     }
 }

@@ -1,6 +1,6 @@
 //! Preparation and measurement of the requests in `charts`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -11,11 +11,15 @@ use tokio::task::JoinSet;
 use super::charts::{self, Request, Size};
 use super::loops::{self, Measurement, Work};
 use super::objects::pods;
-use crate::connection::client::{ApiClient, PROTOBUF};
+use crate::connection::client::{ApiClient, JSON, PROTOBUF};
 use crate::connection::target::Target;
 
 const CLIENTS: usize = 16;
 const WATCHERS: usize = 20;
+/// A quiet cluster has at most this many writes in this time, which renew Leases.
+const QUIET_WRITES: u64 = 2;
+const QUIET_TIME: Duration = Duration::from_millis(250);
+const MAX_BACKLOG_TIME: Duration = Duration::from_secs(60);
 
 /// Creates the objects for all requests.
 pub async fn prepare(target: &Target, size: Size) -> Result<()> {
@@ -29,6 +33,25 @@ pub async fn prepare(target: &Target, size: Size) -> Result<()> {
     ] {
         loops::repeat(&target, Work::Chart(request, size), CLIENTS, count).await?;
     }
+    wait_for_controllers(&target).await
+}
+
+/// Waits until the cluster has almost no writes. The controllers' backlog would otherwise count for the next kind of request.
+async fn wait_for_controllers(target: &Target) -> Result<()> {
+    let mut client = ApiClient::connect(&target.with_accept(JSON), 0).await?;
+    let began = Instant::now();
+    let mut previous = 0;
+    while began.elapsed() < MAX_BACKLOG_TIME {
+        let list = client.expect(Method::GET, "/api/v1/namespaces?limit=1", Bytes::new(), &[]).await?;
+        let list: serde_json::Value = serde_json::from_slice(&list)?;
+        let revision: u64 = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;
+        if revision <= previous + QUIET_WRITES {
+            return Ok(());
+        }
+        previous = revision;
+        tokio::time::sleep(QUIET_TIME).await;
+    }
+    eprintln!("the cluster still writes after {MAX_BACKLOG_TIME:?}, which counts for the next request");
     Ok(())
 }
 
@@ -62,5 +85,8 @@ pub async fn measure(
     let measured =
         if request == Request::PodLife { charts::with_node(&target, work).await } else { work.await };
     ensure!(watchers.try_join_next().is_none(), "a watch has ended");
+    if matches!(request, Request::ApplyChanged | Request::ApplyNew) {
+        wait_for_controllers(&target).await?;
+    }
     measured
 }

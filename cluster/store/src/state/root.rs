@@ -167,10 +167,14 @@ impl Root {
         let is_before = |index: usize| self.history[index].revision <= revision;
         // Most revisions have one change.
         let guess = len.saturating_sub(self.revision.saturating_sub(revision) as usize);
-        if (guess == 0 || is_before(guess - 1)) && (guess == len || !is_before(guess)) {
-            return guess;
+        let mut distance = 0;
+        loop {
+            let (low, high) = (guess.saturating_sub(distance), len.min(guess + distance));
+            if (low == 0 || is_before(low - 1)) && (high == len || !is_before(high)) {
+                return low + position_after(high - low, |offset| is_before(low + offset));
+            }
+            distance = 4 * distance + 2;
         }
-        position_after(len, is_before)
     }
 }
 

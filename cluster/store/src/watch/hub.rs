@@ -99,7 +99,11 @@ impl Hub {
         mut found: impl FnMut(&Change),
     ) -> usize {
         let mut work = 0;
-        let first = root.position_after(self.history_index.skip(root, request, *position, &mut work));
+        let skipped = self.history_index.skip(root, request, *position, &mut work);
+        if std::mem::replace(position, skipped) < skipped {
+            return work.max(1);
+        }
+        let first = root.position_after(skipped);
         let revision = root.history.get(first).map_or(root.revision, |change| change.revision);
         let changes = (first..).map_while(|index| root.history.get(index));
         for change in changes.take_while(|change| change.revision == revision) {

@@ -6,6 +6,12 @@ use registry::storage::Store;
 use super::work::{self, WorkEstimate};
 use crate::request::{Query, RequestInfo};
 
+pub(super) fn is_resumed_watch(info: &RequestInfo, query: &Query) -> bool {
+    info.verb == "watch"
+        && !query.flag("sendInitialEvents")
+        && !matches!(query.get("resourceVersion"), "" | "0")
+}
+
 /// Estimates the work of a list from the size of the stored objects.
 pub(super) async fn estimate_list(
     (store, served): (&Store, &ServedCell),
@@ -14,10 +20,7 @@ pub(super) async fn estimate_list(
     max_seats: u32,
 ) -> WorkEstimate {
     let one_object = !info.name.is_empty();
-    let version = query.get("resourceVersion");
-    let only_changes =
-        info.verb == "watch" && !query.flag("sendInitialEvents") && !matches!(version, "" | "0");
-    if one_object || only_changes {
+    if one_object || is_resumed_watch(info, query) {
         return WorkEstimate::ONE;
     }
     let served = served.get();

@@ -12,7 +12,8 @@
 //! Map, in the order in which a request passes the modules: `objects` (configuration), `classify` (matching flow
 //! schema and flow), `work` and `estimate` (estimated seats and duration), `watch_tracker` (number of watches that
 //! match a write), `queues` with `shuffle_sharding` (fair queuing), `flow` (schema and level at run time), `seat`,
-//! `retry` (`Retry-After`), `share` with `demand` (borrowing of seats between levels), `dump`, `metrics`.
+//! `retry` (`Retry-After`), `share` with `demand` (borrowing of seats between levels), `dump`, `metrics`. Before these,
+//! `resumes` paces the watches of nodes.
 
 mod classify;
 mod demand;
@@ -22,6 +23,7 @@ mod flow;
 mod metrics;
 mod objects;
 mod queues;
+mod resumes;
 mod retry;
 mod seat;
 mod share;
@@ -86,8 +88,11 @@ const MAX_QUEUE_WAIT: Duration = Duration::from_secs(60);
 
 /// Returns the number of seats for this machine.
 pub(crate) fn default_seats() -> usize {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (cores * SEATS_PER_CORE).max(MIN_SEATS)
+    (cores() * SEATS_PER_CORE).max(MIN_SEATS)
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Priority and fairness of this server.
@@ -102,6 +107,7 @@ pub(crate) struct Fairness {
     metrics: Metrics,
     pub(crate) watchers: WatchTracker,
     counts: Arc<Counts>,
+    resumes: resumes::ResumePacer,
 }
 
 /// A priority level with its configuration and limits.
@@ -128,6 +134,7 @@ impl Fairness {
             seats,
             keys: RandomState::new(),
             counts: Arc::new(Counts::new()),
+            resumes: resumes::ResumePacer::new(cores()),
             flows: ArcSwap::default(),
             levels: Mutex::default(),
             metrics: Metrics::new(registry)?,
@@ -360,6 +367,13 @@ pub(crate) async fn admit(
     // A storage migration waits for work or for its own pace.
     if (info.is_long_running() && info.verb != "watch") || info.path == "/trireme/v1/storage/migrate" {
         return Ok(None);
+    }
+    // Deleted pods wait for the nodes' watches of endpoints.
+    if user.node().is_some()
+        && estimate::is_resumed_watch(info, &request.query)
+        && info.resource != "endpointslices"
+    {
+        fairness.resumes.wait_for_turn().await;
     }
     let flow = &fairness.classify(info, user)?;
     // Each request is classified once.

@@ -76,6 +76,8 @@ pub struct Config {
     pub authorization_config: Option<PathBuf>,
     /// Timeout for receiving the headers of a request (HTTP/1).
     pub header_timeout: Duration,
+    /// Runtime for the connections of nodes. Without it, every step of Raft waits behind the work for thousands of them.
+    pub node_runtime: Option<tokio::runtime::Handle>,
     /// Timeout of all requests except watches, logs and tunnels (Kubernetes' --request-timeout).
     pub request_timeout: Duration,
     /// Number of concurrent requests, except those of `system:masters` (the sum of Kubernetes'
@@ -207,6 +209,7 @@ impl Config {
             token_webhook: None,
             authorization_config: None,
             header_timeout: Duration::from_secs(30),
+            node_runtime: None,
             request_timeout: Duration::from_secs(60),
             concurrency: crate::fairness::default_seats(),
             shutdown_grace: Duration::from_secs(5),

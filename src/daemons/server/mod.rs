@@ -79,9 +79,12 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
         let runtime = new_runtime("server")?;
         let controllers = new_runtime("controllers")?;
-        let result = runtime.block_on(serve(settings, controllers.handle(), ready, &stop, check));
+        let nodes = new_runtime("nodes")?;
+        let result =
+            runtime.block_on(serve(settings, controllers.handle(), nodes.handle(), ready, &stop, check));
         // Ends all tasks of the failed server before it restarts.
         controllers.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        nodes.shutdown_timeout(SHUTDOWN_TIMEOUT);
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         let Err(error) = result else { return Ok(reexec::is_due(&terminated)) };
         let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
@@ -114,6 +117,7 @@ pub fn forget_member(directories: &Directories) -> Result<()> {
 async fn serve(
     settings: &Settings,
     controllers: &Handle,
+    nodes: &Handle,
     ready: &CancellationToken,
     stop: &CancellationToken,
     check: OptionsCheck<'_>,
@@ -158,7 +162,7 @@ async fn serve(
     };
     load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
     let backups = Backups::new(settings, &pki, &registry)?;
-    let api = start_api(settings, &service_cidrs, &pki, &registry, &store, &backups).await?;
+    let api = start_api(settings, &service_cidrs, &pki, &registry, &store, &backups, nodes).await?;
     let id = member.id;
     let pki = &pki;
     let registry = &registry;
@@ -325,8 +329,10 @@ async fn start_api(
     registry: &prometheus::Registry,
     store: &store::Store,
     backups: &Backups,
+    nodes: &Handle,
 ) -> Result<apiserver::Apiserver> {
     let mut config = api_config::build(settings, service_cidrs, pki)?;
+    config.node_runtime = Some(nodes.clone());
     config.registry = registry.clone();
     let relay = backups.relay.clone();
     config.volume_backups = Some(Arc::new(move |node, request| relay.serve(node, request)));

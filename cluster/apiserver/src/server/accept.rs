@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
 use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
@@ -88,9 +91,9 @@ pub(super) async fn accept_loop(
                 let local = stream.local_addr().unwrap_or(cfg.listen).ip();
                 let acceptor =
                     TlsAcceptor::from(cfg.pki.with_external_certificate(&tls, local, reserved.clone()));
-                let serving = serve_connection(server.clone(), acceptor, trust, stream, address);
-                // Boxed, because the future around it would hold two copies.
-                tasks.spawn(base::panics::catch_future(Box::pin(serving)));
+                let opening =
+                    open_connection(server.clone(), acceptor, trust, (stream, address), tasks.clone());
+                tasks.spawn(base::panics::catch_future(Box::pin(opening)));
                 // Handshakes are expensive. A flood of them waits in the backlog, and not before Raft and open connections.
                 tokio::task::yield_now().await;
             }
@@ -120,12 +123,13 @@ where
     }
 }
 
-async fn serve_connection(
+/// Completes the handshake, and starts the task of the connection on the runtime for its client.
+async fn open_connection(
     server: Arc<HttpsServer>,
     acceptor: TlsAcceptor,
     trust: ClientTrust,
-    stream: TcpStream,
-    address: SocketAddr,
+    (stream, address): (TcpStream, SocketAddr),
+    tasks: TaskTracker,
 ) {
     // At the highest level, so that warnings name the peer with any log level. It is entered only while a handler runs,
     // and costs the frames of the connection and the events of a watch nothing.
@@ -134,14 +138,37 @@ async fn serve_connection(
         tracing::debug!(parent: &span, %error, "cannot set socket options");
     }
     let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
-    let stream = match handshake.await {
+    let mut stream = match handshake.await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return https::log_failure(&address, &error),
         Err(_) => return tracing::debug!(parent: &span, "TLS handshake timed out"),
     };
     let peer =
         peer_of(&server.cfg.pki, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
-    let peer = Arc::new(peer);
+    let is_node = peer.user.as_ref().is_some_and(|user| user.node().is_some());
+    let runtime = server.cfg.node_runtime.clone().filter(|_| is_node);
+    let _entered = runtime.as_ref().map(Handle::enter);
+    if runtime.is_some()
+        && let Err(error) = move_to_current_runtime(stream.get_mut().0)
+    {
+        return tracing::warn!(parent: &span, %error, "cannot accept a connection");
+    }
+    // Boxed, because the future around it would hold two copies.
+    tasks.spawn(base::panics::catch_future(Box::pin(serve_connection(server, stream, Arc::new(peer), span))));
+}
+
+/// Otherwise each packet would also wake the runtime that has accepted the connection.
+fn move_to_current_runtime(stream: &mut TcpStream) -> io::Result<()> {
+    *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
+}
+
+async fn serve_connection(
+    server: Arc<HttpsServer>,
+    stream: TlsStream<TcpStream>,
+    peer: Arc<Peer>,
+    span: tracing::Span,
+) {
     let shared = server.stages.clone();
     let client = peer.clone();
     let request_span = span.clone();

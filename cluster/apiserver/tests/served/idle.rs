@@ -16,7 +16,7 @@ async fn is_registered(server: &Replica, id: u64) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes 20 s, and needs a machine on which broadcasts arrive in time"]
+#[ignore = "release: takes 20 s, and needs a machine on which broadcasts arrive in time"]
 async fn the_revision_of_an_idle_cluster_stands_still() {
     let dir = tempfile::tempdir().unwrap();
     let servers = start_three_replicas(dir.path()).await;

@@ -39,7 +39,7 @@ pub fn check(machine: &Installation, since: Timestamp, members: Members) -> Resu
             );
         }
         match &machine.agent {
-            Some(agent) => check_node(agent, since).await,
+            Some(agent) => check_node(agent, since, matches!(members, Members::Own)).await,
             None => Ok(()),
         }
     };
@@ -107,7 +107,7 @@ async fn server_members(settings: &server::Settings) -> Result<Value> {
     client.request(request("GET", MEMBERS, None)?).await.map_err(api_error)
 }
 
-async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> {
+async fn check_node(settings: &agent::Settings, since: Timestamp, was_restarted: bool) -> Result<()> {
     let urls =
         ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
     let client = agent::node_client(&settings.data_dir, urls)?;
@@ -117,14 +117,25 @@ async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> 
         let answers = ::agent::answers_cni(&settings.data_dir).await;
         answers.with_context(|| format!("the CNI plugin of {name} does not answer"))?;
     }
-    // An agent writes its Lease when it starts. A served renewal may stem from the previous process.
-    let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}");
-    let mut stored = request("GET", &path, None)?;
-    stored.headers_mut().insert(api::meta::STORED_LEASES_HEADER, http::HeaderValue::from_static("true"));
-    let lease: Lease = client.request(stored).await.map_err(api_error)?;
-    let renewed = lease.spec.and_then(|spec| spec.renew_time);
-    ensure!(renewed.is_some_and(|time| time.0 >= since), "the node {name} sends no heartbeats");
+    // An agent writes its Lease when it starts. After a restart, a served renewal may stem from the previous process.
+    let is_alive = last_renewal(&client, name, true).await? >= Some(since)
+        || (!was_restarted && last_renewal(&client, name, false).await? >= Some(since));
+    ensure!(is_alive, "the node {name} sends no heartbeats");
     let node = Api::<Node>::all(client).get(name).await.map_err(api_error)?;
     ensure!(local_cluster::is_ready(&node), "the node {name} is not Ready");
     Ok(())
+}
+
+/// Returns the time of the node's Lease by this machine's clock. The agent dates a stored renewal, and a server any other.
+async fn last_renewal(client: &kube::Client, name: &str, is_stored: bool) -> Result<Option<Timestamp>> {
+    let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}");
+    let mut read = request("GET", &path, None)?;
+    read.headers_mut().insert(api::meta::STORED_LEASES_HEADER, is_stored.to_string().try_into()?);
+    let lease: Lease = client.request(read).await.map_err(api_error)?;
+    let renewed = lease.spec.and_then(|spec| spec.renew_time).map(|time| time.0);
+    let Some(served) = renewed.filter(|_| !is_stored) else { return Ok(renewed) };
+    let response = client.send(request("GET", "/version", None)?.map(Into::into)).await.map_err(api_error)?;
+    let date = response.headers().get(http::header::DATE).context("the server does not report its time")?;
+    let age = jiff::fmt::rfc2822::parse(date.to_str()?)?.timestamp().duration_since(served);
+    Ok(Some(Timestamp::now().checked_sub(age)?))
 }

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use super::health;
 use crate::daemons::installation::{self, Installation};
 use crate::daemons::{agent, server};
+use crate::host::process::Process;
 use crate::host::services::Unit;
 use crate::support::{duration, errors, progress};
 
@@ -101,7 +102,8 @@ impl Service {
             loop {
                 let pid = self.pid();
                 if pid != process.0 {
-                    (process, healthy_since) = ((pid, Timestamp::now()), None);
+                    (process, healthy_since) =
+                        ((pid, pid.and_then(start_time).unwrap_or_else(Timestamp::now)), None);
                 }
                 let result = match pid {
                     None => Err(anyhow!("it exits")),
@@ -130,6 +132,13 @@ impl Service {
     }
 }
 
+/// Returns the start of a process, unless it has exited. An agent may write its Lease only once, before its process is noticed.
+fn start_time(pid: u32) -> Option<Timestamp> {
+    let ticks = Process::of(pid).ok()?.started_ticks;
+    let since_boot = Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
+    Timestamp::now().checked_sub(runtime::boot_time().saturating_sub(since_boot)).ok()
+}
+
 /// Returns whether two files have the same content.
 pub fn is_same(one: &Path, other: &Path) -> Result<bool> {
     let open = |path: &Path| File::open(path).with_context(|| format!("open {}", path.display()));
@@ -155,6 +164,13 @@ fn has_same_bytes(mut one: File, mut other: File) -> std::io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_starts_before_it_is_noticed() {
+        let noticed = Timestamp::now();
+        let started = start_time(std::process::id()).unwrap();
+        assert!((noticed - Duration::from_secs(86_400)..noticed).contains(&started), "{started}");
+    }
 
     #[test]
     fn programs_are_compared_to_their_last_byte() {

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use http::Request;
+use jiff::Timestamp;
 use pki::{JoinToken, TokenOptions};
 use serde_json::Value;
 
@@ -31,6 +32,13 @@ pub fn api_error(error: kube::Error) -> anyhow::Error {
         _ => "",
     };
     anyhow::anyhow!("{}{hint}", status.message)
+}
+
+/// Returns the time of a server's clock, in whole seconds. The client needs no credentials.
+pub async fn server_time(client: &kube::Client) -> Result<Timestamp> {
+    let response = client.send(request("GET", "/livez", None)?.map(Into::into)).await.map_err(api_error)?;
+    let date = response.headers().get(http::header::DATE).context("the server does not report its time")?;
+    Ok(jiff::fmt::rfc2822::parse(date.to_str()?)?.timestamp())
 }
 
 /// Creates a join token. It is valid when this function returns.

@@ -16,6 +16,7 @@ use crate::daemons::{agent, server};
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
 use crate::support::errors::with_causes;
+use crate::support::requests::server_time;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -186,9 +187,7 @@ async fn clock_offset(urls: &[String], token: &pki::JoinToken) -> Result<u64> {
         token: None,
         ..Default::default()
     })?;
-    let response = client.send(http::Request::get("/livez").body(Vec::new().into())?).await?;
-    let date = response.headers().get(http::header::DATE).context("the response has no date")?.to_str()?;
-    Ok(Timestamp::now().duration_since(jiff::fmt::rfc2822::parse(date)?.timestamp()).as_secs().unsigned_abs())
+    Ok(server_time(&client).await?.duration_since(Timestamp::now()).as_secs().unsigned_abs())
 }
 
 #[cfg(test)]

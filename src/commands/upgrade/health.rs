@@ -19,7 +19,7 @@ use crate::daemons::{agent, server};
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
 use crate::local::local_cluster;
-use crate::support::requests::{api_error, request};
+use crate::support::requests::{api_error, request, server_time};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -134,8 +134,6 @@ async fn last_renewal(client: &kube::Client, name: &str, is_stored: bool) -> Res
     let lease: Lease = client.request(read).await.map_err(api_error)?;
     let renewed = lease.spec.and_then(|spec| spec.renew_time).map(|time| time.0);
     let Some(served) = renewed.filter(|_| !is_stored) else { return Ok(renewed) };
-    let response = client.send(request("GET", "/version", None)?.map(Into::into)).await.map_err(api_error)?;
-    let date = response.headers().get(http::header::DATE).context("the server does not report its time")?;
-    let age = jiff::fmt::rfc2822::parse(date.to_str()?)?.timestamp().duration_since(served);
+    let age = server_time(client).await?.duration_since(served);
     Ok(Some(Timestamp::now().checked_sub(age)?))
 }

@@ -1,6 +1,6 @@
 //! Disk writes, CPU time and memory of a cluster that nobody uses.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use crate::connection::client::{ApiClient, read};
 use crate::connection::target::Target;
-use crate::local::execute;
+use crate::lab::{Lab, LabOptions};
 use crate::measure::{cpu_seconds, proportional, resident, written_bytes};
 
 const PROCESSES: [&str; 6] = ["server-1", "server-2", "server-3", "node-1", "node-2", "node-3"];
 /// The virtual IP is a free address in the network namespaces of the cluster.
-const UP: &str = "local up --data-dir=cluster --servers=3 --nodes=3 \
+const UP: &str = "local up --servers=3 --nodes=3 \
                   --server-arg=--virtual-ip=10.200.0.10 --server-arg=--listen=0.0.0.0:6443";
 /// Longest wait for the writes that follow the start of a cluster.
 const SETTLE: Duration = Duration::from_secs(90);
@@ -26,36 +26,18 @@ pub struct Args {
     /// Duration of each of the two measurements. Nodes write their status every 300 s, so use a multiple of that.
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Directory for the data, on the disk to be measured.
-    #[arg(long, default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Program under test [default: `trireme` of this build].
-    #[arg(long)]
-    program: Option<PathBuf>,
+    #[command(flatten)]
+    lab: LabOptions,
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let lab = Lab { program: crate::program::locate(args.program)?, dir: tempfile::tempdir_in(&args.dir)? };
+    let lab = Lab::new(args.lab, &["cluster"])?;
     let port = test_support::ports::free_address().port();
-    execute(&lab.program, &format!("{UP} --port={port}"), lab.dir.path())?;
+    lab.trireme(&format!("{UP} --port={port}"), "cluster")?;
     let dir = lab.dir.path().join("cluster");
     tokio::select! {
         result = measure_both(&dir, Duration::from_secs(args.seconds)) => result,
         _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-    }
-}
-
-/// Directory with the cluster, which is removed when it is dropped.
-struct Lab {
-    program: PathBuf,
-    dir: tempfile::TempDir,
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        if let Err(error) = execute(&self.program, "local down --purge --data-dir=cluster", self.dir.path()) {
-            eprintln!("{error:#}");
-        }
     }
 }
 

@@ -1,17 +1,17 @@
 //! Times of the commands of a local cluster.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
 use crate::connection::client::ApiClient;
 use crate::connection::target::Target;
+use crate::lab::{Lab, LabOptions, execute};
 use crate::measure::median;
 
 /// Measured commands, in their order.
@@ -36,16 +36,12 @@ pub struct Args {
     /// Number of measurements, each with a new cluster.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     runs: u64,
-    /// Directory for the data, on the disk to be measured.
-    #[arg(long, default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Program under test [default: `trireme` of this build].
-    #[arg(long)]
-    program: Option<PathBuf>,
+    #[command(flatten)]
+    lab: LabOptions,
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let lab = Lab { program: crate::program::locate(args.program)?, dir: tempfile::tempdir_in(&args.dir)? };
+    let lab = Lab::new(args.lab, &["clone", "original"])?;
     write_image(lab.dir.path())?;
     let mut times = COMMANDS.map(|_| Vec::<f64>::new());
     for _ in 0..args.runs {
@@ -68,43 +64,6 @@ pub async fn run(args: Args) -> Result<()> {
         println!("| `{line}` | {:.2} s | {slowest:.2} s |", median(times));
     }
     Ok(())
-}
-
-/// Directory with both clusters, which are removed when it is dropped.
-struct Lab {
-    program: PathBuf,
-    dir: tempfile::TempDir,
-}
-
-impl Lab {
-    fn trireme(&self, line: &str, cluster: &str) -> Result<()> {
-        execute(&self.program, &format!("{line} --data-dir={cluster}"), self.dir.path()).map(drop)
-    }
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        for cluster in ["clone", "original"] {
-            if let Err(error) = self.trireme("local down --purge", cluster) {
-                eprintln!("{error:#}");
-            }
-        }
-    }
-}
-
-/// Runs a program in `dir` with the words of `line`, and returns its output.
-pub fn execute(program: impl AsRef<Path>, line: &str, dir: &Path) -> Result<String> {
-    let program = program.as_ref();
-    let mut command = Command::new(program);
-    command.args(line.split(' ')).current_dir(dir).env("TRIREME_CACHE_DIR", dir.join("cache"));
-    let output = command.output().with_context(|| program.display().to_string())?;
-    ensure!(
-        output.status.success(),
-        "{} {line}: {}",
-        program.display(),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Writes `image.tar` in the format of `docker save`.

@@ -19,7 +19,7 @@
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
-//! | `connection/`, `program.rs` | connections to API servers; the program under test |
+//! | `connection/`, `program.rs`, `lab.rs` | connections to API servers; the program under test; its local clusters |
 //! | `measure.rs` | percentiles, CPU time and memory |
 
 #[path = "../../src/support/allocator.rs"]
@@ -34,6 +34,7 @@ mod frames;
 mod gateway;
 mod grpc;
 mod idle;
+mod lab;
 mod load;
 mod local;
 mod measure;

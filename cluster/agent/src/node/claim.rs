@@ -21,6 +21,8 @@ use crate::pod::spec;
 const NAMESPACE: &str = "kube-node-lease";
 /// Annotation of the Lease: address of the machine that holds the name.
 const ADDRESS: &str = "trireme.io/address";
+/// Field manager of the Lease, as on Kubernetes.
+const FIELD_MANAGER: &str = "kubelet";
 /// Duration given in the Lease, as by a kubelet.
 pub(super) const LEASE_S: i32 = 40;
 /// Bounds of the time for which a Lease is watched for one renewal. These are 10 or 11 s apart.
@@ -31,6 +33,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit of a claim: two observations, and 15 s for its requests.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const RETRY: Duration = Duration::from_secs(1);
+
+pub(super) fn patch_params() -> PatchParams {
+    PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() }
+}
 
 /// Reason why this machine may not use its node name.
 #[derive(Debug, thiserror::Error)]
@@ -125,12 +131,14 @@ impl NameClaim {
             tracing::warn!(node = name, previous = %address, "taking over the node name from another address");
         }
         let Some(lease) = lease else {
-            leases.create(&PostParams::default(), &self.new_lease()).await?;
+            let params =
+                PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
+            leases.create(&params, &self.new_lease()).await?;
             return Ok(());
         };
         let metadata =
             json!({"resourceVersion": lease.resource_version(), "annotations": {ADDRESS: self.address}});
-        leases.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"metadata": metadata}))).await?;
+        leases.patch(&name, &patch_params(), &Patch::Merge(json!({"metadata": metadata}))).await?;
         Ok(())
     }
 

@@ -21,14 +21,14 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use rules::heartbeats::Answer;
 use rules::nodes::LEASE_INTERVAL;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::claim::{LEASE_S, NameClaim, NameConflict};
+use super::claim::{LEASE_S, NameClaim, NameConflict, patch_params};
 use super::heartbeat_limit::TimeLimit;
 use super::heartbeat_link::{BeatError, Link};
 use crate::contact::ContactRecord;
@@ -206,7 +206,7 @@ impl Heartbeat {
             patch["metadata"]["ownerReferences"] = json!([owner]);
         }
         let leases = kube::core::Request::new(self.claim.leases().resource_url());
-        let request = leases.patch(name, &PatchParams::default(), &Patch::Merge(patch));
+        let request = leases.patch(name, &patch_params(), &Patch::Merge(patch));
         let mut request = request.map_err(kube::Error::BuildRequest)?;
         request.headers_mut().insert(STORED_LEASES_HEADER, http::HeaderValue::from_static("true"));
         if !must_write {

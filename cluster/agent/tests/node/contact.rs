@@ -380,6 +380,7 @@ impl LeaseServer {
                 .body(Body::from_stream(answers))
                 .unwrap();
         }
+        assert!(request.uri().query().unwrap().contains("fieldManager=kubelet"));
         let is_stored = !request.headers().contains_key(HEARTBEAT_ONLY_HEADER);
         let counter = if is_stored { &self.version } else { &self.unstored_patches };
         counter.fetch_add(1, SeqCst);

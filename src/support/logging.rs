@@ -8,7 +8,11 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 /// Libraries that log routine events at a high level, and the level from which their messages matter.
-const QUIET_LIBRARIES: &str = "openraft=error,hickory_server=warn,object_store=warn";
+///
+/// The handle and the heartbeat workers of openraft log an error for each call that meets a stopped core, also in an orderly stop.
+/// The handle returns its errors to the store, and the core logs its own failure.
+const QUIET_LIBRARIES: &str =
+    "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,hickory_server=warn,object_store=warn";
 
 /// Options of all commands.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -117,6 +121,17 @@ mod tests {
             assert!(filter(level).to_string().contains(part), "{level}");
         }
         assert!(filter("store=loud").to_string().contains("info"));
+    }
+
+    #[test]
+    fn raft_logs_its_failure_but_not_the_calls_after_its_stop() {
+        let targets: tracing_subscriber::filter::Targets = QUIET_LIBRARIES.parse().unwrap();
+        let is_logged =
+            |module: &str| targets.would_enable(&format!("openraft::{module}"), &tracing::Level::ERROR);
+        assert_eq!(
+            ["core::raft_core", "raft::raft_inner", "core::heartbeat::worker"].map(is_logged),
+            [true, false, false]
+        );
     }
 
     #[test]

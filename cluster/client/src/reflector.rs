@@ -13,12 +13,12 @@ use serde::de::Error as _;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
-/// Timeout requested for each watch, in seconds.
-const WATCH_SECONDS: u32 = 290;
+/// Timeout of each watch. Its jitter keeps watches that were resumed together from being renewed together.
+const WATCH_TIMEOUT: Backoff = Backoff::jittered(Duration::from_mins(10), Duration::from_mins(10));
 /// Backoff before a failed watch is retried: the first, doubled up to the longest.
 const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(2));
 /// A watch without any event for this long (servers send bookmarks in between) is restarted.
-const IDLE_LIMIT: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
+const IDLE_LIMIT: Duration = WATCH_TIMEOUT.longest().saturating_add(Duration::from_secs(5));
 /// Annotation of the bookmark that ends the initial events of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
@@ -48,7 +48,14 @@ pub trait WatchHandler: Send + Sync {
 }
 
 pub(crate) fn default_params() -> WatchParams {
-    WatchParams { bookmarks: true, timeout: Some(WATCH_SECONDS), ..WatchParams::default() }
+    WatchParams { bookmarks: true, ..WatchParams::default() }
+}
+
+/// Replaces the timeout in the URL of a watch. `kube` allows less than five minutes.
+fn with_timeout(url: &http::Uri, timeout: Duration) -> Result<http::Uri, http::Error> {
+    let others = url.query().unwrap_or_default().split('&').filter(|own| !own.starts_with("timeoutSeconds="));
+    let others = others.collect::<Vec<_>>().join("&");
+    Ok(format!("{}?{others}&timeoutSeconds={}", url.path(), timeout.as_secs()).parse()?)
 }
 
 /// Watches one resource, or a selection of it.
@@ -144,6 +151,10 @@ impl Reflector {
             Ok(request) => request,
             Err(error) => return classify_error(error),
         };
+        match with_timeout(request.uri(), WATCH_TIMEOUT.delay_after(1)) {
+            Ok(url) => *request.uri_mut() = url,
+            Err(error) => return classify_error(kube::Error::HttpError(error)),
+        }
         if let Some(header) = self.part_header {
             request.headers_mut().insert(header, http::HeaderValue::from_static("true"));
         }
@@ -232,6 +243,13 @@ fn classify_error(error: kube::Error) -> WatchEnd {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_watch_has_one_timeout_and_keeps_its_other_parameters() {
+        let url = "/pods?watch=true&timeoutSeconds=290&labelSelector=timeoutSeconds%3D1".parse().unwrap();
+        let expected = "/pods?watch=true&labelSelector=timeoutSeconds%3D1&timeoutSeconds=500";
+        assert_eq!(with_timeout(&url, Duration::from_secs(500)).unwrap(), expected);
+    }
 
     #[test]
     fn a_list_needs_metadata_but_no_items() {

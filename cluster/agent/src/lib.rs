@@ -113,7 +113,9 @@ pub use blocking::may_wait_for_disk;
 pub use clock_steps::ClockSteps;
 pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;
-pub use contact::servers::{adapt_to_cluster_size, follow as follow_servers, follow_cluster_size};
+pub use contact::servers::{
+    adapt_to_cluster_size, follow as follow_servers, follow_cluster_size, sort_servers,
+};
 pub use credentials::ServingIdentity;
 pub use directories::cleanup;
 pub use events::EventRecorder;

@@ -62,8 +62,16 @@ pub fn adapt_to_cluster_size(endpoints: &mut Endpoints, node_name: &str, nodes: 
     std::mem::replace(&mut endpoints.resume_delay, delay) != delay
 }
 
-/// URLs of the endpoints, rotated by a hash of the node name to spread the load, then those of `join`; `None` if the
-/// slice has no ready endpoints.
+/// Sorts servers in a node's own order of preference. The nodes of a failed server then spread over all others.
+pub fn sort_servers(urls: &mut [String], node_name: &str) {
+    urls.sort_by_cached_key(|url| {
+        let mut hasher = DefaultHasher::new();
+        (node_name, url).hash(&mut hasher);
+        hasher.finish()
+    });
+}
+
+/// URLs of the endpoints in the node's order, then those of `join`; `None` if the slice has no ready endpoints.
 fn urls(node_name: &str, slice: &EndpointSlice, join: &[String]) -> Option<Vec<String>> {
     let port =
         slice.ports.iter().flatten().find_map(|port| port.port).and_then(|port| u16::try_from(port).ok());
@@ -77,10 +85,10 @@ fn urls(node_name: &str, slice: &EndpointSlice, join: &[String]) -> Option<Vec<S
         .zip(port.into_iter().cycle())
         .map(|(ip, port)| format!("https://{}", SocketAddr::new(ip, port)))
         .collect();
-    let mut hasher = DefaultHasher::new();
-    node_name.hash(&mut hasher);
-    let first = hasher.finish().checked_rem(urls.len() as u64)?;
-    urls.rotate_left(first as usize);
+    if urls.is_empty() {
+        return None;
+    }
+    sort_servers(&mut urls, node_name);
     for url in join {
         if !urls.contains(url) {
             urls.push(url.clone());
@@ -118,14 +126,14 @@ mod tests {
         .unwrap();
         let join = ["https://first:6443", "https://10.0.0.2:6443"].map(str::to_owned);
         let mut first = std::collections::BTreeSet::new();
-        for node in 0..20 {
+        for node in 0..100 {
             let mut found = urls(&format!("n{node}"), &slice, &join).unwrap();
-            first.insert(found[0].clone());
+            first.insert(found[..2].to_vec());
             assert_eq!(found.pop().as_deref(), Some("https://first:6443"));
             found.sort();
             assert_eq!(found, ["https://10.0.0.1:6443", "https://10.0.0.2:6443", "https://[fd00::1]:6443"]);
         }
-        assert_eq!(first.len(), 3, "nodes begin with different servers");
+        assert_eq!(first.len(), 6, "nodes differ in their first and second server");
         let nothing = EndpointSlice { endpoints: None, ..slice };
         assert_eq!(urls("n1", &nothing, &join), None);
     }

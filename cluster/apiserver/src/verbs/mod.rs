@@ -27,6 +27,8 @@ mod unchanged_applies;
 mod update;
 mod watch;
 mod watch_encode;
+mod watch_pace;
+mod watch_start;
 
 pub(crate) use call::{Call, fence_of};
 pub(crate) use create::create;

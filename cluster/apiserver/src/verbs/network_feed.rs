@@ -3,9 +3,6 @@
 //! Every node watches all of them, so the work grows with the square of the cluster's size. Two things keep it small: a change
 //! of the other fields, such as the conditions of a Node, is not sent; and the more nodes watch, the more events are sent together.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use api::json::{Value, json};
 use api::meta::NETWORK_ONLY_HEADER;
 use api::value::{flag, items, items_mut, remove};
@@ -13,7 +10,6 @@ use bytes::Bytes;
 use registry::encryption::DecryptError;
 use registry::storage::{Event, Object, Revision, WatchStream};
 use store::EventKind;
-use tokio::time::Instant;
 
 use super::call::Call;
 use super::encoding_cache::{EncodingCache, Form};
@@ -23,9 +19,6 @@ use crate::request::{MediaType, Representation};
 
 /// Slot of the encoding that all these watches share. It is empty for an event that is not sent.
 const ENCODING_SLOT: usize = 4;
-/// A watch wakes at most once in this time multiplied by the number of watches.
-const PAUSE_PER_WATCH: Duration = Duration::from_micros(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns whether a watch asks for these events, and can get them.
 pub(super) fn is_requested(call: &Call) -> bool {
@@ -108,29 +101,4 @@ fn reduced(object: &Object) -> Result<Value, DecryptError> {
 fn encode(event_type: &str, mut value: Value, object: &Object) -> Bytes {
     value["metadata"]["resourceVersion"] = object.revision.to_string().into();
     format!("{{\"type\":\"{event_type}\",\"object\":{value}}}\n").into()
-}
-
-/// Limits how often one watch wakes.
-pub(super) struct Pacer {
-    /// Has a clone for each watch.
-    watches: Arc<()>,
-    woken: Option<Instant>,
-}
-
-impl Pacer {
-    pub(super) fn new(watches: &Arc<()>) -> Self {
-        Self { watches: watches.clone(), woken: None }
-    }
-
-    /// Waits for the rest of the pause that began with the last [`Pacer::record_wake_up`].
-    pub(super) async fn pause(&self) {
-        let pause = LONGEST_PAUSE.min(PAUSE_PER_WATCH * Arc::strong_count(&self.watches) as u32);
-        if let Some(end) = self.woken.map(|woken| woken + pause).filter(|end| *end > Instant::now()) {
-            tokio::time::sleep_until(end).await;
-        }
-    }
-
-    pub(super) fn record_wake_up(&mut self) {
-        self.woken = Some(Instant::now());
-    }
 }

@@ -4,8 +4,7 @@
 use registry::pipeline::Writer;
 use registry::served::{ServedCell, is_outdated_definition};
 use registry::storage::read_error_status;
-use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{Resource, Status};
@@ -18,33 +17,29 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::call::Call;
-use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::EncodingCache;
 use super::leases;
-use super::network_feed::{self, Pacer};
+use super::network_feed;
 use super::ownership;
 use super::select::Selection;
 use super::watch_encode::{Encoder, Initial, Part, error_event};
+use super::watch_pace::{BOOKMARK_INTERVAL, NodeBookmarks, Pacer};
+use super::watch_start::{Start, resolve_start};
 use crate::authz::AuthorizedRequest;
 use crate::fairness::{Fairness, WatchGuard};
 use crate::metrics::{LongRunning, Metrics};
 use crate::proxy_wait::{NodeWatch, ProxyWaits};
 use crate::reply::socket::{self, Content};
 use crate::reply::{self, ApiBody, BoxError, Reply, StallMonitor};
-use crate::request::{MediaType, Negotiated, Query, VersionMatch};
+use crate::request::{MediaType, Negotiated, Query};
 use registry::failure::expired;
-use registry::storage::{Object, ReadError, Revision, WatchError, WatchItem, WatchRequest, WatchStream};
+use registry::storage::{ReadError, Revision, WatchError, WatchItem, WatchRequest, WatchStream};
 
 /// Events that are available together are sent together, up to this size in bytes. All events of one revision are sent
 /// together, whatever their size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 /// Request header: the first bookmark is sent as soon as the watch has caught up.
 const EARLY_BOOKMARK_HEADER: &str = "trireme-early-bookmark";
-/// Interval between two bookmarks of a watch.
-const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
-/// For nodes, the interval is this time for each watch of the pod network on the server, up to the interval of Kubernetes.
-const BOOKMARK_INTERVAL_PER_FEED: Duration = Duration::from_millis(50);
-const LONGEST_BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A watch without timeoutSeconds ends after 30 to 60 minutes (Kubernetes' --min-request-timeout), so that the load
 /// is distributed again after a restart.
 const MIN_TIMEOUT_SECONDS: u64 = 1800;
@@ -61,17 +56,6 @@ pub(crate) struct Watches {
     pub metrics: Arc<Metrics>,
     /// Ends all watches.
     pub stop: CancellationToken,
-}
-
-/// Start of a watch.
-struct Start {
-    from: Revision,
-    /// Existing objects, which are sent as ADDED first.
-    initial: VecDeque<Initial>,
-    /// A bookmark ends the initial events.
-    ends_with_bookmark: bool,
-    /// The client gave the revision. It may be that of the last event received before a connection broke.
-    is_resumed: bool,
 }
 
 pub(crate) async fn watch(call: &Call, watches: &Watches) -> Result<Reply, Status> {
@@ -145,7 +129,11 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         last_event_revision: start.from,
         is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
-        network_feeds: call.user.node().filter(|_| bookmarks).map(|_| Arc::downgrade(&watches.network_feeds)),
+        node_bookmarks: call
+            .user
+            .node()
+            .filter(|_| bookmarks)
+            .map(|node| NodeBookmarks::new(&watches.network_feeds, node)),
         pacer: (part == Part::Network).then(|| Pacer::new(&watches.network_feeds)),
         _node: network_feed::register_node(call, &watches.proxy_waits, start.from),
         start,
@@ -176,20 +164,6 @@ fn only_error(mut reply: Reply, accept: Negotiated, status: &Status) -> Reply {
     reply
 }
 
-/// Waits until this server has the revision from which a client resumes. Returns 410 if the cluster does not have it either:
-/// the client knows a state that was lost, and would miss all changes up to that revision.
-async fn wait_for_revision(call: &Call, from: Revision) -> Result<(), Status> {
-    if call.store().local_view().await?.revision() >= from {
-        return Ok(());
-    }
-    let current = call.store().fresh_view().await?.revision();
-    // Some clients add one to the last revision that they have seen.
-    match from > current.saturating_add(1) {
-        true => Err(Status::expired(format!("too large resource version: {from}, current: {current}"))),
-        false => Ok(()),
-    }
-}
-
 fn content_type(accept: Negotiated) -> &'static str {
     match accept.media_type {
         MediaType::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
@@ -203,78 +177,6 @@ pub(super) fn timeout(query: &Query) -> Result<Duration, Status> {
         Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
         _ => Duration::from_secs(MIN_TIMEOUT_SECONDS + rand::rng().random_range(0..MIN_TIMEOUT_SECONDS)),
     })
-}
-
-/// Implements Kubernetes' combinations of resourceVersion, resourceVersionMatch and sendInitialEvents.
-async fn resolve_start(
-    call: &Call,
-    encodings: &EncodingCache,
-    selection: &Selection,
-    part: Part,
-) -> Result<Start, Status> {
-    let query = &call.request.query;
-    let version = query.resource_version()?;
-    let version_match = query.version_match()?;
-    let forbidden = |message: &str| {
-        Status::failure(422, "Invalid", format!("ListOptions.meta.k8s.io \"\" is invalid: {message}"))
-    };
-    let initial = query.optional_flag("sendInitialEvents");
-    match (initial, version_match) {
-        (Some(_), Some(VersionMatch::NotOlderThan)) | (None, None) => {}
-        (Some(_), _) => {
-            return Err(forbidden(
-                "resourceVersionMatch: Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
-            ));
-        }
-        (None, Some(_)) => {
-            return Err(forbidden(
-                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
-            ));
-        }
-    }
-    let from_newest = matches!(version, None | Some(0));
-    let wants_initial = initial.unwrap_or(from_newest);
-    if !wants_initial && !from_newest {
-        // The client may have received only some events of this revision: the others are repeated, once they are here.
-        wait_for_revision(call, version.unwrap_or(0)).await?;
-        return Ok(Start {
-            from: version.unwrap_or(0),
-            initial: VecDeque::new(),
-            ends_with_bookmark: false,
-            is_resumed: true,
-        });
-    }
-    leases::refresh(call, selection).await;
-    let view = leases::served(call, call.view().await?);
-    let objects = if wants_initial { selection.objects(call.store(), &view).await? } else { Vec::new() };
-    let objects = match part {
-        Part::Negotiated => initial_events(call, encodings, selection, objects).await?,
-        Part::PodIdentity | Part::Ownership | Part::Network => {
-            objects.into_iter().map(Initial::Stored).collect()
-        }
-    };
-    Ok(Start {
-        from: view.revision(),
-        initial: objects,
-        ends_with_bookmark: initial == Some(true),
-        is_resumed: false,
-    })
-}
-
-/// Returns the initial events. Custom resources of another version than the stored one are converted together.
-async fn initial_events(
-    call: &Call,
-    encodings: &EncodingCache,
-    selection: &Selection,
-    objects: Vec<Object>,
-) -> Result<VecDeque<Initial>, Status> {
-    let resource = &call.resource;
-    if resource.custom.is_none() || are_served_as_stored(encodings, resource, &objects).await? {
-        return Ok(objects.into_iter().map(Initial::Stored).collect());
-    }
-    let mut served = served_objects(&call.writer().webhooks, encodings, resource, &objects).await?;
-    served.retain(|object| selection.matches_converted(resource, object));
-    Ok(served.into_iter().map(Initial::Served).collect())
 }
 
 /// Returns when a changed definition affects the custom resource. Clients then have to start a new watch.
@@ -308,8 +210,8 @@ struct WatchState {
     is_bookmark_due: bool,
     /// Set while some initial events were sent, and more follow.
     listing_since: Option<Instant>,
-    /// See [`Watches::network_feeds`]. Set if the client is a node that gets bookmarks.
-    network_feeds: Option<Weak<()>>,
+    /// Set if the client is a node that gets bookmarks.
+    node_bookmarks: Option<NodeBookmarks>,
     pacer: Option<Pacer>,
     events: WatchStream,
     deadline: std::pin::Pin<Box<Sleep>>,
@@ -342,7 +244,7 @@ impl WatchState {
             }
         }
         while batch.is_empty() && !self.ended {
-            if let Some(pacer) = &self.pacer {
+            if let Some(pacer) = &mut self.pacer {
                 if let Some(item) = self.events.next().now_or_never() {
                     self.handle_item(item, &mut batch).await;
                     continue;
@@ -446,7 +348,7 @@ impl WatchState {
 
     /// Advances the watch of a node to the current revision. Its last bookmark may be older than the history of a busy cluster.
     async fn advance_node(&mut self, batch: &mut Batch) {
-        if self.network_feeds.is_some() {
+        if self.node_bookmarks.is_some() {
             while !self.ended
                 && (batch.is_empty() || self.events.is_within_revision())
                 && let Some(item) = self.events.next().now_or_never()
@@ -468,13 +370,11 @@ impl WatchState {
     fn progress(&mut self, revision: Revision, batch: &mut Batch) {
         self.sent = self.sent.max(revision);
         let is_due = std::mem::replace(&mut self.is_bookmark_due, true);
-        if is_due && let Some(feeds) = &self.network_feeds {
-            let interval = BOOKMARK_INTERVAL_PER_FEED * feeds.strong_count() as u32;
-            self.events
-                .set_progress_interval(Some(interval.clamp(BOOKMARK_INTERVAL, LONGEST_BOOKMARK_INTERVAL)));
+        if let Some(times) = &self.node_bookmarks {
+            self.events.set_progress_interval(Some(times.next(jiff::Timestamp::now())));
         }
         // Proxies and client libraries end a silent watch. The watches of nodes are too many for repeated bookmarks.
-        let is_useful = self.sent > self.bookmark_revision || self.network_feeds.is_none();
+        let is_useful = self.sent > self.bookmark_revision || self.node_bookmarks.is_none();
         if self.bookmarks && is_due && is_useful {
             self.bookmark_revision = self.sent;
             batch.push(self.encoder.bookmark(self.sent, false));

@@ -76,8 +76,8 @@ pub struct Config {
     pub authorization_config: Option<PathBuf>,
     /// Timeout for receiving the headers of a request (HTTP/1).
     pub header_timeout: Duration,
-    /// Runtime for the connections of nodes. Without it, every step of Raft waits behind the work for thousands of them.
-    pub node_runtime: Option<tokio::runtime::Handle>,
+    /// Without them, every step of Raft waits behind the work for thousands of nodes.
+    pub node_runtimes: Option<NodeRuntimes>,
     /// Timeout of all requests except watches, logs and tunnels (Kubernetes' --request-timeout).
     pub request_timeout: Duration,
     /// Number of concurrent requests, except those of `system:masters` (the sum of Kubernetes'
@@ -172,6 +172,14 @@ impl TokenWebhookConfig {
     pub const CACHE: Duration = Duration::from_secs(120);
 }
 
+/// Runtimes for the connections of nodes.
+#[derive(Clone, Debug)]
+pub struct NodeRuntimes {
+    /// For their handshakes, watches and other requests.
+    pub requests: tokio::runtime::Handle,
+    pub heartbeats: tokio::runtime::Handle,
+}
+
 impl Config {
     /// Returns the cluster IP of the `kubernetes` Service: the first of its range.
     pub(crate) fn api_service_ip(&self) -> IpAddr {
@@ -209,7 +217,7 @@ impl Config {
             token_webhook: None,
             authorization_config: None,
             header_timeout: Duration::from_secs(30),
-            node_runtime: None,
+            node_runtimes: None,
             request_timeout: Duration::from_secs(60),
             concurrency: crate::fairness::default_seats(),
             shutdown_grace: Duration::from_secs(5),

@@ -65,7 +65,7 @@ pub use audit::{
 };
 pub use authn::AuthenticationError;
 pub use authz::AuthorizationError;
-pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
+pub use config::{Config, NodeRuntimes, TokenReviewVersion, TokenWebhookConfig};
 pub use in_process::ApiService;
 pub use meta::console::serve as serve_console;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};

@@ -78,7 +78,27 @@ pub enum ConnectError {
 /// not sent; otherwise it fails and the caller decides whether to retry. Watches started through [`crate::Cache`]
 /// resume automatically.
 pub fn connect(endpoints: Endpoints) -> Result<kube::Client, ConnectError> {
-    Ok(in_process(transport(&endpoints, Route::default(), true)?))
+    Ok(in_process(transport(&endpoints, Route::default(), Purpose::General)?))
+}
+
+/// Use of a client's connection.
+#[derive(Clone, Copy)]
+enum Purpose {
+    General,
+    Node,
+    NodeWithoutPings,
+    Heartbeats,
+}
+
+impl Purpose {
+    /// Returns the name that the client offers beside HTTP/2 (ALPN). No server selects it, but it chooses its threads by it.
+    fn protocol_hint(self) -> Option<&'static str> {
+        match self {
+            Purpose::General => None,
+            Purpose::Node | Purpose::NodeWithoutPings => Some("trireme-node"),
+            Purpose::Heartbeats => Some("trireme-heartbeats"),
+        }
+    }
 }
 
 /// Route of a node's client to the servers.
@@ -133,7 +153,15 @@ impl Servers {
     /// # Errors
     /// The current servers or credentials are invalid.
     pub fn connect_separately(&self) -> Result<(kube::Client, Servers), ConnectError> {
-        follow(self.endpoints.clone(), self.route.clone(), false)
+        follow(self.endpoints.clone(), self.route.clone(), Purpose::NodeWithoutPings)
+    }
+
+    /// Like [`Servers::connect_separately`]. The server handles this connection on its thread for heartbeats.
+    ///
+    /// # Errors
+    /// The current servers or credentials are invalid.
+    pub fn connect_for_heartbeats(&self) -> Result<(kube::Client, Servers), ConnectError> {
+        follow(self.endpoints.clone(), self.route.clone(), Purpose::Heartbeats)
     }
 
     /// Returns a further client like the first one, for watches that do not fit on its connection.
@@ -141,7 +169,7 @@ impl Servers {
     /// # Errors
     /// The current servers or credentials are invalid.
     pub fn connect_more(&self) -> Result<kube::Client, ConnectError> {
-        Ok(follow(self.endpoints.clone(), self.route.clone(), true)?.0)
+        Ok(follow(self.endpoints.clone(), self.route.clone(), Purpose::Node)?.0)
     }
 }
 
@@ -151,7 +179,7 @@ impl fmt::Debug for Servers {
     }
 }
 
-fn transport(endpoints: &Endpoints, route: Route, has_pings: bool) -> Result<Transport, ConnectError> {
+fn transport(endpoints: &Endpoints, route: Route, purpose: Purpose) -> Result<Transport, ConnectError> {
     let authorization = match &endpoints.token {
         None => None,
         Some(token) => {
@@ -161,13 +189,13 @@ fn transport(endpoints: &Endpoints, route: Route, has_pings: bool) -> Result<Tra
             Some(value)
         }
     };
-    Ok(Transport::new(target(endpoints, route.server_name, has_pings)?, authorization, route.detour))
+    Ok(Transport::new(target(endpoints, route.server_name, purpose)?, authorization, route.detour))
 }
 
 fn target(
     endpoints: &Endpoints,
     server_name: Option<&'static str>,
-    has_pings: bool,
+    purpose: Purpose,
 ) -> Result<Target, ConnectError> {
     if endpoints.urls.is_empty() {
         return Err(ConnectError::NoServer);
@@ -177,11 +205,13 @@ fn target(
     let name = |name: &'static str| {
         ServerName::try_from(name).map_err(|_| ConnectError::BadUrl { url: name.to_owned() })
     };
-    let tls = TlsConnector::from(Arc::new(tls_config(endpoints)?));
+    let mut tls = tls_config(endpoints)?;
+    tls.alpn_protocols.extend(purpose.protocol_hint().map(Vec::from));
+    let has_pings = matches!(purpose, Purpose::General | Purpose::Node);
     let pings = has_pings.then_some(if endpoints.has_slow_pings { SLOW_PINGS } else { FAST_PINGS });
     Ok(Target {
         servers,
-        tls,
+        tls: TlsConnector::from(Arc::new(tls)),
         server_name: server_name.map(name).transpose()?,
         pings,
         stagger: if endpoints.has_slow_pings { SLOW_STAGGER } else { STAGGER },
@@ -196,23 +226,23 @@ pub fn connect_live(
     endpoints: watch::Receiver<Endpoints>,
     route: Route,
 ) -> Result<(kube::Client, Servers), ConnectError> {
-    follow(endpoints, route, true)
+    follow(endpoints, route, Purpose::Node)
 }
 
 fn follow(
     mut endpoints: watch::Receiver<Endpoints>,
     route: Route,
-    has_pings: bool,
+    purpose: Purpose,
 ) -> Result<(kube::Client, Servers), ConnectError> {
     let server_name = route.server_name;
     let mut used = endpoints.borrow_and_update().clone();
-    let transport = transport(&used, route.clone(), has_pings)?;
+    let transport = transport(&used, route.clone(), purpose)?;
     let servers = Servers { transport: transport.clone(), endpoints: endpoints.clone(), route };
     let follower = transport.clone();
     tokio::spawn(async move {
         while endpoints.changed().await.is_ok() {
             let now = endpoints.borrow_and_update().clone();
-            match target(&now, server_name, has_pings) {
+            match target(&now, server_name, purpose) {
                 Ok(target) => {
                     let is_new = (&now.ca_pem, &now.identity) != (&used.ca_pem, &used.identity);
                     follower.update_target(target, is_new);

@@ -45,10 +45,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use apiserver::NodeRuntimes;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use ipnet::IpNet;
 use pki::{self, Pki};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::process_record::ProcessRecord;
@@ -77,15 +78,17 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
     let mut is_restart = false;
     loop {
         // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
-        let runtime = new_runtime("server")?;
-        let controllers = new_runtime("controllers")?;
-        let nodes = new_runtime("nodes")?;
-        let result =
-            runtime.block_on(serve(settings, controllers.handle(), nodes.handle(), ready, &stop, check));
+        let runtime = runtime_builder("server").build()?;
+        let controllers = runtime_builder("controllers").build()?;
+        let nodes = runtime_builder("nodes").build()?;
+        let heartbeats = runtime_builder("heartbeats").worker_threads(1).build()?;
+        let of_nodes =
+            NodeRuntimes { requests: nodes.handle().clone(), heartbeats: heartbeats.handle().clone() };
+        let result = runtime.block_on(serve(settings, controllers.handle(), &of_nodes, ready, &stop, check));
         // Ends all tasks of the failed server before it restarts.
-        controllers.shutdown_timeout(SHUTDOWN_TIMEOUT);
-        nodes.shutdown_timeout(SHUTDOWN_TIMEOUT);
-        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        for runtime in [controllers, nodes, heartbeats, runtime] {
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        }
         let Err(error) = result else { return Ok(reexec::is_due(&terminated)) };
         let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
         let retry_s = DISK_RETRY.as_secs();
@@ -100,13 +103,10 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
     }
 }
 
-fn new_runtime(thread_name: &str) -> std::io::Result<Runtime> {
+fn runtime_builder(thread_name: &str) -> tokio::runtime::Builder {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.thread_name(thread_name).on_thread_park(crate::support::allocator::release_unused).enable_all();
     builder
-        .thread_name(thread_name)
-        .on_thread_park(crate::support::allocator::release_unused)
-        .enable_all()
-        .build()
 }
 
 /// Removes the record that this machine had a member, after its data was deleted on purpose.
@@ -117,7 +117,7 @@ pub fn forget_member(directories: &Directories) -> Result<()> {
 async fn serve(
     settings: &Settings,
     controllers: &Handle,
-    nodes: &Handle,
+    nodes: &NodeRuntimes,
     ready: &CancellationToken,
     stop: &CancellationToken,
     check: OptionsCheck<'_>,
@@ -329,10 +329,10 @@ async fn start_api(
     registry: &prometheus::Registry,
     store: &store::Store,
     backups: &Backups,
-    nodes: &Handle,
+    nodes: &NodeRuntimes,
 ) -> Result<apiserver::Apiserver> {
     let mut config = api_config::build(settings, service_cidrs, pki)?;
-    config.node_runtime = Some(nodes.clone());
+    config.node_runtimes = Some(nodes.clone());
     config.registry = registry.clone();
     let relay = backups.relay.clone();
     config.volume_backups = Some(Arc::new(move |node, request| relay.serve(node, request)));

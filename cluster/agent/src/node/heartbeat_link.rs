@@ -58,7 +58,7 @@ pub(super) struct Link {
 
 impl Link {
     pub fn new(main: Servers, lease_path: String, interval: Duration) -> Result<Link, client::ConnectError> {
-        let (client, own) = main.connect_separately()?;
+        let (client, own) = main.connect_for_heartbeats()?;
         Ok(Link {
             client,
             own,

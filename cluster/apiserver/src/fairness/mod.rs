@@ -13,7 +13,7 @@
 //! schema and flow), `work` and `estimate` (estimated seats and duration), `watch_tracker` (number of watches that
 //! match a write), `queues` with `shuffle_sharding` (fair queuing), `flow` (schema and level at run time), `seat`,
 //! `retry` (`Retry-After`), `share` with `demand` (borrowing of seats between levels), `dump`, `metrics`. Before these,
-//! `resumes` paces the watches of nodes.
+//! `turns` paces the handshakes and watches of nodes.
 
 mod classify;
 mod demand;
@@ -23,7 +23,6 @@ mod flow;
 mod metrics;
 mod objects;
 mod queues;
-mod resumes;
 mod retry;
 mod seat;
 mod share;
@@ -31,10 +30,12 @@ mod shuffle_sharding;
 #[cfg(test)]
 mod simulation;
 mod time;
+mod turns;
 mod watch_tracker;
 mod work;
 
 pub(crate) use dump::dump;
+pub(crate) use turns::Turns;
 pub(crate) use watch_tracker::{WatchGuard, WatchTracker};
 
 use std::collections::BTreeMap;
@@ -63,6 +64,8 @@ use api::User;
 use registry::served::ServedCell;
 use registry::storage::{Event, Object, Store, View};
 
+/// Watches that resume together. Those of one agent then share their packets.
+const RESUMES_PER_CORE: usize = 16;
 /// Key prefix of the configuration.
 const PREFIX: &str = "/flowcontrol.apiserver.k8s.io/";
 const SCHEMAS: &str = "/flowcontrol.apiserver.k8s.io/flowschemas/";
@@ -107,7 +110,7 @@ pub(crate) struct Fairness {
     metrics: Metrics,
     pub(crate) watchers: WatchTracker,
     counts: Arc<Counts>,
-    resumes: resumes::ResumePacer,
+    resumes: Turns,
 }
 
 /// A priority level with its configuration and limits.
@@ -134,7 +137,7 @@ impl Fairness {
             seats,
             keys: RandomState::new(),
             counts: Arc::new(Counts::new()),
-            resumes: resumes::ResumePacer::new(cores()),
+            resumes: Turns::new(RESUMES_PER_CORE * cores()),
             flows: ArcSwap::default(),
             levels: Mutex::default(),
             metrics: Metrics::new(registry)?,

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,25 +12,21 @@ use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt;
-use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Handle;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use super::handle::{RequestStages, boxed, handle};
+use super::handshake::{Handshakes, Opened, is_abandoned};
 use super::tls_files;
 use super::write_batch::batch_writes;
 use crate::config::Config;
 use crate::reply;
 use crate::request::{Peer, RequestBody};
-use pki::user_of_certificate;
-use pki::{ClientTrust, Pki};
+use pki::ClientTrust;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -55,6 +50,7 @@ const FIRST_REQUEST_TIME: Duration = Duration::from_millis(250);
 pub(super) struct HttpsServer {
     pub cfg: Arc<Config>,
     pub stages: Arc<RequestStages>,
+    pub handshakes: Handshakes,
     /// Closes the listener and all connections.
     pub stop: CancellationToken,
 }
@@ -89,10 +85,8 @@ pub(super) async fn accept_loop(
             Ok((stream, address)) => {
                 let trust = trust.snapshot();
                 let local = stream.local_addr().unwrap_or(cfg.listen).ip();
-                let acceptor =
-                    TlsAcceptor::from(cfg.pki.with_external_certificate(&tls, local, reserved.clone()));
-                let opening =
-                    open_connection(server.clone(), acceptor, trust, (stream, address), tasks.clone());
+                let tls = cfg.pki.with_external_certificate(&tls, local, reserved.clone());
+                let opening = open_connection(server.clone(), tls, trust, (stream, address), tasks.clone());
                 tasks.spawn(base::panics::catch_future(Box::pin(opening)));
                 // Handshakes are expensive. A flood of them waits in the backlog, and not before Raft and open connections.
                 tokio::task::yield_now().await;
@@ -103,11 +97,6 @@ pub(super) async fn accept_loop(
             }
         }
     }
-}
-
-/// Returns whether the client has closed a connection while it waited in the backlog.
-fn is_abandoned(stream: &TcpStream) -> bool {
-    poll(&mut [PollFd::new(stream, PollFlags::RDHUP)], Some(&Timespec::default())) == Ok(1)
 }
 
 /// Executor of HTTP/2 streams. A panic while a response is sent ends only that stream.
@@ -126,7 +115,7 @@ where
 /// Completes the handshake, and starts the task of the connection on the runtime for its client.
 async fn open_connection(
     server: Arc<HttpsServer>,
-    acceptor: TlsAcceptor,
+    tls: Arc<rustls::ServerConfig>,
     trust: ClientTrust,
     (stream, address): (TcpStream, SocketAddr),
     tasks: TaskTracker,
@@ -137,30 +126,15 @@ async fn open_connection(
     if let Err(error) = set_socket_options(&stream) {
         tracing::debug!(parent: &span, %error, "cannot set socket options");
     }
-    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
-    let mut stream = match handshake.await {
-        Ok(Ok(stream)) => stream,
+    let opening = server.handshakes.complete(&server.cfg, tls, trust, (stream, address));
+    let Opened { stream, peer, runtime } = match tokio::time::timeout(HANDSHAKE_TIMEOUT, opening).await {
+        Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return https::log_failure(&address, &error),
         Err(_) => return tracing::debug!(parent: &span, "TLS handshake timed out"),
     };
-    let peer =
-        peer_of(&server.cfg.pki, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
-    let is_node = peer.user.as_ref().is_some_and(|user| user.node().is_some());
-    let runtime = server.cfg.node_runtime.clone().filter(|_| is_node);
-    let _entered = runtime.as_ref().map(Handle::enter);
-    if runtime.is_some()
-        && let Err(error) = move_to_current_runtime(stream.get_mut().0)
-    {
-        return tracing::warn!(parent: &span, %error, "cannot accept a connection");
-    }
     // Boxed, because the future around it would hold two copies.
-    tasks.spawn(base::panics::catch_future(Box::pin(serve_connection(server, stream, Arc::new(peer), span))));
-}
-
-/// Otherwise each packet would also wake the runtime that has accepted the connection.
-fn move_to_current_runtime(stream: &mut TcpStream) -> io::Result<()> {
-    *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
-    Ok(())
+    let serving = Box::pin(serve_connection(server, stream, Arc::new(peer), span));
+    tasks.spawn_on(base::panics::catch_future(serving), &runtime);
 }
 
 async fn serve_connection(
@@ -216,16 +190,6 @@ async fn serve_connection(
 /// Waits for a rare event. Its future is polled only when it was woken itself, not with each request of the connection.
 async fn poll_when_woken(event: impl Future<Output = ()>) {
     FuturesUnordered::from_iter([event]).next().await;
-}
-
-/// Returns the identity in the client certificate. A front-proxy certificate alone does not authenticate a user.
-fn peer_of(pki: &Pki, address: SocketAddr, trust: ClientTrust, chain: &[CertificateDer<'_>]) -> Peer {
-    let user = chain.first().and_then(user_of_certificate);
-    let (user, front_proxy) = match pki.is_front_proxy(chain) {
-        true => (None, Some(user.map(|u| u.name).unwrap_or_default())),
-        false => (user.map(|user| Arc::new(user.authenticated())), None),
-    };
-    Peer { address: Some(address), user, front_proxy, client_certificate: trust.client_certificate(chain) }
 }
 
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {

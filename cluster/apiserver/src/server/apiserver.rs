@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use super::accept::{self, HttpsServer};
 use super::handle::service_for;
+use super::handshake::Handshakes;
 use super::start_error::StartError;
 use super::{build, endpoints, identity_lease, tls_files};
 use crate::bootstrap;
@@ -65,7 +66,8 @@ impl Apiserver {
             let stop = stop.clone();
             tokio::spawn(async move { audit.run(stop).await });
         }
-        let server = Arc::new(HttpsServer { cfg, stages: Arc::new(stages), stop });
+        let server =
+            Arc::new(HttpsServer { handshakes: Handshakes::new(), cfg, stages: Arc::new(stages), stop });
         tracker.spawn(accept::accept_loop(server.clone(), listener, Arc::new(tls), trust, tracker.clone()));
         tracing::info!(%address, name = server.cfg.name, "serving the Kubernetes API");
         Ok(Self { server, address, startup, tracker, heartbeats })

@@ -1,7 +1,8 @@
 //! A running server.
 //!
 //! - `apiserver`: start and stop; `start_error`: errors at start; `build`: creates and connects the parts
-//! - `accept`: connections; `tls_files`: their certificates; `write_batch`: their writes; `handle`: the stages of a request
+//! - `accept`: connections; `handshake`: their start and their runtime; `tls_files`: their certificates; `write_batch`: their writes
+//! - `handle`: the stages of a request
 //! - `tasks`: background tasks, among them `endpoints`, `registration`, `identity_lease` and `key_rotation`
 
 mod accept;
@@ -9,6 +10,7 @@ mod apiserver;
 mod build;
 mod endpoints;
 mod handle;
+mod handshake;
 mod identity_lease;
 mod key_rotation;
 mod registration;

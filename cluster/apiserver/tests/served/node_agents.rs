@@ -27,24 +27,69 @@ async fn receives(heartbeats: &mut Receiver<Bytes>, node: &str) {
     tokio::time::timeout(Duration::from_secs(30), named).await.expect("a heartbeat");
 }
 
+fn endpoints(cluster: &Cluster, user: &str, group: &str) -> client::Endpoints {
+    let issued = cluster.pki.issue_client(user, &[group]).unwrap();
+    client::Endpoints {
+        urls: vec![format!("https://{}", cluster.api.local_addr())],
+        identity: Some((issued.cert_pem, issued.key_pem)),
+        trust: client::Trust::Anyone,
+        has_slow_pings: true,
+        ..Default::default()
+    }
+}
+
+/// Blocks the only thread of a runtime until the result is dropped.
+async fn block(runtime: &tokio::runtime::Handle) -> std::sync::mpsc::Sender<()> {
+    let (release, released) = std::sync::mpsc::channel();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    runtime.spawn(async move {
+        begin.send(()).unwrap();
+        released.recv().unwrap_err();
+    });
+    begun.await.unwrap();
+    release
+}
+
+#[test]
+fn users_and_heartbeats_do_not_wait_for_the_other_work_of_nodes() {
+    let start =
+        |threads| tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
+    let [main, requests, heartbeats] = [2, 1, 1].map(|threads| start(threads).unwrap());
+    let runtimes = apiserver::NodeRuntimes {
+        requests: requests.handle().clone(),
+        heartbeats: heartbeats.handle().clone(),
+    };
+    main.block_on(async {
+        let cluster = Cluster::start_with(|config| config.node_runtimes = Some(runtimes.clone())).await;
+        let connect = |user: &str, group: &str| {
+            let endpoints = tokio::sync::watch::channel(endpoints(&cluster, user, group)).1;
+            let (client, servers) = client::connect_live(endpoints, client::Route::default()).unwrap();
+            [client, servers.connect_for_heartbeats().unwrap().0]
+        };
+        let answers = async |client: &client::kube::Client, ms: u64| {
+            let answer = tokio::time::timeout(Duration::from_millis(ms), client.apiserver_version()).await;
+            answer.map(Result::unwrap).is_ok()
+        };
+        let [watches, beats] = connect("system:node:n1", "system:nodes");
+        let [_, pretender] = connect("tenant", "tenants");
+        for client in [&watches, &beats, &pretender] {
+            assert!(answers(client, 60_000).await);
+        }
+        let _requests = block(&runtimes.requests).await;
+        assert!(answers(&beats, 60_000).await && !answers(&watches, 100).await);
+        let [not_connected, _] = connect("tenant", "tenants");
+        assert!(!answers(&not_connected, 200).await, "a handshake with the hint of a node");
+        let _heartbeats = block(&runtimes.heartbeats).await;
+        assert!(answers(&pretender, 60_000).await && !answers(&beats, 100).await);
+        assert!(answers(&client::connect(endpoints(&cluster, "user", "users")).unwrap(), 60_000).await);
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_heartbeat_stream_reports_the_stored_lease_and_ends_with_its_server() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
-    let connect = |user: &str, group: &str| {
-        let issued = cluster.pki.issue_client(user, &[group]).unwrap();
-        let urls = vec![format!("https://{}", cluster.api.local_addr())];
-        let identity = Some((issued.cert_pem, issued.key_pem));
-        let trust = client::Trust::Anyone;
-        client::connect(client::Endpoints {
-            urls,
-            identity,
-            trust,
-            has_slow_pings: true,
-            ..Default::default()
-        })
-        .unwrap()
-    };
+    let connect = |user: &str, group: &str| client::connect(endpoints(&cluster, user, group)).unwrap();
     let path = format!("{LEASES}/n1");
     for (user, group, media_type, code) in [
         ("system:node:n2", "system:nodes", MEDIA_TYPE, 403),

@@ -1,0 +1,70 @@
+//! Paces the handshakes and resumed watches of nodes. After the death of a server, thousands arrive at each of the others.
+//!
+//! Seats do not limit them, because they never wait while they hold one. They would fill the queue of the runtime, in front of
+//! the open connections. So each keeps a turn until a timer has passed through that queue: the longer the queue, the fewer start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Semaphore};
+
+const SHORTEST_TURN: Duration = Duration::from_millis(1);
+
+pub(crate) struct Turns {
+    free: Arc<Semaphore>,
+    /// Held by the one caller of low priority that waits among the others.
+    low_priority: Mutex<()>,
+}
+
+impl Turns {
+    pub(crate) fn new(turns: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(turns)), low_priority: Mutex::default() }
+    }
+
+    /// Lets the callers of [`Turns::wait_for_turn`] pass, but does not wait for ever.
+    pub(crate) async fn wait_behind_others(&self) {
+        let _first = self.low_priority.lock().await;
+        self.wait_for_turn().await;
+    }
+
+    pub(crate) async fn wait_for_turn(&self) {
+        let turn = self.free.clone().acquire_owned().await;
+        tokio::spawn(async move {
+            tokio::time::sleep(SHORTEST_TURN).await;
+            drop(turn);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn further_watches_wait_until_the_runtime_has_run_its_other_tasks() {
+        let pacer = Turns::new(2);
+        assert_eq!([(); 3].map(|()| pacer.wait_for_turn().now_or_never().is_some()), [true, true, false]);
+        let other = tokio::spawn(async {});
+        pacer.wait_for_turn().await;
+        assert!(other.is_finished());
+    }
+
+    #[tokio::test]
+    async fn later_callers_pass_all_but_one_of_those_with_low_priority() {
+        let turns = Turns::new(1);
+        turns.wait_for_turn().await;
+        let order = Mutex::new(String::new());
+        let wait = async |name: char| {
+            if name.is_uppercase() {
+                turns.wait_for_turn().await
+            } else {
+                turns.wait_behind_others().await
+            }
+            order.lock().await.push(name);
+        };
+        futures::future::join_all("abcXY".chars().map(wait)).await;
+        assert_eq!(order.into_inner(), "aXYbc");
+    }
+}

@@ -26,17 +26,21 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const POLICY_RESOURCES: [&str; 3] =
     ["clusternetworkpolicies", "adminnetworkpolicies", "baselineadminnetworkpolicies"];
 
-/// As in the agent, heartbeats do not share a thread with watches. With three servers, the nodes of each have a thread of their
-/// own, so that their handshakes after its death do not hold up the other nodes.
-static HEARTBEATS: LazyLock<[Runtime; 3]> = LazyLock::new(|| {
-    std::array::from_fn(|_| {
-        Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread for heartbeats")
-    })
-});
+/// As in the agent, heartbeats do not share a thread with watches. Neither do the clients that measure latencies.
+static HEARTBEATS: LazyLock<[Runtime; THREADS]> = LazyLock::new(|| threads("heartbeats"));
+static WATCHES: LazyLock<[Runtime; THREADS]> = LazyLock::new(|| threads("watches"));
+/// With three servers, the nodes of each have threads of their own. Their handshakes after its death then do not hold up the others.
+const THREADS: usize = 3;
+
+fn threads(name: &str) -> [Runtime; THREADS] {
+    let start = || Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
+    std::array::from_fn(|_| start().expect("a thread for agents"))
+}
 
 /// One simulated agent. It stops when it is dropped.
 pub struct Agent {
     number: usize,
+    thread: usize,
     client: client::kube::Client,
     /// The connection of the watches.
     pub servers: Servers,
@@ -67,7 +71,9 @@ impl Agent {
         let name = workloads::node_name(number);
         let certificate = pki.issue_client(&format!("system:node:{name}"), &["system:nodes"])?;
         let mut urls: Vec<_> = target.servers.iter().map(|server| format!("https://{server}")).collect();
-        urls.rotate_left(number % target.servers.len());
+        agent::sort_servers(&mut urls, &name);
+        let thread = urls.iter().filter(|url| **url < urls[0]).count() % THREADS;
+        let _entered = WATCHES[thread].enter();
         let identity = Some((certificate.cert_pem, certificate.key_pem));
         let mut endpoints = Endpoints { urls, ca_pem: pki.ca_pem(), identity, ..Endpoints::default() };
         agent::adapt_to_cluster_size(&mut endpoints, &name, count);
@@ -90,9 +96,10 @@ impl Agent {
             eprintln!("the heartbeats of {name} have ended: {error}");
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(sending, HEARTBEATS[number % HEARTBEATS.len()].handle());
+        tasks.spawn_on(sending, HEARTBEATS[thread].handle());
         Ok(Self {
             number,
+            thread,
             client,
             servers,
             watches: Vec::new(),
@@ -112,9 +119,10 @@ impl Agent {
 
     /// Starts the watches and the reports of the status. Returns when all lists are complete.
     pub async fn start_watches(&mut self, count: usize, has_pods: bool) -> Result<()> {
+        let runtime = WATCHES[self.thread].handle();
         for builder in self.watch_builders(has_pods) {
             let counts = Arc::new(WatchCounts::default());
-            self.tasks.spawn(builder.deliver_to(counts.clone()));
+            self.tasks.spawn_on(builder.deliver_to(counts.clone()), runtime);
             self.watches.push(counts);
         }
         for (index, counts) in self.watches.iter().enumerate() {
@@ -123,7 +131,7 @@ impl Agent {
             let listed = tokio::time::timeout(START_TIMEOUT, listed).await;
             listed.with_context(|| format!("watch {index} of node {} has no list", self.number))??;
         }
-        self.tasks.spawn(report_status(Api::all(self.client.clone()), self.number, count));
+        self.tasks.spawn_on(report_status(Api::all(self.client.clone()), self.number, count), runtime);
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use kube::{
     Api, ResourceExt,
     api::{Patch, PatchParams},
 };
-use rules::nodes::{KUBELET_LABEL, has_kubelet};
+use rules::nodes::{KUBELET_LABEL, has_agent, has_kubelet};
 use serde_json::json;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Controller for TtlController {
         let nodes = &self.context.caches.nodes;
         let Some(node) = nodes.get("", &key.name) else { return Ok(None) };
         let current = annotation(&node.metadata, TTL).and_then(|ttl| ttl.parse().ok());
-        let ttl = ttl(current, nodes.len());
+        let ttl = ttl(current, nodes.len(), has_agent(&node));
         let has_kubelet = has_kubelet(&node);
         if current != Some(ttl) || has_kubelet != node.labels().contains_key(KUBELET_LABEL) {
             let api: Api<Node> = Api::all(self.context.client.clone());
@@ -54,7 +54,13 @@ impl Controller for TtlController {
 }
 
 /// Returns the TTL in a cluster with this number of nodes: the current one if it is still appropriate.
-fn ttl(current: Option<u32>, nodes: usize) -> u32 {
+///
+/// The node of an agent keeps its TTL, which only kubelets read. Otherwise the next leader of a cluster that has grown would
+/// write up to 2,000 Nodes at once, while the agents of a failed server reconnect.
+fn ttl(current: Option<u32>, nodes: usize, has_agent: bool) -> u32 {
+    if has_agent && let Some(current) = current {
+        return current;
+    }
     let kept = TTLS.iter().find(|(min, max, ttl)| Some(*ttl) == current && (*min..=*max).contains(&nodes));
     let first = TTLS.iter().find(|(_, max, _)| nodes <= *max);
     kept.or(first).map_or(0, |(_, _, ttl)| *ttl)
@@ -75,7 +81,12 @@ mod tests {
             (Some(7), 600, 30),
             (None, 5000, 300),
         ] {
-            assert_eq!(ttl(current, nodes), expected, "{current:?} {nodes}");
+            assert_eq!(ttl(current, nodes, false), expected, "{current:?} {nodes}");
         }
+    }
+
+    #[test]
+    fn the_node_of_an_agent_keeps_its_first_ttl() {
+        assert_eq!([None, Some(0)].map(|current| ttl(current, 5000, true)), [300, 0]);
     }
 }

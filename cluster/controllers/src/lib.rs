@@ -324,6 +324,7 @@ async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
     let Inputs { options, environment, confirmed, heartbeats } = inputs;
     let monitoring = &options.node_monitoring;
     let zones = Arc::default();
+    let write_limit = node::late_agents::WriteLimit::default();
     let stalled_at = Arc::new(parking_lot::Mutex::new(None));
     let lifecycle = run_while_leading(confirmed, term.stop.clone(), |_, stop| {
         match stalled_at.lock().take() {
@@ -333,8 +334,14 @@ async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
         }
         let context = ControllerContext { stop, ..term.clone() };
         let probe = environment.machine_answers.clone();
-        let run =
-            node::lifecycle::run(context, heartbeats.clone(), monitoring.clone(), probe, Arc::clone(&zones));
+        let run = node::lifecycle::run(
+            context,
+            heartbeats.clone(),
+            monitoring.clone(),
+            probe,
+            Arc::clone(&zones),
+            write_limit.clone(),
+        );
         let stalled_at = stalled_at.clone();
         let heartbeats = heartbeats.clone();
         async move {

@@ -7,6 +7,7 @@ use super::{
     grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
     heartbeats::Heartbeats,
+    late_agents::{WriteLimit, may_postpone},
     machine::{Machine, MachineProbe, OVERDUE, Prober},
     options::NodeMonitoring,
     replacement::{Action, SilentNode, decide},
@@ -60,6 +61,7 @@ pub(crate) async fn run(
     options: NodeMonitoring,
     probe: MachineProbe,
     zones: Arc<Mutex<Zones>>,
+    write_limit: WriteLimit,
 ) {
     let caches = &context.caches;
     let nodes = mapped_keys(&caches.nodes, |change| {
@@ -81,6 +83,7 @@ pub(crate) async fn run(
         heartbeats,
         options,
         zones,
+        write_limit,
         reconcile,
         context: context.clone(),
     };
@@ -122,6 +125,7 @@ struct NodeLifecycleController {
     prober: Prober,
     options: NodeMonitoring,
     zones: Arc<Mutex<Zones>>,
+    write_limit: WriteLimit,
     /// Sends the nodes that are affected by a review of the zones.
     reconcile: UnboundedSender<ObjectKey>,
 }
@@ -154,6 +158,11 @@ impl Controller for NodeLifecycleController {
             eviction: self.zones.lock().eviction(&key.name),
         };
         let plan = plan(&node, observed, &self.options, Timestamp::now());
+        if may_postpone(&node, &plan, since_heartbeat, machine, &self.options)
+            && let Err(delay) = self.write_limit.take(self.context.caches.nodes.len(), now)
+        {
+            return Ok(plan.again_after.into_iter().chain(next_probe).chain([delay]).min());
+        }
         self.update_node(&node, &plan).await?;
         self.announce_grace_period(&node).await?;
         let pods = if plan.unready_pods {

@@ -5,6 +5,7 @@
 //! - `lifecycle`: the node lifecycle controller. It applies the decisions of `health` (conditions of one node),
 //!   `taints` (its taints), `zones` (eviction rates), `classes` and `replacement` (pods of a silent machine), with the
 //!   settings of `options`. `grace_period` sends the grace period to agents of release 0.3
+//! - `late_agents`: limits the writes of `lifecycle` when many agents are late together
 //! - `fencing_requests`: which pods are fenced; `release`: their deletion when their promises have run out
 //! - `eviction`: taint-based eviction
 //! - `ipam`: pod address ranges
@@ -18,6 +19,7 @@ mod health;
 pub(crate) mod heartbeats;
 pub(crate) mod ipam;
 pub(crate) mod kubelets;
+pub(crate) mod late_agents;
 pub(crate) mod lifecycle;
 pub(crate) mod machine;
 pub(crate) mod options;

@@ -4,7 +4,7 @@ use base::Backoff;
 use parking_lot::Mutex;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, core::Collector};
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     hash::Hash,
     sync::Arc,
     time::Duration,
@@ -13,6 +13,9 @@ use tokio::{sync::Notify, time::Instant};
 
 /// Delays before a key that has failed is processed again.
 const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(5), Duration::from_secs(30));
+
+/// Number of due keys from which [`Queue::add_to_backlog`] lets later keys go first.
+const SHORT_QUEUE: usize = 32;
 
 /// The `workqueue_*` metrics of Kubernetes, shared by all queues of a process.
 #[derive(Clone)]
@@ -78,6 +81,9 @@ struct State<K> {
     /// Since when each key waits: keys in `due`, and those that become due again after `done`.
     dirty: HashMap<K, Instant>,
     working: HashMap<K, Instant>,
+    /// Keys that take turns with those in `due`, and since when they wait. None of them is in `dirty` or `working`.
+    backlog: BTreeMap<K, Instant>,
+    is_turn_of_backlog: bool,
     delayed: BTreeSet<(Instant, K)>,
     delays: HashMap<K, Instant>,
     failures: HashMap<K, u32>,
@@ -95,11 +101,34 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         if self.dirty.contains_key(&key) {
             return false;
         }
-        self.dirty.insert(key.clone(), now);
+        let since = self.backlog.remove(&key).unwrap_or(now);
+        self.dirty.insert(key.clone(), since);
         if !self.working.contains_key(&key) {
             self.due.push_back(key);
         }
         true
+    }
+
+    fn add_to_backlog(&mut self, key: K, now: Instant) -> bool {
+        if self.len() < SHORT_QUEUE || self.dirty.contains_key(&key) || self.working.contains_key(&key) {
+            return self.add(key, now);
+        }
+        self.backlog.insert(key, now).is_none()
+    }
+
+    /// Removes the next key; returns it with the time since which it has waited.
+    fn pop(&mut self, now: Instant) -> Option<(K, Instant)> {
+        self.is_turn_of_backlog = !self.is_turn_of_backlog;
+        if !self.backlog.is_empty() && (self.is_turn_of_backlog || self.due.is_empty()) {
+            return self.backlog.pop_first();
+        }
+        let key = self.due.pop_front()?;
+        let since = self.dirty.remove(&key).unwrap_or(now);
+        Some((key, since))
+    }
+
+    fn len(&self) -> usize {
+        self.due.len() + self.backlog.len()
     }
 
     /// Adds the delayed keys that are due; returns the time of the next delayed key.
@@ -132,6 +161,8 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
             due: VecDeque::new(),
             dirty: HashMap::new(),
             working: HashMap::new(),
+            backlog: BTreeMap::new(),
+            is_turn_of_backlog: false,
             delayed: BTreeSet::new(),
             delays: HashMap::new(),
             failures: HashMap::new(),
@@ -143,6 +174,21 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
     /// Adds `key`, to be processed as soon as a worker is free.
     pub fn add(&self, key: K) {
         let added = self.shared.state.lock().add(key, Instant::now());
+        self.after_add(added);
+    }
+
+    /// Adds one of many keys that probably need no work. Keys of [`Queue::add`] do not wait for all of them.
+    pub fn add_to_backlog(&self, key: K) {
+        let added = self.shared.state.lock().add_to_backlog(key, Instant::now());
+        self.after_add(added);
+    }
+
+    /// Returns whether keys wait in the backlog.
+    pub fn has_backlog(&self) -> bool {
+        !self.shared.state.lock().backlog.is_empty()
+    }
+
+    fn after_add(&self, added: bool) {
         if added {
             self.shared.wake.notify_one();
             if let Some((name, metrics)) = &self.shared.metrics {
@@ -217,10 +263,9 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
                 }
                 let now = Instant::now();
                 let next_at = state.add_due_keys(now);
-                if let Some(key) = state.due.pop_front() {
-                    let since = state.dirty.remove(&key).unwrap_or(now);
+                if let Some((key, since)) = state.pop(now) {
                     state.working.insert(key.clone(), now);
-                    let more = !state.due.is_empty();
+                    let more = state.len() > 0;
                     drop(state);
                     self.key_taken(now - since, more);
                     return Some(key);
@@ -274,7 +319,7 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
 
     /// Returns the number of keys that are due.
     pub fn len(&self) -> usize {
-        self.shared.state.lock().due.len()
+        self.shared.state.lock().len()
     }
 
     /// Returns whether no key is due.
@@ -336,6 +381,24 @@ mod tests {
         queue.done(&"late");
         queue.close();
         assert_eq!(queue.next().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changed_keys_take_turns_with_the_backlog() {
+        let queue = Queue::new();
+        (0..1000_usize).chain(0..1000).for_each(|key| queue.add_to_backlog(key));
+        (900..1100).for_each(|key| queue.add(key));
+        let mut order = Vec::new();
+        while !queue.is_empty() {
+            order.push(queue.next().await.unwrap());
+        }
+        let first = &order[..2 * (SHORT_QUEUE + 1)];
+        assert!(first.contains(&900) && first.contains(&SHORT_QUEUE), "{first:?}");
+        order.sort_unstable();
+        assert_eq!(order, Vec::from_iter(0..1100_usize));
+
+        (0..1000).chain(2000..2100).chain([1000]).for_each(|key| queue.add_to_backlog(key));
+        assert_eq!(queue.len(), 100, "workers still have the other keys");
     }
 
     #[tokio::test(start_paused = true)]

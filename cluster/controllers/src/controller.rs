@@ -9,7 +9,7 @@ use crate::{
 use base::panics;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey, Queue};
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream::BoxStream};
+use futures::{FutureExt, StreamExt, stream::BoxStream};
 use k8s_openapi::api::core::v1::Pod;
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
@@ -128,6 +128,11 @@ async fn run(context: ControllerContext, controller: Arc<dyn AnyController>, sou
     let mut keys = futures::stream::select_all(sources);
     let adds = queue.clone();
     tasks.spawn(async move {
+        // The sources begin with all existing objects. Later changes must not wait for that first pass.
+        while let Some(Some(key)) = keys.next().now_or_never() {
+            adds.add_to_backlog(key);
+            tokio::task::coop::consume_budget().await;
+        }
         while let Some(key) = keys.next().await {
             adds.add(key);
             tokio::task::coop::consume_budget().await;
@@ -166,8 +171,13 @@ async fn run_worker(controller: Arc<dyn AnyController>, queue: Queue<ObjectKey>)
             }
         }
         queue.done(&key);
-        // Most reconciliations of a new leader wait for nothing, and the scheduler needs these threads.
-        tokio::task::coop::consume_budget().await;
+        // Most reconciliations of a new leader wait for nothing, and the scheduler needs these threads. Each may decode
+        // many pods, so the budget of a task would last too long.
+        if queue.has_backlog() {
+            tokio::task::yield_now().await;
+        } else {
+            tokio::task::coop::consume_budget().await;
+        }
     }
 }
 

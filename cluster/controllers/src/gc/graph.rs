@@ -206,11 +206,14 @@ impl Graph {
         self.get(uid).filter(|item| item.deleting && item.foreground).map(|item| item.uid.clone())
     }
 
-    /// Returns the uids of all items with owners.
-    pub fn with_owners(&self) -> Vec<String> {
+    /// Returns the uids of the items with an owner that the graph does not have in their scope.
+    pub fn with_unknown_owners(&self) -> Vec<String> {
+        let is_known = |owner: &OwnerReference, item: &Item| {
+            self.owner(&owner.uid, &item.namespace).is_some_and(|known| known.is_in_scope)
+        };
         self.items
             .iter()
-            .filter(|(_, (item, _))| !item.owners.is_empty())
+            .filter(|(_, (item, _))| !item.owners.iter().all(|owner| is_known(owner, item)))
             .map(|(uid, _)| uid.clone())
             .collect()
     }
@@ -286,8 +289,9 @@ mod tests {
             graph.insert(object, old);
         }
         assert!(graph.insert(item("stays", "a", &[UID]), new).is_empty());
+        assert_eq!(graph.with_unknown_owners(), ["gone"]);
         assert_eq!(graph.remove_from(|source| source == old), ["stays"]);
-        assert_eq!(graph.with_owners(), ["stays"]);
+        assert_eq!(graph.with_unknown_owners(), ["stays"]);
         assert_eq!(graph.owner(UID, "a"), None);
     }
 

@@ -176,6 +176,6 @@ mod tests {
         assert_eq!(graph.remove("y"), ["x"], "the owner waited for it");
         graph.insert(item("z", &["x"]), Default::default());
         assert_eq!(graph.remove("x"), ["z"]);
-        assert_eq!(graph.with_owners(), ["z"]);
+        assert_eq!(graph.with_unknown_owners(), ["z"]);
     }
 }

@@ -99,7 +99,7 @@ impl Watches {
             tokio::time::sleep(DISCOVERY_DELAY).await;
             self.refresh_until_success().await;
             // The API can now return owners of kinds that were not served before.
-            let owned = self.collector.graph.lock().with_owners();
+            let owned = self.collector.graph.lock().with_unknown_owners();
             owned.into_iter().for_each(|uid| self.collector.queue.add(uid));
         }
     }

@@ -10,6 +10,7 @@ use super::{
     late_agents::{WriteLimit, may_postpone},
     machine::{Machine, MachineProbe, OVERDUE, Prober},
     options::NodeMonitoring,
+    release::time_until_release,
     replacement::{Action, SilentNode, decide},
     taints::{condition, has_eviction_taint},
     zones::{Member, Zones},
@@ -161,7 +162,11 @@ impl Controller for NodeLifecycleController {
         if may_postpone(&node, &plan, since_heartbeat, machine, &self.options)
             && let Err(delay) = self.write_limit.take(self.context.caches.nodes.len(), now)
         {
-            return Ok(plan.again_after.into_iter().chain(next_probe).chain([delay]).min());
+            // The release of a fenced pod waits for the taint.
+            let release = time_until_release(&self.context, &self.heartbeats, &key.name);
+            if release != Some(Duration::ZERO) {
+                return Ok([plan.again_after, next_probe, release, Some(delay)].into_iter().flatten().min());
+            }
         }
         self.update_node(&node, &plan).await?;
         self.announce_grace_period(&node).await?;

@@ -49,6 +49,17 @@ pub(crate) async fn run(context: ControllerContext, heartbeats: Heartbeats) {
     run_controller(context, controller, vec![nodes]).await;
 }
 
+/// Returns the time until the first release of a pod of the node is due; `None` if there is none to wait for.
+pub(super) fn time_until_release(
+    context: &ControllerContext,
+    heartbeats: &Heartbeats,
+    node: &str,
+) -> Option<Duration> {
+    let pods = context.caches.pods.by_index(DECLARED_BY_NODE, node);
+    let delay = pods.into_iter().filter_map(DeclaredPod::new).map(|pod| pod.delay()).min()?;
+    Some(delay.saturating_sub(heartbeats.silence(node, Instant::now())?.duration))
+}
+
 struct Releases {
     context: ControllerContext,
     recorder: Recorder,

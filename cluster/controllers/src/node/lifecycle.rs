@@ -320,6 +320,10 @@ impl NodeLifecycleController {
             others: Vec::new(),
             absences: Vec::new(),
         };
+        // The others matter only for evictions. Reading them for each of many silent nodes takes quadratic time.
+        if !silent.is_tainted {
+            return silent;
+        }
         let nodes = self.context.caches.nodes.list();
         for other in
             nodes.iter().filter(|other| has_agent(other) && other.metadata.name != node.metadata.name)

@@ -1,16 +1,11 @@
-//! Limits the writes for agents whose heartbeats are late, in a large cluster.
+//! Limits the early taints of nodes whose heartbeats are late, in a large cluster.
 //!
-//! Thousands are late together when their server fails or is overloaded, and writes to their Nodes and pods add to that load.
+//! Thousands are late together when their server fails or is overloaded. Each taint is sent to all nodes, and adds to that load.
 //!
-//! Invariant: writes are only postponed, at most until [`LONGEST_ABSENCE`], and never for a silent machine. The safety of
-//! fencing depends on none of them.
+//! Invariant: only the taint that precedes the end of the grace period is postponed, and never for a silent machine. So no node
+//! is handled later than on Kubernetes. The safety of fencing does not depend on that taint.
 
-use super::{
-    health::Plan,
-    machine::Machine,
-    options::{NodeMonitoring, SILENT_GRACE},
-    taints::condition,
-};
+use super::{health::Plan, machine::Machine, options::SILENT_GRACE, taints::condition};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use rules::nodes::{LARGE_CLUSTER_NODES, has_agent};
@@ -21,25 +16,12 @@ use tokio::time::Instant;
 const BURST: u32 = 10;
 /// The pause between further ones is this time for each node of the cluster.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(1);
-/// Time without a heartbeat from which nothing is postponed. A firewall may answer in place of a machine.
-const LONGEST_ABSENCE: Duration = Duration::from_secs(300);
 
 /// Returns whether the plan has writes that are subject to the [`WriteLimit`].
-pub(super) fn may_postpone(
-    node: &Node,
-    plan: &Plan,
-    since_heartbeat: Duration,
-    machine: Machine,
-    options: &NodeMonitoring,
-) -> bool {
-    let is_late = has_agent(node)
-        && condition(node, "Ready") == Some("True")
-        && (SILENT_GRACE..LONGEST_ABSENCE).contains(&since_heartbeat);
-    if plan.conditions.is_empty() {
-        is_late && plan.taints.is_some() && machine.silent_for.is_none()
-    } else {
-        is_late && machine.answers && options.monitor_grace_period.is_none()
-    }
+pub(super) fn may_postpone(node: &Node, plan: &Plan, since_heartbeat: Duration, machine: Machine) -> bool {
+    let is_late =
+        has_agent(node) && condition(node, "Ready") == Some("True") && since_heartbeat >= SILENT_GRACE;
+    is_late && plan.conditions.is_empty() && plan.taints.is_some() && machine.silent_for.is_none()
 }
 
 /// Token bucket of one term of leadership. Clones share it.
@@ -71,6 +53,7 @@ mod tests {
     use crate::{
         node::{
             health::{Observed, plan},
+            options::NodeMonitoring,
             zones::Eviction,
         },
         testing::{at, object},
@@ -94,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_for_machines_that_may_work_are_postponed() {
+    fn only_early_taints_of_machines_that_may_work_are_postponed() {
         let mut node: Node = object(json!({ "metadata": { "name": "n1" },
             "status": { "conditions": [{ "type": "Ready", "status": "True" }] } }));
         node.status.get_or_insert_default().node_info.get_or_insert_default().container_runtime_version =
@@ -102,18 +85,16 @@ mod tests {
         let unclear = Machine::default();
         let answers = Machine { answers: true, ..unclear };
         let silent = Machine { silent_for: Some(SILENT_GRACE), ..unclear };
-        for (seconds, machine, option, expected) in [
-            (4, answers, None, false),
-            (5, answers, None, true),
-            (5, unclear, None, true),
-            (5, silent, None, false),
-            (50, answers, None, true),
-            (50, unclear, None, false),
-            (50, answers, Some(Duration::from_secs(40)), false),
-            (300, answers, None, false),
+        for (seconds, machine, expected) in [
+            (4, answers, false),
+            (5, answers, true),
+            (5, unclear, true),
+            (5, silent, false),
+            (50, answers, false),
+            (50, unclear, false),
         ] {
             let since_heartbeat = Duration::from_secs(seconds);
-            let options = NodeMonitoring { monitor_grace_period: option, ..NodeMonitoring::default() };
+            let options = NodeMonitoring::default();
             let observed = Observed {
                 since_heartbeat,
                 since_any_heartbeat: Duration::ZERO,
@@ -122,7 +103,7 @@ mod tests {
             };
             let plan = plan(&node, observed, &options, at(0));
             assert_eq!(
-                may_postpone(&node, &plan, since_heartbeat, machine, &options),
+                may_postpone(&node, &plan, since_heartbeat, machine),
                 expected,
                 "{seconds} {machine:?}"
             );

@@ -159,7 +159,7 @@ impl Controller for NodeLifecycleController {
             eviction: self.zones.lock().eviction(&key.name),
         };
         let plan = plan(&node, observed, &self.options, Timestamp::now());
-        if may_postpone(&node, &plan, since_heartbeat, machine, &self.options)
+        if may_postpone(&node, &plan, since_heartbeat, machine)
             && let Err(delay) = self.write_limit.take(self.context.caches.nodes.len(), now)
         {
             // The release of a fenced pod waits for the taint.

@@ -59,8 +59,6 @@ impl Fleet {
             Ok(())
         }));
         let agents = try_join_all((0..CONNECTIONS).map(|first| register(target, first, nodes, pki))).await?;
-        // Controllers annotate a Node by the size of the cluster, at its next change. That must not fall into a measurement.
-        try_join_all((0..CONNECTIONS).map(|first| touch_early_nodes(target, first, nodes))).await?;
         wait_for_nodes(&mut ApiClient::connect(target, 0).await?).await?;
         let (progress_sender, progress) = mpsc::unbounded_channel();
         Ok(Fleet { agents: agents.into_iter().flatten().collect(), dead, progress, progress_sender, tasks })
@@ -165,18 +163,6 @@ async fn register(target: &Target, first: usize, nodes: usize, pki: Option<&pki:
         }
     }
     Ok(started)
-}
-
-/// Changes the nodes of one connection that were registered before the cluster had reached its last step of size.
-async fn touch_early_nodes(target: &Target, first: usize, nodes: usize) -> Result<()> {
-    const EARLY_NODES: usize = 2500;
-    let mut client = RetryingClient::new(target, first);
-    let patch = json!({"status": {"nodeInfo": {"operatingSystem": "linux"}}}).to_string();
-    for number in (first..nodes.min(EARLY_NODES)).step_by(CONNECTIONS) {
-        let path = format!("/api/v1/nodes/{}/status", workloads::node_name(number));
-        client.send(Method::PATCH, &path, patch.clone().into(), &[]).await?;
-    }
-    Ok(())
 }
 
 /// Path of a pod, and whether it is terminating.

@@ -80,8 +80,9 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
         let runtime = runtime_builder("server").build()?;
         let controllers = runtime_builder("controllers").build()?;
-        let nodes = runtime_builder("nodes").build()?;
-        let heartbeats = runtime_builder("heartbeats").worker_threads(1).build()?;
+        // Tasks that overflow a thread's queue go to the global one. By default they wait there for seconds while new work passes.
+        let nodes = runtime_builder("nodes").global_queue_interval(2).build()?;
+        let heartbeats = runtime_builder("heartbeats").worker_threads(1).global_queue_interval(2).build()?;
         let of_nodes =
             NodeRuntimes { requests: nodes.handle().clone(), heartbeats: heartbeats.handle().clone() };
         let result = runtime.block_on(serve(settings, controllers.handle(), &of_nodes, ready, &stop, check));

@@ -371,12 +371,9 @@ pub(crate) async fn admit(
     if (info.is_long_running() && info.verb != "watch") || info.path == "/trireme/v1/storage/migrate" {
         return Ok(None);
     }
-    // Deleted pods wait for the nodes' watches of endpoints.
-    if user.node().is_some()
-        && estimate::is_resumed_watch(info, &request.query)
-        && info.resource != "endpointslices"
-    {
-        fairness.resumes.wait_for_turn().await;
+    if user.node().is_some() && estimate::is_resumed_watch(info, &request.query) {
+        // Deleted pods wait for the nodes' watches of endpoints.
+        fairness.resumes.wait(info.resource == "endpointslices").await;
     }
     let flow = &fairness.classify(info, user)?;
     // Each request is classified once.

@@ -21,13 +21,9 @@ impl Turns {
         Self { free: Arc::new(Semaphore::new(turns)), low_priority: Mutex::default() }
     }
 
-    /// Lets the callers of [`Turns::wait_for_turn`] pass, but does not wait for ever.
-    pub(crate) async fn wait_behind_others(&self) {
-        let _first = self.low_priority.lock().await;
-        self.wait_for_turn().await;
-    }
-
-    pub(crate) async fn wait_for_turn(&self) {
+    /// Waits for a turn. Urgent callers pass all others but one, so nobody waits for ever.
+    pub(crate) async fn wait(&self, is_urgent: bool) {
+        let _first = if is_urgent { None } else { Some(self.low_priority.lock().await) };
         let turn = self.free.clone().acquire_owned().await;
         tokio::spawn(async move {
             tokio::time::sleep(SHORTEST_TURN).await;
@@ -45,23 +41,19 @@ mod tests {
     #[tokio::test]
     async fn further_watches_wait_until_the_runtime_has_run_its_other_tasks() {
         let pacer = Turns::new(2);
-        assert_eq!([(); 3].map(|()| pacer.wait_for_turn().now_or_never().is_some()), [true, true, false]);
+        assert_eq!([(); 3].map(|()| pacer.wait(true).now_or_never().is_some()), [true, true, false]);
         let other = tokio::spawn(async {});
-        pacer.wait_for_turn().await;
+        pacer.wait(true).await;
         assert!(other.is_finished());
     }
 
     #[tokio::test]
     async fn later_callers_pass_all_but_one_of_those_with_low_priority() {
         let turns = Turns::new(1);
-        turns.wait_for_turn().await;
+        turns.wait(true).await;
         let order = Mutex::new(String::new());
         let wait = async |name: char| {
-            if name.is_uppercase() {
-                turns.wait_for_turn().await
-            } else {
-                turns.wait_behind_others().await
-            }
+            turns.wait(name.is_uppercase()).await;
             order.lock().await.push(name);
         };
         futures::future::join_all("abcXY".chars().map(wait)).await;

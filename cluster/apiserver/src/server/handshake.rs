@@ -8,6 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pki::{ClientTrust, Pki, user_of_certificate};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -26,7 +27,9 @@ use crate::request::Peer;
 
 const NODE_HINT: &[u8] = b"trireme-node";
 const HEARTBEATS_HINT: &[u8] = b"trireme-heartbeats";
-const HANDSHAKES_PER_CORE: usize = 4;
+const HANDSHAKES_PER_CORE: usize = 16;
+/// Both sides give up after 10 s. Without this limit, an overloaded server would begin only handshakes that have no time left.
+const LONGEST_WAIT: Duration = Duration::from_secs(7);
 
 /// A connection after its handshake.
 pub(super) struct Opened {
@@ -60,11 +63,7 @@ impl Handshakes {
             Some(runtimes) => {
                 let turns = self.0.clone();
                 let finishing = async move {
-                    if has_heartbeats_hint {
-                        turns.wait_for_turn().await
-                    } else {
-                        turns.wait_behind_others().await
-                    }
+                    tokio::time::timeout(LONGEST_WAIT, turns.wait(has_heartbeats_hint)).await?;
                     // Agents dial several servers, and keep the first that answers.
                     if is_abandoned(&started.io) {
                         return Err(io::ErrorKind::ConnectionAborted.into());

@@ -33,7 +33,14 @@ static WATCHES: LazyLock<[Runtime; THREADS]> = LazyLock::new(|| threads("watches
 const THREADS: usize = 3;
 
 fn threads(name: &str) -> [Runtime; THREADS] {
-    let start = || Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
+    let start = || {
+        Builder::new_multi_thread()
+            .worker_threads(1)
+            .global_queue_interval(2)
+            .thread_name(name)
+            .enable_all()
+            .build()
+    };
     std::array::from_fn(|_| start().expect("a thread for agents"))
 }
 

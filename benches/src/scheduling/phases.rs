@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpriority_process, kill_process, setpriority_process};
 use serde_json::Value;
 
 use super::agents::Agent;
@@ -18,6 +18,8 @@ use crate::control_plane::{ControlPlane, POLL_INTERVAL, START_TIMEOUT};
 use crate::measure::{cpu_seconds, peak_resident, resident, written_bytes};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+const REPORT_INTERVAL: Duration = Duration::from_secs(20);
+const RECONNECTION_TIMEOUT: Duration = Duration::from_secs(240);
 
 pub struct Phases<'a> {
     pub servers: &'a mut ControlPlane,
@@ -32,6 +34,22 @@ pub fn memory(servers: &ControlPlane) -> Result<String> {
     let describe =
         |pid| Ok(format!("{} MB (peak {})", resident(pid)? / 1_000_000, peak_resident(pid)? / 1_000_000));
     Ok(servers.pids().into_iter().map(describe).collect::<Result<Vec<_>>>()?.join(", "))
+}
+
+/// Gives the simulation precedence over the servers. Real agents have their own cores, and do not answer late because of a server.
+pub fn lower_priority(servers: &ControlPlane) -> Result<()> {
+    let nice = getpriority_process(None)? + 5;
+    for pid in servers.pids() {
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            let id = Pid::from_raw(thread?.file_name().to_string_lossy().parse()?);
+            match setpriority_process(id, nice) {
+                // The thread has ended.
+                Err(rustix::io::Errno::SRCH) => {}
+                result => result?,
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Phases<'_> {
@@ -126,17 +144,25 @@ impl Phases<'_> {
         let watches = || self.agents.iter().flat_map(|agent| &agent.watches);
         let mut silence = Duration::ZERO;
         let mut reconnected = None;
-        while began.elapsed() < if reconnected.is_some() { self.duration } else { START_TIMEOUT } {
+        let mut next_report = REPORT_INTERVAL;
+        while began.elapsed() < if reconnected.is_some() { self.duration } else { RECONNECTION_TIMEOUT } {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             silence = self.agents.iter().map(|agent| (agent.silence)()).fold(silence, Duration::max);
             if reconnected.is_none() && watches().all(|counts| counts.is_open.load(Relaxed)) {
                 reconnected = Some(began.elapsed());
             }
+            if reconnected.is_none() && began.elapsed() >= next_report {
+                let closed = watches().filter(|counts| !counts.is_open.load(Relaxed)).count();
+                println!("{closed} watches are still closed after {next_report:?}");
+                next_report += REPORT_INTERVAL;
+            }
         }
         match reconnected {
             Some(time) => println!("{affected} agents have reopened all watches after {time:.1?}"),
             None => {
-                println!("some of {affected} agents have NOT reopened their watches after {START_TIMEOUT:?}")
+                println!(
+                    "some of {affected} agents have NOT reopened their watches after {RECONNECTION_TIMEOUT:?}"
+                )
             }
         }
         let repeated: u64 = watches().map(|counts| counts.lists.borrow().saturating_sub(1)).sum();

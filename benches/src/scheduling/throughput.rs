@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::fleet::{Fleet, Progress, RUNNING};
 use super::objects::{self, Creation, object};
-use super::phases::{Phases, memory};
+use super::phases::{Phases, lower_priority, memory};
 use super::requests::RetryingClient;
 use super::servers::{Programs, create_namespace, wait_for_claims};
 use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, VOLUME_LIMIT, Workload};
@@ -204,6 +204,7 @@ impl Run<'_> {
 
     /// Starts the watches of the agents, and prints their load: first idle, then while endpoints change.
     async fn measure_agents(&mut self, duration: Duration) -> Result<()> {
+        lower_priority(&self.servers)?;
         self.fleet.start_watches(&self.servers.target, self.args.placed_per_node > 0).await?;
         let watches: usize = self.fleet.agents.iter().map(|agent| agent.watches.len()).sum();
         self.end_phase(&format!("{watches} watches started"))?;

@@ -345,3 +345,55 @@ pub(crate) async fn force_delete(context: &ControllerContext, pod: &Pod) -> Resu
     ignore_not_found(api.delete(name(&pod.metadata), &params).await)?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::caches::{Caches, SharedCaches};
+    use fake_api::FakeApi;
+    use rules::{fencing_conditions::FENCED, nodes::LARGE_CLUSTER_NODES};
+    use serde_json::{Value, json};
+
+    /// Returns a large cluster of agents. The node `n0` has a fenced pod, whose release is due after 12.1 s.
+    fn large_cluster() -> FakeApi {
+        let api = FakeApi::default();
+        let node = json!({ "metadata": { "uid": "u" }, "spec": {}, "status": {
+            "conditions": [{ "type": "Ready", "status": "True" }],
+            "addresses": [{ "type": "InternalIP", "address": "192.0.2.1" }],
+            "nodeInfo": { "containerRuntimeVersion": "trireme://0" } } });
+        for number in 0..LARGE_CLUSTER_NODES {
+            api.put(&format!("/api/v1/nodes/n{number}"), node.clone());
+        }
+        let terms = json!({ "stopAfterSeconds": 5, "killAfterSeconds": 10, "witnesses": [] });
+        let pod = json!({ "spec": { "nodeName": "n0", "containers": [] }, "status": { "phase": "Running",
+            "conditions": [{ "type": FENCED, "status": "True", "message": terms.to_string() }] } });
+        api.put("/api/v1/namespaces/default/pods/fenced", pod);
+        api.put("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n0", json!({ "spec": {} }));
+        api
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_write_limit_postpones_a_taint_until_a_release_or_the_end_of_the_grace_period() {
+        let api = large_cluster();
+        let client = api.client();
+        let caches = Arc::new(Caches::start(&client, SharedCaches::start(&client)));
+        caches.caught_up(api.store().revision()).await;
+        let metrics = client::QueueMetrics::new(&prometheus::Registry::new());
+        let context = ControllerContext { client, caches, metrics, stop: Default::default() };
+        let options = NodeMonitoring::default();
+        let start = Instant::now();
+        let heartbeats =
+            Heartbeats::start(&context.caches, None, options.silent_grace(), context.stop.clone());
+        // A token from the future leaves none for this test.
+        let limit = WriteLimit::default();
+        limit.take(LARGE_CLUSTER_NODES, start + Duration::from_secs(1000)).unwrap();
+        let answers: MachineProbe = Arc::new(|_| Box::pin(std::future::ready(true)));
+        tokio::spawn(run(context, heartbeats, options, answers, Arc::default(), limit));
+
+        let is_tainted = |node: &Value| node["spec"]["taints"][0].is_object();
+        for (path, second) in [("/api/v1/nodes/n0", 12), ("/api/v1/nodes/n1", 50)] {
+            api.wait(path, |node| node.is_some_and(is_tainted)).await;
+            assert_eq!(start.elapsed().as_secs(), second, "{path}");
+        }
+    }
+}

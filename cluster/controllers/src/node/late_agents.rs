@@ -2,8 +2,8 @@
 //!
 //! Thousands are late together when their server fails or is overloaded. Each taint is sent to all nodes, and adds to that load.
 //!
-//! Invariant: only the taint that precedes the end of the grace period is postponed, and never for a silent machine. So no node
-//! is handled later than on Kubernetes. The safety of fencing does not depend on that taint.
+//! Invariant: taints wait at most until the end of the grace period, and never for a silent machine. So no node is marked
+//! unreachable later than on Kubernetes. The safety of fencing does not depend on them.
 
 use super::{health::Plan, machine::Machine, options::SILENT_GRACE, taints::condition};
 use k8s_openapi::api::core::v1::Node;

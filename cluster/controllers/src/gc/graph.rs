@@ -105,6 +105,8 @@ pub(crate) struct Graph {
     /// These take a twentieth of the memory of an item.
     unowned: BTreeMap<Uuid, Unowned>,
     dependents: HashMap<String, HashSet<String>>,
+    /// For owners whose deletion was seen: the dependents that they had then, and that have not changed since.
+    left_behind: HashMap<String, HashSet<String>>,
     hasher: RandomState,
 }
 
@@ -143,6 +145,7 @@ impl Graph {
             *old_source = source;
             return Vec::new();
         }
+        self.left_behind.remove(&item.uid);
         let mut affected = self.remove_item(&item.uid).unwrap_or_default();
         if let Some(uid) = parse_uid(&item.uid) {
             if !item.may_need_action() {
@@ -160,6 +163,22 @@ impl Graph {
         }
         self.items.insert(item.uid.clone(), (item, source));
         affected
+    }
+
+    /// Like [`Graph::remove`], for an object whose watch has reported its deletion.
+    pub fn remove_deleted(&mut self, deleted: &Item) -> Vec<String> {
+        let is_in_scope = |item: &&Item| deleted.namespace.is_empty() || deleted.namespace == item.namespace;
+        let left: HashSet<_> =
+            self.dependents(&deleted.uid).filter(is_in_scope).map(|item| item.uid.clone()).collect();
+        if !left.is_empty() {
+            self.left_behind.insert(deleted.uid.clone(), left);
+        }
+        self.remove(&deleted.uid)
+    }
+
+    /// Returns whether the deletion of this owner of an object was seen.
+    pub fn has_lost_owner(&self, uid: &str, owner: &str) -> bool {
+        self.left_behind.get(owner).is_some_and(|left| left.contains(uid))
     }
 
     /// Removes an object; returns the items to reconcile.
@@ -193,10 +212,12 @@ impl Graph {
 
     /// Removes `uid` from the dependents of this owner.
     fn remove_dependent(&mut self, owner: &str, uid: &str) {
-        if let Some(dependents) = self.dependents.get_mut(owner) {
-            dependents.remove(uid);
-            if dependents.is_empty() {
-                self.dependents.remove(owner);
+        for by_owner in [&mut self.dependents, &mut self.left_behind] {
+            if let Some(dependents) = by_owner.get_mut(owner) {
+                dependents.remove(uid);
+                if dependents.is_empty() {
+                    by_owner.remove(owner);
+                }
             }
         }
     }
@@ -293,6 +314,27 @@ mod tests {
         assert_eq!(graph.remove_from(|source| source == old), ["stays"]);
         assert_eq!(graph.with_unknown_owners(), ["stays"]);
         assert_eq!(graph.owner(UID, "a"), None);
+    }
+
+    #[test]
+    fn the_deletion_of_an_owner_is_remembered_only_for_its_dependents_at_that_time() {
+        let mut graph = Graph::default();
+        let owner = item(UID, "a", &[]);
+        let lost =
+            |graph: &Graph| ["own", "cluster-scoped", "later"].map(|uid| graph.has_lost_owner(uid, UID));
+        for object in [owner.clone(), item("own", "a", &[UID]), item("cluster-scoped", "", &[UID])] {
+            graph.insert(object, Source::default());
+        }
+        graph.remove_deleted(&owner);
+        graph.insert(item("later", "a", &[UID]), Source::default());
+        assert_eq!(lost(&graph), [true, false, false]);
+        graph.insert(owner.clone(), Source::default());
+        graph.remove(UID);
+        assert_eq!(lost(&graph), [false; 3], "the owner was restored, and then its kind was not served");
+        graph.remove_deleted(&owner);
+        graph.remove("own");
+        graph.remove("later");
+        assert!(graph.left_behind.is_empty());
     }
 
     #[test]

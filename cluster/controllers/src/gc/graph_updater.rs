@@ -132,7 +132,7 @@ impl WatchHandler for GraphUpdater {
     fn delete(&self, object: &str) -> Option<u64> {
         let (item, revision) = self.decode(object)?;
         self.listed.lock().iter_mut().for_each(|listed| listed.retain(|other| other.uid != item.uid));
-        self.change(|graph| graph.remove(&item.uid));
+        self.change(|graph| graph.remove_deleted(&item));
         revision
     }
 

@@ -173,8 +173,9 @@ impl Collector {
             self.recorder.event(&item.reference(), EventType::Warning, "OwnerRefInvalidNamespace", message);
         }
         let Some(resource) = self.resource_of(owner) else {
-            // Its kind is not served, no longer or not yet: its state is unknown.
-            return Ok(OwnerState::Unknown);
+            // Its kind is not served, so the API cannot tell. It may have been deleted together with its definition.
+            let is_deleted = self.graph.lock().has_lost_owner(&item.uid, &owner.uid);
+            return Ok(if is_deleted { OwnerState::Absent } else { OwnerState::Unknown });
         };
         if resource.namespaced && item.namespace.is_empty() {
             return Ok(OwnerState::Unknown);
@@ -263,12 +264,13 @@ impl Collector {
 
     /// Returns whether an object that delete protection has saved stays for good, and not only while it is protected.
     /// A claim may be in use again by then, and pods and cluster-scoped owners are deleted in spite of the protection.
+    /// An owner whose kind is gone may have been cluster-scoped.
     fn outlives_owners(&self, item: &Item) -> bool {
         let is_core =
             |found: &Discovered, kind: &str| found.resource.group.is_empty() && found.resource.kind == kind;
-        let mut owners = item.owners.iter().filter_map(|owner| self.resource_of(owner));
+        let mut owners = item.owners.iter().map(|owner| self.resource_of(owner));
         is_core(&item.resource, "PersistentVolumeClaim")
-            || owners.any(|owner| !owner.namespaced || is_core(&owner, "Pod"))
+            || owners.any(|owner| owner.is_none_or(|owner| !owner.namespaced || is_core(&owner, "Pod")))
     }
 
     /// Orphans an object whose owners are all deleted, and records them in [`FORMER_OWNERS`].

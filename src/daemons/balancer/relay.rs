@@ -1,7 +1,9 @@
 //! Forwards TCP connections from the host to any reachable API server.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -10,6 +12,8 @@ use super::namespace::Namespace;
 
 /// More than any TLS client sends before the server responds.
 const MAX_HELLO_BYTES: usize = 64 << 10;
+/// Time after which the next server is tried. The kernel accepts connections for a frozen one.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts connections forever and distributes them round-robin among the reachable servers.
 pub async fn serve(listener: TcpListener, namespace: Arc<Namespace>, servers: Vec<SocketAddr>) {
@@ -24,7 +28,7 @@ pub async fn serve(listener: TcpListener, namespace: Arc<Namespace>, servers: Ve
             // Usually the limit of file descriptors is reached. The pause lets open connections end.
             Err(error) => {
                 tracing::warn!(%error, "accepting a connection failed");
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
@@ -34,12 +38,20 @@ async fn forward(mut client: TcpStream, namespace: Arc<Namespace>, servers: Arc<
     // An error only means that the client has closed the connection, which the next read reports.
     let _ = client.set_nodelay(true);
     let mut hello = Vec::new();
-    for address in round_robin(&servers, first) {
+    let mut attempts: VecDeque<_> =
+        round_robin(&servers, first).map(|address| (address, RESPONSE_TIMEOUT)).collect();
+    while let Some((address, limit)) = attempts.pop_front() {
         let responding = async {
             let mut server = namespace.connect(address).await?;
             std::io::Result::Ok(greet(&mut client, &mut server, &mut hello).await?.then_some(server))
         };
-        match responding.await {
+        let Ok(responded) = tokio::time::timeout(limit, responding).await else {
+            tracing::debug!(%address, ?limit, "API server does not respond");
+            // All servers may be slow, or the client.
+            attempts.push_back((address, limit * 2));
+            continue;
+        };
+        match responded {
             // An error only means that one side closed the connection; the other side is then closed, too.
             Ok(Some(mut server)) => {
                 return drop(tokio::io::copy_bidirectional(&mut client, &mut server).await);
@@ -82,13 +94,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_that_a_server_closes_without_a_response_goes_to_the_next() {
+    async fn a_connection_that_a_server_closes_or_ignores_goes_to_the_next() {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let balancer = bind().await;
         let stopping = bind().await;
+        let frozen = bind().await;
         let healthy = bind().await;
         let mut client = TcpStream::connect(balancer.local_addr().unwrap()).await.unwrap();
-        let servers = vec![stopping.local_addr().unwrap(), healthy.local_addr().unwrap()];
+        let servers = [&stopping, &frozen, &healthy].map(|server| server.local_addr().unwrap()).to_vec();
         tokio::spawn(serve(balancer, Arc::new(Namespace::enter(None).unwrap()), servers));
         client.write_u8(1).await.unwrap();
         assert_eq!(stopping.accept().await.unwrap().0.read_u8().await.unwrap(), 1);
@@ -98,7 +111,7 @@ mod tests {
             server.write_u8(2).await.unwrap();
             client.read_u8().await.unwrap()
         };
-        assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(30), exchange).await, Ok(2));
+        assert_eq!(tokio::time::timeout(Duration::from_secs(30), exchange).await, Ok(2));
     }
 
     #[test]

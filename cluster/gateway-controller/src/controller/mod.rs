@@ -31,7 +31,7 @@ use reports::Reporter;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 use watches::Watches;
@@ -103,8 +103,10 @@ impl Controller {
         let mut backoff = BACKOFF;
         loop {
             let (planned, planning) = self.plan().await;
+            // Planning takes at most a third of one CPU.
+            let next_plan = Instant::now() + (planning * 2).min(LONGEST_PAUSE);
             let is_complete = match &planned {
-                Some(planned) => self.execute(planned).await,
+                Some(planned) => self.execute(planned, next_plan).await,
                 None => false,
             };
             let delay = match &planned {
@@ -117,14 +119,12 @@ impl Controller {
             if is_complete {
                 backoff.reset();
             }
-            // Planning takes at most a third of one CPU.
-            let pause = sleep((planning * 2).min(LONGEST_PAUSE));
             tokio::select! {
                 () = sleep(delay) => {}
                 () = self.watches.changed() => {}
                 () = self.endpoints.needs_plan.notified() => {}
             }
-            tokio::join!(pause, sleep(PAUSE));
+            tokio::join!(sleep_until(next_plan), sleep(PAUSE));
         }
     }
 
@@ -164,7 +164,7 @@ impl Controller {
     }
 
     /// Returns whether all writes succeeded.
-    async fn execute(&mut self, (plan, tables): &Planned) -> bool {
+    async fn execute(&mut self, (plan, tables): &Planned, next_plan: Instant) -> bool {
         self.endpoints
             .retain(&plan.workloads.iter().map(|w| (w.namespace.clone(), w.name.clone())).collect());
         let writer = &workloads::Writer { client: &self.client, watches: &self.watches };
@@ -199,7 +199,7 @@ impl Controller {
         }
         self.failures = failures;
         self.orders.update(&plan.orders);
-        self.reporter.report(plan, &self.watches).await && is_complete
+        self.reporter.report(plan, &self.watches, next_plan).await && is_complete
     }
 }
 

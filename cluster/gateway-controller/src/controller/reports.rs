@@ -3,7 +3,7 @@
 use super::watches::Watches;
 use crate::plan::{Kind, Plan, StatusUpdate, Warning};
 use client::{EventType, Recorder};
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::{
     Api, ResourceExt,
@@ -11,13 +11,14 @@ use kube::{
 };
 use serde_json::{Value, json};
 use std::{collections::HashMap, time::Duration};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 /// A warning that still applies is repeated at this interval, because events expire.
 pub const EVENT_INTERVAL: Duration = Duration::from_secs(20 * 60);
-/// Number of statuses that are written concurrently, and in one round: changed endpoints must not wait for thousands.
+/// Number of statuses that are written concurrently.
 const CONCURRENT_WRITES: usize = 16;
-const WRITES_PER_ROUND: usize = 256;
+/// Least time in which a round starts writes of statuses.
+const WRITING_TIME: Duration = Duration::from_millis(500);
 
 pub struct Reporter {
     client: kube::Client,
@@ -33,8 +34,9 @@ impl Reporter {
         Self { client, recorder, warned: HashMap::new(), offset: 0 }
     }
 
-    /// Returns whether all statuses were written.
-    pub async fn report(&mut self, plan: &Plan, watches: &Watches) -> bool {
+    /// Writes statuses until the next plan may begin: changed routes must not wait for thousands of them. Returns whether all
+    /// were written.
+    pub async fn report(&mut self, plan: &Plan, watches: &Watches, next_plan: Instant) -> bool {
         self.warn(&plan.warnings);
         let client = &self.client;
         let mut writes = Vec::new();
@@ -43,15 +45,7 @@ impl Reporter {
         writes.extend(
             plan.ingress_statuses.iter().map(|(o, list)| write_addresses(client, watches, o, list).boxed()),
         );
-        let total = writes.len();
-        if total > WRITES_PER_ROUND {
-            self.offset = (self.offset + WRITES_PER_ROUND) % total;
-            writes.rotate_left(self.offset);
-            writes.truncate(WRITES_PER_ROUND);
-        }
-        let results: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENT_WRITES).collect().await;
-        let written = results.into_iter().map(|result| usize::from(succeeded(result, "write a status")));
-        written.sum::<usize>() == total
+        write_until(next_plan.max(Instant::now() + WRITING_TIME), writes, &mut self.offset).await
     }
 
     fn warn(&mut self, warnings: &[Warning]) {
@@ -66,6 +60,22 @@ impl Reporter {
             });
         }
     }
+}
+
+type Write<'a> = BoxFuture<'a, Result<(), kube::Error>>;
+
+/// Starts writes from `offset` on until the deadline, and moves `offset` past those that have failed.
+async fn write_until(deadline: Instant, mut writes: Vec<Write<'_>>, offset: &mut usize) -> bool {
+    let total = writes.len();
+    *offset %= total.max(1);
+    writes.rotate_left(*offset);
+    let in_time = stream::iter(writes).take_until(sleep_until(deadline));
+    let results: Vec<_> = in_time.buffer_unordered(CONCURRENT_WRITES).collect().await;
+    let tried = results.len();
+    let written: usize =
+        results.into_iter().map(|result| usize::from(succeeded(result, "write a status"))).sum();
+    *offset += tried - written;
+    written == total
 }
 
 async fn create_class(client: &kube::Client, watches: &Watches, class: &Value) -> Result<(), kube::Error> {
@@ -125,5 +135,48 @@ pub fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{collections::BTreeSet, sync::Mutex};
+
+    /// Runs rounds with time for 160 writes each. The first `refused` objects always fail. Returns the objects left, too.
+    async fn rounds(count: usize, objects: usize, refused: usize) -> (Vec<bool>, usize) {
+        let left = &Mutex::new(BTreeSet::from_iter(0..objects));
+        let write = |n: usize| async move {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            if n < refused {
+                return Err(kube::Error::Service("refused".into()));
+            }
+            left.lock().unwrap().remove(&n);
+            Ok(())
+        };
+        let mut offset = 0;
+        let mut results = Vec::new();
+        for _ in 0..count {
+            let writes = left.lock().unwrap().iter().map(|n| write(*n).boxed()).collect();
+            results.push(write_until(Instant::now() + Duration::from_millis(950), writes, &mut offset).await);
+        }
+        (results, left.lock().unwrap().len())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_end_in_time_and_refused_writes_block_no_others() {
+        let table = [
+            (0, 0, vec![true]),
+            (400, 0, vec![false, false, true]),
+            (400, 1, vec![false, false, false]),
+            (400, 200, vec![false, false, false, false]),
+        ];
+        for (objects, refused, expected) in table {
+            assert_eq!(
+                rounds(expected.len(), objects, refused).await,
+                (expected, refused),
+                "{objects} objects"
+            );
+        }
     }
 }

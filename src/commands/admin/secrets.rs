@@ -15,7 +15,7 @@ const ENCRYPTION: &str = "/trireme/v1/encryption";
 pub enum Action {
     /// Show the encryption keys, the number of objects encrypted with each, and pending work.
     Status(Common),
-    /// Create a new encryption key. When every server has it, all objects are re-encrypted.
+    /// Replace the cluster's own encryption key. When every server has the new one, the objects of the old one are re-encrypted.
     Rotate(Common),
     /// Delete keys that no object uses. Older snapshots without keys cannot be read without a copy of them; backups
     /// contain them.

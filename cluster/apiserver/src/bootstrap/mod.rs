@@ -75,7 +75,7 @@ pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Res
     ensure_all(writer, &suggested()).await?;
     ensure_all(writer, &mandatory()).await?;
     startup.finish(Step::DefaultFlowSchemas);
-    // ConfigMaps may need a data key, which exists only later. `repair` then creates them.
+    // ConfigMaps may need a data key that waits for another server. `repair` then creates them.
     if cfg.encryption_config.is_none() {
         ensure_all(writer, &kubeadm::config_maps(cfg)).await?;
     }

@@ -33,10 +33,13 @@ impl Member {
         open_member(id, &pki, &dir.join("store")).await
     }
 
+    /// Uses `DIR.yaml` as its encryption configuration, if that exists.
     async fn serve(dir: &Path, id: u64, store: Store) -> Member {
         let pki = Pki::create(&dir.join("pki")).unwrap();
         let listen = free_address();
-        let config = Config::new(&format!("s{id}"), listen, &listen.to_string(), dir.to_owned(), pki.clone());
+        let mut config =
+            Config::new(&format!("s{id}"), listen, &listen.to_string(), dir.to_owned(), pki.clone());
+        config.encryption_config = Some(dir.with_extension("yaml")).filter(|file| file.exists());
         let api = apiserver::start(config, store.clone()).await.unwrap();
         let _controllers = controllers::start(&api, &pki);
         Member { api, store, _controllers }
@@ -137,6 +140,27 @@ fn configuration(resources: &str, providers: &str) -> String {
     )
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_start_with_all_resources_encrypted_and_different_first_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    for (id, order) in [(1, [1, 2]), (2, [1, 2]), (3, [2, 1])] {
+        let keys = order.map(|n: u8| json!({"name": format!("k{n}"), "secret": STANDARD.encode([n; 32])}));
+        let providers = json!([{"aesgcm": {"keys": keys}}]).to_string();
+        std::fs::write(dir.path().join(format!("s{id}.yaml")), configuration("['*.*']", &providers)).unwrap();
+    }
+    let members = start_three_members(dir.path()).await;
+    for (n, member) in members.iter().enumerate() {
+        member.admin().post(SECRETS, &secret(&format!("s{n}"), "one", "x")).await.expect(201);
+        members[0].admin().get(&format!("{SECRETS}/s{n}")).await.expect(200);
+    }
+    let status = members[0].admin().get(STATUS).await.expect(200);
+    assert!(active_key(&status, "aesgcm:k1")["objects"].as_u64() > Some(100), "{status}");
+    assert!(active_key(&status, "aesgcm:k2").is_object(), "{status}");
+    for member in members {
+        member.stop().await;
+    }
+}
+
 /// Returns whether an object is encrypted in the store.
 async fn is_encrypted(cluster: &Cluster, key: &str) -> bool {
     let view = cluster.store.view(Consistency::Local).await.unwrap();
@@ -162,11 +186,8 @@ async fn encryption_configuration_is_applied_and_reloaded() {
     std::fs::write(&file, configuration("[configmaps]", &format!("[{}]", key(1)))).unwrap();
     let path = file.clone();
     let cluster = Cluster::start_with(|config| config.encryption_config = Some(path)).await;
-    let _controllers = cluster.start_controllers();
     let admin = cluster.admin();
-    let has_key = |status: &Value| active_key(status, "aescbc:k1").is_object();
-    wait_for_encryption_status(&admin, "the first key of the provider", has_key).await;
-    wait_for_reencryption(&admin).await;
+    // A server that is ready takes writes, also without controllers.
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": {"a": "b"}});
     let made = admin.post("/api/v1/namespaces/default/configmaps", &map).await.expect(201);
     assert_eq!(made["data"], json!({"a": "b"}));
@@ -176,6 +197,8 @@ async fn encryption_configuration_is_applied_and_reloaded() {
         is_encrypted(&cluster, "/core/secrets/default/s").await,
         "Secrets are, unless a rule says otherwise"
     );
+
+    let _controllers = cluster.start_controllers();
 
     // An invalid configuration changes nothing.
     std::fs::write(&file, configuration("[configmaps]", "[{aescbc: {keys: []}}]")).unwrap();
@@ -196,6 +219,13 @@ async fn encryption_configuration_is_applied_and_reloaded() {
     wait_until_encrypted(&cluster, "/core/configmaps/default/m", false).await;
     let read = admin.get("/api/v1/namespaces/default/configmaps/m").await.expect(200);
     assert_eq!(read["data"], json!({"a": "b"}));
+
+    // Only the key of the provider that has left the file is pruned.
+    wait_for_reencryption(&admin).await;
+    admin.post(&format!("{STATUS}/prune"), &json!({})).await.expect(200);
+    let status = admin.get(STATUS).await.expect(200);
+    let providers: Vec<_> = status["keys"].as_array().unwrap().iter().map(|key| &key["provider"]).collect();
+    assert_eq!(providers, ["cluster", "secretbox:k2"]);
     cluster.stop().await;
 }
 

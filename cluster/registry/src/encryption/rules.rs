@@ -109,6 +109,11 @@ impl Rules {
         writers
     }
 
+    /// Returns whether a rule names this provider, for writes or only for reads.
+    pub(crate) fn has_provider(&self, name: &str) -> bool {
+        self.0.iter().flat_map(|r| &r.providers).any(|provider| provider.name().as_deref() == Some(name))
+    }
+
     /// Returns the key-encryption key with this ID from the configuration file.
     pub(crate) fn kek(&self, id: &str) -> Option<Arc<Kek>> {
         self.0.iter().flat_map(|r| &r.providers).find_map(|provider| match provider {

@@ -119,7 +119,7 @@ impl Keys {
             true if name == CLUSTER => Ok(None),
             true => Err(EncryptError::NoActiveKey {
                 provider: name,
-                reason: "not every server can use its key".into(),
+                reason: "not every server can use its key; see `trireme admin encryption status`".into(),
             }),
             false => Err(EncryptError::NoActiveKey { provider: name, reason: "it has made no key".into() }),
         }
@@ -210,10 +210,22 @@ impl Vault {
         self.keys.load().loaded
     }
 
-    /// Returns whether this server can use every active data key.
+    /// Returns whether this server can use the active data keys of its providers, and none that encrypts lacks one.
     pub fn is_ready(&self) -> bool {
         let keys = self.keys.load();
-        keys.ring.as_ref().is_some_and(|ring| ring.active.values().all(|id| keys.dek(*id).is_ok()))
+        keys.ring.as_ref().is_some_and(|ring| {
+            let rules = self.rules.load();
+            let mut needed = ring.active.iter().filter(|(provider, _)| rules.has_provider(provider));
+            needed.all(|(_, id)| keys.dek(*id).is_ok()) && self.providers_without_key(ring).is_empty()
+        })
+    }
+
+    /// Returns the configured providers whose writes are refused because they have no active data key.
+    pub(crate) fn providers_without_key(&self, ring: &Keyring) -> Vec<Provider> {
+        let mut writers = self.rules.load().writers();
+        let lacks_key = |name: String| name != CLUSTER && !ring.active.contains_key(&name);
+        writers.retain(|provider| provider.name().is_some_and(lacks_key));
+        writers
     }
 
     /// Applies the keyring of a view if it is newer than the current one.

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use pki::post_to_servers;
 use store::Guard;
 
+use super::providers::Update;
 use super::{ENCRYPTION_PREFIX, KEYS_PATH, KeyManager, key_reports, no_random};
 use crate::encryption::KEYRING;
 use crate::encryption::keyfile::StoredKey;
@@ -62,7 +63,9 @@ impl KeyManager {
                     item = next_event(&mut events) => if !item { break },
                     changed = changes.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(delay), if result == StepResult::Retry => {}
-                    () = tokio::time::sleep(POLL_INTERVAL), if vault.is_configured() => {}
+                    () = tokio::time::sleep(POLL_INTERVAL), if vault.is_configured() => {
+                        self.warn_of_waiting_keys().await;
+                    }
                 }
             }
         }
@@ -99,7 +102,9 @@ impl KeyManager {
         vault.retry_unusable_keys().await;
         delete_dropped_keys(vault, &ring);
         self.report_usable_keys(&view).await?;
-        Ok(if vault.keys().unusable_deks().next().is_some() { StepResult::Retry } else { StepResult::Done })
+        let update = self.start_providers(&view, &ring).await?;
+        let is_done = update != Update::ProviderFailed && vault.keys().unusable_deks().next().is_none();
+        Ok(if is_done { StepResult::Done } else { StepResult::Retry })
     }
 
     /// Creates the keyring of a cluster that has none.

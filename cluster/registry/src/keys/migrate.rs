@@ -8,13 +8,9 @@ use api::json::Value;
 use api::{Resource, Status, schema};
 use store::{Guard, Op, Put, Rejection, Txn};
 
-use super::{ENCRYPTION_PREFIX, KeyManager, key_reports, no_random};
+use super::providers::Update;
+use super::{ENCRYPTION_PREFIX, KeyManager};
 use crate::encryption::KEYRING;
-use crate::encryption::envelope::DekId;
-use crate::encryption::keyring::{Keyring, WrappedDek, keyring_guard};
-use crate::encryption::kms::KmsError;
-use crate::encryption::rules::Provider;
-use crate::encryption::wrap::{Secret, random};
 use crate::failure::write_error_status;
 use crate::offload;
 use crate::storage::{Object, Revision, View, WatchItem, WatchRequest, WriteError};
@@ -84,29 +80,13 @@ impl KeyManager {
         let vault = self.store.vault();
         let Some(object) = view.get(KEYRING) else { return Ok(true) };
         let Some(ring) = vault.keys().ring.clone() else { return Ok(true) };
-        let members = self.store.members().await;
-        let members: Vec<u64> =
-            members.map_err(|e| Status::service_unavailable(e.to_string()))?.iter().map(|m| m.id).collect();
-        let mut next = ring.clone();
-        let mut is_left = false;
-        for provider in vault.rules.load().writers() {
-            match new_key(&next, &provider).await {
-                Ok(None) => {}
-                Ok(Some(dek)) => next = next.with_pending_key(dek),
-                Err(status) => {
-                    tracing::warn!("encryption provider created no key: {status}");
-                    is_left = true;
-                }
-            }
-        }
-        next = next.promoted(&members, &key_reports(view)).unwrap_or(next);
-        if next != ring {
-            let guards = [keyring_guard(Some(object.revision))].into_iter().chain(fence.cloned());
-            self.write_ring(&next, guards.collect()).await?;
+        let writers = vault.rules.load().writers();
+        let update = self.update_keyring(view, &ring, &writers, fence).await?;
+        if update == Update::Written {
             return Ok(true);
         }
-        // Waits until unavailable servers are back or removed from the members.
-        is_left |= !ring.next.is_empty();
+        // A pending key waits until unavailable servers are back or removed from the members.
+        let mut is_left = update == Update::ProviderFailed || !ring.next.is_empty();
         let now = Migrated {
             term: self.store.status().term,
             keyring: object.revision,
@@ -186,37 +166,6 @@ fn normalized(kind: &Arc<Resource>, object: &Object) -> Result<Option<Put>, Stat
     match schema::rewrite_bytes(&kind.schema(), &mut next) {
         true => encoded(kind, object.key.to_string(), &next).map(Some),
         false => Ok(None),
-    }
-}
-
-/// Returns a new data key for a provider that has none under its current key-encryption key.
-async fn new_key(ring: &Keyring, provider: &Provider) -> Result<Option<WrappedDek>, Status> {
-    let Some(name) = provider.name() else { return Ok(None) };
-    let newest = ring.next.get(&name).or_else(|| ring.active.get(&name)).and_then(|id| ring.get(*id));
-    match provider {
-        // Only a rotation creates data keys for the cluster's own keys.
-        Provider::Identity | Provider::Cluster => Ok(None),
-        Provider::Key { kek, .. } if newest.is_some_and(|dek| dek.kek == kek.id) => Ok(None),
-        Provider::Key { kek, .. } => WrappedDek::new(kek, &name).map(Some).map_err(no_random),
-        Provider::Kms(plugin) => {
-            let failed = |e: KmsError| Status::service_unavailable(e.to_string());
-            let Some(status) = plugin.last_status() else { return Ok(None) };
-            let key_id = status.map_err(failed)?;
-            if newest.is_some_and(|dek| dek.kek == key_id) {
-                return Ok(None);
-            }
-            let id = DekId(random().map_err(no_random)?);
-            let secret: Secret = random().map_err(no_random)?;
-            let made = plugin.encrypt(id, &secret).await.map_err(failed)?;
-            if made.key_id != key_id {
-                // The plugin has just changed its key; the next status will show it.
-                return Err(Status::service_unavailable(format!(
-                    "the KMS plugin {} encrypts with the key {:?}, its status names {key_id:?}",
-                    plugin.name, made.key_id
-                )));
-            }
-            Ok(Some(WrappedDek::of_kms(id, &plugin.name, &made)))
-        }
     }
 }
 

@@ -1,13 +1,14 @@
 //! Keys of the cluster for encryption at rest: who has which, when they are used, and the reencryption of objects.
 //!
 //! Each server creates the keyring if there is none, fetches missing cluster keys from servers that have them, and
-//! reports the data keys that it can use (`follow`). The storage migration controller asks one server to do the rest
-//! (`migrate`): it creates a data key for each provider that has none or whose key-encryption key has changed,
-//! activates the key when every member of the store can use it, and then rewrites all objects that are not stored as
-//! they should be. `report` answers administrators.
+//! reports the data keys that it can use (`follow`). It also creates the first data key of each of its providers. A key
+//! becomes active when every member of the store can use it (`providers`). The storage migration controller asks one
+//! server to do the rest (`migrate`): it replaces data keys whose key-encryption key has changed, and rewrites all
+//! objects that are not stored as they should be. `report` answers administrators.
 
 mod follow;
 mod migrate;
+mod providers;
 mod report;
 
 use std::sync::Arc;

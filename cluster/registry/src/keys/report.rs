@@ -41,6 +41,7 @@ impl KeyManager {
 
     /// Drops keys that no object uses.
     pub async fn prune(&self) -> Result<(), Status> {
+        self.deactivate_removed_providers().await?;
         let (ring, revision, view) = self.ring().await?;
         let used: BTreeSet<DekId> = self.key_usage(&view).await.by_dek.into_keys().collect();
         match ring.pruned(&used) {
@@ -48,6 +49,22 @@ impl KeyManager {
             Some(pruned) => self.write_ring(&pruned, vec![keyring_guard(Some(revision))]).await,
             None => Ok(()),
         }
+    }
+
+    /// Deactivates the unused keys of providers that the configuration lacks. This must be a write of its own: until it
+    /// is committed, a server with another configuration can encrypt objects with them.
+    async fn deactivate_removed_providers(&self) -> Result<(), Status> {
+        let (ring, revision, view) = self.ring().await?;
+        let used = self.key_usage(&view).await.by_dek;
+        let rules = self.store.vault().rules.load_full();
+        let mut next = ring.clone();
+        for keys in [&mut next.active, &mut next.next] {
+            keys.retain(|provider, id| rules.has_provider(provider) || used.contains_key(id));
+        }
+        if next == ring {
+            return Ok(());
+        }
+        self.write_ring(&next, vec![keyring_guard(Some(revision))]).await
     }
 
     /// Returns the key-encryption keys with these IDs, for another server of the cluster.

@@ -3,6 +3,7 @@
 //! - `cluster/`: local clusters, their features, and faults
 //! - `restore/`: backups of a deleted cluster
 //! - `passive.rs`: two active servers and a passive one
+//! - `encrypted.rs`: a server that encrypts all resources
 //! - `envtest.rs`: single servers without root: for envtest, and with the options that it uses
 //! - `simulators.rs`: a short run of each simulator
 //! - `install/`: release files on Debian machines with systemd
@@ -12,6 +13,7 @@
 //! `cargo test --test e2e -- --list` lists the tests.
 
 mod cluster;
+mod encrypted;
 mod envtest;
 mod install;
 mod machine;
@@ -44,6 +46,7 @@ fn main() -> std::process::ExitCode {
     let mut tests = cluster::tests();
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));
     tests.push(steps::test("passive::either_active_server_may_be_killed", passive::run));
+    tests.push(steps::test("encrypted::a_server_restarts_with_a_new_key", encrypted::run));
     tests.extend(envtest::tests());
     tests.extend(simulators::tests());
     tests.extend(install::tests());

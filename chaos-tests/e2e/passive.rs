@@ -89,7 +89,7 @@ fn access(host: &Host) -> pki::Access {
     pki::Access::read(&host.data_dir().join("admin.kubeconfig")).expect("a kubeconfig")
 }
 
-fn connect(host: &Host) -> Api {
+pub fn connect(host: &Host) -> Api {
     let access = access(host);
     let endpoints = client::Endpoints {
         urls: vec![host.url()],

@@ -21,6 +21,7 @@ const CI: &[&str] = &[
     "cluster::rollouts_",
     "cluster::undo_deletions",
     "cluster::why",
+    "encrypted::",
     "faults::",
     "foreground::",
     "names::",

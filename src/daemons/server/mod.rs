@@ -156,7 +156,7 @@ async fn serve(
         member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
         ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls());
     }
-    let range = stop.run_until_cancelled(service_range::of_cluster(settings, &store)).await;
+    let range = stop.run_until_cancelled(service_range::of_cluster(settings, &pki, &store)).await;
     let Some(service_cidrs) = range.transpose()? else {
         store.shutdown().await;
         return Ok(());

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
+use pki::Pki;
+use registry::encryption::{Vault, VaultConfig, is_sealed};
 use serde_json::Value;
-use store::{Consistency, ReadError, Store, View};
+use store::{Consistency, Object, ReadError, Store, View};
 
 use super::settings::Settings;
 use crate::support::families::service_cidrs;
@@ -16,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the ranges that `--service-cidr` sets. Without it, a cluster keeps the ranges that it was created or imported
 /// with.
-pub(super) async fn of_cluster(settings: &Settings, store: &Store) -> Result<Vec<IpNet>> {
+pub(super) async fn of_cluster(settings: &Settings, pki: &Pki, store: &Store) -> Result<Vec<IpNet>> {
     if let Some(ranges) = &settings.service_cidrs {
         return Ok(ranges.clone());
     }
@@ -27,16 +29,34 @@ pub(super) async fn of_cluster(settings: &Settings, store: &Store) -> Result<Vec
         view = current_view(store).await?;
     }
     let Some(object) = view.get(CLUSTER_RANGE) else { return service_cidrs(&pods, &[]) };
-    let stored = ranges(&object.value.bytes(), &pods);
+    let json = plain_text(settings, pki, &view, &object).await.context(
+        "read the range of Services; check --encryption-provider-config and its KMS plugin, or set --service-cidr",
+    )?;
+    let stored = ranges(&json, &pods);
     let ranges = service_cidrs(&pods, &stored)?;
     if stored.is_empty() {
         tracing::warn!(
-            "cannot read the range of Services: the ServiceCIDR kubernetes is encrypted or has no range in the families of \
+            "cannot read the range of Services: the ServiceCIDR kubernetes has no range in the families of \
              --cluster-cidr. Using {}; if the cluster has another range, set --service-cidr",
             ranges[0]
         );
     }
     Ok(ranges)
+}
+
+/// Decrypts an object if necessary. The API server, which has the keys later, needs the range for its start.
+async fn plain_text(settings: &Settings, pki: &Pki, view: &View, object: &Object) -> Result<Vec<u8>> {
+    if !is_sealed(object) {
+        return Ok(object.value.bytes().into());
+    }
+    let vault = Vault::load(&VaultConfig {
+        key_dir: &settings.data_dir.join("pki"),
+        seed: pki.encryption_seed(),
+        configuration: settings.encryption_provider_config.as_deref(),
+        registry: &prometheus::Registry::new(),
+    })?;
+    vault.follow(view).await;
+    Ok(vault.open(object)?.into())
 }
 
 /// Returns the current state of the cluster. Waits for a quorum, and until this server has caught up.
@@ -75,7 +95,6 @@ mod tests {
             (r#"{"spec": {"cidrs": ["10.43.0.0/16"]}}"#, Some("10.43.0.0/16")),
             (r#"{"spec": {"cidrs": ["fd00::/112", "10.96.0.0/12"]}}"#, Some("10.96.0.0/12")),
             (r#"{"spec": {}}"#, None),
-            ("encrypted", None),
         ];
         for (object, expected) in table {
             let found = ranges(object.as_bytes(), &["10.244.0.0/16".parse().unwrap()]);

@@ -219,6 +219,7 @@ impl PodManager {
         let uid = state.uid().to_owned();
         if must_wait {
             self.fencer.holds.add(&uid, Hold::Successor);
+            state.awaits_successor = true;
         }
         let is_current = self.cache.is_current();
         let arrival = Arrival {
@@ -235,9 +236,9 @@ impl PodManager {
             let shutdown = self.starter.shutdown.clone();
             tokio::spawn(async move { shutdown.run_until_cancelled(maintain).await });
         }
-        self.workers.insert(uid, worker);
+        self.workers.insert(uid, worker.clone());
         if let Some(successor) = successor {
-            tokio::spawn(restored::wait_for_successor(pod, successor, self.fencer.holds.clone()));
+            tokio::spawn(restored::wait_for_successor(worker, successor, self.fencer.holds.clone()));
         }
     }
 

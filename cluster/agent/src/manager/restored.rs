@@ -1,14 +1,13 @@
 //! Pods that a restore of the cluster has brought back after they were deleted.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rules::fencing::{must_run_once, stop_duration};
 
 use crate::fencer::{Hold, Holds};
+use crate::pod::input::Input;
 use crate::pod::spec;
 use crate::pod::state::PodState;
 use crate::pod::workers::{PodView, WorkerHandle};
@@ -54,12 +53,14 @@ impl RestoredPods {
 
 /// Ends the hold of a restored pod when its successor has ended. If that is not on this node, another one stops it within the
 /// grace period.
-pub async fn wait_for_successor(pod: Arc<Pod>, successor: Option<WorkerHandle>, holds: Holds) {
+pub async fn wait_for_successor(worker: WorkerHandle, successor: Option<WorkerHandle>, holds: Holds) {
+    let pod = worker.pod();
     tracing::info!(pod = %spec::display(&pod), "restored pod waits for the end of the pod that had replaced it");
     match successor {
         // An error means that the worker has ended.
         Some(mut successor) => drop(successor.view.wait_for(PodView::has_ended).await),
         None => tokio::time::sleep(stop_duration(&pod) + NOTICE_MARGIN).await,
     }
+    worker.send(Input::SuccessorEnded);
     holds.release(spec::uid(&pod), Hold::Successor);
 }

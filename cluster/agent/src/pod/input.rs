@@ -69,6 +69,8 @@ pub enum Input {
         grace_s: i64,
     },
     Unfenced,
+    /// The pod that had replaced this one before a restore has ended.
+    SuccessorEnded,
     /// The node terminates the pod. Without `grace_s` the pod's own grace period applies.
     Terminate {
         failure: PodFailure,

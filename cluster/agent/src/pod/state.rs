@@ -42,6 +42,9 @@ pub struct PodState {
     pub fenced: bool,
     /// Time at which fencing began to stop the current containers.
     pub fenced_at: Option<Timestamp>,
+    /// The pod was restored, and the pod that had replaced it may still run. The API must not learn of this pod's end, because
+    /// its controller would start a third pod beside that one.
+    pub awaits_successor: bool,
     /// The object was deleted from the API.
     pub removed: bool,
     /// The final delete request was issued.
@@ -326,6 +329,7 @@ impl PodState {
             termination_grace_s: None,
             fenced: false,
             fenced_at: None,
+            awaits_successor: false,
             removed: false,
             delete_sent: false,
         }

@@ -125,6 +125,7 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
             termination::fence(state, grace_s, now, fx);
         }
         Input::Unfenced => state.fenced = false,
+        Input::SuccessorEnded => state.awaits_successor = false,
         Input::Terminate { failure, grace_s } if state.is_live() && state.failure.is_none() => {
             state.failure = Some(failure);
             state.termination_grace_s = grace_s;
@@ -277,7 +278,7 @@ fn finish(state: &mut PodState, fx: &mut Vec<Effect>) {
     if state.removed {
         state.stage = Stage::Purging;
         fx.push(Effect::Purge);
-    } else if state.is_deleting() && !state.delete_sent {
+    } else if state.is_deleting() && !state.delete_sent && !state.awaits_successor {
         state.delete_sent = true;
         fx.push(Effect::DeleteFromApi);
     }

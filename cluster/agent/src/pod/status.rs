@@ -97,13 +97,14 @@ fn phase_of(state: &PodState, previous: &PodStatus) -> (String, Option<String>, 
     // The devices of a pod that has ended are given to others: they must be unprepared before.
     let is_cleaned_up = matches!(state.stage, Stage::Finished | Stage::Purging | Stage::Gone);
     let holds_devices = !is_cleaned_up && !rules::resource_claims::entries(&state.pod).is_empty();
+    let defers_end = holds_devices || state.awaits_successor;
     let unchanged = || (previous.phase.clone().unwrap_or_else(|| "Pending".to_owned()), None, None);
-    if let Some(failure) = state.failure.as_ref().filter(|_| !runs && !holds_devices) {
+    if let Some(failure) = state.failure.as_ref().filter(|_| !runs && !defers_end) {
         return ("Failed".to_owned(), Some(failure.reason.clone()), Some(failure.message.clone()));
     }
     match phase(state) {
         "Failed" if runs => unchanged(),
-        "Failed" | "Succeeded" if holds_devices => unchanged(),
+        "Failed" | "Succeeded" if defers_end => unchanged(),
         phase => {
             // Another client may have set reason and message for this phase.
             let known = state.pod.status.as_ref().filter(|s| s.phase.as_deref() == Some(phase));

@@ -273,3 +273,26 @@ fn a_job_that_finished_while_the_agent_hung_has_succeeded() {
     w.input(Input::Exited(ended("a0", 0, 10)));
     assert_eq!(w.phase(), "Succeeded");
 }
+
+#[test]
+fn a_restored_pod_is_not_replaced_before_its_successor_has_ended() {
+    let before = TestPod::new(one("Always"));
+    let known = Arc::new(Pod { status: Some(before.status()), ..Pod::clone(&before.state.pod) });
+    let gone = deleted(&known, 30);
+    for first_seen in [known, gone.clone()] {
+        let (state, _) = adopt(first_seen, None, vec![], at(50));
+        let mut w = TestPod::with_state(PodState { fenced: true, awaits_successor: true, ..state }, 50);
+        w.input(Input::Wake);
+        w.input(Input::Updated(gone.clone()));
+        assert!(!w.log.contains(&Effect::DeleteFromApi));
+        assert!(!matches!(w.phase().as_str(), "Failed" | "Succeeded"));
+
+        let mut forced = TestPod::with_state(w.state.clone(), 50);
+        forced.input(Input::Removed);
+        assert_eq!(forced.state.stage, Stage::Gone, "a forced deletion does not wait");
+
+        w.input(Input::SuccessorEnded);
+        assert_eq!(w.log.last(), Some(&Effect::DeleteFromApi));
+        assert_eq!(w.phase(), "Failed");
+    }
+}

@@ -46,7 +46,7 @@ fn main() -> std::process::ExitCode {
     let mut tests = cluster::tests();
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));
     tests.push(steps::test("passive::either_active_server_may_be_killed", passive::run));
-    tests.push(steps::test("encrypted::a_server_restarts_with_a_new_key", encrypted::run));
+    tests.push(steps::test("encrypted::a_server_restarts_with_other_keys", encrypted::run));
     tests.extend(envtest::tests());
     tests.extend(simulators::tests());
     tests.extend(install::tests());

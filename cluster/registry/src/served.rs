@@ -279,10 +279,12 @@ impl ServedCell {
                 tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             };
+            let key_recovered = store.vault().key_recovered();
             self.refresh(&view);
             on_load();
             let request = WatchRequest { prefix: DEFINITIONS.to_owned(), from: view.revision(), field: None };
-            let Ok(mut events) = store.follow(request) else { continue };
+            let Ok(events) = store.follow(request) else { continue };
+            let mut events = events.take_until(key_recovered);
             while let Some(Ok(item)) = events.next().await {
                 if matches!(item, WatchItem::Event(_))
                     && let Ok(view) = store.local_view().await

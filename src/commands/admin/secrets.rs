@@ -54,6 +54,9 @@ struct Key {
     state: String,
     objects: u64,
     missing_on: Vec<String>,
+    /// The encryption configuration lacks the key that wraps it.
+    #[serde(default)]
+    removed: bool,
     problem: Option<String>,
 }
 
@@ -123,6 +126,12 @@ fn notes(status: &EncryptionStatus) -> Vec<String> {
         }
         if let Some(problem) = &key.problem {
             notes.push(format!("Key {} cannot be used on this server: {problem}.", key.id));
+        } else if key.removed && key.objects > 0 {
+            notes.push(format!(
+                "Key {} has objects that will be unreadable after a restart: put its secret or plugin ({}) back into the \
+                 encryption configuration.",
+                key.id, key.provider
+            ));
         }
     }
     for plugin in &status.plugins {
@@ -166,5 +175,17 @@ mod tests {
         assert_eq!(row(&status.keys[0]), ["a1", "cluster", "k1", "2026-01-01T00:00:00", "waiting", "3"]);
         let notes = notes(&status);
         assert_eq!(notes, ["Key a1 is waiting for server-2.", "2 objects are not encrypted."]);
+    }
+
+    #[test]
+    fn a_removed_key_is_reported_while_it_has_objects() {
+        for objects in [0, 1] {
+            let key = json!({
+                "id": "a1", "provider": "aesgcm:k1", "kek": "k1", "created": "", "state": "active",
+                "objects": objects, "missingOn": [], "removed": true,
+            });
+            let status = json!({"keys": [key], "inTheClear": 0, "toBeRewritten": 0, "withoutKey": 0});
+            assert_eq!(notes(&serde_json::from_value(status).unwrap()).len(), objects);
+        }
     }
 }

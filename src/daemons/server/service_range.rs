@@ -28,10 +28,19 @@ pub(super) async fn of_cluster(settings: &Settings, pki: &Pki, store: &Store) ->
     if view.get(CLUSTER_RANGE).is_none() {
         view = current_view(store).await?;
     }
-    let Some(object) = view.get(CLUSTER_RANGE) else { return service_cidrs(&pods, &[]) };
-    let json = plain_text(settings, pki, &view, &object).await.context(
-        "read the range of Services; check --encryption-provider-config and its KMS plugin, or set --service-cidr",
-    )?;
+    let json = loop {
+        let Some(object) = view.get(CLUSTER_RANGE) else { return service_cidrs(&pods, &[]) };
+        match plain_text(settings, pki, &view, &object).await {
+            Ok(json) => break json,
+            Err(error) => tracing::warn!(
+                "waiting for the range of Services; check --encryption-provider-config and its KMS plugin, or set \
+                 --service-cidr: {error}"
+            ),
+        }
+        // A KMS plugin may still start, and the other servers may have encrypted the object with a newer key.
+        tokio::time::sleep(RETRY_DELAY).await;
+        view = current_view(store).await?;
+    };
     let stored = ranges(&json, &pods);
     let ranges = service_cidrs(&pods, &stored)?;
     if stored.is_empty() {

@@ -154,8 +154,8 @@ async fn servers_start_with_all_resources_encrypted_and_different_first_keys() {
         members[0].admin().get(&format!("{SECRETS}/s{n}")).await.expect(200);
     }
     let status = members[0].admin().get(STATUS).await.expect(200);
-    assert!(active_key(&status, "aesgcm:k1")["objects"].as_u64() > Some(100), "{status}");
-    assert!(active_key(&status, "aesgcm:k2").is_object(), "{status}");
+    let objects = |provider| active_key(&status, provider)["objects"].as_u64().expect("an active key");
+    assert!(objects("aesgcm:k1") + objects("aesgcm:k2") > 100, "{status}");
     for member in members {
         member.stop().await;
     }
@@ -221,7 +221,10 @@ async fn encryption_configuration_is_applied_and_reloaded() {
     assert_eq!(read["data"], json!({"a": "b"}));
 
     // Only the key of the provider that has left the file is pruned.
-    wait_for_reencryption(&admin).await;
+    let status = wait_for_reencryption(&admin).await;
+    for (provider, removed) in [("cluster", false), ("aescbc:k1", true), ("secretbox:k2", false)] {
+        assert_eq!(active_key(&status, provider)["removed"], removed, "{status}");
+    }
     admin.post(&format!("{STATUS}/prune"), &json!({})).await.expect(200);
     let status = admin.get(STATUS).await.expect(200);
     let providers: Vec<_> = status["keys"].as_array().unwrap().iter().map(|key| &key["provider"]).collect();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::keyring::CLUSTER;
+use super::keyring::{CLUSTER, WrappedDek};
 use super::kms::Plugin;
 use super::wrap::Kek;
 use crate::history_key::HistoryKey;
@@ -112,6 +112,14 @@ impl Rules {
     /// Returns whether a rule names this provider, for writes or only for reads.
     pub(crate) fn has_provider(&self, name: &str) -> bool {
         self.0.iter().flat_map(|r| &r.providers).any(|provider| provider.name().as_deref() == Some(name))
+    }
+
+    /// Returns whether the rules have the key or the plugin that wraps a data key.
+    pub(crate) fn has_kek_of(&self, dek: &WrappedDek) -> bool {
+        self.0.iter().flat_map(|r| &r.providers).any(|provider| match provider {
+            Provider::Key { kek, .. } => kek.id == dek.kek,
+            other => other.name().as_ref() == Some(&dek.provider),
+        })
     }
 
     /// Returns the key-encryption key with this ID from the configuration file.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use ring::error::Unspecified;
 use store::{Head, Object, Op, Put, Revision, Txn, View};
@@ -35,6 +36,8 @@ pub struct Vault {
     following: Semaphore,
     /// Incremented when `keys` or `rules` change.
     changes: watch::Sender<u64>,
+    /// Notified when objects that could not be decrypted may have become readable.
+    recoveries: watch::Sender<()>,
 }
 
 /// Configuration of encryption at rest.
@@ -142,6 +145,7 @@ impl Vault {
             cache: Cache::default(),
             following: Semaphore::new(1),
             changes: watch::Sender::new(0),
+            recoveries: watch::Sender::new(()),
         };
         vault.reload()?;
         Ok(Arc::new(vault))
@@ -203,6 +207,12 @@ impl Vault {
 
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
+    }
+
+    /// Completes when a data key becomes usable that was not at the time of this call. Caches must then read their objects again.
+    pub(crate) fn key_recovered(&self) -> BoxFuture<'static, ()> {
+        let mut recoveries = self.recoveries.subscribe();
+        Box::pin(async move { recoveries.changed().await.unwrap_or_default() })
     }
 
     /// Returns whether the keyring was read at least once.
@@ -285,7 +295,14 @@ impl Vault {
         // an endless loop.
         let same =
             before.loaded && before.revision == revision && before.usable_deks().eq(keys.usable_deks());
+        // A pending key has no objects.
+        let is_pending = |id: DekId| keys.ring.iter().any(|ring| ring.next.values().any(|next| *next == id));
+        let has_recovered =
+            before.unusable_deks().any(|(dek, _)| keys.dek(dek.id).is_ok() && !is_pending(dek.id));
         self.keys.store(Arc::new(keys));
+        if has_recovered {
+            self.recoveries.send_replace(());
+        }
         if !same {
             self.changes.send_modify(|count| *count += 1);
         }

@@ -8,6 +8,7 @@ use base::Backoff;
 use futures::StreamExt;
 use pki::post_to_servers;
 use store::Guard;
+use tokio::time::Instant;
 
 use super::providers::Update;
 use super::{ENCRYPTION_PREFIX, KEYS_PATH, KeyManager, key_reports, no_random};
@@ -38,6 +39,7 @@ impl KeyManager {
         let vault = self.store.vault();
         let mut changes = vault.changes();
         let mut backoff = BACKOFF;
+        let mut next_poll = Instant::now() + POLL_INTERVAL;
         let mut delay = backoff.next_delay();
         loop {
             let from = match self.store.local_view().await {
@@ -63,7 +65,8 @@ impl KeyManager {
                     item = next_event(&mut events) => if !item { break },
                     changed = changes.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(delay), if result == StepResult::Retry => {}
-                    () = tokio::time::sleep(POLL_INTERVAL), if vault.is_configured() => {
+                    () = tokio::time::sleep_until(next_poll), if vault.is_configured() => {
+                        next_poll = Instant::now() + POLL_INTERVAL;
                         self.warn_of_waiting_keys().await;
                     }
                 }

@@ -70,7 +70,7 @@ impl KeyManager {
         Ok(Update::Written)
     }
 
-    /// Logs the servers for which a first key waits. A server that is not ready cannot be asked for that.
+    /// Logs the servers for which a first key waits.
     pub(super) async fn warn_of_waiting_keys(&self) {
         let vault = self.store.vault();
         let Ok(view) = self.store.local_view().await else { return };

@@ -124,6 +124,7 @@ impl KeyManager {
                 "id": dek.id, "provider": dek.provider, "kek": dek.kek, "created": dek.created, "state": state,
                 "objects": key_usage.by_dek.get(&dek.id).copied().unwrap_or(0),
                 "missingOn": ring.members_without_key(dek.id, &members, &key_reports),
+                "removed": !vault.rules.load().has_kek_of(dek),
                 "problem": keys.dek(dek.id).err(),
             })
         })

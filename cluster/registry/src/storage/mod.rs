@@ -208,7 +208,7 @@ impl Store {
     }
 
     /// Passes everything below a prefix to `reset`, then each change to `change`, and starts again when the watch
-    /// ends.
+    /// ends or a missing encryption key is back.
     pub async fn follow_prefix(
         &self,
         prefix: &str,
@@ -221,10 +221,12 @@ impl Store {
                 tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             };
+            let key_recovered = self.vault.key_recovered();
             reset(&view);
             let request = WatchRequest { prefix: prefix.to_owned(), from: view.revision(), field: None };
             drop(view);
-            let Ok(mut events) = self.follow(request) else { continue };
+            let Ok(events) = self.follow(request) else { continue };
+            let mut events = events.take_until(key_recovered);
             while let Some(Ok(item)) = events.next().await {
                 if let WatchItem::Event(event) = item {
                     change(&event);

@@ -36,7 +36,10 @@ pub fn mount(device: &Path, dir: &Path, wanted: FileSystem<'_>) -> Result<(), Fi
     let unusable =
         |reason: &str| FileSystemError::Unusable { device: device.to_owned(), reason: reason.to_owned() };
     match is_mounted_read_only(&mountinfo, &number, &fs::canonicalize(device).map_err(at(device))?) {
-        None => Err(unusable("it is in use, for example by LVM or a RAID")),
+        // The table lacks the mounts of other namespaces, and detached ones with open files. The kernel shares their file
+        // system, and refuses the mount if anything else holds the device.
+        None => file_system::mount_again(programs, device, dir, wanted)
+            .map_err(|error| unusable(&format!("it is in use, for example by LVM or a RAID ({error})"))),
         Some(true) if !wanted.read_only => Err(unusable("it is in use as a read-only file system")),
         // All mounts of a device need the same mode. Containers get a read-only volume in either case.
         Some(read_only) => {

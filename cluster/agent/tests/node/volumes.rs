@@ -245,6 +245,22 @@ async fn blank_local_devices_are_formatted_and_shared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn local_devices_in_use_by_a_hidden_mount_are_shared() {
+    let disk = Disk::blank();
+    let node = Node::start("local-hidden").await;
+    claim(&node, &disk.device, "Filesystem");
+    let dir = tempfile::tempdir().unwrap();
+    test_support::run(std::process::Command::new("mkfs.ext4").arg("-q").arg(&disk.device));
+    test_support::run(std::process::Command::new("mount").arg(&disk.device).arg(dir.path()));
+    let open = fs::File::create(dir.path().join("file")).unwrap();
+    test_support::run(std::process::Command::new("umount").arg("--lazy").arg(dir.path()));
+    let path = node.bind("p", user(WAIT, false));
+    assert_eq!(node.exec(&node.ready(&path).await, "echo new > /v/file; cat /v/file").await, "new\n");
+    assert_eq!(open.metadata().unwrap().len(), 4);
+    delete(&node, &path).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn local_devices_in_use_or_with_data_are_not_formatted() {
     let disk = Disk::blank();
     let node = Node::start("local-data").await;

@@ -21,6 +21,9 @@ use crate::{declarations, healing, kinds, leaks, records, user};
 /// Seconds for the applications to become ready, and for the cluster to heal. A Job may wait 160 s after five failed pods.
 const START_TIMEOUT: f64 = 180.0;
 const HEALING_TIMEOUT: f64 = 240.0;
+/// A debug build of release 0.3 needs half a minute of CPU time on each node to hash the gateway's image, unless the CPU has
+/// SHA instructions. On a busy machine, that takes many minutes.
+const PREVIOUS_START_TIMEOUT: f64 = 900.0;
 
 /// Settings of a run.
 pub struct Trial<'a> {
@@ -71,7 +74,7 @@ impl Trial<'_> {
                 workload.keep_bare_pod(&cluster.api).and_then(|()| healing::check(&cluster, &shared, clock))
             })
         };
-        until_healthy(START_TIMEOUT, Clock::start()).context("the applications do not start")?;
+        until_healthy(self.start_timeout(), Clock::start()).context("the applications do not start")?;
 
         let journal = Journal::new("Cluster chaos test", self.seed, self.shows_progress);
         let clock = Clock::start();
@@ -130,6 +133,11 @@ impl Trial<'_> {
         let calls = ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(&runs, name, 0.0)));
         let calls = calls.into_iter().chain([CallSummary::new(writer::NAME, &writes.calls)]).collect();
         Ok(Outcome { report: journal.finish(seconds, calls), required_share, rounds })
+    }
+
+    fn start_timeout(&self) -> f64 {
+        let starts_with_previous = self.is_previous_release || self.has_fault(kinds::UPGRADE);
+        if starts_with_previous { PREVIOUS_START_TIMEOUT } else { START_TIMEOUT }
     }
 
     fn has_fault(&self, kind: &str) -> bool {

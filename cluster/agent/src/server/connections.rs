@@ -11,7 +11,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use prometheus::IntCounterVec;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -53,6 +53,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent requests on one connection.
 const MAX_STREAMS: u32 = 100;
+/// While the agent hangs, each probe and each request for a promise stays in the backlog, even after its client has left.
+/// With a full backlog, the kernel ignores probes and the machine counts as dead. So the backlog must last until the pods
+/// are evicted anyway. The kernel reduces it to `net.core.somaxconn`.
+const LISTEN_BACKLOG: u32 = 65_535;
 
 /// Checks that every connection and request passes.
 pub struct Gate {
@@ -72,7 +76,7 @@ pub async fn start(
 ) -> Result<impl Future<Output = ()>, AgentError> {
     let server = Arc::new(gate);
     let tls = watch::Sender::new(read_identity(&mut identity)?);
-    let listener = TcpListener::bind(addr).await.map_err(|source| AgentError::Listen { addr, source })?;
+    let listener = listen(addr).map_err(|source| AgentError::Listen { addr, source })?;
     Ok(async move {
         loop {
             let accepted = tokio::select! {
@@ -109,6 +113,13 @@ pub async fn start(
             }
         }
     })
+}
+
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
 }
 
 fn read_identity(identity: &mut watch::Receiver<Option<ServingIdentity>>) -> Result<Option<Tls>, AgentError> {
@@ -214,5 +225,20 @@ fn trim_slashes(uri: &mut Uri) {
     let query = uri.query().map_or(String::new(), |query| format!("?{query}"));
     if let Ok(trimmed) = format!("/{}{query}", uri.path().trim_matches('/')).parse() {
         *uri = trimmed;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_machine_of_a_hung_agent_answers_until_its_pods_are_evicted() {
+        let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let address = listener.local_addr().unwrap();
+        // Three nodes and a server connect once a second, for 350 s.
+        for connection in 0..4 * 350 {
+            assert!(client::machine_probe::machine_answers(address).await, "connection {connection}");
+        }
     }
 }

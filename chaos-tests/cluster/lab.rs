@@ -128,15 +128,15 @@ impl Lab {
             std::fs::write(&path, ENCRYPTION)?;
             options.push(format!("--server-arg=--encryption-provider-config={}", path.display()));
         }
-        match up(&program, &self.root(), &options) {
+        test_support::wait::until("the cluster starts", || match up(&program, &self.root(), &options) {
             // A server of release 0.3 is ready before the key of its encryption provider exists.
             Err(error)
                 if program.path != self.program && format!("{error:#}").contains("cannot be used yet") =>
             {
-                up(&program, &self.root(), &options)?;
+                Err(error)
             }
-            result => result?,
-        }
+            result => Ok(result),
+        })?;
         LocalCluster::open(&self.root(), program)
     }
 

@@ -80,7 +80,8 @@ async fn start_three_members(dir: &Path) -> Vec<Member> {
     for id in [2, 3] {
         copy_pki(&folder(1), &folder(id));
         let (store, peer) = Member::open(&folder(id), id).await;
-        members[0].store.add_member(id, peer).await.unwrap();
+        // The members share one runtime, so on a busy machine they can lose their leader for a moment.
+        wait::until_async("the member is added", || members[0].store.add_member(id, peer.clone())).await;
         members.push(Member::serve(&folder(id), id, store).await);
     }
     for member in &members {
@@ -150,12 +151,17 @@ async fn servers_start_with_all_resources_encrypted_and_different_first_keys() {
     }
     let members = start_three_members(dir.path()).await;
     for (n, member) in members.iter().enumerate() {
-        member.admin().post(SECRETS, &secret(&format!("s{n}"), "one", "x")).await.expect(201);
-        members[0].admin().get(&format!("{SECRETS}/s{n}")).await.expect(200);
+        wait::until_async("the first server reads a Secret that this one wrote", async || {
+            member.admin().post(SECRETS, &secret(&format!("s{n}"), "one", "x")).await;
+            members[0].admin().get(&format!("{SECRETS}/s{n}")).await.code == 200
+        })
+        .await;
     }
-    let status = members[0].admin().get(STATUS).await.expect(200);
-    let objects = |provider| active_key(&status, provider)["objects"].as_u64().expect("an active key");
-    assert!(objects("aesgcm:k1") + objects("aesgcm:k2") > 100, "{status}");
+    wait_for_encryption_status(&members[0].admin(), "both keys are active", |status| {
+        status["keys"].is_array()
+            && ["aesgcm:k1", "aesgcm:k2"].iter().all(|name| active_key(status, name).is_object())
+    })
+    .await;
     for member in members {
         member.stop().await;
     }

@@ -104,6 +104,7 @@ mod tests {
             (r#"{"spec": {"cidrs": ["10.43.0.0/16"]}}"#, Some("10.43.0.0/16")),
             (r#"{"spec": {"cidrs": ["fd00::/112", "10.96.0.0/12"]}}"#, Some("10.96.0.0/12")),
             (r#"{"spec": {}}"#, None),
+            ("not JSON", None),
         ];
         for (object, expected) in table {
             let found = ranges(object.as_bytes(), &["10.244.0.0/16".parse().unwrap()]);

@@ -21,6 +21,15 @@ const STATE: &str = "
     nft list ruleset
     pgrep --list-full '^(trireme|hello|shim|exe)' || true";
 
+/// Prints the free space, the warnings and the end of the log. The cause of a failure can be minutes older than that end.
+const FAILURE_REPORT: &str = "
+    df -h /
+    log() { journalctl --output=cat --unit='trireme*' | grep -v -e 'no quorum' -e 'check=.poststarthook'; }
+    echo 'The last warnings:'
+    log | grep -E ' (WARN|ERROR) ' | uniq --skip-fields=1 | tail -n 30
+    echo 'The end of the log:'
+    log | tail -n 30";
+
 pub struct Machine {
     pub name: String,
     pub address: String,
@@ -186,9 +195,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log =
-                self.try_sh("journalctl --output=cat --unit='trireme*' | grep -v 'no quorum' | tail -n 40");
-            println!("--- {}\n{}", self.name, log.unwrap_or_else(|error| error));
+            println!("--- {}\n{}", self.name, self.try_sh(FAILURE_REPORT).unwrap_or_else(|error| error));
         }
         self.power_off();
         let _ = Command::new("rm").args(["-rf", "--one-file-system"]).arg(&self.root).output();

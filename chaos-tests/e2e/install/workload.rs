@@ -59,7 +59,8 @@ impl<'w> Client<'w> {
     /// Stops it. Returns the number of requests, and the errors.
     pub fn stop(self) -> (usize, Vec<String>) {
         let log = self.workstation.sh(&format!("systemctl stop client-{0}; head -n -1 {0}.log", self.name));
-        (log.lines().count(), log.lines().filter(|line| line.trim() != "200").map(str::to_owned).collect())
+        let failed = (1..).zip(log.lines()).filter(|(_, line)| line.trim() != "200");
+        (log.lines().count(), failed.map(|(number, line)| format!("request {number}: {line}")).collect())
     }
 }
 

@@ -1,12 +1,14 @@
-//! A machine: a copy of the Debian root, with its own systemd, namespaces and cgroups.
+//! A machine: a copy of the Debian root, with its own disk, systemd, namespaces and cgroups.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use test_support::{run, wait};
+use test_support::{debian, run, wait};
 
 use super::root;
+
+const DISK_BYTES: u64 = 8 << 30;
 
 /// Everything that an installation could leave, one item on each line. Logs of the system itself are left out.
 const STATE: &str = "
@@ -86,7 +88,8 @@ impl Machine {
     fn boot(name: &str, address: &str) -> Machine {
         let id = format!("trireme-test-{}-{name}", std::process::id());
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(&id);
-        run(Command::new("cp").arg("-a").arg(root::debian()).arg(&root));
+        mount_disk(&root);
+        run(Command::new("cp").arg("-aT").arg(root::debian()).arg(&root));
         let cgroups = create_cgroups(&id);
         let unshare = power_on(&root, name, &cgroups);
         let mut machine =
@@ -198,8 +201,21 @@ impl Drop for Machine {
             println!("--- {}\n{}", self.name, self.try_sh(FAILURE_REPORT).unwrap_or_else(|error| error));
         }
         self.power_off();
-        let _ = Command::new("rm").args(["-rf", "--one-file-system"]).arg(&self.root).output();
+        let _ = Command::new("umount").arg("--lazy").arg(&self.root).output();
+        let _ = std::fs::remove_dir(&self.root);
     }
+}
+
+/// Mounts an empty disk, which ends with its last mount. On the host's disk, a node would evict its pods as soon as less than
+/// 15 % of that disk is free.
+fn mount_disk(root: &Path) {
+    let image = root.with_extension("img");
+    std::fs::create_dir_all(root).expect("a directory");
+    std::fs::File::create(&image).and_then(|file| file.set_len(DISK_BYTES)).expect("a sparse file");
+    run(Command::new(debian::program("mkfs.ext4", "e2fsprogs")).arg("-q").arg(&image));
+    // With barriers, each write of the store would wait until the host has written all copied programs.
+    run(Command::new("mount").args(["-o", "loop,nobarrier,discard"]).arg(&image).arg(root));
+    std::fs::remove_file(image).expect("removed");
 }
 
 fn power_on(root: &Path, name: &str, cgroups: &[PathBuf]) -> Child {

@@ -114,6 +114,10 @@ fn add_and_remove_a_node(workstation: &Machine) {
         report.contains("signal each other") && report.contains("not tried: needs a running"),
         "{report}"
     );
+    assert!(!report.contains("disk pressure"), "{report}");
+    machine.sh("fallocate --length $(($(df --output=avail -BM / | tr -dc 0-9) - 1000))M filler
+         release/trireme check | grep '^warning *disk pressure .*imagefs.available.*evicts its pods'
+         rm filler");
     let install = "release/install.sh agent --join https://192.0.2.11:6443 --token-file token";
     machine.sh(&format!("{install} && {install}"));
     machine.refuses(&install.replace(".11", ".12"), "exists with other settings");

@@ -2,10 +2,11 @@
 //!
 //! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, the cluster to join
 //! - `finding`: the result of one check; `ingress`: the subcommand for Ingresses; `firewall`: firewalls and their commands
-//! - `selinux`: the container policy
+//! - `selinux`: the container policy; `eviction`: free space against the eviction thresholds
 //! - `trials`: a real container, and the pod network
 
 mod connectivity;
+mod eviction;
 mod finding;
 mod firewall;
 mod ingress;
@@ -70,6 +71,9 @@ pub fn run(options: &Options) -> Result<()> {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 let mut findings = vec![Finding::ok("configuration", source)];
                 findings.extend(runtime.block_on(machine::check(&installation)));
+                if let Some(agent) = &installation.agent {
+                    findings.extend(eviction::check(agent)?);
+                }
                 findings.extend(runtime.block_on(connectivity::check(&installation)));
                 findings.extend(installation.agent.iter().flat_map(|agent| trials::check(agent, &runtime)));
                 findings

@@ -59,7 +59,8 @@ pub struct MachineOptions {
     #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
     #[serde(alias = "podPidsLimit")]
     pod_max_pids: Option<i64>,
-    /// Hard eviction thresholds: below them pods are evicted immediately (comma-separated, repeatable) [default:
+    /// Hard eviction thresholds: below them pods are evicted immediately. A list replaces all defaults
+    /// (comma-separated, repeatable) [default:
     /// memory.available<100Mi, nodefs.available<10%, nodefs.inodesFree<5%, imagefs.available<15%,
     /// imagefs.inodesFree<5%].
     #[arg(long, value_name = "SIGNAL<AMOUNT", value_delimiter = ',')]
@@ -209,7 +210,8 @@ impl MachineOptions {
         })
     }
 
-    fn eviction(&self) -> Result<Eviction> {
+    /// Returns the eviction settings, with the defaults of those that are not set.
+    pub fn eviction(&self) -> Result<Eviction> {
         let options = EvictionOptions {
             hard: self.eviction_hard.clone(),
             soft: self.eviction_soft.clone(),

@@ -26,12 +26,13 @@ pub fn schedule(state: &mut PodState, i: usize, now: Timestamp, fx: &mut Vec<Eff
     let display = spec::display(&state.pod);
     let c = &mut state.containers[i];
     let Run::Terminated(ended) = c.run.clone() else { return };
-    let finished_at = ended.finished_at.unwrap_or(now);
+    // An end lies in the future if the clock was set back since.
+    let finished_at = ended.finished_at.unwrap_or(now).min(now);
     let older = c.last.replace(ended);
     // The delay counts from this end, or from the previous one if a failed probe caused this end.
     let since = match std::mem::take(&mut c.restart) {
         RestartMode::ByPolicy => Some(finished_at),
-        RestartMode::AfterProbe => older.as_ref().and_then(|t| t.finished_at),
+        RestartMode::AfterProbe => older.as_ref().and_then(|t| t.finished_at).map(|at| at.min(now)),
         RestartMode::Immediately => None,
     };
     if let Some(older) = older.filter(|t| !t.id.is_empty()) {

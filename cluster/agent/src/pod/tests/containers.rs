@@ -146,6 +146,19 @@ fn clock_changes_do_not_affect_delays() {
 }
 
 #[test]
+fn an_end_from_before_the_clock_was_set_back_does_not_prolong_the_backoff() {
+    use crate::pod::state::RestartMode;
+    for mode in [RestartMode::ByPolicy, RestartMode::AfterProbe] {
+        let mut w = TestPod::new(one("Always"));
+        w.input(Input::Exited(ended("a0", 1, w.now + 3600)));
+        assert_eq!(w.running(), ["a"], "the first restart has no delay");
+        w.state.containers[0].restart = mode;
+        w.input(Input::Exited(ended("a1", 1, w.now + 3600)));
+        assert_eq!(next_wake(&w.state), Some(at(w.now + 10)));
+    }
+}
+
+#[test]
 fn status_updates_do_not_retry_a_failed_container_creation() {
     let mut state = PodState::new(pod(one("Always")), at(0));
     for input in [Input::Wake, Input::VolumesReady(Ok(())), Input::SandboxReady(Ok(vec![]))] {

@@ -22,11 +22,11 @@ impl Version {
     /// The release whose members do not report their release yet, and whose clusters store no version.
     pub const FIRST: Version = Version { major: 0, minor: 1 };
 
-    /// Returns the cluster version that members of this release need. 0.3 and 0.4 store nothing that 0.2 cannot read, so
+    /// Returns the cluster version that members of this release need. 0.3 to 0.5 store nothing that 0.2 cannot read, so
     /// their members can always go back.
     pub(crate) fn required(self) -> Version {
         match self {
-            Version { major: 0, minor: 3 | 4 } => Version { major: 0, minor: 2 },
+            Version { major: 0, minor: 3..=5 } => Version { major: 0, minor: 2 },
             other => other,
         }
     }

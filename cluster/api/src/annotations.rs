@@ -15,6 +15,9 @@ pub const REPLACE_BEFORE_EVICTION: &str = "trireme.io/replace-before-eviction";
 /// On a pod: the time, in RFC 3339, at which an eviction asked for its replacement.
 pub const REPLACEMENT_REQUESTED: &str = "trireme.io/replacement-requested";
 
+/// On a pod: the name of the pod on an unreachable node for which it is an extra replica. It preempts no pod.
+pub const EXTRA_REPLICA_FOR: &str = "trireme.io/extra-replica-for";
+
 /// On a pod: `false` stops its containers without waiting until nodes and gateways have stopped sending to it.
 pub const WAIT_FOR_PROXIES: &str = "trireme.io/wait-for-proxies";
 

@@ -4,6 +4,7 @@
 //!
 //! - [`atomic_file`]: replaces a file in one step, with a stated durability
 //! - [`Backoff`]: growing delays between attempts; [`LogLimit`]: limits repeated log lines
+//! - [`clock`]: time since the boot, also on a clock that a time daemon cannot slew
 //! - [`CompactBytes`]: bytes that share their memory with similar ones
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
@@ -12,6 +13,7 @@
 
 pub mod atomic_file;
 mod backoff;
+pub mod clock;
 mod compact_bytes;
 pub mod config_file;
 pub mod deadline;

@@ -31,7 +31,7 @@ test_support::sandbox!(
     "faults::" => "create disks and cgroups",
     "observability::" => "install packages and read cgroups",
     "rootless::" => "change to another user",
-    "undo::data_of_the_previous_release" => "run the previous release",
+    "undo::data_of_an_earlier_release" => "run the previous release",
     "volume_data::" => "run pods as another user, and turn nodes off",
     "install::" => "create machines",
     "kubelet::" => "create machines",

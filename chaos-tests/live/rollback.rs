@@ -1,4 +1,4 @@
-//! History and delete protection across a rollback: release 0.3 continues both. Release 0.2 ignores their keys in the
+//! History and delete protection across a rollback: releases from 0.3 on continue both. Release 0.2 ignores their keys in the
 //! store, and damages none.
 //!
 //! | namespace | content |
@@ -12,12 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use store::Version;
 use test_support::wait;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::connection::{ApiConnection, ApiRequest, ApiResult};
 use super::workload::ClusterEndpoints;
 
+/// The first release with the history of objects and delete protection.
+const FIRST_WITH_HISTORY: Version = Version { major: 0, minor: 3 };
 /// A user of its own: the other clients exceed the rate at which the history records one user.
 const USER: &str = "jane";
 const NAMESPACES: &str = "/api/v1/namespaces";
@@ -39,14 +42,15 @@ pub enum Stage {
 
 /// Performs the requests of a stage, and checks that no server has stored a Secret's value in plain text.
 ///
-/// `has_history`: the earlier release records the history and protects objects. `program`: the release under test.
+/// `earlier`: the release to go back to. `program`: the release under test.
 pub fn check(
     stage: Stage,
     program: &Path,
-    has_history: bool,
+    earlier: Version,
     cluster: &LiveCluster,
     endpoints: &ClusterEndpoints,
 ) -> Result<(), String> {
+    let has_history = earlier >= FIRST_WITH_HISTORY;
     endpoints.run(move |endpoints| async move {
         let server = *endpoints.servers.last().expect("a server");
         let mut client = Client(ApiConnection::new(&endpoints.credentials, server));
@@ -59,7 +63,7 @@ pub fn check(
             }
         }
     })??;
-    if has_history && matches!(stage, Stage::Back) {
+    if earlier == FIRST_WITH_HISTORY && matches!(stage, Stage::Back) {
         check_refusal(program, cluster)?;
     }
     let disks: Vec<PathBuf> = (1..=SERVERS).map(|server| cluster.disk(server)).collect();

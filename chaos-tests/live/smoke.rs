@@ -28,6 +28,12 @@ fn servers_of_the_oldest_release_are_upgraded() {
     upgrade(releases::OLDEST);
 }
 
+#[test]
+#[ignore = "release: builds another release from the git history"]
+fn servers_of_release_0_3_are_upgraded() {
+    upgrade(releases::V0_3);
+}
+
 fn upgrade(from: Release) {
     let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     debian::installed("ip", "iproute2");

@@ -21,8 +21,6 @@ use faults::StopRequest;
 
 /// Time between the stop of a server and the start of the other program.
 const DOWN: Duration = Duration::from_millis(500);
-/// The first release with the history of objects and delete protection.
-const FIRST_WITH_HISTORY: Version = Version { major: 0, minor: 3 };
 
 /// Replacement of one server's program.
 struct Step<'a> {
@@ -44,7 +42,8 @@ pub fn replace_programs(
     program: &Path,
 ) -> Result<(), String> {
     let version = test_support::run(Command::new(previous).arg("--version"));
-    let has_history = version.split_whitespace().find_map(Version::parse) >= Some(FIRST_WITH_HISTORY);
+    let earlier =
+        version.split_whitespace().find_map(Version::parse).expect("the program prints its release");
     let rounds = [
         ("upgrade", program, rollback::Stage::Upgraded),
         ("back", previous, rollback::Stage::Back),
@@ -64,7 +63,7 @@ pub fn replace_programs(
             // Clients and watchers work with this combination of releases.
             stop.wait(DOWN);
         }
-        rollback::check(stage, program, has_history, cluster, endpoints)
+        rollback::check(stage, program, earlier, cluster, endpoints)
             .map_err(|error| format!("after {round}: {error}"))?;
     }
     Ok(())

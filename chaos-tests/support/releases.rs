@@ -13,6 +13,8 @@ pub struct Release {
 
 /// Release 0.4.
 pub const PREVIOUS: Release = Release { commit: "f1791b0bcd71493a2243545782893b2f3afc6911" };
+/// Release 0.3.
+pub const V0_3: Release = Release { commit: "410e18ecfb34de5906b360e0876ff463e51dbb60" };
 /// Release 0.2, the oldest that a cluster can go back to.
 pub const OLDEST: Release = Release { commit: "2d08c4f434c77bed03d98e22b704e4396945d5c9" };
 

@@ -2,7 +2,7 @@ name: Trireme cluster
 description: Installs Trireme on a Linux runner, and starts a local cluster.
 inputs:
   version:
-    description: Tag of the release, such as v0.4.0. The default is the tag of this action.
+    description: Tag of the release, such as v0.5.0. The default is the tag of this action.
   repository:
     description: Repository with the release. The default is that of this action.
   name:

@@ -6,7 +6,7 @@ case $(uname -sm) in
     'Linux aarch64') architecture=arm64 ;;
     *) echo "::error::Trireme needs a Linux runner on x86-64 or arm64" && exit 1 ;;
 esac
-[[ $TAG == v[0-9]*.*.* ]] || { echo "::error::Set the input version to the tag of a release, such as v0.4.0"; exit 1; }
+[[ $TAG == v[0-9]*.*.* ]] || { echo "::error::Set the input version to the tag of a release, such as v0.5.0"; exit 1; }
 release=trireme-${TAG#v}-$architecture
 work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT

@@ -72,7 +72,7 @@ pub fn check_transfers(machine: &Installation) -> Result<()> {
     }
     ensure!(
         names.is_empty(),
-        "release 0.3 cannot finish the move or restore of {}. Wait until `trireme volume list -A` shows its end, \
+        "releases before 0.4 cannot finish the move or restore of {}. Wait until `trireme volume list -A` shows its end, \
          or use `trireme volume cancel`",
         names.join(", ")
     );

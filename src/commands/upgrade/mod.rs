@@ -10,10 +10,12 @@ mod service;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base::atomic_file::{Durability, FileMode, StagedFile};
+use store::Version;
 
 use crate::host::privilege;
 use crate::host::services::{Unit, has_manager};
@@ -84,10 +86,12 @@ fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> 
     }
     if !options.force {
         services.iter().try_for_each(|service| health::check_quorum(&service.settings)).context(UNHEALTHY)?;
-        services
-            .iter()
-            .try_for_each(|service| health::check_transfers(&service.settings))
-            .context("nothing was changed (--force continues anyway)")?;
+        if !finishes_transfers(&previous(program)) {
+            services
+                .iter()
+                .try_for_each(|service| health::check_transfers(&service.settings))
+                .context("nothing was changed (--force continues anyway)")?;
+        }
     }
     if options.dry_run {
         println!("{DRY_RUN}");
@@ -96,6 +100,14 @@ fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> 
     roll_back(services, program, options.timeout)?;
     println!("This machine runs the previous program again.");
     Ok(())
+}
+
+/// Returns whether a program is known to be of a release that moves and restores volumes.
+fn finishes_transfers(program: &Path) -> bool {
+    Command::new(program).arg("--version").output().is_ok_and(|output| {
+        let release = String::from_utf8_lossy(&output.stdout).split_whitespace().find_map(Version::parse);
+        release >= Some(Version { major: 0, minor: 4 })
+    })
 }
 
 fn upgrade(mut services: Vec<Service>, program: &Path, new: &Path, options: &Options) -> Result<()> {

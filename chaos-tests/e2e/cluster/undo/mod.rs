@@ -3,14 +3,14 @@
 //! - `manual.rs`: the examples of the manual, on the cluster that most tests share
 //! - `changes.rs`, `restores.rs`, `reused_names.rs`: single cases. They share a cluster, and each has its own namespaces
 //! - `seeded.rs`: a random mix of mistakes and faults
-//! - `previous_release.rs`: data that release 0.3 has written
+//! - `earlier_release.rs`: data that release 0.3 has written
 //! - `lab.rs`: the cluster and its users; `state.rs`: comparisons; `manifests.rs`: the applications
 
 mod changes;
+mod earlier_release;
 pub mod lab;
 mod manifests;
 pub mod manual;
-mod previous_release;
 mod restores;
 mod reused_names;
 mod seeded;
@@ -37,7 +37,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("fields_return_to_their_managers", changes::field_managers),
         group.step("a_stale_plan_is_a_conflict", changes::stale_plan),
         group.step("an_unrecorded_change_is_refused", changes::gap),
-        steps::test("undo::data_of_the_previous_release_is_restored", previous_release::run),
+        steps::test("undo::data_of_an_earlier_release_is_restored", earlier_release::run),
         steps::test("undo::seeded_mistakes_and_faults", seeded::run),
     ]
 }

@@ -56,7 +56,7 @@ fn digest(mut object: Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_every_earlier_release_opens_whole() {
-    for release in ["0.1", "0.2", "0.3"] {
+    for release in ["0.1", "0.2", "0.3", "0.4"] {
         let unpacked = tempfile::tempdir().unwrap();
         let dir = unpacked.path();
         let archive = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -82,7 +82,7 @@ async fn the_data_of_every_earlier_release_opens_whole() {
             assert_eq!(object["metadata"]["uid"], uid, "{release}: {path}");
             assert_eq!(digest(object.clone()), content, "{release}: {object}");
         }
-        // Neither the start nor an update changes the cluster's default for fencing.
+        // Neither the start nor an update changes the cluster's default for fencing. All were created before 0.4.
         let label = serde_json::json!({"metadata": {"labels": {"updated": "true"}}});
         let system = admin.merge("/api/v1/namespaces/kube-system", &label).await.expect(200);
         assert!(

@@ -106,7 +106,7 @@ async fn a_cluster_of_this_release_can_go_back_to_the_previous_one() {
         (cluster.store(0).status().cluster_version > Version::FIRST).then_some(())
     })
     .await;
-    for release in ["0.3.0", "0.2.0"] {
+    for release in ["0.4.0", "0.3.0", "0.2.0"] {
         cluster.kill(0).await;
         cluster.releases = vec![release];
         cluster.open(0).await;

@@ -8,8 +8,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::ResourceExt;
 use tokio::time::Instant;
 
-/// A lease that was last renewed this many lease durations ago, by our clock, is acquired at once when it is first
-/// seen.
+/// A server's lease that was last renewed this many lease durations ago, by our clock, is acquired at once when it is first
+/// seen. Its epoch stops a holder whose clock is merely behind. Other holders have none, so their clocks do not count.
 const STALE_DURATIONS: i32 = 5;
 /// Duration of a lease while the store is quiescent or heartbeats renew it.
 pub(crate) const QUIESCENT_LEASE: Duration = Duration::from_secs(15);
@@ -50,7 +50,8 @@ pub(crate) fn step(
         free_at = free_at.min(seen.max(since) + usual);
     }
     // The stored time of a marked lease stands still.
-    let stale = marked_holder(lease).is_none()
+    let stale = is_server
+        && marked_holder(lease).is_none()
         && spec.renew_time.is_none_or(|renewed| {
             clock.duration_since(renewed.0).as_secs() > i64::from(seconds.saturating_mul(STALE_DURATIONS))
         });
@@ -122,15 +123,17 @@ mod tests {
             ("other", fresh, after(2), Step::Acquire),
             ("", fresh, after(0), Step::Acquire),
             ("me", fresh, after(0), Step::Acquire),
-            ("other", "2025-12-31T23:59:00Z", after(0), Step::Acquire),
+            ("server-1_77", "2025-12-31T23:59:00Z", after(0), Step::Acquire),
+            // The clock of a kube-scheduler may be behind.
+            ("host_0b6f1c52-7e0e", "2025-12-31T23:59:00Z", after(0), Step::WaitUntil(after(2))),
             // A holder whose clock runs ahead of ours is waited for nevertheless.
             ("other", "2026-01-01T01:00:00Z", after(0), Step::WaitUntil(after(2))),
         ] {
             let lease = lease(holder, renewed);
             assert_eq!(step("me", Some((&lease, start)), None, now, clock), expected, "{holder} {renewed}");
         }
-        let mut marked = lease("other", "2025-12-31T23:59:00Z");
-        set_marker(&mut marked, Some("other"));
+        let mut marked = lease("server-1_77", "2025-12-31T23:59:00Z");
+        set_marker(&mut marked, Some("server-1_77"));
         assert_eq!(step("me", Some((&marked, start)), None, start, clock), Step::WaitUntil(after(2)));
         assert_eq!(step("me", None, None, start, clock), Step::Create);
         assert_eq!(epoch(&lease("a", fresh)), "a/4");

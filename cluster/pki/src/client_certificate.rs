@@ -55,7 +55,8 @@ pub struct OutOfDate {
     pub node: String,
     /// SHA-256 of the certificate, hex.
     pub fingerprint: String,
-    pub is_expired: bool,
+    /// End of its validity, in seconds since the Unix epoch, if that has passed.
+    pub expired_at: Option<u64>,
     /// Description with the time of the handshake and the date of the certificate.
     pub problem: String,
 }
@@ -66,7 +67,10 @@ impl OutOfDate {
         Some(OutOfDate {
             node: node_of_certificate(certificate)?,
             fingerprint: hex::encode(Sha256::digest(certificate)),
-            is_expired: matches!(problem, CertificateError::ExpiredContext { .. }),
+            expired_at: match problem {
+                CertificateError::ExpiredContext { not_after, .. } => Some(not_after.as_secs()),
+                _ => None,
+            },
             problem: https::certificate_problem(&problem),
         })
     }

@@ -8,6 +8,7 @@ use super::authority::Authorities;
 use super::error::PkiError;
 use super::identity::IssuedCertificate;
 use super::keys::Pki;
+use super::subject::SERVER_UNIT;
 use super::templates::{LEAF_LIFETIME, alternative_names, leaf, new_key};
 
 impl Pki {
@@ -46,6 +47,15 @@ impl Pki {
         let mut params = leaf(common_name, groups, &[ExtendedKeyUsagePurpose::ClientAuth]);
         params.not_after = (SystemTime::now() + life.min(LEAF_LIFETIME)).into();
         sign(params, &self.keys().cluster, common_name)
+    }
+
+    /// Issues the certificate with which a server connects to agents. Those of release 0.4 recognise it by kubeadm's user
+    /// and group alone.
+    pub(super) fn issue_agent_client(&self) -> Result<IssuedCertificate, PkiError> {
+        let user = "kube-apiserver-kubelet-client";
+        let mut params = leaf(user, &["kubeadm:cluster-admins"], &[ExtendedKeyUsagePurpose::ClientAuth]);
+        params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, SERVER_UNIT);
+        sign(params, &self.keys().cluster, user)
     }
 
     /// Issues the certificate of a Raft peer, for server and client authentication, by the peer CA.

@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::der;
 use super::error::PkiError;
 use super::keys::Pki;
-use super::subject::Subject;
+use super::subject::{SERVER_UNIT, Subject};
 use super::templates::{BACKDATE, LEAF_LIFETIME};
 
 /// Certificates with a shorter requested lifetime are valid for all of it from the time of issue. For longer ones the
@@ -177,6 +177,11 @@ impl CertificateRequest {
         verify(&request)?;
         let Subject { common_name, organizations } =
             Subject::of(&info.subject).map_err(|why| CsrError::NotAllowed(why.to_string()))?;
+        if info.subject.iter_organizational_unit().any(|unit| unit.as_slice() == SERVER_UNIT.as_bytes()) {
+            return Err(CsrError::NotAllowed(format!(
+                "the organizational unit {SERVER_UNIT} cannot be requested"
+            )));
+        }
         let mut csr = CertificateRequest {
             subject: info.subject.as_raw().to_vec(),
             public_key: info.subject_pki.raw.to_vec(),

@@ -10,6 +10,10 @@ use x509_parser::der_parser::{Oid, oid};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
+/// Organizational unit of the certificate with which servers connect to agents. Agents accept it outside of its dates, so no
+/// signer issues it on request.
+pub(crate) const SERVER_UNIT: &str = "trireme:server";
+
 /// A subject with only one interpretation.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Subject {

@@ -180,3 +180,19 @@ fn only_members_pass_a_handshake_with_a_wrong_clock() {
         }
     }
 }
+
+#[test]
+fn only_servers_get_the_unit_that_agents_accept_without_dates() {
+    let issued = der(&pki().1.issue_agent_client().unwrap().cert_pem);
+    let (_, certificate) = X509Certificate::from_der(&issued).unwrap();
+    let subject = "O=kubeadm:cluster-admins, CN=kube-apiserver-kubelet-client, OU=trireme:server";
+    assert_eq!(certificate.subject().to_string(), subject);
+    for (unit, is_refused) in [("trireme:server", true), ("other", false)] {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, unit);
+        let request = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let encoded =
+            base64::Engine::encode(&base64::engine::general_purpose::STANDARD, request.pem().unwrap());
+        assert_eq!(crate::request::CertificateRequest::parse(&encoded).is_err(), is_refused, "{unit}");
+    }
+}

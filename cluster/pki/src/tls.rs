@@ -71,8 +71,7 @@ impl Pki {
 
     /// TLS configuration of connections to the agents, with the identity that they expect of an API server.
     pub fn agent_tls(&self) -> Result<ClientConfig, PkiError> {
-        let identity = ("kube-apiserver-kubelet-client", "kubeadm:cluster-admins");
-        self.node_tls(identity, CurrentRoots::new(self, CaPurpose::Nodes).for_servers())
+        self.node_tls(Pki::issue_agent_client, CurrentRoots::new(self, CaPurpose::Nodes).for_servers())
     }
 
     /// TLS configuration of connections to the API of other servers, as an administrator.
@@ -90,9 +89,8 @@ impl Pki {
     /// A node can direct these connections to any server, so their identity may only use the API of kubelets.
     pub fn kubelet_tls(&self) -> Result<ClientConfig, PkiError> {
         let current = CurrentRoots::new(self, CaPurpose::Nodes);
-        let identity = ("trireme:kubelet-client", "trireme:kubelet-clients");
         self.node_tls(
-            identity,
+            |pki| pki.issue_client("trireme:kubelet-client", &["trireme:kubelet-clients"]),
             https::config_with_check(move |leaf, between, name, now| {
                 let roots = current.get();
                 if roots.is_named_in([leaf].into_iter().chain(between)) {
@@ -111,12 +109,10 @@ impl Pki {
 
     fn node_tls(
         &self,
-        (user, group): (&'static str, &'static str),
+        issue: fn(&Pki) -> Result<IssuedCertificate, PkiError>,
         builder: https::ClientBuilder,
     ) -> Result<ClientConfig, PkiError> {
-        let identity = AutoRenewedCertificate::new(self, "client of the nodes", move |pki| {
-            pki.issue_client(user, &[group])
-        })?;
+        let identity = AutoRenewedCertificate::new(self, "client of the nodes", issue)?;
         let mut config = builder.with_client_cert_resolver(identity);
         config.resumption = Resumption::disabled();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -22,6 +22,8 @@ use super::response::{Body, text};
 
 /// User and group of the API server. It has authorized a request before it forwards it.
 const API_SERVER: (&str, &str) = ("kube-apiserver-kubelet-client", "kubeadm:cluster-admins");
+/// Organizational unit that only Trireme's servers have. kubeadm issues certificates with the same user and group.
+const SERVER_UNIT: &str = "trireme:server";
 
 const TOKEN_TTL: Duration = Duration::from_secs(120);
 const ALLOWED_TTL: Duration = Duration::from_secs(300);
@@ -58,10 +60,13 @@ pub fn of_certificate(der: &[u8]) -> Caller {
     Caller::Certificate { user: user.to_owned(), groups }
 }
 
-/// Returns whether a certificate names an API server or a node, and no further group. Verifies nothing.
+/// Returns whether a certificate names one of Trireme's servers or a node, and no further group. Verifies nothing.
 pub(super) fn names_member(der: &[u8]) -> bool {
     let Caller::Certificate { user, groups } = of_certificate(der) else { return false };
-    (user == API_SERVER.0 && groups == [API_SERVER.1])
+    let has_server_unit = X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
+        certificate.subject().iter_organizational_unit().any(|unit| unit.as_slice() == SERVER_UNIT.as_bytes())
+    });
+    (user == API_SERVER.0 && groups == [API_SERVER.1] && has_server_unit)
         || (user.starts_with("system:node:") && groups == ["system:nodes"])
 }
 

@@ -165,21 +165,23 @@ mod tests {
         let trusted = ca();
         let foreign = ca();
         let verifier = tls(&trusted).unwrap().verifier;
-        for (issuer, user, group, is_accepted) in [
-            (&trusted, "kube-apiserver-kubelet-client", "kubeadm:cluster-admins", true),
-            (&trusted, "system:node:n2", "system:nodes", true),
-            (&foreign, "system:node:n2", "system:nodes", false),
-            (&trusted, "system:node:n2", "system:masters", false),
-            (&trusted, "ada", "kubeadm:cluster-admins", false),
-            (&trusted, "ada", "system:nodes", false),
+        for (issuer, user, group, unit, is_accepted) in [
+            (&trusted, "kube-apiserver-kubelet-client", "kubeadm:cluster-admins", "trireme:server", true),
+            (&trusted, "kube-apiserver-kubelet-client", "kubeadm:cluster-admins", "other", false),
+            (&trusted, "system:node:n2", "system:nodes", "other", true),
+            (&foreign, "system:node:n2", "system:nodes", "other", false),
+            (&trusted, "system:node:n2", "system:masters", "other", false),
+            (&trusted, "ada", "kubeadm:cluster-admins", "other", false),
+            (&trusted, "ada", "system:nodes", "other", false),
         ] {
             let mut params = CertificateParams::default();
             params.not_after = date_time_ymd(2001, 1, 1);
             params.distinguished_name.push(rcgen::DnType::CommonName, user);
             params.distinguished_name.push(rcgen::DnType::OrganizationName, group);
+            params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, unit);
             let certificate = params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap();
             let verdict = verifier.verify_client_cert(certificate.der(), &[], UnixTime::now());
-            assert_eq!(verdict.is_ok(), is_accepted, "{user} {group}");
+            assert_eq!(verdict.is_ok(), is_accepted, "{user} {group} {unit}");
         }
     }
 }

@@ -33,6 +33,7 @@ pub(crate) struct Metrics {
     pub(crate) reloads: IntCounterVec,
     pub(super) stale_tokens: IntCounter,
     client_certificates: Histogram,
+    out_of_date: IntCounterVec,
 }
 
 impl Metrics {
@@ -72,6 +73,13 @@ impl Metrics {
                 )
                 .buckets(VALIDITY_BUCKETS.to_vec()),
             )?,
+            out_of_date: IntCounterVec::new(
+                Opts::new(
+                    "trireme_out_of_date_node_certificate_requests_total",
+                    "Requests with a node's certificate that has expired or is not yet valid, by result: accepted or refused.",
+                ),
+                &["result"],
+            )?,
         };
         registry.register(Box::new(metrics.attempts.clone()))?;
         registry.register(Box::new(metrics.durations.clone()))?;
@@ -79,6 +87,7 @@ impl Metrics {
         registry.register(Box::new(metrics.reloads.clone()))?;
         registry.register(Box::new(metrics.stale_tokens.clone()))?;
         registry.register(Box::new(metrics.client_certificates.clone()))?;
+        registry.register(Box::new(metrics.out_of_date.clone()))?;
         Ok(metrics)
     }
 
@@ -91,6 +100,10 @@ impl Metrics {
     /// Records the remaining validity of a request's client certificate.
     pub(super) fn client_certificate(&self, validity: Duration) {
         self.client_certificates.observe(validity.as_secs_f64());
+    }
+
+    pub(super) fn out_of_date_node_certificate(&self, is_accepted: bool) {
+        self.out_of_date.with_label_values(&[if is_accepted { "accepted" } else { "refused" }]).inc();
     }
 
     pub(super) fn jwt(&self, issuer: &str, success: bool, begun: Instant) {

@@ -386,11 +386,38 @@ async fn a_node_certificate_outlives_its_dates_only_while_its_node_lists_it() {
             send_once(tls(ca.pem(), Some(identity)), cluster.api.local_addr(), get("/version", None))
         };
         assert_eq!(send(&last).await.is_ok(), is_accepted, "{renews} {days:?}");
+        let result = if is_accepted { "accepted" } else { "refused" };
+        let counted =
+            format!("trireme_out_of_date_node_certificate_requests_total{{result=\"{result}\"}} 1\n");
+        assert!(admin.get("/metrics").await.text.contains(&counted), "{counted}");
         let refusal = send(&replaced).await.unwrap_err();
         assert!(refusal.starts_with("401") && refusal.contains("current time"), "{refusal}");
         admin.delete("/api/v1/nodes/n1").await.expect(200);
         assert!(send(&last).await.unwrap_err().starts_with("401"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_certificate_is_refused_two_years_after_its_expiry() {
+    let cluster = Cluster::start().await;
+    let keys = cluster.pki.keys();
+    let ca = keys.cluster.issuing();
+    let identities =
+        [-1000..-700, -1000..-760].map(|days| issued_by(ca.pem(), ca.key_pem(), "system:node:n1", days));
+    let listed = identities.each_ref().map(|identity| pki::describe("client", &identity.cert_pem).unwrap());
+    let annotations = json!({"trireme.io/certificates": json!({"certificates": listed}).to_string()});
+    // The API would not accept this date.
+    let metadata =
+        json!({"name": "n1", "creationTimestamp": "2001-01-01T00:00:00Z", "annotations": annotations});
+    let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string().into();
+    let put = store::Put { key: "/core/nodes/n1".to_owned(), value, ..store::Put::default() };
+    cluster.store.propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Put(put)] }).await.unwrap();
+    let send =
+        |identity| send_once(tls(ca.pem(), Some(identity)), cluster.api.local_addr(), get("/version", None));
+    send(&identities[0]).await.unwrap();
+    let refusal = send(&identities[1]).await.unwrap_err();
+    assert!(refusal.starts_with("401") && refusal.contains("more than two years ago"), "{refusal}");
+    cluster.stop().await;
 }
 
 /// Fails after one minute.

@@ -11,6 +11,9 @@ pub const BEAT: &[u8] = &[1];
 pub enum Answer {
     /// All servers get the heartbeat, and show it to clients as a renewal of a marked Lease.
     Renewed(u64),
+    /// Like `Renewed`, and the servers have set the time of the Lease back. The agent must write the status of its Node: until
+    /// then, Kubernetes' node controller ignores renewals with an earlier time.
+    Lowered(u64),
     /// All servers get the heartbeat. One runs release 0.3, so the agent must also write its Lease regularly.
     Relayed(u64),
     /// The Lease is missing, or the heartbeat was not passed on. The agent must repeat it as a patch.
@@ -23,6 +26,7 @@ impl Answer {
             Answer::Refused => (0, 0),
             Answer::Relayed(version) => (1, version),
             Answer::Renewed(version) => (2, version),
+            Answer::Lowered(version) => (3, version),
         };
         let mut bytes = [kind; 9];
         bytes[1..].copy_from_slice(&u64::to_be_bytes(version));
@@ -35,6 +39,7 @@ impl Answer {
         match kind {
             1 => Answer::Relayed(u64::from_be_bytes(version)),
             2 => Answer::Renewed(u64::from_be_bytes(version)),
+            3 => Answer::Lowered(u64::from_be_bytes(version)),
             _ => Answer::Refused,
         }
     }
@@ -49,6 +54,7 @@ mod tests {
         for (answer, bytes) in [
             (Answer::Refused, [0; 9]),
             (Answer::Relayed(258), [1, 0, 0, 0, 0, 0, 0, 1, 2]),
+            (Answer::Lowered(7), [3, 0, 0, 0, 0, 0, 0, 0, 7]),
             (Answer::Renewed(7), [2, 0, 0, 0, 0, 0, 0, 0, 7]),
         ] {
             assert_eq!((answer.to_bytes(), Answer::from_bytes(bytes)), (bytes, answer));

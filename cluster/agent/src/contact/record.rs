@@ -38,6 +38,7 @@ struct State {
     contact: Option<Instant>,
     promise: Option<Duration>,
     needs_promise: bool,
+    needs_status: bool,
 }
 
 impl Default for ContactRecord {
@@ -68,6 +69,16 @@ impl ContactRecord {
     /// Returns the send time of the last stored heartbeat.
     pub fn promise(&self) -> Option<Duration> {
         self.state.lock().promise
+    }
+
+    /// Asks for a write of the Node's status, changed or not.
+    pub fn request_status(&self) {
+        self.state.lock().needs_status = true;
+    }
+
+    /// Returns whether a write of the status was requested since the last call.
+    pub fn take_status_request(&self) -> bool {
+        std::mem::take(&mut self.state.lock().needs_status)
     }
 
     /// Asks for the next heartbeat to be stored.

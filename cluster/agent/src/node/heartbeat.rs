@@ -179,7 +179,11 @@ impl Heartbeat {
     ) -> Result<bool, BeatError> {
         if !must_write && let Some(link) = &mut session.link {
             let first_limit = if limit.is_large_cluster { limit.get() / 2 } else { self.interval };
-            let answer = link.beat(first_limit).await?;
+            let mut answer = link.beat(first_limit).await?;
+            if let Some(Answer::Lowered(version)) = answer {
+                self.record.request_status();
+                answer = Some(Answer::Renewed(version));
+            }
             if answer != Some(Answer::Refused) {
                 session
                     .schedule

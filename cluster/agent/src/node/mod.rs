@@ -156,7 +156,7 @@ impl NodeReporter {
             && status::contradicts(known, status);
         let interval = self.status_refresh.unwrap_or_else(|| status_interval(self.neighbours.agent_count()));
         let old = written_at.is_none_or(|(at, _)| at.elapsed() >= interval);
-        old || contradicted
+        self.record.take_status_request() || old || contradicted
     }
 
     /// Records the events for changed conditions, and for a reboot since the status `stored` in the API.

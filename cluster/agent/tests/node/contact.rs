@@ -372,8 +372,9 @@ impl LeaseServer {
     fn respond(self: Arc<Self>, request: http::Request<Incoming>) -> http::Response<Body> {
         if request.headers()["content-type"] == MEDIA_TYPE {
             let answers = Body::new(request.into_body()).into_data_stream().take(3).map(move |beat| {
-                self.beats.fetch_add(1, SeqCst);
-                beat.map(|_| Answer::Renewed(self.version.load(SeqCst)).to_bytes().to_vec())
+                let answer =
+                    if self.beats.fetch_add(1, SeqCst) == 1 { Answer::Lowered } else { Answer::Renewed };
+                beat.map(|_| answer(self.version.load(SeqCst)).to_bytes().to_vec())
             });
             return http::Response::builder()
                 .header("content-type", MEDIA_TYPE)
@@ -446,6 +447,8 @@ async fn heartbeats_are_patches_only_for_a_promise_or_a_changed_lease() {
     eventually("the changed Lease is read", || server.unstored_patches.load(SeqCst) > patches).await;
     server.wait_for_beats().await;
     assert_eq!(record.promise(), promise, "only a write is a promise");
+    assert!(record.take_status_request(), "one answer has reported a lowered time");
+    assert!(!record.take_status_request());
     record.request_promise();
     eventually("the Lease is stored again", || record.promise() > promise).await;
 }

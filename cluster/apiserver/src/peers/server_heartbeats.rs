@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::lease_heartbeats::LeaseHeartbeats;
 use futures::future::BoxFuture;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use registry::storage::Store;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,13 @@ pub(crate) enum Renewed {
     },
 }
 
+/// The heartbeat of a registration, with the sender's clock. It is also a [`Renewed`]: release 0.4 ignores the clock.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum WithClock {
+    Registration { key: String, clock: Timestamp },
+}
+
 /// Sends the heartbeats of this server, and remembers the last ones of all.
 pub(crate) struct ServerHeartbeats {
     store: Arc<Store>,
@@ -52,7 +60,13 @@ impl ServerHeartbeats {
     /// Sends a heartbeat. Returns false if the caller must write the object.
     pub(crate) async fn renew(&self, renewed: Renewed) -> bool {
         let broadcasts = self.store.broadcasts();
-        let message = serde_json::to_vec(&renewed).expect("the fields are text");
+        let message = match renewed {
+            Renewed::Registration { key } => {
+                serde_json::to_vec(&WithClock::Registration { key, clock: Timestamp::now() })
+            }
+            lease @ Renewed::Lease { .. } => serde_json::to_vec(&lease),
+        };
+        let message = message.expect("the fields are text");
         let send =
             async { self.store_works().await && broadcast_heartbeats(&self.store, message.into()).await };
         broadcasts.are_renewals_supported() && tokio::time::timeout(TIMEOUT, send).await.unwrap_or(false)
@@ -93,6 +107,8 @@ impl ServerHeartbeats {
         let Ok(renewed) = serde_json::from_slice::<Renewed>(message) else { return };
         if let Renewed::Lease { name, holder } = &renewed {
             self.store.renewals().heard("kube-system", name, holder);
+        } else if let Ok(WithClock::Registration { key, clock }) = serde_json::from_slice(message) {
+            self.store.renewals().heard_clock(&key, clock);
         }
         let mut received = self.received.lock();
         received.retain(|_, at| at.elapsed() < RETENTION);

@@ -36,6 +36,7 @@ pub(crate) fn heartbeat_stream(
         lease_key: call.key(),
         store: call.writer().store.clone(),
         relay: relay.clone(),
+        lowered_at: None,
     };
     let answers = stream::unfold(state, HeartbeatStream::answer_next).take_until(end);
     let mut reply = reply::bytes(StatusCode::OK, MEDIA_TYPE, Bytes::new());
@@ -49,6 +50,8 @@ struct HeartbeatStream {
     lease_key: String,
     store: Arc<Store>,
     relay: Arc<HeartbeatRelay>,
+    /// Revision of the last record that was reported with [`Answer::Lowered`].
+    lowered_at: Option<u64>,
 }
 
 impl HeartbeatStream {
@@ -61,10 +64,17 @@ impl HeartbeatStream {
         // It refers to the connection's read buffer.
         drop(beat);
         // Boxed, so that a waiting stream stays small.
-        let version =
-            Box::pin(self.store.local_view()).await.ok()?.get(&self.lease_key).map(|lease| lease.revision);
+        let (version, lowered_at) = {
+            let view = Box::pin(self.store.local_view()).await.ok()?;
+            let version = view.get(&self.lease_key).map(|lease| lease.revision);
+            (version, self.store.lease_lowered_at(&view, &self.lease_key))
+        };
         let is_relayed = version.is_some() && self.relay.relay(self.node.clone()).await;
         let answer = match version.filter(|_| is_relayed) {
+            Some(version) if lowered_at > self.lowered_at => {
+                self.lowered_at = lowered_at;
+                Answer::Lowered(version)
+            }
             Some(version) if self.store.broadcasts().are_renewals_supported() => Answer::Renewed(version),
             Some(version) => Answer::Relayed(version),
             None => Answer::Refused,

@@ -118,6 +118,14 @@ async fn a_heartbeat_stream_reports_the_stored_lease_and_ends_with_its_server() 
         stream = beat(stream, renewed(&lease)).await;
         receives(&mut received, "n1").await;
     }
+    // A time that is far ahead is lowered for a reader, and the node is told once.
+    let spec = json!({"holderIdentity": "n1", "renewTime": "2999-01-01T00:00:00.000000Z"});
+    let marked = json!({"metadata": {"annotations": {api::meta::RENEWED_BY_HEARTBEATS: "n1"}}, "spec": spec});
+    let ahead = renewed(&admin.merge(&path, &marked).await.expect(200));
+    let read = || admin.request(http::Method::GET, &path, &[(api::meta::STORED_LEASES_HEADER, "false")], "");
+    crate::support::until(read, |response| !response.text.contains("2999-")).await.expect(200);
+    let Answer::Renewed(version) = ahead else { unreachable!() };
+    stream = beat(beat(stream, Answer::Lowered(version)).await, ahead).await;
     let changed = admin.merge(&path, &json!({"spec": {"holderIdentity": "other"}})).await.expect(200);
     stream = beat(stream, renewed(&changed)).await;
     cluster.stop().await;

@@ -35,7 +35,7 @@ use store::{
 use tokio::sync::watch;
 
 use self::renewals::{RECORD_KEY, Record, RenewalWatch, may_have_marked};
-use crate::encryption::{EncryptError, KEYRING, Vault};
+use crate::encryption::{DecryptError, EncryptError, KEYRING, Vault};
 use crate::stages::Stages;
 
 /// Delays between attempts while the store is unavailable.
@@ -147,6 +147,11 @@ impl Store {
     /// Returns a view in which marked Leases have their recorded renewals.
     pub fn with_renewals(&self, view: View) -> View {
         View { record: Some(self.renewals.record(&view.raw)), ..view }
+    }
+
+    /// Returns the revision of the renewal record if it has just lowered the time of the Lease at a key.
+    pub fn lease_lowered_at(&self, view: &View, key: &str) -> Option<Revision> {
+        self.renewals.lowered_at(&view.raw, key)
     }
 
     /// Records renewals before a client reads the selected Leases below a prefix. Takes at most a second, and leaves the last
@@ -406,6 +411,19 @@ impl View {
             Some(record) => record.serve(object),
             None => object,
         }
+    }
+
+    /// Returns whether this server lacks one of the cluster's data keys.
+    pub(crate) fn lacks_key(&self) -> bool {
+        self.vault.keys().unusable_deks().next().is_some()
+    }
+
+    /// Fails if this server lacks the key of an object below a prefix. Costs nothing while it has all keys.
+    pub fn check_keys(&self, prefix: &str) -> Result<(), DecryptError> {
+        if !self.lacks_key() {
+            return Ok(());
+        }
+        self.range(prefix, None).try_for_each(|object| object.check_key())
     }
 
     /// Number of objects whose key starts with `prefix`.

@@ -1,6 +1,6 @@
 //! The renewal record: Leases as they are served with it, and its successor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -15,6 +15,8 @@ pub(crate) const RECORD_KEY: &str = "/trireme/renewals/record";
 /// Step of a time that is ahead of the clock. Kubernetes' leader election compares whole seconds, and its node controller
 /// counts only later times.
 const MIN_STEP: Duration = Duration::from_secs(1);
+/// A time is lowered if it is further ahead of the clocks of a quorum. A smaller lead vanishes by itself.
+const MAX_LEAD: Duration = Duration::from_secs(60);
 
 /// States that every marked Lease was renewed at one time, with exceptions. The default stands for a store without a record.
 #[derive(Default, Serialize, Deserialize)]
@@ -26,6 +28,9 @@ pub(crate) struct Record {
     time: Timestamp,
     /// By `NAMESPACE/NAME`.
     exceptions: BTreeMap<String, Renewal>,
+    /// Leases whose time this record has lowered.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    lowered: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -83,17 +88,37 @@ impl Record {
         stored.revision <= self.basis && self.renewal(stored).is_none_or(|(_, at)| at != self.revision)
     }
 
+    pub(super) fn has_lowered(&self, key: &str) -> bool {
+        key.strip_prefix(LEASES).is_some_and(|name| self.lowered.contains(name))
+    }
+
+    /// Returns whether the next record would lower the time of a marked Lease.
+    pub(super) fn must_lower(&self, stored: &Object, marked: &Marked, quorum: Option<Timestamp>) -> bool {
+        quorum.is_some_and(|quorum| is_far_ahead(self.served_time(stored, marked), quorum))
+    }
+
+    fn served_time(&self, stored: &Object, marked: &Marked) -> Timestamp {
+        self.renewal(stored).map_or(marked.renewed, |(time, _)| time)
+    }
+
     /// Returns the next record for the stored Leases at revision `basis`; `None` if it would renew none. `silence` takes a
-    /// key and a holder, and returns the age of the last heartbeat if that arrived after this record.
+    /// key and a holder, and returns the age of the last heartbeat if that arrived after this record. `quorum` is the time
+    /// by the clocks of a quorum, if that is known.
     pub(super) fn next(
         &self,
         leases: impl Iterator<Item = Object>,
         basis: Revision,
         now: Timestamp,
+        quorum: Option<Timestamp>,
         silence: impl Fn(&str, &str) -> Option<Duration>,
     ) -> Option<Self> {
         let time = now.max(step(self.time));
-        let mut next = Self { revision: 0, basis, time, exceptions: BTreeMap::new() };
+        let time = match quorum {
+            Some(quorum) if is_far_ahead(self.time, quorum) => quorum,
+            Some(quorum) if is_far_ahead(time, quorum) => quorum.max(self.time),
+            _ => time,
+        };
+        let mut next = Self { basis, time, ..Self::default() };
         let mut renews_any = false;
         for lease in leases {
             let marked = Marked::of(&lease);
@@ -103,8 +128,11 @@ impl Record {
             }
             let last = self.renewal(&lease);
             let renewed = marked.and_then(|marked| {
-                let served = last.map_or(marked.renewed, |(time, _)| time);
-                next_time(served, time, silence(&lease.key, &marked.holder)?)
+                if self.must_lower(&lease, &marked, quorum) {
+                    next.lowered.insert(name_of(&lease).to_owned());
+                    return Some(time);
+                }
+                next_time(self.served_time(&lease, &marked), time, silence(&lease.key, &marked.holder)?)
             });
             renews_any |= renewed.is_some();
             let kept = last.map_or(Renewal::Stored, |(time, revision)| Renewal::Kept(time, revision));
@@ -128,6 +156,10 @@ fn next_time(served: Timestamp, shared: Timestamp, silence: Duration) -> Option<
         return shared.checked_sub(silence).ok().filter(|heard| *heard > served);
     }
     Some(if shared > served { shared } else { step(served) })
+}
+
+fn is_far_ahead(time: Timestamp, quorum: Timestamp) -> bool {
+    quorum.checked_add(MAX_LEAD).is_ok_and(|limit| time > limit)
 }
 
 fn step(time: Timestamp) -> Timestamp {

@@ -12,6 +12,7 @@ use store::{Consistency, Guard, Op, Priority, Put, Revision, Txn, View};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::clocks::Clocks;
 use super::marked::{LEASES, Marked, PREFIXES, SYSTEM_LEASES};
 use super::record::{RECORD_KEY, Record};
 use super::schedule::{INTERVAL, MIN_INTERVAL, Schedule};
@@ -34,6 +35,7 @@ pub struct Renewals {
     pub(super) vault: Arc<Vault>,
     /// By the key of the Lease.
     heartbeats: Mutex<HashMap<String, Heartbeat>>,
+    clocks: Mutex<Clocks>,
     schedule: Mutex<Schedule>,
     /// The record that was parsed last.
     parsed: Mutex<Arc<Record>>,
@@ -54,6 +56,7 @@ impl Renewals {
             raw,
             vault,
             heartbeats: Mutex::default(),
+            clocks: Mutex::default(),
             schedule: Mutex::default(),
             parsed: Mutex::default(),
             attempt: Mutex::default(),
@@ -70,6 +73,23 @@ impl Renewals {
             heartbeats.retain(|_, last| at.saturating_duration_since(last.at) < RETENTION);
         }
         heartbeats.insert(key, Heartbeat { holder: holder.to_owned(), at });
+    }
+
+    /// Notes the time by the clock of a server, which may be this one.
+    pub fn heard_clock(&self, server: &str, time: Timestamp) {
+        self.clocks.lock().insert(server, time, Instant::now());
+    }
+
+    fn quorum_time(&self) -> Option<Timestamp> {
+        let voters = self.raw.status().members.iter().filter(|member| member.voter).count();
+        self.clocks.lock().quorum_time(voters, Instant::now())
+    }
+
+    /// Returns the revision of the last record, if it is recent and has lowered the time of the Lease at a key.
+    pub(crate) fn lowered_at(&self, view: &View, key: &str) -> Option<Revision> {
+        self.schedule.lock().seen.filter(|seen| seen.elapsed() < 2 * INTERVAL)?;
+        let record = self.record(view);
+        record.has_lowered(key).then_some(record.revision)
     }
 
     /// Returns the age of the last heartbeat for a Lease; `None` if this server remembers none.
@@ -146,10 +166,14 @@ impl Renewals {
             let is_due = schedule.revision == record.revision && schedule.remaining(is_urgent, now).is_zero();
             is_due.then_some(schedule.seen)?
         };
-        let has_heartbeat = |lease: &Object| {
-            Marked::of(lease).is_some_and(|own| self.silence_since(since, &lease.key, &own.holder).is_some())
+        let quorum = self.quorum_time();
+        let would_change = |lease: &Object| {
+            Marked::of(lease).is_some_and(|own| {
+                self.silence_since(since, &lease.key, &own.holder).is_some()
+                    || record.must_lower(lease, &own, quorum)
+            })
         };
-        self.leases(&view, prefix).find(|lease| selects(lease) && has_heartbeat(lease))?;
+        self.leases(&view, prefix).find(|lease| selects(lease) && would_change(lease))?;
         let mut attempt = self.attempt.lock();
         if attempt.as_ref().is_none_or(|(start, done)| done.is_cancelled() && *start + MIN_INTERVAL <= now) {
             let done = CancellationToken::new();
@@ -172,7 +196,7 @@ impl Renewals {
     fn plan(&self, view: View, last: &Record, since: Option<Instant>) -> Option<Bytes> {
         let leases = PREFIXES.into_iter().flat_map(|prefix| self.leases(&view, prefix));
         let silence = |key: &str, holder: &str| self.silence_since(since, key, holder);
-        let next = last.next(leases, view.revision(), Timestamp::now(), silence)?;
+        let next = last.next(leases, view.revision(), Timestamp::now(), self.quorum_time(), silence)?;
         Some(serde_json::to_vec(&next).expect("the keys of a record are strings").into())
     }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use store::{Put, Revision};
 use tokio::time::Instant;
 
+use super::clocks::Clocks;
 use super::marked::{LEASES, SYSTEM_LEASES};
 use super::record::Record;
 use super::schedule::{MIN_INTERVAL, Schedule};
@@ -88,7 +89,7 @@ impl Model {
         let mut heard: Vec<String> =
             self.stored.keys().filter(|_| random.random_bool(0.6)).cloned().collect();
         let silence = |key: &str, _: &str| heard.iter().any(|other| other == key).then_some(Duration::ZERO);
-        let next = self.record.next(self.stored.values().cloned(), self.revision, time(now), silence);
+        let next = self.record.next(self.stored.values().cloned(), self.revision, time(now), None, silence);
         heard.retain(|key| !self.stored[key].contains_text("foreign").unwrap());
         assert_eq!(next.is_none(), heard.is_empty());
         self.proposed = next.map(|next| (next, heard));
@@ -127,10 +128,47 @@ fn a_record_names_only_silent_holders_and_ignores_tenants() {
     let alive = (0..200).map(|n| lease(&format!("{SYSTEM_LEASES}{n}"), "ours", 1, 1));
     let silence = |key: &str, _: &str| Some(Duration::from_secs(if key.ends_with("dead") { 600 } else { 1 }));
     let leases = alive.chain([dead.clone(), forged.clone()]);
-    let record = commit(&Record::default().next(leases, 1, time(1000), silence).unwrap(), 2);
+    let record = commit(&Record::default().next(leases, 1, time(1000), None, silence).unwrap(), 2);
     assert!(serde_json::to_vec(&record).unwrap().len() < 150);
     assert_eq!(served(&record, &dead), (400, 2));
     assert_eq!(served(&record, &forged), (1, 1));
+}
+
+#[test]
+fn a_time_far_ahead_of_a_quorum_is_lowered() {
+    const AHEAD: i64 = 9 * 3600;
+    let [live, dead, early] = [("live", 1), ("dead", 1), ("early", 2 * AHEAD)]
+        .map(|(name, second)| lease(&format!("{SYSTEM_LEASES}{name}"), "ours", second, 1));
+    let all = [&live, &dead, &early];
+    let next = |last: &Record, now, quorum: Option<i64>| {
+        let is_first = last.revision == 0;
+        let silence = |key: &str, _: &str| (is_first || !key.ends_with("dead")).then_some(Duration::ZERO);
+        let record = last.next(all.into_iter().cloned(), 1, time(now), quorum.map(time), silence);
+        commit(&record.unwrap(), last.revision + 2)
+    };
+    let seconds = |record: &Record| all.map(|lease| served(record, lease).0);
+    let wrong = next(&Record::default(), AHEAD, None);
+    assert_eq!(seconds(&next(&wrong, 100, None)), [AHEAD + 1, AHEAD, 2 * AHEAD + 2], "no quorum is known");
+    assert_eq!(seconds(&next(&wrong, 100, Some(AHEAD)))[0], AHEAD + 1, "the writer's clock is behind");
+
+    let lowered = next(&wrong, 100, Some(100));
+    assert_eq!(all.map(|lease| served(&lowered, lease)), [(100, lowered.revision); 3]);
+    assert!(all.iter().all(|lease| lowered.has_lowered(&lease.key)));
+    let later = next(&lowered, AHEAD, Some(110));
+    assert_eq!(seconds(&later), [110, 100, 110], "the writer's clock is ahead");
+    assert!(!later.has_lowered(&live.key));
+}
+
+#[test]
+fn the_time_of_a_quorum_needs_recent_clocks_of_a_majority() {
+    let start = Instant::now();
+    let at = |clocks: &Clocks, second| clocks.quorum_time(3, start + Duration::from_secs(second));
+    let mut clocks = Clocks::default();
+    for (server, second, expected) in [("a", 0, None), ("b", 9000, Some(9005)), ("c", 500, Some(505))] {
+        clocks.insert(server, time(second), start);
+        assert_eq!(at(&clocks, 5), expected.map(time), "{server}");
+    }
+    assert_eq!(at(&clocks, 60), None);
 }
 
 #[test]

@@ -288,7 +288,8 @@ async fn run_until_stopped(serving: &Serving<'_>, components: &mut Components) -
 /// Returns the cluster's keys: loads them, fetches them from the cluster to join, or creates them for a new cluster.
 async fn load_pki(settings: &Settings, member: &Member) -> Result<Pki> {
     let dir = settings.data_dir.join("pki");
-    if member.joined {
+    // Without `member.json`, a store still belongs to its keys: new ones must not replace those that are left.
+    if member.joined || (member::has_store(&settings.data_dir) && has_keys(&settings.data_dir)) {
         return Pki::load(&dir).context(
             "load this member's keys: restore the directory pki from a backup, or, only if other servers run, remove the \
              data directory and join again",

@@ -81,6 +81,18 @@ mod tests {
         Settings::resolve(&options).unwrap()
     }
 
+    #[tokio::test]
+    async fn a_store_gets_no_new_keys_because_one_file_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Pki::create(&dir.path().join("pki")).unwrap().ca_pem();
+        std::fs::remove_file(dir.path().join("pki/sa.key")).unwrap();
+        std::fs::create_dir(dir.path().join("store")).unwrap();
+        std::fs::write(dir.path().join("store/member"), "").unwrap();
+        let settings = settings_on_a_free_port(dir.path());
+        assert!(super::super::load_pki(&settings, &Member { id: 7, joined: false }).await.is_err());
+        assert_eq!(std::fs::read_to_string(dir.path().join("pki/ca.crt")).unwrap(), ca);
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_server_that_has_not_joined_takes_the_id_of_its_store() {
         let dir = tempfile::tempdir().unwrap();

@@ -56,10 +56,19 @@ impl Layout {
         }
     }
 
-    /// Reads the locations of a pod's volumes; `None` if it is missing or has an unsupported version. Blocking.
+    /// Reads the locations of a pod's volumes; `None` if that fails. Blocking.
     pub fn volume_record(&self, uid: &str) -> Option<VolumeRecord> {
-        let text = fs::read(self.pod(uid).join(FILE)).ok()?;
-        serde_json::from_slice(&text).ok().filter(|record: &VolumeRecord| record.version == VERSION)
+        self.read_volume_record(uid).ok().flatten()
+    }
+
+    /// Returns `None` if the record is missing, has an unsupported version, or is incomplete. A power cut can damage only one
+    /// that names no disk. Blocking.
+    pub fn read_volume_record(&self, uid: &str) -> io::Result<Option<VolumeRecord>> {
+        let text = match fs::read(self.pod(uid).join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text?,
+        };
+        Ok(serde_json::from_slice(&text).ok().filter(|record: &VolumeRecord| record.version == VERSION))
     }
 
     /// Returns whether the pod must not run twice, and could run on another node. Blocking.
@@ -133,7 +142,9 @@ mod tests {
         assert!(!layout.is_exclusive(&pod), "it has a local volume");
         assert_eq!(layout.volume_record("u"), Some(record));
         fs::write(layout.pod("u").join(FILE), r#"{"version": 9, "ownsVolume": true, "places": {}}"#).unwrap();
-        assert_eq!(layout.volume_record("u"), None);
+        assert_eq!(layout.read_volume_record("u").unwrap(), None);
+        fs::create_dir_all(layout.pod("unreadable").join(FILE)).unwrap();
+        assert!(layout.read_volume_record("unreadable").is_err());
         layout.set_fenced("u", true).unwrap();
         assert!(layout.is_fenced("u"));
         layout.set_fenced("u", false).unwrap();

@@ -69,7 +69,9 @@ pub(super) fn set_up(
         }
         Some(ResolvedVolume::Unused { .. }) | None => return Err(VolumeError::Unsupported(kind(volume))),
     };
-    let record = layout.volume_record(spec::uid(input.pod));
+    let uid = spec::uid(input.pod);
+    let record =
+        layout.read_volume_record(uid).map_err(|source| VolumeError::Io { path: layout.pod(uid), source })?;
     record.iter().filter_map(|record| record.paths.get(&volume.name)).try_for_each(VolumePath::check_disk)?;
     let path = match backing {
         Backing::HostPath { path, kind } => {

@@ -352,16 +352,38 @@ pub fn create_dirs(root: &Path, launch: &Launch) -> Result<(), RuntimeError> {
 }
 
 /// Returns the layer directories that containers of this root use.
-pub fn layers_in_use(root: &Path) -> BTreeSet<String> {
-    let dirs = std::fs::read_dir(root.join("containers"));
-    let dirs = dirs.into_iter().flatten().flatten();
-    let lists = dirs.filter_map(|dir| std::fs::read_to_string(dir.path().join("layers")).ok());
-    lists.flat_map(|list| list.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
+pub fn layers_in_use(root: &Path) -> std::io::Result<BTreeSet<String>> {
+    use std::io::ErrorKind::{NotADirectory, NotFound};
+    let mut layers = BTreeSet::new();
+    let dirs = match std::fs::read_dir(root.join("containers")) {
+        Err(error) if error.kind() == NotFound => return Ok(layers),
+        dirs => dirs?,
+    };
+    for dir in dirs {
+        match std::fs::read(dir?.path().join("layers")) {
+            // The container is being created or removed.
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {}
+            list => layers.extend(String::from_utf8_lossy(&list?).lines().map(str::to_owned)),
+        }
+    }
+    Ok(layers)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_list_of_layers_is_not_an_empty_one() {
+        let root = tempfile::tempdir().unwrap();
+        let container = |name: &str| root.path().join("containers").join(name);
+        assert!(layers_in_use(root.path()).unwrap().is_empty());
+        ["a", "new"].iter().for_each(|name| std::fs::create_dir_all(container(name)).unwrap());
+        std::fs::write(container("a/layers"), "x\ny").unwrap();
+        assert_eq!(Vec::from_iter(layers_in_use(root.path()).unwrap()), ["x", "y"]);
+        std::fs::create_dir(container("new/layers")).unwrap();
+        assert!(layers_in_use(root.path()).is_err());
+    }
 
     #[test]
     fn commands_and_arguments_are_combined() {

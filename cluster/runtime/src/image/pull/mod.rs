@@ -101,7 +101,7 @@ impl Puller {
         &self,
         image: &str,
         auth: &[RegistryAuth],
-        layers_in_use: impl FnOnce() -> BTreeSet<String> + Send + 'static,
+        layers_in_use: impl FnOnce() -> std::io::Result<BTreeSet<String>> + Send + 'static,
     ) -> Result<Pulling, PullError> {
         let name = ImageName::parse(image).map_err(|e| match e {
             ImageError::InvalidName { name, reason } => PullError::InvalidName { name, reason },
@@ -141,7 +141,7 @@ impl Puller {
 async fn collect_garbage(
     inner: &Arc<Inner>,
     failure: Option<&PullError>,
-    layers_in_use: impl FnOnce() -> BTreeSet<String> + Send + 'static,
+    layers_in_use: impl FnOnce() -> std::io::Result<BTreeSet<String>> + Send + 'static,
 ) {
     let unfinished = match failure {
         Some(PullError::Manifest { .. } | PullError::BadDigest { .. } | PullError::Store { .. }) => {

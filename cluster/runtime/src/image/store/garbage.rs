@@ -29,7 +29,7 @@ impl Store {
     pub fn collect_garbage(
         &self,
         unfinished: UnfinishedPulls,
-        in_use: impl FnOnce() -> BTreeSet<String>,
+        in_use: impl FnOnce() -> std::io::Result<BTreeSet<String>>,
     ) -> Result<(), ImageError> {
         // Prevents images from being added meanwhile.
         let _exclusive = self.index_change.lock();
@@ -43,7 +43,8 @@ impl Store {
         layers.retain(|name| unfinished != UnfinishedPulls::Keep || !is_recent(name));
         // Called after the check of the claims: a new container claims its layers until they are recorded in
         // its directory.
-        let in_use = if layers.is_empty() { BTreeSet::new() } else { in_use() };
+        let in_use =
+            if layers.is_empty() { BTreeSet::new() } else { in_use().map_err(io_error(&self.dir))? };
         for name in layers.iter().filter(|name| !in_use.contains(*name)) {
             self.remove_layer(name)?;
         }

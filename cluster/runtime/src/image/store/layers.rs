@@ -91,8 +91,11 @@ impl Store {
         let mut remaining = limit;
         let read = |diff_id: &String| -> Result<implied::Layer, ImageError> {
             let path = self.implied_path(diff_id);
-            // Layers that were unpacked by an earlier version have no such list.
-            let list = std::fs::read(&path).unwrap_or_default();
+            let list = match std::fs::read(&path) {
+                // Layers that were unpacked by an earlier version have no such list.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+                list => list.map_err(io_error(&path))?,
+            };
             let paths = list.split_inclusive(|b| *b == 0).filter_map(|path| path.strip_suffix(&[0]));
             let implied: BTreeSet<PathBuf> =
                 paths.map(|path| PathBuf::from(OsStr::from_bytes(path))).collect();

@@ -77,16 +77,18 @@ fn claimed_and_used_layers_are_not_collected() {
     assert!(store.find_and_claim("demo:v1").is_none());
     let partial = store.partial_path(&record.diff_ids[0]);
     std::fs::write(&partial, "beginning").expect("write");
-    store.collect_garbage(UnfinishedPulls::KeepDownloads, BTreeSet::new).expect("collect");
+    store.collect_garbage(UnfinishedPulls::KeepDownloads, || Ok(BTreeSet::new())).expect("collect");
     assert!(layer.exists(), "it is claimed");
     drop(claim);
-    store.collect_garbage(UnfinishedPulls::KeepDownloads, || BTreeSet::from([name])).expect("collect");
+    let unknown = || Err(std::io::Error::other("too many open files"));
+    store.collect_garbage(UnfinishedPulls::KeepDownloads, unknown).expect_err("the users are unknown");
+    store.collect_garbage(UnfinishedPulls::KeepDownloads, || Ok(BTreeSet::from([name]))).expect("collect");
     assert!(layer.exists(), "a container uses it");
-    store.collect_garbage(UnfinishedPulls::KeepDownloads, BTreeSet::new).expect("collect");
+    store.collect_garbage(UnfinishedPulls::KeepDownloads, || Ok(BTreeSet::new())).expect("collect");
     assert!(!layer.exists() && partial.exists(), "a download may be continued");
     let old = SystemTime::now() - std::time::Duration::from_secs(7200);
     File::options().write(true).open(&partial).and_then(|file| file.set_modified(old)).expect("age");
-    store.collect_garbage(UnfinishedPulls::KeepDownloads, BTreeSet::new).expect("collect");
+    store.collect_garbage(UnfinishedPulls::KeepDownloads, || Ok(BTreeSet::new())).expect("collect");
     let left: Vec<String> = ["layers", "blobs/sha256", "digests", "implied", "partial", "tmp"]
         .iter()
         .flat_map(|sub| entries(&dir.path().join(sub)).expect("entries"))
@@ -109,7 +111,7 @@ fn data_of_unfinished_pulls_is_kept_for_an_hour() {
         let list = dir.path().join("implied").join(layer.file_name().expect("name"));
         let then = SystemTime::now() - std::time::Duration::from_secs(age);
         File::options().write(true).open(list).and_then(|file| file.set_modified(then)).expect("age");
-        store.collect_garbage(unfinished, BTreeSet::new).expect("collect");
+        store.collect_garbage(unfinished, || Ok(BTreeSet::new())).expect("collect");
         assert_eq!(layer.exists(), kept, "{unfinished:?} after {age} s");
     }
 }

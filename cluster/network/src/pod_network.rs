@@ -128,6 +128,8 @@ pub enum NetworkError {
     Netfilter(#[source] RequestError),
     #[error("the node has not received the NetworkPolicies from an API server yet")]
     PoliciesNotReceived,
+    #[error("the API server cannot read the NetworkPolicies: {0}")]
+    PoliciesUnreadable(String),
     #[error("cannot enforce NetworkPolicies: {0}")]
     Policy(#[source] Arc<RequestError>),
     #[error("cluster DNS on {address}: {source}")]

@@ -21,6 +21,8 @@ use crate::storage::{Revision, STORE_BACKOFF, Store, View, WatchItem, WatchReque
 
 /// Key prefix of custom resource definitions.
 pub const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
+/// Key prefix of APIServices.
+pub const API_SERVICES: &str = "/apiregistration.k8s.io/apiservices/";
 
 const OUTDATED_DEFINITION: &str = "the CustomResourceDefinition has changed during the request; try again";
 

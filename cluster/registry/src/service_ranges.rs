@@ -7,9 +7,10 @@ use ipnet::IpNet;
 
 use crate::storage::View;
 
-const SERVICE_CIDRS: &str = "/networking.k8s.io/servicecidrs/";
+pub(crate) const SERVICE_CIDRS: &str = "/networking.k8s.io/servicecidrs/";
 
 /// Returns the ranges of the cluster, then those of the same families in the other ServiceCIDRs that are ready.
+/// Omits those that cannot be read.
 pub(crate) fn service_ranges(first: &[IpNet], view: &View) -> Vec<IpNet> {
     let mut ranges = first.to_vec();
     for object in view.range(SERVICE_CIDRS, None).filter_map(|object| object.parse().ok()).filter(is_ready) {

@@ -23,8 +23,7 @@ use crate::health::{Startup, Step};
 use crate::nodes::Agents;
 use registry::storage::Object;
 
-/// Key prefix of APIServices.
-pub(super) const PREFIX: &str = "/apiregistration.k8s.io/apiservices/";
+pub(super) use registry::served::API_SERVICES as PREFIX;
 
 /// Shared state of API aggregation.
 pub(crate) struct Aggregator {

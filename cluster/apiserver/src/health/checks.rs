@@ -15,6 +15,8 @@ pub(super) enum Condition {
     Quorum,
     /// These steps of the start are finished.
     Finished(&'static [Step]),
+    /// The objects that decide on requests can be read.
+    Readable,
     /// All KMS plugins are healthy.
     Kms,
     /// The server is not shutting down.
@@ -73,6 +75,7 @@ pub(super) fn checks(path: &str) -> Vec<(&'static str, Condition)> {
         "healthz" => checks.push(("kms-providers", Condition::Kms)),
         "readyz" => {
             checks.push(("informer-sync", Condition::Finished(INDEXES)));
+            checks.push(("stored-configuration", Condition::Readable));
             checks.push(("shutdown", Condition::Running));
         }
         _ => {}

@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 use api::Status;
 use futures::FutureExt;
 use http::StatusCode;
-use registry::storage::Store;
+use registry::encryption::DecryptError;
+use registry::pipeline::Writer;
+use registry::served::{API_SERVICES, DEFINITIONS};
 use tokio_util::sync::CancellationToken;
 
 use self::checks::{Condition, checks};
@@ -26,10 +28,12 @@ use crate::request::Request;
 
 /// Timeout of the store's check, so that it fails before the client's timeout.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Key prefixes of the objects without which a server responds wrongly, besides those of admission.
+const CONFIGURATION: [&str; 3] = [DEFINITIONS, API_SERVICES, "/rbac.authorization.k8s.io/"];
 
 /// Runs the health checks of a server.
 pub(crate) struct Health {
-    pub store: Arc<Store>,
+    pub writer: Arc<Writer>,
     pub startup: Startup,
     /// Delays responses until the start is finished. After a failure, envtest would pause for 100 ms.
     pub waits_for_start: bool,
@@ -55,6 +59,8 @@ enum Unhealthy {
     Unfinished(Step),
     #[error("{0}")]
     Kms(String),
+    #[error(transparent)]
+    Unreadable(#[from] DecryptError),
     #[error("process is shutting down")]
     ShuttingDown,
 }
@@ -122,21 +128,27 @@ impl Health {
     }
 
     async fn test(&self, condition: Condition) -> Result<(), Unhealthy> {
+        let store = &self.writer.store;
         match condition {
-            Condition::Member => match self.store.stopped().now_or_never() {
+            Condition::Member => match store.stopped().now_or_never() {
                 None => Ok(()),
                 Some(reason) => Err(Unhealthy::StoreStopped(reason)),
             },
             Condition::Quorum => {
-                self.store.check_contact().map_err(Unhealthy::NoQuorum)?;
-                match tokio::time::timeout(STORE_TIMEOUT, self.store.fresh_view()).await {
-                    Ok(Ok(_)) => self.store.check_objects().map_err(Unhealthy::Diverged),
+                store.check_contact().map_err(Unhealthy::NoQuorum)?;
+                match tokio::time::timeout(STORE_TIMEOUT, store.fresh_view()).await {
+                    Ok(Ok(_)) => store.check_objects().map_err(Unhealthy::Diverged),
                     Ok(Err(status)) => Err(Unhealthy::NoQuorum(status)),
                     Err(_) => Err(Unhealthy::StoreTimeout),
                 }
             }
             Condition::Finished(steps) => self.startup.check(steps).map_err(Unhealthy::Unfinished),
-            Condition::Kms => self.store.vault().kms_health().map_err(Unhealthy::Kms),
+            Condition::Readable => {
+                let view = store.local_view().await.map_err(Unhealthy::NoQuorum)?;
+                self.writer.admission.check_readable(&view)?;
+                Ok(CONFIGURATION.into_iter().try_for_each(|prefix| view.check_keys(prefix))?)
+            }
+            Condition::Kms => store.vault().kms_health().map_err(Unhealthy::Kms),
             Condition::Log if self.log.is_blocked(std::io::stderr(), Instant::now()) => {
                 Err(Unhealthy::LogBlocked)
             }

@@ -221,7 +221,7 @@ impl Builder<'_> {
             started: self.started,
             writer: writer.clone(),
             aggregation: aggregation.clone(),
-            health: self.health(&writer.store, &metrics),
+            health: self.health(writer, &metrics),
             metrics: metrics.clone(),
             fairness: fairness.clone(),
             keys,
@@ -293,9 +293,9 @@ impl Builder<'_> {
         }
     }
 
-    fn health(&self, store: &Arc<Store>, metrics: &Arc<Metrics>) -> Health {
+    fn health(&self, writer: &Arc<Writer>, metrics: &Arc<Metrics>) -> Health {
         Health {
-            store: store.clone(),
+            writer: writer.clone(),
             startup: self.startup.clone(),
             waits_for_start: self.cfg.is_standalone,
             log: Default::default(),

@@ -19,7 +19,7 @@ use api::User;
 use registry::admission::kind_of;
 use registry::convert;
 use registry::pipeline::{Committed, Writer};
-use registry::served::is_outdated_definition;
+use registry::served::{API_SERVICES, DEFINITIONS, is_outdated_definition};
 use registry::storage::{Store, View};
 use registry::write::{Operation, Write};
 
@@ -58,8 +58,9 @@ impl Call {
         let (resource, storage) = match find() {
             Some(found) => found,
             None => {
-                writer.served.refresh(&writer.store.fresh_view().await?);
-                find().ok_or_else(Status::no_such_path)?
+                let view = writer.store.fresh_view().await?;
+                writer.served.refresh(&view);
+                find().ok_or_else(|| not_served(&view, info))?
             }
         };
         check_scope(&resource, info)?;
@@ -360,6 +361,14 @@ impl Call {
         reply::warn(&mut reply, &committed.warnings);
         Ok(reply)
     }
+}
+
+/// Returns 404, unless the definition or the APIService of the resource cannot be read: clients would take its objects for deleted.
+fn not_served(view: &View, info: &RequestInfo) -> Status {
+    let RequestInfo { group, version, resource, .. } = info;
+    let keys = [format!("{DEFINITIONS}{resource}.{group}"), format!("{API_SERVICES}{version}.{group}")];
+    let error = keys.iter().find_map(|key| view.get(key)?.bytes().err());
+    error.map_or_else(Status::no_such_path, |error| Status::service_unavailable(error.to_string()))
 }
 
 /// Checks that the scope of the path is that of the resource: the path's scope is what was authorized.

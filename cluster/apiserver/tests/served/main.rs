@@ -60,6 +60,7 @@ mod system_objects;
 mod tenants;
 mod tokens;
 mod tunnels;
+mod unreadable;
 mod warnings;
 mod watches;
 mod webhooks;

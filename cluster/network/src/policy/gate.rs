@@ -95,6 +95,10 @@ async fn catch_up<K: Cacheable>(api: Api<K>, cache: &Cache<K>) -> Result<(), Net
             );
             0
         }
+        // A server answers, but cannot read a policy, as without its encryption key.
+        Ok(Err(kube::Error::Api(status))) if status.code == 500 => {
+            return Err(NetworkError::PoliciesUnreadable(status.message));
+        }
         // Any complete list will do, also the copy on disk. A node that has none has never enforced a policy, as after an
         // upgrade: its pods must come back from a reboot without a server.
         Ok(Err(_)) | Err(_) => {
@@ -108,4 +112,22 @@ async fn catch_up<K: Cacheable>(api: Api<K>, cache: &Cache<K>) -> Result<(), Net
         }
     };
     timeout(CACHE_TIMEOUT, cache.reached(needed)).await.map_err(|_| NetworkError::PoliciesNotReceived)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_starts_without_a_server_but_not_without_a_policy_that_is_unreadable() {
+        for (code, starts) in [(503, true), (500, false)] {
+            let status =
+                serde_json::json!({"status": "Failure", "code": code, "message": "no key"}).to_string();
+            let respond = async move || (http::StatusCode::from_u16(code).unwrap(), status);
+            let client = kube::Client::new(axum::Router::new().fallback(respond), "default");
+            let api = Api::<NetworkPolicy>::all(client);
+            let cache = Cache::builder(api.clone()).start();
+            assert_eq!(catch_up(api, &cache).await.is_ok(), starts, "{code}");
+        }
+    }
 }

@@ -17,36 +17,39 @@ const INGRESS_DEFAULT: [&str; 1] = ["ingressclass.kubernetes.io/is-default-class
 const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Returns the newest class marked as default; the first by name if several are equally new.
-fn default_class(view: &View, prefix: &str, marks: &[&str]) -> Option<String> {
-    let classes = view.range(prefix, None).filter_map(|o| o.parse_value().ok());
+fn default_class(view: &View, prefix: &str, marks: &[&str]) -> Result<Option<String>, Status> {
+    let classes: Vec<Value> = view.range(prefix, None).map(|o| o.parse_value()).collect::<Result<_, _>>()?;
     let marked = |class: &Value| marks.iter().any(|mark| class["metadata"]["annotations"][mark] == "true");
     let text = |class: &Value, field: &str| class["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let defaults = classes.filter(marked).map(|c| (text(&c, "creationTimestamp"), text(&c, "name")));
+    let defaults =
+        classes.into_iter().filter(marked).map(|c| (text(&c, "creationTimestamp"), text(&c, "name")));
     let newest = defaults.reduce(|best, one| {
         let newer = one.0 > best.0 || (one.0 == best.0 && one.1 < best.1);
         if newer { one } else { best }
     });
-    newest.map(|(_, name)| name)
+    Ok(newest.map(|(_, name)| name))
 }
 
-pub(super) fn default_storage(view: &View, claim: &mut Value) {
+pub(super) fn default_storage(view: &View, claim: &mut Value) -> Result<(), Status> {
     let has_annotation = claim["metadata"]["annotations"][CLAIM_CLASS].is_string();
     if has_annotation || claim["spec"]["storageClassName"].is_string() {
-        return;
+        return Ok(());
     }
-    if let Some(name) = default_class(view, STORAGE, &STORAGE_DEFAULT) {
+    if let Some(name) = default_class(view, STORAGE, &STORAGE_DEFAULT)? {
         claim["spec"]["storageClassName"] = name.into();
     }
+    Ok(())
 }
 
-pub(super) fn default_ingress(view: &View, ingress: &mut Value) {
+pub(super) fn default_ingress(view: &View, ingress: &mut Value) -> Result<(), Status> {
     let has_annotation = ingress["metadata"]["annotations"][INGRESS_CLASS].is_string();
     if has_annotation || ingress["spec"]["ingressClassName"].is_string() {
-        return;
+        return Ok(());
     }
-    if let Some(name) = default_class(view, INGRESS, &INGRESS_DEFAULT) {
+    if let Some(name) = default_class(view, INGRESS, &INGRESS_DEFAULT)? {
         ingress["spec"]["ingressClassName"] = name.into();
     }
+    Ok(())
 }
 
 /// Adds a finalizer, which a controller removes when the object is no longer in use.
@@ -80,7 +83,7 @@ pub(super) fn check_resize(attributes: &Attributes<'_>, claim: &Value) -> Result
     let class = class_of(claim);
     let before = class_of(old);
     let found = attributes.view.get(&format!("{STORAGE}{class}"));
-    let found = found.and_then(|o| o.parse_value().ok());
+    let found = found.map(|o| o.parse_value()).transpose()?;
     let allowed = found.is_some_and(|class| class["allowVolumeExpansion"] == true);
     match !class.is_empty() && class == before && allowed {
         true => Ok(()),

@@ -1,9 +1,12 @@
 //! Configured webhooks in call order, and policies with their bindings. A task updates them by watching the store;
 //! writes through this replica are applied before their response.
+//!
+//! Invariant: an object that cannot be read is an error, never an absent policy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::encryption::DecryptError;
 use crate::storage::{Object, Revision, View};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -23,6 +26,8 @@ pub struct Configured {
     pub mutating: Vec<Arc<Hook>>,
     pub validating: Vec<Arc<Hook>>,
     pub policies: Policies,
+    /// Error of the first object that cannot be read. The other fields are then incomplete.
+    pub unreadable: Option<DecryptError>,
 }
 
 impl Configured {
@@ -47,9 +52,19 @@ struct Record {
     what: Option<Configuration>,
 }
 
+impl Record {
+    fn error(&self) -> Option<&DecryptError> {
+        match &self.what {
+            Some(Configuration::Unreadable(error)) => Some(error),
+            _ => None,
+        }
+    }
+}
+
 enum Configuration {
     Hooks(Vec<Arc<Hook>>),
     Policy(policy::Stored),
+    Unreadable(DecryptError),
 }
 
 /// Key prefixes of all configurations.
@@ -115,21 +130,24 @@ impl ConfiguredCell {
             _ => None,
         });
         configured.policies = Policies::of(policies);
+        configured.unreadable = known.values().find_map(Record::error).cloned();
         self.current.store(Some(Arc::new(configured)));
     }
 }
 
-/// Returns false if the same or a newer revision is already known.
+/// Returns false if a newer revision is known, or if this one has been read.
 fn put(known: &mut BTreeMap<String, Record>, object: &Object, exists: bool) -> bool {
-    if known.get(&*object.key).is_some_and(|k| k.revision >= object.revision) {
+    let is_known =
+        |k: &Record| k.revision > object.revision || (k.revision == object.revision && k.error().is_none());
+    if known.get(&*object.key).is_some_and(is_known) {
         return false;
     }
     let what = exists.then(|| match object.parse_value() {
         Ok(configuration) => policy::Stored::read(&object.key, &configuration)
             .map_or_else(|| Configuration::Hooks(Hook::all_of(&configuration)), Configuration::Policy),
         Err(error) => {
-            tracing::error!(key = %object.key, %error, "cannot parse an admission configuration object; ignoring it");
-            Configuration::Hooks(Vec::new())
+            tracing::error!(key = %object.key, %error, "cannot read an admission configuration: refusing writes");
+            Configuration::Unreadable(error)
         }
     });
     known.insert(object.key.to_string(), Record { revision: object.revision, what });

@@ -9,7 +9,7 @@
 //!   default; `enabled`, `config`: enabled plugins and their configuration
 //! - `dynamic`: calls webhooks and policies; `configured`: their current configuration; `matching`: their rules and
 //!   selectors; `webhooks`, `policy`: their implementation; `expressions`: variables of their CEL expressions
-//! - `expected_namespace`: the options `namespaceUID` and `assumedNamespace`
+//! - `expected_namespace`: the options `namespaceUID` and `assumedNamespace`; `unreadable`: objects that cannot be read
 //! - `misspelled_keys`: warnings about annotations and labels; `metrics`
 
 mod admin_access;
@@ -53,6 +53,7 @@ mod service_account;
 mod service_addresses;
 mod service_families;
 mod tolerations;
+mod unreadable;
 mod unserved;
 mod webhooks;
 
@@ -68,6 +69,7 @@ pub use metrics::{PolicyMetrics, WebhookMetrics};
 pub use optional::ClusterTolerations;
 pub use tolerations::DefaultTolerations;
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use api::Status;
@@ -75,9 +77,11 @@ use api::delete::DeleteOptions;
 use api::json::Value;
 use store::EventKind;
 
+use crate::encryption::DecryptError;
 use crate::outbound::KubeconfigError;
 use crate::storage::{Event, Object, View};
 use crate::write::{Operation, Stored, TxnAdditions, Write};
+use configured::Configured;
 use event_limits::EventCounts;
 use images::ImageReviews;
 use plugins::PluginState;
@@ -127,6 +131,24 @@ impl Admission {
         tokio::join!(store.follow_prefix(CONFIGURATIONS, reset, change), protection::rebuild(store));
     }
 
+    /// Fails if this server cannot read a webhook configuration, policy or binding, or lacks the key of a parameter.
+    pub fn check_readable(&self, view: &View) -> Result<(), DecryptError> {
+        let configured = self.configured.get(view);
+        match &configured.unreadable {
+            Some(error) => Err(error.clone()),
+            None => policy::check_keys(&configured.policies, &self.handles.served.get().registry, view),
+        }
+    }
+
+    /// Returns the webhooks and policies for a request. Fails if one of them cannot be read.
+    fn configured_for(&self, attributes: &Attributes<'_>) -> Result<Arc<Configured>, Status> {
+        let configured = self.configured.get(attributes.view);
+        match &configured.unreadable {
+            Some(error) if !unreadable::is_exempt(attributes) => Err(unreadable::refusal(error)),
+            _ => Ok(configured),
+        }
+    }
+
     /// Returns whether any webhook or policy is configured, which needs the objects in the requested version.
     pub fn is_configured(&self, view: &View) -> bool {
         !self.configured.get(view).is_empty()
@@ -158,7 +180,7 @@ impl Admission {
         let start = Instant::now();
         plugins::mutate(&self.plugins, attributes, object).await?;
         self.handles.stages.observe("admit_plugins", start);
-        let configured = self.configured.get(attributes.view);
+        let configured = self.configured_for(attributes)?;
         dynamic::mutate(&configured, &self.plugins, attributes, object).await
     }
 
@@ -180,7 +202,7 @@ impl Admission {
         let start = Instant::now();
         plugins::validate(&self.plugins, attributes, object, additions).await?;
         self.handles.stages.observe("check_plugins", start);
-        let configured = self.configured.get(attributes.view);
+        let configured = self.configured_for(attributes)?;
         dynamic::check(&configured, attributes, Some(object)).await?;
         quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
         unserved::warn(attributes, object);
@@ -200,7 +222,7 @@ impl Admission {
         let attributes = Attributes::of_delete(&self.handles, write, view, &old.value, options);
         plugins::validate_deletion(&attributes, &old.value)?;
         let additions = protection::check_deletion(&attributes, old, options).await?;
-        dynamic::check_delete(&self.configured.get(view), &attributes).await?;
+        dynamic::check_delete(&*self.configured_for(&attributes)?, &attributes).await?;
         Ok(additions)
     }
 
@@ -240,7 +262,7 @@ impl Admission {
         if operation == Operation::Create {
             plugins::mutate(&self.plugins, attributes, object).await?;
         }
-        let configured = self.configured.get(&view);
+        let configured = self.configured_for(attributes)?;
         dynamic::mutate(&configured, &self.plugins, attributes, object).await?;
         if attributes.target() == ("", "pods", "eviction") {
             protection::check_eviction(attributes, object).await?;

@@ -2,6 +2,7 @@
 //! to pods.
 
 use crate::storage::View;
+use api::Status;
 use api::json::{Value, json};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -22,27 +23,29 @@ pub(super) fn taint(node: &mut Value) {
 }
 
 /// Returns the zone and region labels of a node.
-fn topology(view: &View, node: &str) -> Vec<(&'static str, Value)> {
-    let found = view.get(&format!("/core/nodes/{node}"));
-    let Some(labels) = found.as_ref().and_then(|node| node.selectable().ok()) else { return Vec::new() };
-    INHERITED.into_iter().filter_map(|key| Some((key, labels.label(key)?.into()))).collect()
+fn topology(view: &View, node: &str) -> Result<Vec<(&'static str, Value)>, Status> {
+    let Some(node) = view.get(&format!("/core/nodes/{node}")) else { return Ok(Vec::new()) };
+    let labels = node.selectable()?;
+    Ok(INHERITED.into_iter().filter_map(|key| Some((key, labels.label(key)?.into()))).collect())
 }
 
 /// Adds the topology labels to a pod that is created with a node name.
-pub(super) fn label_pod(view: &View, pod: &mut Value) {
+pub(super) fn label_pod(view: &View, pod: &mut Value) -> Result<(), Status> {
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
     if !node.is_empty() {
-        set(pod, topology(view, &node));
+        set(pod, topology(view, &node)?);
     }
+    Ok(())
 }
 
 /// Adds the topology labels to a binding, which copies them to the pod.
-pub(super) fn label_binding(view: &View, binding: &mut Value) {
+pub(super) fn label_binding(view: &View, binding: &mut Value) -> Result<(), Status> {
     let target = &binding["target"];
     let node = target["name"].as_str().unwrap_or_default().to_owned();
     if matches!(target["kind"].as_str(), None | Some("" | "Node")) && !node.is_empty() {
-        set(binding, topology(view, &node));
+        set(binding, topology(view, &node)?);
     }
+    Ok(())
 }
 
 fn set(object: &mut Value, labels: Vec<(&'static str, Value)>) {

@@ -17,7 +17,7 @@ use super::{
     admin_access, backup_hooks, certificates, claim_status, classes, cluster_policies, dns_config,
     escalation, event_limits, fencing_default, images, limit_range, namespace, node_restriction, nodes,
     optional, policy, priority, protection, reserved_claims, runtime_class, service_account,
-    service_addresses, service_families,
+    service_addresses, service_families, unreadable,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -105,6 +105,7 @@ const PLUGINS: &[Plugin] = &[
             false => namespace::with_default_account(a, object, additions),
         }),
     ),
+    always(unreadable::needs_definitions, Step::Validate(|_, a, _, _| unreadable::check_definitions(a))),
     plugin(Name::LimitRanger, new_pods, Step::Mutate(|_, a, pod| limit_range::mutate(a.write, a.view, pod))),
     plugin(
         Name::LimitRanger,
@@ -195,10 +196,7 @@ const PLUGINS: &[Plugin] = &[
     plugin(
         Name::DefaultStorageClass,
         new_claims,
-        Step::Mutate(|_, a, claim| {
-            classes::default_storage(a.view, claim);
-            Ok(())
-        }),
+        Step::Mutate(|_, a, claim| classes::default_storage(a.view, claim)),
     ),
     plugin(
         Name::StorageObjectInUseProtection,
@@ -250,26 +248,13 @@ const PLUGINS: &[Plugin] = &[
     plugin(
         Name::DefaultIngressClass,
         |a| a.target() == ("networking.k8s.io", "ingresses", "") && creates(a),
-        Step::Mutate(|_, a, ingress| {
-            classes::default_ingress(a.view, ingress);
-            Ok(())
-        }),
+        Step::Mutate(|_, a, ingress| classes::default_ingress(a.view, ingress)),
     ),
-    plugin(
-        Name::PodTopologyLabels,
-        new_pods,
-        Step::Mutate(|_, a, pod| {
-            nodes::label_pod(a.view, pod);
-            Ok(())
-        }),
-    ),
+    plugin(Name::PodTopologyLabels, new_pods, Step::Mutate(|_, a, pod| nodes::label_pod(a.view, pod))),
     plugin(
         Name::PodTopologyLabels,
         |a| a.target() == ("", "pods", "binding"),
-        Step::Mutate(|_, a, binding| {
-            nodes::label_binding(a.view, binding);
-            Ok(())
-        }),
+        Step::Mutate(|_, a, binding| nodes::label_binding(a.view, binding)),
     ),
     plugin(
         Name::DenyServiceExternalIps,

@@ -25,7 +25,7 @@ fn resolve(view: &View, pod: &mut Value) -> Result<(), Status> {
     let forbidden = |why: String| Status::forbidden("", "pods", &name, why);
     let wanted = pod["spec"]["priorityClassName"].as_str().unwrap_or_default().to_owned();
     let class = match wanted.as_str() {
-        "" => global_default(view),
+        "" => global_default(view)?,
         wanted => Some(
             parsed(view, &format!("{CLASSES}{wanted}"))?
                 .ok_or_else(|| forbidden(format!("no PriorityClass with name {wanted} was found")))?,
@@ -61,7 +61,7 @@ pub(super) fn check_class(attributes: &Attributes<'_>, class: &Value) -> Result<
     if class["globalDefault"] != true {
         return Ok(());
     }
-    let Some(known) = global_default(attributes.view) else { return Ok(()) };
+    let Some(known) = global_default(attributes.view)? else { return Ok(()) };
     let known = known["metadata"]["name"].as_str().unwrap_or_default();
     match attributes.old.is_some() && class["metadata"]["name"] == known {
         true => Ok(()),
@@ -76,10 +76,9 @@ fn parsed(view: &View, key: &str) -> Result<Option<Value>, Status> {
 }
 
 /// Returns the default class: the one with the lowest value if there are several, as in Kubernetes.
-fn global_default(view: &View) -> Option<Value> {
-    view.range(CLASSES, None)
-        .filter(|o| o.contains_text("globalDefault").unwrap_or(true))
-        .filter_map(|o| o.parse_value().ok())
-        .filter(|class| class["globalDefault"] == true)
-        .min_by_key(|class| class["value"].as_i64())
+fn global_default(view: &View) -> Result<Option<Value>, Status> {
+    let candidates = view.range(CLASSES, None).filter(|o| o.contains_text("globalDefault").unwrap_or(true));
+    let classes: Vec<Value> = candidates.map(|o| o.parse_value()).collect::<Result<_, _>>()?;
+    let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);
+    Ok(defaults.min_by_key(|class| class["value"].as_i64()))
 }

@@ -9,7 +9,7 @@ use api::{FieldError, Status, field};
 use ipnet::IpNet;
 
 use super::Attributes;
-use crate::service_ranges::service_ranges;
+use crate::service_ranges::{SERVICE_CIDRS, service_ranges};
 
 /// Rejects new external addresses within these ranges. Existing ones may stay.
 ///
@@ -19,6 +19,7 @@ pub(super) fn check(attributes: &Attributes<'_>, service: &Value) -> Result<(), 
     if addresses(service).next().is_none() {
         return Ok(());
     }
+    attributes.view.check_keys(SERVICE_CIDRS)?;
     let ranges = service_ranges(&attributes.handles.service_cidrs, attributes.view);
     let mut errors = Vec::new();
     field::extend(&mut errors, ranges.into_iter().flat_map(|range| problems(range, service, attributes.old)));

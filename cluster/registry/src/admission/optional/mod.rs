@@ -19,10 +19,10 @@ const NODE_SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
 const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Returns an annotation of the pod's namespace.
-fn annotation(attributes: &Attributes<'_>, key: &str) -> Option<String> {
-    let found = attributes.view.get(&format!("/core/namespaces/{}", attributes.write.namespace))?;
-    let namespace: Value = found.parse_value().ok()?;
-    namespace["metadata"]["annotations"][key].as_str().map(str::to_owned)
+fn annotation(attributes: &Attributes<'_>, key: &str) -> Result<Option<String>, Status> {
+    let found = attributes.view.get(&format!("/core/namespaces/{}", attributes.write.namespace));
+    let namespace = found.map(|found| found.parse_value()).transpose()?.unwrap_or_default();
+    Ok(namespace["metadata"]["annotations"][key].as_str().map(str::to_owned))
 }
 
 /// AlwaysPullImages: sets the pull policy.
@@ -95,7 +95,7 @@ pub(super) fn select_nodes(
     attributes: &Attributes<'_>,
     pod: &mut Value,
 ) -> Result<(), Status> {
-    let text = annotation(attributes, NODE_SELECTOR).or_else(|| configured.get(CLUSTER_DEFAULT).cloned());
+    let text = annotation(attributes, NODE_SELECTOR)?.or_else(|| configured.get(CLUSTER_DEFAULT).cloned());
     for (key, value) in labels(&text.unwrap_or_default())? {
         let given = &pod["spec"]["nodeSelector"][&key];
         if given.is_string() && *given != value {

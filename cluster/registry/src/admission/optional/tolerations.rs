@@ -13,7 +13,7 @@ const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
 
 /// Returns the tolerations in an annotation of the namespace; none if it does not exist.
 fn listed(attributes: &Attributes<'_>, key: &str) -> Result<Option<Vec<Value>>, Status> {
-    let Some(text) = annotation(attributes, key) else { return Ok(None) };
+    let Some(text) = annotation(attributes, key)? else { return Ok(None) };
     if text.is_empty() {
         return Ok(Some(Vec::new()));
     }

@@ -16,6 +16,7 @@ mod validating;
 
 pub use index::{PREFIXES, Policies, Stored};
 pub(super) use mutating::mutate;
+pub(super) use params::check_keys;
 pub(super) use permission::check as check_permission;
 pub(super) use select::may_match_any;
 pub(super) use validating::check;

@@ -92,6 +92,7 @@ pub(super) async fn select<'p, P>(
                 Ok(false) => continue,
                 Err(why) => steps.push(Err(invalid(why))),
                 Ok(true) => {
+                    params::check_readable(attributes, param_kind.as_ref(), binding.param_ref.as_ref())?;
                     let found = params::collect(attributes, param_kind.as_ref(), binding.param_ref.as_ref());
                     let invocation =
                         |params| Invocation { policy, binding, resource: resource.clone(), params };

@@ -94,16 +94,22 @@ fn a_volume_does_not_cover_the_shared_memory_of_the_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_and_their_children_outlive_the_caller() {
+async fn commands_and_their_children_outlive_the_caller_and_the_agent() {
     let f = Fixture::with_busybox("outlive").await;
     f.sandbox("p").await;
     let id = f.start("p", f.spec("c", "sleep 1000")).await;
     let job = "until [ -e /go ]; do sleep 0.1; done; seq 20000 && touch done-$$";
-    for tty in [false, true] {
-        let cmd = ["sh", "-c", job].map(str::to_owned).to_vec();
-        drop(f.runtime().exec(&id, ExecSpec { cmd, tty, ..ExecSpec::default() }).await.expect("exec"));
+    // All tasks and descriptors of an agent end with its executor.
+    let agent =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("executor");
+    for (tty, script) in [(false, job.to_owned()), (true, job.to_owned()), (false, format!("({job}) &"))] {
+        let runtime = f.runtime().clone();
+        let id = id.clone();
+        let spec = ExecSpec { cmd: vec!["sh".into(), "-c".into(), script], tty, ..ExecSpec::default() };
+        drop(agent.spawn(async move { runtime.exec(&id, spec).await }).await.expect("task").expect("exec"));
     }
+    tokio::task::spawn_blocking(|| drop(agent)).await.expect("end");
     f.exec(&id, &format!("({job}) &")).await;
     f.exec(&id, "touch /go").await;
-    wait_for_async(|| async { f.exec(&id, "ls").await.out.lines().count() == 3 }).await;
+    wait_for_async(|| async { f.exec(&id, "ls").await.out.lines().count() == 4 }).await;
 }

@@ -142,20 +142,59 @@ async fn a_container_with_a_terminal() {
     assert!(log_text(&log).contains("\nc\n"), "the console is a device");
 }
 
-/// A client that does not read must neither lose the container's output nor block the container permanently.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_output_is_complete() {
     let f = Fixture::with_busybox("bulk").await;
+    let (id, output) = attach_to_numbers(&f, 200_000).await;
+    assert_eq!(count_lines(output).await, 200_000);
+    let log = f.wait_for_exit(&id).await.log_path;
+    assert_eq!(log_text(&log).lines().count(), 200_000);
+}
+
+/// Attaches to a container that then prints the numbers up to `last`.
+async fn attach_to_numbers(f: &Fixture, last: u32) -> (String, handle::Reader) {
     f.sandbox("p").await;
-    let mut spec = f.spec("c", "read l; seq 1 200000");
-    spec.stdin = true;
-    let log = spec.log_path.clone();
-    let id = f.start("p", spec).await;
+    let id = f.start("p", ContainerSpec { stdin: true, ..f.spec("c", &format!("read l; seq {last}")) }).await;
     let mut session = f.runtime().attach(&id, true).await.expect("attach");
     session.stdin.as_mut().expect("in").write_all(b"\n").await.expect("write");
-    let mut out = String::new();
-    session.stdout.take().expect("out").read_to_string(&mut out).await.expect("read");
-    assert_eq!(out.lines().count(), 200_000);
+    (id, session.stdout.take().expect("out"))
+}
+
+async fn count_lines(mut reader: handle::Reader) -> usize {
+    let mut text = String::new();
+    reader.read_to_string(&mut text).await.expect("read");
+    text.lines().count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "ci: the client reads nothing for 12 s"]
+async fn a_client_that_reads_nothing_holds_the_container_and_loses_nothing() {
+    let f = Fixture::with_busybox("stalled-client").await;
+    let (id, output) = attach_to_numbers(&f, 200_000).await;
+    assert!(tokio::time::timeout(Duration::from_secs(12), f.wait_for_exit(&id)).await.is_err());
+    assert_eq!(count_lines(output).await, 200_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_output_can_be_read_after_the_pod_is_removed() {
+    let f = Fixture::with_busybox("late-client").await;
+    // More than a pipe holds, and less than stops the container.
+    let (id, output) = attach_to_numbers(&f, 40_000).await;
     f.wait_for_exit(&id).await;
-    assert_eq!(log_text(&log).lines().count(), 200_000);
+    f.runtime().remove_sandbox("p").await.expect("remove");
+    assert_eq!(count_lines(output).await, 40_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_output_of_a_command_can_be_read_after_its_exit() {
+    let f = Fixture::with_busybox("late-exec").await;
+    f.sandbox("p").await;
+    let id = f.start("p", f.spec("c", "sleep 1000")).await;
+    let spec = ExecSpec { cmd: words(&["seq", "1000"]), ..ExecSpec::default() };
+    let mut session = f.runtime().exec(&id, spec).await.expect("exec");
+    let output = session.stdout.take().expect("out");
+    assert_eq!(session.wait().await.expect("wait"), 0);
+    // By the end of another command, the shim would have read the output.
+    f.exec(&id, "true").await;
+    assert_eq!(count_lines(output).await, 1000);
 }

@@ -19,8 +19,8 @@ const WRITE_BACKLOG: usize = 64;
 const MAX_STREAMS: usize = 1000;
 /// Longest data frame sent, in bytes.
 const MAX_DATA: usize = 64 * 1024;
-/// Time for the peer to read the buffered output and close the connection.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for the peer to read the buffered output and close the connection: a kubelet's limit for idle streams.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
 const RST_REFUSED: u32 = 3;
 const RST_CANCEL: u32 = 5;
@@ -280,6 +280,18 @@ mod tests {
         assert!(frames.contains(&Frame::Ping { id: 1 }));
         assert!(frames.contains(&Frame::Data { stream: 1, fin: false, data: Bytes::from_static(b"xyz") }));
         assert!(frames.contains(&Frame::Data { stream: 1, fin: true, data: Bytes::new() }));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_ended_session_stays_open_for_a_slow_peer() {
+        let (mut client, server) = tokio::io::duplex(4096);
+        drop(Session::serve(server));
+        let mut ping = BytesMut::new();
+        Codec::default().encode(&Frame::Ping { id: 1 }, &mut ping);
+        for (pause, is_open) in [(Duration::from_secs(3600), true), (CLOSE_TIMEOUT, false)] {
+            tokio::time::sleep(pause).await;
+            assert_eq!(client.write_all(&ping).await.is_ok(), is_open);
+        }
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
-//! Keeps processes of `exec` and their children running after their caller has left. The shim kills a process whose
-//! connection closes, and a write to a pipe without a reader raises SIGPIPE.
+//! Keeps processes running after their caller has left, where the shim does not: the children of probes and hooks, and
+//! commands of `exec` under shims up to release 0.4. Those kill a process whose connection closes, and a write to a pipe
+//! without a reader raises SIGPIPE.
 
 use std::io;
 use std::pin::{Pin, pin};

@@ -174,11 +174,11 @@ impl Runtime {
         repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
-    /// Starts a process in a running container. It continues if the session is dropped.
+    /// Starts a process in a running container. It continues if the session and its streams are dropped, or the agent ends.
     pub async fn exec(&self, id: &str, spec: ExecSpec) -> Result<ExecSession, ExecError> {
         let (entry, _) = self.sandboxes.container(id)?;
         let _unpaused = self.pauses.between(entry.id()).await;
-        Ok(exec(&entry, id, spec).await?.outlive_caller(&entry.abandoned))
+        exec(&entry, id, spec, ExecLifetime::Persistent).await
     }
 
     /// Runs a process and collects its output; kills it after the timeout. `max_output` bytes of each stream
@@ -194,7 +194,8 @@ impl Runtime {
         let mut is_started = false;
         let run = async {
             let unpaused = self.pauses.between(entry.id()).await;
-            let mut session = exec(&entry, id, ExecSpec { cmd, ..ExecSpec::default() }).await?;
+            let spec = ExecSpec { cmd, ..ExecSpec::default() };
+            let mut session = exec(&entry, id, spec, ExecLifetime::Session).await?;
             drop(unpaused);
             is_started = true;
             let mut out = Vec::new();
@@ -294,31 +295,58 @@ impl Runtime {
     }
 }
 
+/// Longest life of a process of `exec`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExecLifetime {
+    /// It is killed when its session is dropped.
+    Session,
+    /// It runs until it exits, or its container does.
+    Persistent,
+}
+
 /// Starts a process in a running container of a sandbox.
-pub(super) async fn exec(entry: &SandboxEntry, id: &str, spec: ExecSpec) -> Result<ExecSession, ExecError> {
+pub(super) async fn exec(
+    entry: &SandboxEntry,
+    id: &str,
+    spec: ExecSpec,
+    lifetime: ExecLifetime,
+) -> Result<ExecSession, ExecError> {
     let sandbox = entry.id().to_owned();
     let shim_error = |source| RuntimeError::Shim { sandbox: entry.id().to_owned(), source };
-    let request = Request::Exec { id: id.to_owned(), args: spec.cmd, env: spec.env, tty: spec.tty };
-    if spec.tty {
-        let (reply, mut connection) = entry.request(&request, &[]).await?;
-        check_exec_started(entry, id, reply)?;
-        let master = connection.descriptors.pop();
-        let master = master.ok_or_else(|| shim_error(std::io::ErrorKind::InvalidData.into()))?;
-        let session = ExecSession::with_terminal(sandbox, connection, master, spec.stdin);
-        return Ok(session.map_err(shim_error)?);
-    }
-    let (stdin, writer) = stdin_for(spec.stdin).map_err(shim_error)?;
-    let (stdout, out) = output_pipe().map_err(shim_error)?;
-    let (stderr, err) = output_pipe().map_err(shim_error)?;
-    let fds = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
-    let (reply, connection) = entry.request(&request, &fds).await?;
+    let persistent = lifetime == ExecLifetime::Persistent;
+    let request =
+        Request::Exec { id: id.to_owned(), args: spec.cmd, env: spec.env, tty: spec.tty, persistent };
+    let (reply, mut connection, pipes) = if spec.tty {
+        let (reply, connection) = entry.request(&request, &[]).await?;
+        (reply, connection, None)
+    } else {
+        let (stdin, writer) = stdin_for(spec.stdin).map_err(shim_error)?;
+        let (stdout, out) = output_pipe().map_err(shim_error)?;
+        let (stderr, err) = output_pipe().map_err(shim_error)?;
+        let (reply, connection) =
+            entry.request(&request, &[stdin.as_fd(), stdout.as_fd(), stderr.as_fd()]).await?;
+        (reply, connection, Some((writer, out, err)))
+    };
+    let socket = matches!(reply, Reply::PersistentExecStarted).then(|| connection.duplicate());
     check_exec_started(entry, id, reply)?;
-    Ok(ExecSession::with_pipes(sandbox, connection, (writer, out, err)))
+    let session = match pipes {
+        Some(pipes) => ExecSession::with_pipes(sandbox, connection, pipes),
+        None => {
+            let master = connection.descriptors.pop();
+            let master = master.ok_or_else(|| shim_error(std::io::ErrorKind::InvalidData.into()))?;
+            ExecSession::with_terminal(sandbox, connection, master, spec.stdin).map_err(shim_error)?
+        }
+    };
+    Ok(match socket {
+        Some(socket) => session.hold_connection(socket.map_err(shim_error)?),
+        None if persistent => session.outlive_caller(&entry.abandoned),
+        None => session,
+    })
 }
 
 fn check_exec_started(entry: &SandboxEntry, id: &str, reply: Reply) -> Result<(), ExecError> {
     match entry.check_reply(id, reply) {
-        Ok(Reply::ExecStarted) => Ok(()),
+        Ok(Reply::ExecStarted | Reply::PersistentExecStarted) => Ok(()),
         Ok(other) => {
             let sandbox = entry.id().to_owned();
             let detail = format!("{other:?}");

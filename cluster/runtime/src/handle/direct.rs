@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::containers::{ExecLifetime, exec};
 use super::sandbox_entry::SandboxEntry;
 use super::session::ExecSession;
 use crate::error::{ExecError, RuntimeError};
@@ -54,6 +55,6 @@ impl DirectSandbox {
 
     /// Starts a process in a running container.
     pub async fn exec(&self, id: &str, spec: ExecSpec) -> Result<ExecSession, ExecError> {
-        super::containers::exec(&self.entry, id, spec).await
+        exec(&self.entry, id, spec, ExecLifetime::Session).await
     }
 }

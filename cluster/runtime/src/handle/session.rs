@@ -131,7 +131,14 @@ impl ExecSession {
         self.resizer.clone()
     }
 
-    /// Lets the process continue when the session or its streams are dropped.
+    /// Keeps the connection of a persistent process open as long as its output is read: afterwards the shim reads it.
+    pub(super) fn hold_connection(self, socket: OwnedFd) -> ExecSession {
+        let socket = Arc::new(socket);
+        let hold = |reader| -> Reader { Box::pin(ConnectedReader { reader, _socket: socket.clone() }) };
+        ExecSession { stdout: self.stdout.map(hold), stderr: self.stderr.map(hold), ..self }
+    }
+
+    /// Lets a process that is not persistent continue when the session or its streams are dropped.
     pub(super) fn outlive_caller(self, abandoned: &Abandoned) -> ExecSession {
         let keep = |reader: Reader| -> Reader { Box::pin(abandoned.keep_reading(reader)) };
         let exit = ExitSource::Task(abandoned.keep_waiting(self.exit.wait()));
@@ -158,6 +165,22 @@ impl ExitSource {
                 Err(source) => Err(RuntimeError::Shim { sandbox, source }),
             },
         }
+    }
+}
+
+/// See [`ExecSession::hold_connection`].
+struct ConnectedReader {
+    reader: Reader,
+    _socket: Arc<OwnedFd>,
+}
+
+impl AsyncRead for ConnectedReader {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.reader.as_mut().poll_read(cx, buf)
     }
 }
 

@@ -45,6 +45,11 @@ impl ShimConnection {
         Ok(())
     }
 
+    /// Returns another descriptor of the socket, which keeps the connection open.
+    pub fn duplicate(&self) -> io::Result<OwnedFd> {
+        self.stream.as_fd().try_clone_to_owned()
+    }
+
     /// Lets the peer read the end of the stream. It can still reply.
     pub fn close_sending(&self) -> io::Result<()> {
         Ok(rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write)?)

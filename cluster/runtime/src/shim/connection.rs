@@ -25,6 +25,8 @@ pub struct Connection {
     pub watching: bool,
     /// Process started by `Exec` on this connection, while it is running.
     pub exec: Option<i32>,
+    /// Outputs of that process if it is persistent. The agent reads them until it closes the connection.
+    pub exec_outputs: Option<Vec<OwnedFd>>,
     /// Closed by either side.
     pub closed: bool,
 }
@@ -40,6 +42,7 @@ impl Connection {
             outgoing: Vec::new(),
             watching: false,
             exec: None,
+            exec_outputs: None,
             closed: false,
         })
     }

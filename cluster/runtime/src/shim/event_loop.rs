@@ -13,6 +13,7 @@ use rustix::event::{PollFd, PollFlags};
 
 use super::connection::Connection;
 use super::container::{Container, exit_status};
+use super::discard::DiscardedOutput;
 use super::handler_state::HandlerState;
 use super::setup::{self, ShimSetup};
 use super::streams::{Interests, Ready};
@@ -39,6 +40,7 @@ pub struct Shim {
     pub shutdown: Option<(Instant, Vec<u64>)>,
     /// Work in progress of the runtime handler.
     pub handler: HandlerState,
+    discarded: DiscardedOutput,
     /// The shim has received SIGTERM, and exits after its containers.
     is_terminating: bool,
     next_connection: u64,
@@ -54,6 +56,7 @@ pub fn run(setup: ShimSetup, agent: UnixStream) -> i32 {
         execs: HashMap::new(),
         shutdown: None,
         handler: HandlerState::default(),
+        discarded: DiscardedOutput::default(),
         is_terminating: false,
         next_connection: 0,
     };
@@ -112,7 +115,7 @@ impl Shim {
         }
         for container in self.containers.values_mut() {
             if let Some(streams) = &mut container.streams {
-                streams.service(&ready, now);
+                streams.service(&ready);
                 if streams.is_idle() {
                     container.streams = None;
                 }
@@ -121,6 +124,7 @@ impl Shim {
                 container.kill(&self.setup.sandbox);
             }
         }
+        self.discarded.service(&ready, now);
         self.handler.enforce_deadlines(now);
         if ready.readable(&self.setup.listener) {
             self.accept();
@@ -140,6 +144,7 @@ impl Shim {
             vec![(self.setup.signals.as_fd(), PollFlags::IN), (self.setup.listener.as_fd(), PollFlags::IN)];
         self.connections.values().for_each(|c| c.interests(&mut interests));
         self.containers.values().filter_map(|c| c.streams.as_ref()).for_each(|s| s.interests(&mut interests));
+        self.discarded.interests(&mut interests);
         let mut fds: Vec<PollFd<'_>> =
             interests.into_iter().map(|(fd, flags)| PollFd::from_borrowed_fd(fd, flags)).collect();
         poll(&mut fds, self.deadline())?;
@@ -149,12 +154,11 @@ impl Shim {
 
     fn deadline(&self) -> Option<Instant> {
         let kills = self.containers.values().filter_map(|c| c.kill_at);
-        let stalls = self.containers.values().filter_map(|c| c.streams.as_ref()?.deadline());
         let shutdown = self.shutdown.as_ref().map(|(since, _)| {
             let limit = if self.any_running() { SHUTDOWN_TIMEOUT } else { LAST_REPLY_TIMEOUT };
             *since + limit
         });
-        kills.chain(stalls).chain(shutdown).chain(self.handler.deadline()).min()
+        kills.chain(self.discarded.deadline()).chain(shutdown).chain(self.handler.deadline()).min()
     }
 
     fn accept(&mut self) {
@@ -183,7 +187,9 @@ impl Shim {
         }
         let closed: Vec<_> = self.connections.extract_if(.., |_, c| c.closed).collect();
         for (_, connection) in closed {
-            if let Some(pid) = connection.exec.filter(|pid| self.execs.remove(pid).is_some()) {
+            if let Some(outputs) = connection.exec_outputs {
+                self.discarded.add(outputs);
+            } else if let Some(pid) = connection.exec.filter(|pid| self.execs.remove(pid).is_some()) {
                 self.kill_exec(pid);
             }
         }

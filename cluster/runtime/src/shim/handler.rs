@@ -154,7 +154,7 @@ impl Shim {
         match launched {
             Ok(Launched { process, inner_pid }) => {
                 self.handler.inner_pids.extend(inner_pid.map(|inner| (process.pid, (id, inner))));
-                self.register_exec(connection, &process);
+                self.register_exec(connection, process);
             }
             Err(failure) => self.reply(connection, &Reply::Failed { failure, status: None }),
         }

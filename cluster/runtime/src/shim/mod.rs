@@ -8,7 +8,8 @@
 //! Map: `template` the process from which shims are forked, `setup` creates a shim's namespaces and sockets,
 //! `memory` reduces its memory, `event_loop` the main loop, `connection` a connection of the agent,
 //! `requests` the requests of the agent, `container` the lifecycle of a container, `streams` its input and
-//! output, `log` the CRI log file, `handler` and `handler_state` containers of a runtime handler,
+//! output, `log` the CRI log file, `discard` output without a client,
+//! `handler` and `handler_state` containers of a runtime handler,
 //! `guard` the process that holds the deadline of a fenced pod, `pauser` the one that keeps a pod paused.
 
 /// Writes a line to the log of this process. `eprintln` would panic if the disk is full, and so kill all
@@ -22,6 +23,7 @@ macro_rules! note {
 
 mod connection;
 mod container;
+mod discard;
 mod event_loop;
 mod guard;
 mod handler;

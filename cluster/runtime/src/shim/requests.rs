@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use super::container::Container;
+use super::discard;
 use super::event_loop::Shim;
 use super::handler_state::Subject;
 use crate::container::{self, Failure, Io, Launch, SharedPidNamespace, SpawnedProcess, oci};
@@ -23,7 +24,12 @@ impl Shim {
             Request::Signal { id, signal } => self.signal(&id, signal),
             Request::Stop { id, signal, grace_ms } => self.stop(connection, &id, signal, grace_ms),
             Request::Remove { id } => self.remove(&id),
-            Request::Exec { id, args, env, tty } => self.exec(connection, &id, &args, &env, tty, fds),
+            Request::Exec { id, args, env, tty, persistent } => {
+                match persistent.then(|| self.keep_outputs(connection, &fds)) {
+                    Some(Err(e)) => Some(failed(format!("open the output of the command: {e}"))),
+                    _ => self.exec(connection, &id, &args, &env, tty, fds),
+                }
+            }
             Request::Attach { id, stdin } => Some(self.attach(&id, stdin, fds)),
             Request::Resize { id, rows, cols } => Some(self.resize(&id, rows, cols)),
             Request::Shutdown => {
@@ -162,6 +168,15 @@ impl Shim {
         }
     }
 
+    /// Makes the next process of a connection persistent. `fds` are its standard streams, unless it has a terminal.
+    fn keep_outputs(&mut self, connection: u64, fds: &[OwnedFd]) -> std::io::Result<()> {
+        let outputs = fds.iter().skip(1).map(discard::open_reader).collect::<Result<_, _>>()?;
+        if let Some(connection) = self.connections.get_mut(&connection) {
+            connection.exec_outputs = Some(outputs);
+        }
+        Ok(())
+    }
+
     fn exec(
         &mut self,
         connection: u64,
@@ -197,19 +212,24 @@ impl Shim {
             Some(oci) => oci::launch_exec(sandbox, oci, &launch, args, env, io)
                 .map(|launcher| self.handler.add(launcher, connection, Subject::Exec { id: id.to_owned() })),
             None => container::exec_in_container(sandbox, &launch, pid, args, env, io)
-                .map(|process| self.register_exec(connection, &process)),
+                .map(|process| self.register_exec(connection, process)),
         };
         started.err().map(|failure| Reply::Failed { failure, status: None })
     }
 
     /// Records a new process of `Exec`, and replies to its connection.
-    pub fn register_exec(&mut self, connection: u64, process: &SpawnedProcess) {
+    pub fn register_exec(&mut self, connection: u64, process: SpawnedProcess) {
         self.execs.insert(process.pid, connection);
         let Some(connection) = self.connections.get_mut(&connection) else { return };
         connection.exec = Some(process.pid);
+        let is_persistent = connection.exec_outputs.is_some();
+        let reply = if is_persistent { Reply::PersistentExecStarted } else { Reply::ExecStarted };
         match &process.terminal_master {
-            Some(master) => connection.reply_with(&Reply::ExecStarted, master),
-            None => connection.reply(&Reply::ExecStarted),
+            Some(master) => connection.reply_with(&reply, master),
+            None => connection.reply(&reply),
+        }
+        if let Some(outputs) = &mut connection.exec_outputs {
+            outputs.extend(process.terminal_master);
         }
     }
 

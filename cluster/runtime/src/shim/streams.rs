@@ -1,15 +1,14 @@
 //! Copies a container's output to its log file and attached clients, and their input to the container.
 //!
-//! A client that reads slowly slows down the container, as a terminal does; one that blocks it for some
-//! time is disconnected.
+//! A client that reads slowly slows down the container, as a terminal does. It loses no output.
 
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::time::{Duration, Instant};
 
 use rustix::buffer::spare_capacity;
 use rustix::event::PollFlags;
+use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
 
 use super::log::{LogFile, Stream};
 
@@ -17,8 +16,8 @@ use super::log::{LogFile, Stream};
 const CHUNK: usize = 64 << 10;
 /// Number of bytes queued for a client or for the container's input at which their source is no longer read.
 const HIGH_WATER: usize = 256 << 10;
-/// Time limit for a client that reads nothing while its queue is full.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Largest size of a pipe in bytes that needs no privilege, by default.
+const MAX_PLAIN_PIPE: usize = 1 << 20;
 
 /// Results of `poll` by descriptor.
 #[derive(Default)]
@@ -65,12 +64,11 @@ pub struct StreamEnds {
 struct OutputQueue {
     fd: Option<OwnedFd>,
     pending: Vec<u8>,
-    stalled_since: Option<Instant>,
 }
 
 impl OutputQueue {
     fn new(fd: Option<OwnedFd>) -> OutputQueue {
-        OutputQueue { fd, pending: Vec::new(), stalled_since: None }
+        OutputQueue { fd, pending: Vec::new() }
     }
 
     fn push(&mut self, bytes: &[u8]) {
@@ -84,15 +82,9 @@ impl OutputQueue {
         let Some(fd) = &self.fd else { return };
         while !self.pending.is_empty() {
             match rustix::io::write(fd, &self.pending) {
-                Ok(count) => {
-                    self.pending.drain(..count);
-                    self.stalled_since = None;
-                }
+                Ok(count) => drop(self.pending.drain(..count)),
                 Err(rustix::io::Errno::INTR) => {}
-                Err(rustix::io::Errno::AGAIN) => {
-                    self.stalled_since.get_or_insert_with(Instant::now);
-                    return;
-                }
+                Err(rustix::io::Errno::AGAIN) => return,
                 Err(_) => return self.close(),
             }
         }
@@ -101,16 +93,23 @@ impl OutputQueue {
     fn close(&mut self) {
         self.fd = None;
         self.pending.clear();
-        self.stalled_since = None;
     }
 
     fn is_full(&self) -> bool {
         self.pending.len() >= HIGH_WATER
     }
 
-    /// Returns when its client is disconnected for blocking the container.
-    fn deadline(&self) -> Option<Instant> {
-        self.stalled_since.filter(|_| self.is_full()).map(|since| since + STALL_TIMEOUT)
+    /// Moves the queue into the client's pipe, where it outlives the container and this shim.
+    fn flush_into_larger_pipe(&mut self) {
+        let Some(fd) = self.fd.as_ref().filter(|_| !self.pending.is_empty()) else { return };
+        let resized = fcntl_getpipe_size(fd)
+            .and_then(|size| fcntl_setpipe_size(fd, size + self.pending.len()))
+            .or_else(|_| fcntl_setpipe_size(fd, MAX_PLAIN_PIPE));
+        self.flush();
+        if !self.pending.is_empty() {
+            let left = self.pending.len();
+            note!("attach: {left} bytes are lost unless they are read before the pod ends: {resized:?}");
+        }
     }
 
     /// Polls even if no data is queued, to detect that the other side was closed.
@@ -204,14 +203,8 @@ impl Streams {
         }
     }
 
-    /// Returns when a stalled client must be checked again.
-    pub fn deadline(&self) -> Option<Instant> {
-        let deadlines = self.clients.iter().flat_map(|c| [c.out.deadline(), c.err.deadline()]);
-        deadlines.flatten().min().filter(|_| !self.ended)
-    }
-
     /// Copies all available data.
-    pub fn service(&mut self, ready: &Ready, now: Instant) {
+    pub fn service(&mut self, ready: &Ready) {
         for client in &mut self.clients {
             client.out.service(ready);
             client.err.service(ready);
@@ -219,15 +212,14 @@ impl Streams {
         self.read_input(ready);
         self.write_stdin();
         self.read_output(|fd| ready.readable(fd));
-        self.drop_finished_clients(now);
+        self.drop_finished_clients();
     }
 
-    fn drop_finished_clients(&mut self, now: Instant) {
+    fn drop_finished_clients(&mut self) {
         let ended = self.ended;
         self.clients.retain(|c| {
-            let stalled = [c.out.deadline(), c.err.deadline()].into_iter().flatten().any(|at| at < now);
             let flushed = c.out.pending.is_empty() && c.err.pending.is_empty();
-            c.out.fd.is_some() && if ended { !flushed } else { !stalled }
+            c.out.fd.is_some() && !(ended && flushed)
         });
     }
 
@@ -309,6 +301,10 @@ impl Streams {
         self.log.finish(Stream::Stdout);
         self.log.finish(Stream::Stderr);
         self.ended = true;
-        self.drop_finished_clients(Instant::now());
+        for client in &mut self.clients {
+            client.out.flush_into_larger_pipe();
+            client.err.flush_into_larger_pipe();
+        }
+        self.drop_finished_clients();
     }
 }

@@ -3,7 +3,7 @@
 //! A frame consists of its length as a little-endian `u32`, and that many bytes of JSON; descriptors are sent
 //! with the first byte of a frame (`SCM_RIGHTS`). A connection carries one request and its reply. After
 //! `Watch` and `Exec`, it remains open: for events, or until the process has exited (closing the connection
-//! kills the process).
+//! kills the process, unless it is persistent).
 
 use std::io;
 
@@ -92,7 +92,16 @@ pub enum Request {
     /// Removes a container that is not running.
     Remove { id: String },
     /// Starts an additional process. Descriptors: standard input, output and error, or none with a terminal.
-    Exec { id: String, args: Vec<String>, env: Vec<(String, String)>, tty: bool },
+    Exec {
+        id: String,
+        args: Vec<String>,
+        env: Vec<(String, String)>,
+        tty: bool,
+        /// The process continues when the connection closes, and from then on the shim discards its output.
+        /// Shims up to release 0.4 ignore this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        persistent: bool,
+    },
     /// Attaches to a container's streams. Descriptors: output, error, and input if `stdin` is set.
     Attach { id: String, stdin: bool },
     /// Resizes a container's terminal.
@@ -143,6 +152,8 @@ pub enum Reply {
     },
     /// The process of `Exec` was started; with a terminal, its master is sent as a descriptor.
     ExecStarted,
+    /// Replaces `ExecStarted` if the process is persistent.
+    PersistentExecStarted,
     /// The process of `Exec` has exited: exit code, or 128 + signal.
     ExecExited(i32),
     /// The fence that a guard enforces.

@@ -77,6 +77,7 @@ fn the_format_is_the_same_in_all_releases() {
         json!({"Stop": {"id": "c1", "signal": 15, "grace_ms": 30_000}}),
         json!({"Remove": {"id": "c1"}}),
         json!({"Exec": {"id": "c1", "args": ["sh"], "env": [["A", "1"]], "tty": true}}),
+        json!({"Exec": {"id": "c1", "args": ["sh"], "env": [], "tty": false, "persistent": true}}),
         json!({"Attach": {"id": "c1", "stdin": true}}),
         json!({"Resize": {"id": "c1", "rows": 25, "cols": 80}}),
         json!("Shutdown"),
@@ -93,6 +94,7 @@ fn the_format_is_the_same_in_all_releases() {
         json!({"State": {"shim_pid": 7, "containers": [container_status()]}}),
         json!({"Event": {"kind": "Oom", "status": container_status()}}),
         json!("ExecStarted"),
+        json!("PersistentExecStarted"),
         json!({"ExecExited": 1}),
     ] {
         assert_format::<Reply>(&reply);

@@ -30,6 +30,14 @@ fn with_devices(f: &Fixture) -> ContainerSpec {
     ContainerSpec { devices, mounts, ..f.spec("c", "sleep 1000") }
 }
 
+/// Changes the mode of an allocated device in a container.
+async fn check_own_mode(f: &Fixture, id: &str) {
+    let script =
+        "busybox stat -c %a /dev/gpu; busybox chmod 600 /dev/gpu; busybox stat -c %a /dev/gpu /v/gpu";
+    assert_eq!(f.exec(id, script).await.out, "666\n600\n666\n");
+    assert_eq!(f.exec(id, "grep -c ' /dev ' /proc/self/mountinfo").await.out, "1\n");
+}
+
 async fn check_list(name: &str) {
     let f = Fixture::with_busybox(name).await;
     let spec = with_devices(&f);
@@ -53,7 +61,9 @@ async fn check_list(name: &str) {
     }
     let script = "for d in /tmp /dev; do mknod $d/n c 1 3; : >$d/n; cp /bin/true $d; $d/true; done";
     assert_eq!(f.run("p", f.spec("builder", script)).await, (String::new(), 0));
+    check_own_mode(&f, &f.start("p", spec.clone()).await).await;
     let id = f.start("p", ContainerSpec { privileged: true, ..spec }).await;
+    check_own_mode(&f, &id).await;
     assert!(f.exec(&id, ": </v/other").await.err.contains(ALLOWED));
 }
 
@@ -85,6 +95,7 @@ fn mounts_are_nodev_without_a_list() {
             assert!(error.contains("Permission denied"), "{dir}: {error}");
         }
         assert!(f.exec(&id, ": </dev/zero && : </dev/gpu").await.err.contains(ALLOWED));
+        check_own_mode(&f, &id).await;
         let admin = ContainerSpec { cap_add: vec!["SYS_ADMIN".into()], ..spec };
         let id = f.runtime().create_container("p", admin).await.expect("create");
         let error = f.runtime().start_container(&id).await.expect_err("it can mount").to_string();

@@ -10,6 +10,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Mode, OFlags};
+use rustix::mount::UnmountFlags;
 use rustix::pty::OpenptFlags;
 
 use super::mount::{attach, attach_at, clone_private, clone_tree, new_labelled_mount};
@@ -40,8 +41,9 @@ const MAX_NODES: usize = 4096;
 #[derive(Default)]
 pub struct HostDevices {
     nodes: Vec<Node>,
+    /// Detached mounts of the devices of the specification, by their path in the container.
     extra: Vec<(PathBuf, OwnedFd)>,
-    /// Replaces `extra` if SELinux confines the container: a mount would have the label of the machine's node.
+    /// Devices of the specification that are still to be created, and added to `extra`.
     copies: Vec<Node>,
 }
 
@@ -64,8 +66,9 @@ impl HostDevices {
             let name = || format!("device {}", device.host_path.display());
             let node = rustix::fs::open(&device.host_path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
                 .step(name())?;
-            if launch.has_device_list && launch.selinux.as_ref().is_some_and(|labels| labels.is_confined) {
-                let meta = std::fs::metadata(&device.host_path).step(name())?;
+            let meta = std::fs::metadata(&device.host_path).step(name())?;
+            let is_device = meta.file_type().is_char_device() || meta.file_type().is_block_device();
+            if is_device && !is_rootless_node() {
                 found.copies.push(Node {
                     path: device.container_path.clone(),
                     kind: FileType::from_raw_mode(meta.mode()),
@@ -83,6 +86,27 @@ impl HostDevices {
             found.extra.push((device.container_path.clone(), tree));
         }
         Ok(found)
+    }
+
+    /// Creates the devices of the specification on a file system that only this container has, so that it cannot change
+    /// the mode or owner of the machine's nodes. As mounts, they can replace other files, and lie in any volume.
+    pub fn create_copies(&mut self, rootfs: &OwnedFd, launch: &Launch) -> io::Result<()> {
+        if self.copies.is_empty() {
+            return Ok(());
+        }
+        let tmpfs = new_labelled_mount("tmpfs", &[("size", Some("4k"))], ATTR_NOSUID, launch.file_label())?;
+        // Before Linux 6.15, only attached mounts can be cloned.
+        attach_at(rootfs, "/dev", &tmpfs)?;
+        for (number, mut node) in self.copies.drain(..).enumerate() {
+            let name = number.to_string();
+            let target = std::mem::replace(&mut node.path, PathBuf::from(&name));
+            create_node(&tmpfs, &node)?;
+            self.extra.push((target, open_and_clone(&tmpfs, &name)?));
+        }
+        let working_dir = rustix::fs::open(".", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        rustix::process::fchdir(&tmpfs)?;
+        rustix::mount::unmount(".", UnmountFlags::DETACH)?;
+        Ok(rustix::process::fchdir(working_dir)?)
     }
 }
 
@@ -252,9 +276,6 @@ fn create_node(dev: &OwnedFd, node: &Node) -> io::Result<()> {
 
 /// Mounts the devices of the specification.
 pub fn attach_extra(rootfs: &OwnedFd, host: &HostDevices) -> Result<(), Failure> {
-    for node in &host.copies {
-        create_node(rootfs, node).step(format_args!("create device {}", node.path.display()))?;
-    }
     for (path, tree) in &host.extra {
         sys::make_file_in_root(rootfs, path)
             .and_then(|target| attach(tree, target))

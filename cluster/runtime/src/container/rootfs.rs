@@ -159,7 +159,7 @@ pub struct DevFiles {
 pub fn populate(
     rootfs: &OwnedFd,
     launch: &Launch,
-    prepared: PreparedMounts,
+    mut prepared: PreparedMounts,
     sandbox: &PodSandbox,
     parent: &ParentChannel,
 ) -> Result<DevFiles, Failure> {
@@ -167,7 +167,7 @@ pub fn populate(
     let user_namespace = sandbox.user_namespace.as_ref();
     let usual = ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
     let read_only = if launch.privileged { 0 } else { ATTR_RDONLY };
-    let mut proc = prepared.shared.proc.map_or_else(|| new_kernel_mount("proc", "/proc", usual), Ok);
+    let mut proc = prepared.shared.proc.take().map_or_else(|| new_kernel_mount("proc", "/proc", usual), Ok);
     if sandbox.host_pid {
         proc = or_of_machine(proc, "/proc", usual);
     }
@@ -180,6 +180,7 @@ pub fn populate(
         Ok(()) => mount_cgroups(rootfs, layout, usual | read_only, launch.file_label(), parent),
         Err(e) => parent.warn(format!("mount /sys: {e}")),
     }
+    prepared.devices.create_copies(rootfs, launch).step("create the allocated devices")?;
     let dev = devices::populate_dev(rootfs, &prepared.devices, launch)?;
     let terminals =
         devices::mount_terminals(rootfs, user_namespace, launch.file_label()).step("mount /dev/pts")?;

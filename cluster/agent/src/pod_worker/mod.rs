@@ -3,7 +3,7 @@
 //!
 //! - `worker`: one pod's loop; `context`: what belongs to the pod; `effects`: execution of one effect; `trace`: its span
 //! - `sandbox`, `container`, `stop`, `resize`: sandboxes and containers; `exit`: termination status; `prober`: probes
-//! - `sub_paths`: mounts that would leave their volume
+//! - `sub_paths`: symbolic links in a `subPath`
 //! - `proxy_wait`: the wait of a deleted pod for nodes and gateways; `connections`: its clients
 
 mod connections;

@@ -312,3 +312,16 @@ async fn updates_keep_nested_mounts_and_continue_after_a_failed_volume() {
     eventually("the second volume is updated", || file.exists()).await;
     assert_eq!(node.exec(&pod, "cat /all/one/file /all/new").await, "oldnew");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sub_path_may_lead_through_an_absolute_link() {
+    let node = Node::start("absolute-link").await;
+    let volume = node.dir.join("volume");
+    std::fs::create_dir_all(volume.join("run")).unwrap();
+    std::fs::write(volume.join("run/file"), "inside").unwrap();
+    std::os::unix::fs::symlink(volume.join("run"), volume.join("link")).unwrap();
+    let mut container = shell("a", "sleep 1000");
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v", "subPath": "link"}]);
+    let spec = json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": volume}}]});
+    assert_eq!(node.exec(&node.ready(&node.bind("p", spec)).await, "cat /v/file").await, "inside");
+}

@@ -6,7 +6,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{HeaderName, HeaderValue};
+use http_body_util::Empty;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -18,6 +21,8 @@ use super::response::{ReadError, Response};
 use super::{Failure, Warning};
 
 const MAX_REDIRECTS: usize = 10;
+/// Name of HTTP/2 in the TLS handshake (ALPN).
+const HTTP2: &[u8] = b"h2";
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
@@ -33,6 +38,10 @@ enum RequestError {
     Header(String),
     #[error("net/http: HTTP/1.x transport connection broken: {0}")]
     Response(#[from] ReadError),
+    #[error("http2: {}", https::explain(.0))]
+    Http2(#[from] hyper::Error),
+    #[error("http2: invalid request: {0}")]
+    Http2Request(#[from] http::Error),
     #[error("failed to parse Location header {0:?}: {1}")]
     Location(String, url::ParseError),
     #[error("stopped after 10 redirects")]
@@ -73,6 +82,8 @@ pub struct Request {
     target: String,
     /// Names are in title case.
     headers: Vec<(String, String)>,
+    /// A TLS server may select HTTP/2. A kubelet offers it in probes, but not in hooks.
+    offers_http2: bool,
 }
 
 impl Request {
@@ -101,13 +112,14 @@ impl Request {
             "Content-Length" | "Trailer" | "Transfer-Encoding" => false,
             _ => true,
         });
-        Ok(Request { url, target, headers })
+        Ok(Request { url, target, headers, offers_http2: false })
     }
 
     /// Sends the request as a probe: 200 to 399 are successful. A redirect that is not followed adds a warning.
     pub async fn probe(mut self, timeout: Duration) -> Result<Option<Warning>, Failure> {
         const SLOW_BODY: &str =
             "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
+        self.offers_http2 = true;
         let deadline = Instant::now() + timeout;
         let response = timeout_at(deadline, self.follow()).await.unwrap_or(Err(RequestError::Timeout));
         let response = response.map_err(|error| self.failure(&error))?;
@@ -169,11 +181,37 @@ impl Request {
         let head = self.head()?;
         let host = self.url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let tcp = connect(host, self.port()).await.map_err(RequestError::Connect)?;
-        let mut io: Box<dyn Stream> =
-            if self.url.scheme() == "https" { Box::new(over_tls(tcp, host).await?) } else { Box::new(tcp) };
+        let mut io: Box<dyn Stream> = if self.url.scheme() == "https" {
+            let tls = over_tls(tcp, host, self.offers_http2).await?;
+            if tls.get_ref().1.alpn_protocol() == Some(HTTP2) {
+                return self.send_http2(tls).await;
+            }
+            Box::new(tls)
+        } else {
+            Box::new(tcp)
+        };
         io.write_all(head.as_bytes()).await?;
         io.flush().await?;
         Ok(Response::read(Box::new(io)).await?)
+    }
+
+    async fn send_http2(&self, io: impl Stream + 'static) -> Result<Response, RequestError> {
+        let mut request = http::Request::builder();
+        let mut authority = self.authority();
+        for (name, value) in &self.headers {
+            match name.as_str() {
+                "Host" => authority.clone_from(value),
+                "Connection" => {}
+                _ => request = request.header(name, value),
+            }
+        }
+        let request =
+            request.uri(format!("https://{authority}{}", self.target)).body(Empty::<Bytes>::new())?;
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(io)).await?;
+        // It closes when the sender and the response are dropped. Its errors reach them.
+        tokio::spawn(connection);
+        Ok(Response::from_http2(sender.send_request(request).await?))
     }
 
     fn head(&self) -> Result<String, RequestError> {
@@ -239,8 +277,12 @@ fn title_case(name: &str) -> String {
 async fn over_tls(
     tcp: TcpStream,
     host: &str,
+    offers_http2: bool,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, RequestError> {
-    let config = https::config_without_verification().with_no_client_auth();
+    let mut config = https::config_without_verification().with_no_client_auth();
+    if offers_http2 {
+        config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
+    }
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let connected = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
     connected.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
@@ -283,18 +325,19 @@ mCovpc9c9JPqUrLXCv1H9JGWjCzLWfW9JldS0x1iyweqOGTeqZFKCb3y
 -----END PRIVATE KEY-----
 ";
 
-    fn acceptor() -> tokio_rustls::TlsAcceptor {
+    fn acceptor(protocol: &[u8]) -> tokio_rustls::TlsAcceptor {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let key = PrivateKeyDer::from_pem_slice(KEY.as_bytes()).expect("key");
         let key = provider.key_provider.load_private_key(key).expect("usable key");
         let certificate =
             rustls_pki_types::CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).expect("certificate");
         let identity = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key));
-        let config = rustls::ServerConfig::builder_with_provider(provider)
+        let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(identity));
+        config.alpn_protocols = vec![protocol.to_vec()];
         tokio_rustls::TlsAcceptor::from(Arc::new(config))
     }
 
@@ -329,7 +372,7 @@ mCovpc9c9JPqUrLXCv1H9JGWjCzLWfW9JldS0x1iyweqOGTeqZFKCb3y
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("bind");
         let port = listener.local_addr().expect("address").port();
         tokio::spawn(async move {
-            let tls = acceptor();
+            let tls = acceptor(b"http/1.1");
             while let Ok((tcp, _)) = listener.accept().await {
                 let mut first = [0];
                 tcp.peek(&mut first).await.expect("first byte");
@@ -372,6 +415,51 @@ mCovpc9c9JPqUrLXCv1H9JGWjCzLWfW9JldS0x1iyweqOGTeqZFKCb3y
                 (Err(error), Err(part)) => assert!(error.contains(part), "{path}: {error}"),
                 (found, _) => panic!("{path}: {found:?}"),
             }
+        }
+    }
+
+    async fn answer_http2(
+        request: http::Request<hyper::body::Incoming>,
+    ) -> http::Result<http::Response<http_body_util::Full<Bytes>>> {
+        let response = http::Response::builder();
+        let response = match request.uri().to_string().as_str() {
+            "https://example.org/ok?a=b" if request.headers()["user-agent"] == "test" => response,
+            "https://example.org/moved" => response.status(302).header("location", "/ok?a=b"),
+            "https://example.org/away" => response.status(302).header("location", "https://example.org/"),
+            _ => response.status(503),
+        };
+        response.body("body".into())
+    }
+
+    #[tokio::test]
+    async fn a_server_that_speaks_only_http2_is_probed() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let mut action = action_with_header(listener.local_addr().unwrap().port(), "host");
+        action.scheme = Some("HTTPS".to_owned());
+        action.http_headers.as_mut().unwrap()[0].value = "example.org".to_owned();
+        for (path, connections, expected) in [
+            ("/ok?a=b", 1, "Ok(None)"),
+            ("/moved", 2, "Ok(None)"),
+            ("/away", 1, "Response body: body"),
+            ("/down", 1, "statuscode: 503"),
+        ] {
+            action.path = Some(path.to_owned());
+            let server = async {
+                for _ in 0..connections {
+                    let tls = acceptor(HTTP2).accept(listener.accept().await.unwrap().0).await.unwrap();
+                    let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+                    // It ends only when the probe has closed its connection, in whatever way.
+                    _ = server
+                        .serve_connection(TokioIo::new(tls), hyper::service::service_fn(answer_http2))
+                        .await;
+                }
+            };
+            let both =
+                async { tokio::join!(request_of(&action).unwrap().probe(Duration::from_secs(60)), server) };
+            let (result, ()) = tokio::time::timeout(test_support::wait::TIMEOUT, both).await.expect(path);
+            let result =
+                format!("{:?}", result.map(|warning| warning.map(|w| w.0)).map_err(|e| e.to_string()));
+            assert!(result.contains(expected), "{path}: {result}");
         }
     }
 

@@ -1,9 +1,13 @@
-//! Reads HTTP/1 responses to probes and hooks. Health endpoints are often hand-written, so this accepts all that a kubelet
-//! accepts: spaces in header names, folded headers, any number of headers. hyper has no such mode.
+//! Reads responses to probes and hooks. Health endpoints are often hand-written, so this accepts all that a kubelet
+//! accepts in HTTP/1: spaces in header names, folded headers, any number of headers. hyper has no such mode.
 
 use std::io;
 
+use futures::TryStreamExt;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Take};
+use tokio_util::io::StreamReader;
 
 /// Part of a body that is read, in bytes.
 const MAX_BODY: u64 = 10 << 10;
@@ -41,6 +45,21 @@ impl Response {
                 return Ok(response);
             }
             input = response.input;
+        }
+    }
+
+    /// Converts a response of HTTP/2.
+    pub fn from_http2(response: http::Response<Incoming>) -> Response {
+        let (head, body) = response.into_parts();
+        let location = head.headers.get(http::header::LOCATION).filter(|value| !value.is_empty());
+        let body: Box<dyn AsyncRead + Unpin + Send> =
+            Box::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
+        Response {
+            status: head.status.as_u16(),
+            location: location.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
+            length: None,
+            is_chunked: false,
+            input: BufReader::new(body.take(MAX_TOTAL)),
         }
     }
 

@@ -16,13 +16,13 @@ use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::registry::{RegistryError, unreachable};
+use super::tls::READ_TIMEOUT;
 
 /// Maximum number of consecutive attempts that receive less than [`MIN_PROGRESS`].
 const MAX_FAILED_ATTEMPTS: u32 = 5;
 /// An attempt that receives this many bytes resets the count of failed ones. A connection must receive as
-/// many within [`STALL_TIMEOUT`].
+/// many within [`READ_TIMEOUT`], from its first byte on.
 const MIN_PROGRESS: u64 = 64 << 10;
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(200), Duration::from_secs(5));
 
 /// Failure of a download.
@@ -164,6 +164,7 @@ impl Download {
         let mut failed_attempts = 0;
         while self.length < self.size {
             let before = self.length;
+            let started = Instant::now();
             let error = match request(self.length).await {
                 Ok((response, offset)) => match self.receive(response, offset, &mut progress).await? {
                     Some(error) => error,
@@ -172,7 +173,9 @@ impl Download {
                 Err(error) => error,
             };
             failed_attempts = if self.length - before >= MIN_PROGRESS { 0 } else { failed_attempts + 1 };
-            if !error.is_temporary() || failed_attempts >= MAX_FAILED_ATTEMPTS {
+            // Not repeated, because other pulls of the node wait for this one.
+            let is_stalled = failed_attempts > 0 && started.elapsed() >= READ_TIMEOUT;
+            if !error.is_temporary() || is_stalled || failed_attempts >= MAX_FAILED_ATTEMPTS {
                 return Err(DownloadError::Registry(error));
             }
             tracing::debug!(
@@ -204,7 +207,7 @@ impl Download {
         let interrupted = |reason: &str| Ok(Some(RegistryError::Unreachable(reason.into())));
         // A registry without support for range requests sends the whole blob.
         let mut to_skip = self.length - offset;
-        let mut since = Instant::now();
+        let mut since = None;
         let mut received = 0;
         loop {
             let chunk = match response.chunk().await {
@@ -231,11 +234,11 @@ impl Download {
             if self.length == self.size {
                 return Ok(None);
             }
-            if since.elapsed() > STALL_TIMEOUT {
+            if since.get_or_insert_with(Instant::now).elapsed() > READ_TIMEOUT {
                 if received < MIN_PROGRESS {
                     return interrupted("the connection is too slow");
                 }
-                (since, received) = (Instant::now(), 0);
+                (since, received) = (Some(Instant::now()), 0);
             }
         }
     }
@@ -243,7 +246,56 @@ impl Download {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
     use super::*;
+    use crate::image::store::sha256_digest;
+    use crate::image::tls;
+
+    /// Downloads from a registry that is silent for these numbers of seconds before its headers, and before each half of
+    /// the blob. Returns the success and the number of requests.
+    async fn download_after(silences_s: [u64; 3]) -> (bool, u32) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let url = format!("http://{}/", listener.local_addr().expect("address"));
+        let (received, mut on_received) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let (mut tcp, _) = listener.accept().await.expect("accept");
+            assert!(tcp.read(&mut [0; 4096]).await.expect("request") > 0);
+            let parts = ["HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n", "a", "b"];
+            for (seconds, part) in silences_s.into_iter().zip(parts) {
+                tokio::time::pause();
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                tokio::time::resume();
+                tcp.write_all(part.as_bytes()).await.expect("write");
+                on_received.recv().await;
+            }
+        });
+        let client = tls::client(&Default::default(), None).expect("client");
+        let file = tempfile::NamedTempFile::new().expect("file");
+        let download = Download::open(file.path(), &sha256_digest(b"ab"), 2).expect("open");
+        let requests = Cell::new(0);
+        // The server may have ended.
+        let confirm = |_| _ = received.send(());
+        let request = |_| async {
+            if requests.replace(requests.get() + 1) > 0 {
+                return Err(RegistryError::NotFound);
+            }
+            let response = client.get(&url).send().await.map_err(unreachable)?;
+            confirm(0);
+            Ok((response, 0))
+        };
+        (download.finish(request, confirm).await.is_ok(), requests.get())
+    }
+
+    #[tokio::test]
+    async fn a_registry_may_be_silent_for_minutes() {
+        assert_eq!(download_after([240, 0, 0]).await, (true, 1));
+        assert_eq!(download_after([0, 240, 120]).await, (true, 1));
+        assert_eq!(download_after([400, 0, 0]).await, (false, 1));
+    }
 
     #[test]
     fn a_reader_waits_for_data_until_the_download_ends() {

@@ -9,8 +9,8 @@ use super::{hosts, redirects};
 use crate::spec::{HostConfig, RegistryConfig};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum wait for a response, and for more of it. Registries that fetch the image from another one respond late.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum wait for a response, and for more of it, as in containerd. A mirror may fetch a whole layer before it responds.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns whether a host needs its own client.
 pub fn needs_own_client(host: &HostConfig) -> bool {

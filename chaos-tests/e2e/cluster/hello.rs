@@ -47,7 +47,7 @@ fn describe(cluster: &Cluster) {
         let events = shown.split_once("Events:").unwrap_or_default().1;
         ["Scheduled", "Pulled", "Started"].iter().all(|reason| events.contains(reason))
     });
-    for expected in ["Status:", "Running", "trireme://", "greeting", "ContainersReady"] {
+    for expected in ["Status:", "Running", "containerd://", "greeting", "ContainersReady"] {
         assert!(shown.contains(expected), "no {expected} in\n{shown}");
     }
     let log = cluster.k_follow(&format!("-n hello logs -f {pod}"));

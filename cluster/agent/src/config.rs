@@ -15,6 +15,7 @@ use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
 use crate::credentials::ServingIdentity;
 use crate::images::{ImageSettings, ImagesError};
 use crate::node::{CloudProvider, HeartbeatError, Reserved, ShutdownGrace, Systemd};
+use crate::pod::container_id::IdPrefix;
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
 use crate::trial::TrialConfig;
@@ -59,6 +60,8 @@ pub struct AgentConfig {
     pub max_pods: u32,
     /// Maximum number of processes and threads per pod; `None`: no limit.
     pub pod_max_pids: Option<u64>,
+    /// Prefix of the container IDs of new pods; `None`: the default of the data directory.
+    pub container_id_prefix: Option<IdPrefix>,
     /// Resources reserved for the machine, subtracted from its capacity: CPU in millicores, memory and disk in bytes.
     pub reserved_cpu_millis: u64,
     pub reserved_memory_bytes: u64,

@@ -128,6 +128,7 @@ pub use network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_
 pub use node::{
     CloudProvider, Heartbeat, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd, WriteSchedule,
 };
+pub use pod::container_id::IdPrefix;
 pub use pressure::{Eviction, EvictionOptions, Signal, Threshold};
 pub use rootless::LIMITS_ADVICE;
 pub use run::run;

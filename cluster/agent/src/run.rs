@@ -516,6 +516,7 @@ impl Agent {
             failed_containers: self.stall.containers.clone(),
             executor: self.effect_executor(cleanup),
             max_restart_delay_s: self.cfg.timings.max_restart_delay_s,
+            id_prefix: self.cfg.container_id_prefix.unwrap_or_default(),
             prober: Prober {
                 runtime: self.runtime.clone(),
                 events: self.events.clone(),

@@ -24,11 +24,12 @@ const SERVER: [&str; 8] = [
 ];
 /// Prefixes of the directories in which a recovery or restore keeps other copies of the store.
 const STORE_COPIES: [&str; 3] = ["store.before-", "store.founding", "store.recovered"];
-const AGENT: [&str; 24] = [
+const AGENT: [&str; 25] = [
     // Data of deleted volumes: without an agent, it would never expire.
     "local-volumes/.kept",
     "local-volumes/.jobs",
     "local-volumes/.sources",
+    "containerd-ids",
     "cri",
     "pods",
     "plugins",

@@ -29,10 +29,10 @@ pub struct ImageOptions {
     /// `trireme local up` sets it.
     #[arg(long, value_name = "DIR")]
     loaded_images_dir: Option<PathBuf>,
-    /// Maximum number of concurrent image pulls [default: no limit].
+    /// Maximum number of concurrent image pulls [default: 1, or no limit with --serialize-image-pulls=false].
     #[arg(long, value_name = "N")]
     max_parallel_image_pulls: Option<u16>,
-    /// Pull one image at a time [default: false].
+    /// Pull one image at a time [default: true, unless --max-parallel-image-pulls is above 1].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     serialize_image_pulls: Option<bool>,
     /// CredentialProviderConfig of the kubelet: a file, or a directory of such files.
@@ -134,7 +134,7 @@ impl ImageOptions {
             (Some(true), Some(2..)) => {
                 bail!("--serialize-image-pulls conflicts with --max-parallel-image-pulls above 1")
             }
-            (Some(true), _) => Ok(Some(1)),
+            (Some(true) | None, None) => Ok(Some(1)),
             (_, limit) => Ok(limit),
         }
     }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent::{AgentConfig, CloudProvider, Eviction, EvictionOptions, ShutdownGrace};
+use agent::{AgentConfig, CloudProvider, Eviction, EvictionOptions, IdPrefix, ShutdownGrace};
 use anyhow::{Context, Result, bail};
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::Taint;
@@ -59,6 +59,10 @@ pub struct MachineOptions {
     #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
     #[serde(alias = "podPidsLimit")]
     pod_max_pids: Option<i64>,
+    /// Runtime name in the container IDs of new pods: containerd or trireme [default: containerd, or trireme on a node that
+    /// ran a release before 0.5].
+    #[arg(long, value_name = "NAME")]
+    container_id_prefix: Option<String>,
     /// Hard eviction thresholds: below them pods are evicted immediately. A list replaces all defaults
     /// (comma-separated, repeatable) [default:
     /// memory.available<100Mi, nodefs.available<10%, nodefs.inodesFree<5%, imagefs.available<15%,
@@ -98,6 +102,11 @@ pub struct MachineOptions {
     shutdown_grace_period_critical_pods: Option<String>,
 }
 
+fn parse_id_prefix(name: &str) -> Result<IdPrefix> {
+    IdPrefix::from_name(name)
+        .with_context(|| format!("invalid --container-id-prefix {name:?}: must be containerd or trireme"))
+}
+
 impl MachineOptions {
     /// Merges the flags with the configuration file. Flags override the file.
     pub fn or(&self, file: &Self) -> Self {
@@ -119,6 +128,7 @@ impl MachineOptions {
             max_container_restart_period: text(|o| &o.max_container_restart_period),
             node_status_report_frequency: text(|o| &o.node_status_report_frequency),
             pod_max_pids: self.pod_max_pids.or(file.pod_max_pids),
+            container_id_prefix: text(|o| &o.container_id_prefix),
             eviction_hard: list(|o| &o.eviction_hard),
             eviction_soft: list(|o| &o.eviction_soft),
             eviction_soft_grace_period: list(|o| &o.eviction_soft_grace_period),
@@ -152,6 +162,7 @@ impl MachineOptions {
             config.log_dir.clone_from(dir);
         }
         config.pod_max_pids = self.pids_limit()?;
+        config.container_id_prefix = self.container_id_prefix.as_deref().map(parse_id_prefix).transpose()?;
         config.eviction = self.eviction()?;
         self.logs(&mut config.log_limits)?;
         config.shutdown_grace = self.shutdown()?;

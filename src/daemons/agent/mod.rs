@@ -354,6 +354,7 @@ fn agent_config(
         cloud: agent::CloudProvider::default(),
         max_pods: settings.max_pods,
         pod_max_pids: None,
+        container_id_prefix: None,
         enforcement: settings.machine.enforcement(),
         reserved_cpu_millis: 0,
         reserved_memory_bytes: 0,
@@ -421,10 +422,20 @@ mod tests {
         let timings = build("nodeStatusReportFrequency: 1m").unwrap().timings;
         assert_eq!(timings.status_refresh.map(|interval| interval.as_secs()), Some(60));
         assert_eq!((built.images.max_parallel_pulls, built.images.gc.high_percent), (Some(1), 90));
+        for (keys, limit) in
+            [("", Some(1)), ("serializeImagePulls: false", None), ("maxParallelImagePulls: 3", Some(3))]
+        {
+            assert_eq!(build(keys).unwrap().images.max_parallel_pulls, limit, "{keys}");
+        }
+        assert_eq!(
+            build("containerIdPrefix: trireme").unwrap().container_id_prefix,
+            Some(agent::IdPrefix::Trireme)
+        );
         let limits = settings("cpuCFSQuota: false\nsingleProcessOOMKill: true").machine.enforcement();
         assert!(limits.no_cpu_quota && limits.single_process_oom_kill);
         for invalid in [
             "maxParallelImagePulls: 0",
+            "containerIdPrefix: docker",
             "maxParallelImagePulls: 2\nserializeImagePulls: true",
             "maxContainerRestartPeriod: 6m",
             "nodeStatusReportFrequency: 1s",

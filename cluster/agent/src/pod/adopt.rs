@@ -7,13 +7,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
 use super::backoff::RecentAttempts;
-use super::container_status::bare_id;
-use super::resize;
+use super::container_id::bare_id;
 use super::spec::Role;
 use super::state::{
     ContainerState, FailureCause, Instance, PodFailure, PodState, RestartMode, Run, SetupStep, Stage,
     Terminated, WaitReason,
 };
+use super::{containers, resize};
 
 /// Container reported by the runtime.
 #[derive(Clone, Debug)]
@@ -87,8 +87,9 @@ pub fn adopt(
     let initialized = state.of_role(Role::Main).any(|i| in_sandbox[i]);
     state.initialized = initialized;
     state.sandbox_attempt = sandbox_attempt.unwrap_or_else(|| next_sandbox(&state));
+    let is_final = sandbox_attempt.is_none() && containers::end_without_sandbox(&mut state);
     for (c, is_in_sandbox) in state.containers.iter_mut().zip(in_sandbox) {
-        if c.role == Role::Init && !is_in_sandbox && !initialized {
+        if c.role == Role::Init && !is_in_sandbox && !initialized && !is_final {
             restart_init(c);
         }
     }

@@ -10,21 +10,8 @@ use super::restart;
 use super::spec::Role;
 use super::state::{ContainerState, PodState, Run, Stage, Terminated, WaitReason};
 
-/// Prefix of container ids in the API: the runtime's name.
-pub const ID_PREFIX: &str = "trireme://";
-
 /// Size limit for the termination messages of all containers in a pod's status, in bytes.
 const MAX_MESSAGES: usize = 12 * 1024;
-
-/// Returns the id without its prefix.
-pub fn bare_id(id: &str) -> &str {
-    id.strip_prefix(ID_PREFIX).unwrap_or(id)
-}
-
-/// `trireme://ID`; empty if the id is empty.
-pub fn full_id(id: &str) -> String {
-    if id.is_empty() { String::new() } else { format!("{ID_PREFIX}{id}") }
-}
 
 pub fn generate(pod: &PodState, c: &ContainerState) -> ContainerStatus {
     let shown = shown(pod, c);
@@ -45,7 +32,7 @@ pub fn generate(pod: &PodState, c: &ContainerState) -> ContainerStatus {
         name: c.name().to_owned(),
         image: c.spec.image.clone().unwrap_or_default(),
         image_id: if c.created { c.image_id.clone() } else { String::new() },
-        container_id: (!id.is_empty()).then(|| full_id(&id)),
+        container_id: (!id.is_empty()).then(|| pod.id_prefix.full_id(&id)),
         ready: c.is_ready(),
         started: (c.role != Role::Ephemeral).then(|| c.started && c.run.instance().is_some()),
         restart_count: c.attempt as i32,
@@ -162,7 +149,7 @@ fn terminated(pod: &PodState, t: &Terminated) -> ContainerStateTerminated {
     let message = &t.message[..t.message.floor_char_boundary(limit)];
     let time = |at: Option<jiff::Timestamp>| at.map(Time);
     ContainerStateTerminated {
-        container_id: (!t.id.is_empty()).then(|| full_id(&t.id)),
+        container_id: (!t.id.is_empty()).then(|| pod.id_prefix.full_id(&t.id)),
         exit_code: t.exit_code,
         signal: None,
         reason: (!t.reason.is_empty()).then(|| t.reason.clone()),

@@ -11,7 +11,8 @@ use super::effect::Effect;
 use super::input::{ProbeKind, PullFailure, StartFailure};
 use super::spec::{self, Role};
 use super::state::{
-    ContainerState, Instance, PodState, RestartMode, Run, SetupStep, Stage, Terminated, WaitReason,
+    ContainerState, FailureCause, Instance, PodFailure, PodState, RestartMode, Run, SetupStep, Stage,
+    Terminated, WaitReason,
 };
 use super::{resize, restart, termination};
 
@@ -405,8 +406,25 @@ fn lost(instance: Instance, now: Timestamp) -> Terminated {
     }
 }
 
+/// Ends a pod that has lost its sandbox and must not get another one; returns whether it is such a pod. As with a kubelet,
+/// the restart policy `Never` allows no second sandbox once a container was created, unless a rule restarts the whole pod.
+pub fn end_without_sandbox(state: &mut PodState) -> bool {
+    let restarts_pod = |(i, c): (usize, &ContainerState)| matches!(&c.run, Run::Terminated(t) if restart::restarts_pod(state, i, t.exit_code));
+    let is_final = spec::restart_policy(&state.pod) == "Never"
+        && state.containers.iter().any(|c| c.created)
+        && !state.restarting_all
+        && !state.containers.iter().enumerate().any(restarts_pod);
+    let has_ended = !state.is_live() || all_done(state) || state.is_deleting() || state.is_terminal_in_api();
+    if is_final && !has_ended {
+        let message = "The pod's sandbox was lost, and restartPolicy Never allows no new one.".to_owned();
+        let reason = "SandboxLost".to_owned();
+        state.failure.get_or_insert(PodFailure { reason, message, cause: FailureCause::OwnLimit });
+    }
+    is_final
+}
+
 /// Handles the loss of the sandbox's shim, and of all containers with it: the pod starts again, init containers
-/// included.
+/// included, if its restart policy allows that.
 pub fn sandbox_lost(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     for i in 0..state.containers.len() {
         let c = &mut state.containers[i];
@@ -415,8 +433,11 @@ pub fn sandbox_lost(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) 
             None => c.is_start_lost = c.run == Run::Starting(None),
         }
     }
-    let ended_permanently =
-        all_done(state) || state.is_deleting() || state.removed || state.failure.is_some();
+    let ended_permanently = end_without_sandbox(state)
+        || all_done(state)
+        || state.is_deleting()
+        || state.removed
+        || state.failure.is_some();
     // The setup of a pod that was adopted as fenced has not looked at its sandbox yet.
     let was_in_use = state.sandbox == SetupStep::Ready || (state.fenced && state.sandbox == SetupStep::Idle);
     if !state.is_live() || !was_in_use || ended_permanently {

@@ -3,7 +3,7 @@
 //! - `state_machine` (with `containers`, `restart`, `termination`, `resize`): transitions, from `input` to `effect`
 //! - `state`, `resources`: the state; `adopt`: its reconstruction after a restart of the agent; `backoff`, `clock`:
 //!   delays
-//! - `status`, `conditions`, `container_status`: generation of the pod status
+//! - `status`, `conditions`, `container_status`: generation of the pod status; `container_id`: the IDs in it
 //! - `spec`, `qos`, `total`: accessors for the specification, QoS class, total resources
 //! - `workers`: handles of the pod workers
 
@@ -11,6 +11,7 @@ pub mod adopt;
 pub mod backoff;
 pub mod clock;
 pub mod conditions;
+pub mod container_id;
 pub mod container_status;
 mod containers;
 pub mod effect;

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use runtime::ContainerUser;
 
 use super::backoff::RecentAttempts;
+use super::container_id::IdPrefix;
 use super::resources::{AllocatedResources, Resize};
 use super::spec::{self, Role};
 
@@ -19,6 +20,7 @@ pub struct PodState {
     pub resize: Resize,
     /// Longest back-off of container restarts on this node in seconds, if it is shorter than the default.
     pub max_restart_delay_s: Option<u32>,
+    pub id_prefix: IdPrefix,
     pub stage: Stage,
     pub volumes: SetupStep,
     /// Sandbox and network.
@@ -94,7 +96,7 @@ pub struct PodFailure {
 /// Cause of a pod-level failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FailureCause {
-    /// The pod exceeded one of its own limits.
+    /// The pod exceeded one of its own limits, or its restart policy does not let it continue.
     OwnLimit,
     /// The node rejected the pod: none of its containers ever ran.
     Rejected,
@@ -316,6 +318,7 @@ impl PodState {
             resize: Resize { applied: AllocatedResources::of_pod(&pod), ..Resize::default() },
             pod,
             max_restart_delay_s: None,
+            id_prefix: IdPrefix::default(),
             stage: Stage::Starting,
             volumes: SetupStep::Idle,
             sandbox: SetupStep::Idle,

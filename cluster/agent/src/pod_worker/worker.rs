@@ -22,6 +22,7 @@ use crate::devices::DeviceManager;
 use crate::env::{self, NodeValues, SourceRef};
 use crate::events::EventRecorder;
 use crate::pod::clock::{self, Clock};
+use crate::pod::container_id::IdPrefix;
 use crate::pod::effect::Effect;
 use crate::pod::input::{Input, ProbeKind};
 use crate::pod::state::{ContainerState, PodState, SetupStep, Stage};
@@ -54,6 +55,8 @@ pub struct WorkerStarter {
     pub node: NodeValues,
     /// Longest back-off of container restarts on this node in seconds, if it is shorter than the default.
     pub max_restart_delay_s: Option<u32>,
+    /// Prefix of the container IDs of new pods.
+    pub id_prefix: IdPrefix,
     /// Time from when a pod is first observed until it is reported as running.
     pub pod_start: Histogram,
     pub terminated_containers: prometheus::IntCounterVec,
@@ -64,7 +67,8 @@ pub struct WorkerStarter {
 impl WorkerStarter {
     /// Starts a worker with the initial `state`. Sends the pod's uid to `finished` when the worker ends.
     pub fn start(self: &Arc<Self>, state: PodState, finished: mpsc::UnboundedSender<String>) -> WorkerHandle {
-        let state = PodState { max_restart_delay_s: self.max_restart_delay_s, ..state };
+        let id_prefix = IdPrefix::reported(&state.pod).unwrap_or(self.id_prefix);
+        let state = PodState { max_restart_delay_s: self.max_restart_delay_s, id_prefix, ..state };
         let (inbox, messages) = Inbox::new();
         let previous = state.pod.status.clone().unwrap_or_default();
         let view = PodView { state: Arc::new(state.clone()), status: Arc::new(previous.clone()) };

@@ -12,7 +12,7 @@ use super::response::{Body, ContainerPath, Query, stream, text};
 use crate::container_spec;
 use crate::logs::{self, Options, Streams};
 use crate::pod::backoff::after;
-use crate::pod::container_status::bare_id;
+use crate::pod::container_id::bare_id;
 use crate::pod::spec;
 use crate::pod::workers::WorkerHandle;
 
@@ -33,18 +33,10 @@ pub async fn serve(server: &Server, path: &ContainerPath, query: &Query) -> Resp
         Ok(id) => id,
         Err(message) => return text(StatusCode::BAD_REQUEST, &message),
     };
-    let Some(path) = log_path(server, &worker, container, &id) else {
-        return text(
-            StatusCode::BAD_REQUEST,
-            &format!("unable to retrieve container logs for trireme://{id}"),
-        );
+    let Some(path) = log_path(server, &worker, container, &id).filter(|path| path.exists()) else {
+        let id = view.state.id_prefix.full_id(&id);
+        return text(StatusCode::BAD_REQUEST, &format!("unable to retrieve container logs for {id}"));
     };
-    if !path.exists() {
-        return text(
-            StatusCode::BAD_REQUEST,
-            &format!("unable to retrieve container logs for trireme://{id}"),
-        );
-    }
     let slot = options.follow.then(|| server.limits.session(&format!("{namespace}/{pod}"))).transpose();
     let slot = match slot {
         Ok(slot) => slot,

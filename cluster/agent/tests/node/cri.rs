@@ -93,7 +93,8 @@ async fn containers_are_listed_and_cannot_be_changed() {
     let spec =
         json!({"initContainers": [shell("first", "true")], "containers": [shell("main", "sleep 1000")]});
     let pod = node.ready(&node.bind("p", spec)).await;
-    let id = |list: &str| pod["status"][list][0]["containerID"].as_str().unwrap().replace("trireme://", "");
+    let id =
+        |list: &str| pod["status"][list][0]["containerID"].as_str().unwrap().replace("containerd://", "");
     let ended = id("initContainerStatuses");
     let running = id("containerStatuses");
     let client = Client::new(&node.dir.join("agent/cri/cri.sock"));
@@ -135,7 +136,8 @@ async fn security_agents_see_privileges_mounts_users_and_limits() {
         json!([{"name": "v", "mountPath": "/v", "subPath": "share", "readOnly": true}]);
     let spec = json!({"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": "/usr"}}]});
     let pod = node.ready(&node.bind("p", spec)).await;
-    let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().replace("trireme://", "");
+    let id =
+        pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().replace("containerd://", "");
     let client = Client::new(&node.dir.join("agent/cri/cri.sock"));
     let request = StatusRequest { id, verbose: true };
     let response: StatusResponse =
@@ -151,4 +153,22 @@ async fn security_agents_see_privileges_mounts_users_and_limits() {
         Resources::decode(&status.resources.unwrap().items[0][..]).unwrap().memory_limit_in_bytes,
         64 << 20
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_and_upgraded_nodes_keep_their_prefix_of_container_ids() {
+    let mut node = Node::start("id-prefix").await;
+    let spec = json!({"containers": [shell("a", "sleep 1000")]});
+    let id = async |node: &Node, path: &str| {
+        node.ready(path).await["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().to_owned()
+    };
+    node.restart().await;
+    let first = node.bind("first", spec.clone());
+    let before = id(&node, &first).await;
+    assert!(before.starts_with("containerd://"), "{before}");
+    // The data directory of an earlier release lacks this file.
+    std::fs::remove_file(node.dir.join("agent/containerd-ids")).unwrap();
+    node.restart().await;
+    assert!(id(&node, &node.bind("second", spec)).await.starts_with("trireme://"));
+    assert_eq!(id(&node, &first).await, before);
 }

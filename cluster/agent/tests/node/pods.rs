@@ -225,7 +225,7 @@ async fn an_ephemeral_container_sees_the_processes_of_its_target() {
     let id = of(Some(&pod), "debugger")["containerID"]
         .as_str()
         .unwrap()
-        .trim_start_matches("trireme://")
+        .trim_start_matches("containerd://")
         .to_owned();
     let runtime = node.runtime.clone().unwrap();
     for (id, seconds) in [(container_id(&before), 1001), (id.clone(), 1003)] {

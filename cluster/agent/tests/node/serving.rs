@@ -118,7 +118,7 @@ async fn logs_exec_attach_and_port_forward() {
     assert_eq!(get(&node, "/healthz", false).await.0, 401);
     assert_eq!(get(&node, "/pods", false).await.0, 401);
     let (status, pods) = get(&node, "/pods", true).await;
-    assert!(status == 200 && pods.contains("trireme://"), "{pods}");
+    assert!(status == 200 && pods.contains("containerd://"), "{pods}");
     assert!(get(&node, "/metrics", true).await.1.contains("kubelet_running_pods 1"));
     assert!(
         get(&node, "/metrics/resource", true)

@@ -168,7 +168,7 @@ fn a_pod_starts_and_becomes_ready() {
     assert_eq!(s.pod_ip.as_deref(), Some("10.244.0.5"));
     assert_eq!(s.qos_class.as_deref(), Some("BestEffort"));
     let c = &s.container_statuses.unwrap()[0];
-    assert_eq!(c.container_id.as_deref(), Some("trireme://a0"));
+    assert_eq!(c.container_id.as_deref(), Some("containerd://a0"));
     assert_eq!((c.restart_count, c.ready, c.started), (0, true, Some(true)));
 }
 

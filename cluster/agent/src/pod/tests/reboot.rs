@@ -59,3 +59,38 @@ fn the_api_replaces_records_that_a_power_failure_has_reverted() {
     restarted.exit("a0", 1);
     assert_eq!(after_boot(&restarted).state.containers[0].attempt, 2);
 }
+
+#[test]
+fn a_pod_that_never_restarts_gets_no_second_sandbox() {
+    let spec =
+        json!({"restartPolicy": "Never", "containers": [{"name": "m"}], "initContainers": [{"name": "i"}]});
+    for (has_completed, is_reboot) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut w = TestPod::new(spec.clone());
+        if has_completed {
+            // The image of the main container is still being pulled.
+            step(&mut w.state, Input::Exited(ended("i0", 0, 0)), at(0));
+        }
+        w.log.clear();
+        if is_reboot {
+            w = TestPod::with_state(adopt(reported(&w), None, Vec::new(), at(50)).0, 50);
+        }
+        w.input(if is_reboot { Input::Wake } else { Input::SandboxLost });
+        let starts = |e: &Effect| matches!(e, Effect::CreateSandbox { .. } | Effect::Start { .. });
+        assert!(!w.log.iter().any(starts), "{:?}", w.log);
+        assert_eq!((w.phase().as_str(), w.state.stage), ("Failed", Stage::Finished));
+        assert_eq!(w.status().reason.as_deref(), has_completed.then_some("SandboxLost"));
+    }
+}
+
+#[test]
+fn a_pod_that_never_restarts_keeps_its_result_and_gets_a_sandbox_before_its_first_container() {
+    let after_boot = |w: &TestPod| {
+        let mut w = TestPod::with_state(adopt(reported(w), None, Vec::new(), at(50)).0, 50);
+        w.input(Input::Wake);
+        w
+    };
+    assert_eq!(after_boot(&TestPod::with_state(PodState::new(pod(one("Never")), at(0)), 0)).running(), ["a"]);
+    let mut completed = TestPod::new(one("Never"));
+    completed.exit("a0", 0);
+    assert_eq!(after_boot(&completed).phase(), "Succeeded");
+}

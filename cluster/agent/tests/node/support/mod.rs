@@ -198,6 +198,7 @@ impl Node {
             cloud: Default::default(),
             max_pods: 110,
             pod_max_pids: None,
+            container_id_prefix: None,
             enforcement: runtime::Enforcement::default(),
             reserved_cpu_millis: 0,
             reserved_memory_bytes: 0,
@@ -358,7 +359,7 @@ pub async fn eventually(what: &str, is: impl Fn() -> bool) {
 
 pub fn container_id(pod: &Value) -> String {
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().expect("containerID");
-    id.strip_prefix("trireme://").expect("prefix").to_owned()
+    id.split_once("://").expect("prefix").1.to_owned()
 }
 
 pub fn is_true(object: &Value, condition: &str) -> bool {

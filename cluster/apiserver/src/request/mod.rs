@@ -14,7 +14,7 @@ pub(crate) use info::RequestInfo;
 pub(crate) use negotiate::{MediaType, Negotiated, Representation, ResponseKind, ZPage};
 pub(crate) use open_requests::{Limit, OpenRequests, Permit};
 pub(crate) use query::{Query, VersionMatch};
-pub(crate) use view::View;
+pub(crate) use view::{PURGED, View};
 
 use registry::authorization::{Attributes, Decision, Target};
 use registry::request_context::RequestContext;

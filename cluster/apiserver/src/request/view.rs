@@ -1,5 +1,9 @@
 //! Paths of views, and the requests for objects that they are authorized as.
 
+/// Subresource whose deletion authorizes a purge. The permission to delete the object cannot: a purge passes no admission,
+/// on which the limits of nodes and the policies of administrators rely.
+pub(crate) const PURGED: &str = "history";
+
 /// A view of objects: see `views/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
@@ -61,7 +65,8 @@ fn parse_history<'p>(method: &str, segments: &[&'p str]) -> Option<(View, &'p st
         _ => return None,
     };
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
-    Some((view, namespace, [group, resource, name, ""]))
+    let subresource = if view == View::Purge { PURGED } else { "" };
+    Some((view, namespace, [group, resource, name, subresource]))
 }
 
 fn parse_others<'p>(segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)> {

@@ -158,7 +158,11 @@ fn metric_labels(
 ) -> RequestLabels {
     let served = served.get();
     let resource = served.registry.get(&info.group, &info.version, &info.resource);
-    let serves = |r: &Resource| info.subresource.is_empty() || r.subresource(&info.subresource).is_some();
+    let serves = |r: &Resource| {
+        info.subresource.is_empty()
+            || info.view == Some(View::Purge)
+            || r.subresource(&info.subresource).is_some()
+    };
     RequestLabels {
         info: info.clone(),
         verb: metrics::verb(&parts.method, info, header_text(parts.headers.get(CONTENT_TYPE))),

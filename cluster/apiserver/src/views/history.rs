@@ -20,8 +20,10 @@ use crate::authz::{AuthorizedRequest, Authorizers};
 use crate::config::Undo;
 use crate::in_process::ApiService;
 use crate::reply::{self, Reply};
-use crate::request::{Limit, Negotiated, RequestInfo};
+use crate::request::{Limit, Negotiated, PURGED, RequestInfo};
 
+/// Verb of [`Access`] for the permission to delete the subresource [`PURGED`].
+pub(super) const PURGE: &str = "purge";
 /// Maximum length of the list of deleted objects.
 const MAX_DELETED: usize = 500;
 /// Size that a search in all entries is assumed to read, in bytes.
@@ -206,7 +208,11 @@ impl<'a> Access<'a> {
             return Ok(*known);
         }
         let [verb, group, resource, namespace, name] = request;
-        let attributes = Attributes { verb, target: Target::resource(group, resource, namespace, name) };
+        let target = Target::resource(group, resource, namespace, name);
+        let attributes = match verb {
+            PURGE => Attributes { verb: "delete", target: target.with("v1", PURGED) },
+            _ => Attributes { verb, target },
+        };
         let is_allowed = self.authorizers.decide(self.user, &attributes).await?.is_allowed();
         self.decisions.insert(owned, is_allowed);
         Ok(is_allowed)

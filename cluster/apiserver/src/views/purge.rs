@@ -14,7 +14,7 @@ use registry::offload;
 use registry::storage::{Store, View};
 
 use super::data::{CLAIMS, VOLUMES, annotation};
-use super::history::{Access, HistoryViews, SEARCH_BYTES, is_for_namespace, object_key, ok};
+use super::history::{Access, HistoryViews, PURGE, SEARCH_BYTES, is_for_namespace, object_key, ok};
 use super::purge_nodes::{Erasure, erase, not_erased};
 use super::purge_scope::NewestNamespace;
 use super::purge_volumes::{VolumePlan, VolumeSelector, deleted_object};
@@ -127,7 +127,7 @@ async fn plan(views: &HistoryViews, view: &View, permitted: &AuthorizedRequest) 
     let mut access = Access::new(&views.authorizers, view, &permitted.user);
     let mut allowed = Vec::new();
     for entry in &found {
-        if access.allows("delete", entry).await? {
+        if access.allows(PURGE, entry).await? {
             allowed.push(entry.clone());
         }
     }
@@ -139,7 +139,7 @@ async fn plan(views: &HistoryViews, view: &View, permitted: &AuthorizedRequest) 
         let Some(uid) = entry.0.index("uid").filter(|_| entry.key().object.starts_with(CLAIMS)) else {
             continue;
         };
-        if access.allows("delete", entry).await? {
+        if access.allows(PURGE, entry).await? {
             selector.claims.insert(uid.to_owned(), deleted_object(entry));
             if !info.namespace.is_empty() && !newest.contains(entry) {
                 selector.spared.insert(uid.to_owned(), "it belonged to an earlier namespace of this name");
@@ -150,26 +150,26 @@ async fn plan(views: &HistoryViews, view: &View, permitted: &AuthorizedRequest) 
     }
     for entry in offload::run(SEARCH_BYTES, || claims_by_owner_name(views, view, info)) {
         let uid = entry.0.index("uid").unwrap_or_default();
-        if !selector.claims.contains_key(uid) && access.allows("delete", &entry).await? {
+        if !selector.claims.contains_key(uid) && access.allows(PURGE, &entry).await? {
             selector.claims.insert(uid.to_owned(), deleted_object(&entry));
             selector.spared.insert(uid.to_owned(), "no recorded deletion of the object includes its claim");
         }
     }
     for claim in offload::run(SEARCH_BYTES, || claims_to_be_deleted(view, info, &deletions))? {
-        if access.decide(claim_deletion(meta::namespace(&claim), meta::name(&claim))).await? {
+        if access.decide(claim_purge(meta::namespace(&claim), meta::name(&claim))).await? {
             selector.claims.insert(text(&claim, "metadata.uid").to_owned(), claim);
         }
     }
     let is_claim = key.starts_with(CLAIMS);
-    if (is_claim || is_for_namespace(info)) && access.decide(claim_deletion("", "")).await? {
+    if (is_claim || is_for_namespace(info)) && access.decide(claim_purge("", "")).await? {
         selector.claim_name = Some((info.namespace.as_str(), is_claim.then_some(info.name.as_str())));
     }
     let volumes = offload::run(SEARCH_BYTES, || selector.plan(view))?;
     Ok(PurgePlan { entries: allowed, withheld, volumes })
 }
 
-fn claim_deletion<'n>(namespace: &'n str, name: &'n str) -> [&'n str; 5] {
-    ["delete", "", "persistentvolumeclaims", namespace, name]
+fn claim_purge<'n>(namespace: &'n str, name: &'n str) -> [&'n str; 5] {
+    [PURGE, "", "persistentvolumeclaims", namespace, name]
 }
 
 /// Returns the deletions among `purged`, and those of their dependants.

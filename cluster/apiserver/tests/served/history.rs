@@ -94,7 +94,7 @@ async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old
     admin.until_code("/api/v1/namespaces/shop", 404).await;
     assert_eq!(entries(&admin, "shop").await[0]["contents"]["secrets"], 1);
     let deletion = format!("{VIEWS}/shop/deletion?revision={}", entries(&admin, "shop").await[0]["revision"]);
-    create_namespace_for_jane(&admin, "shop", &["secrets", "namespaces"]).await;
+    create_namespace_for_jane(&admin, "shop", &["secrets", "namespaces", "*/history"]).await;
     jane.until_code(&format!("{VIEWS}/shop/secrets/old/history"), 200).await;
     assert!(entries(&jane, "shop/secrets/old").await.is_empty());
     jane.get(&deletion).await.expect(404);
@@ -103,6 +103,35 @@ async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old
     let contents = admin.get(&deletion).await.expect(200);
     let secrets = contents["items"].as_array().unwrap().iter().filter(|item| item["resource"] == "secrets");
     assert_eq!(secrets.map(|item| &item["before"]["metadata"]["name"]).collect::<Vec<_>>(), ["old"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_needs_a_permission_of_its_own() {
+    let cluster = Cluster::start().await;
+    let (admin, jane) = (cluster.admin(), cluster.user("jane", &[]));
+    create_namespace_for_jane(&admin, "shop", &["secrets", "namespaces/history", "configmaps/history"]).await;
+    admin.post("/api/v1/namespaces/shop/secrets", &secret("db", "x", "a")).await.expect(201);
+    jane.until_code(&format!("{VIEWS}/shop/secrets/db/history"), 200).await;
+    let refusal = jane.delete(&format!("{VIEWS}/shop/secrets/db/history")).await.expect(403);
+    assert!(
+        refusal["message"].as_str().unwrap().contains(r#"cannot delete resource "secrets/history""#),
+        "{refusal}"
+    );
+    jane.delete(&format!("{VIEWS}/shop/configmaps/a/history")).await.expect(200);
+    assert_ne!(jane.delete(&format!("{VIEWS}/shop/history")).await.expect(200)["withheld"], 0);
+    assert_eq!(verbs(&entries(&admin, "shop/secrets/db").await), ["create"]);
+
+    let node = cluster.user("system:node:n1", &["system:nodes", "system:authenticated"]);
+    for object in [
+        "namespaces/shop/pods/p",
+        "namespaces/kube-node-lease/leases.coordination.k8s.io/n1",
+        "csinodes.storage.k8s.io/n1",
+        "resourceslices.resource.k8s.io/s",
+        "nodes/n1",
+    ] {
+        assert_eq!(node.delete(&format!("/trireme/v1/{object}/history")).await.code, 403, "{object}");
+    }
     cluster.stop().await;
 }
 

@@ -150,7 +150,7 @@ async fn a_purge_erases_only_the_volumes_of_its_own_claims_in_the_newest_namespa
     admin.until_code(&format!("{VOLUMES}/db"), 404).await;
 
     // The next tenant has a claim that names the old volume, and one with a volume of its own.
-    create_namespace_for_jane(&admin, "shop", &["persistentvolumeclaims"]).await;
+    create_namespace_for_jane(&admin, "shop", &["persistentvolumeclaims", "*/history"]).await;
     let jane = cluster.user("jane", &[]);
     jane.until_code(CLAIMS, 200).await;
     jane.get(&format!("{VIEWS}/db/data?node=n1")).await.expect(403);

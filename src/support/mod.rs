@@ -7,6 +7,7 @@ pub mod data_dir;
 pub mod duration;
 pub mod errors;
 pub mod families;
+pub mod http_server;
 pub mod image_api;
 pub mod kubeconfig;
 pub mod log_archive;

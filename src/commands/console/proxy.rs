@@ -3,9 +3,11 @@
 //! Invariant: a request reaches the cluster only with the session's token, and never from a page of another origin. The
 //! credentials of the kubeconfig never reach the browser.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::{Context, Result};
 use apiserver::{ApiBody, BoxError};
@@ -18,15 +20,19 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::AbortHandle;
 
 use super::session::Session;
+use crate::support::http_server;
 
 /// Subprotocol that carries the token of a WebSocket.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 /// Subprotocol of a watch of tables, because a browser cannot set the header `Accept` of a WebSocket.
 const TABLE_PROTOCOL: &str = "table.trireme.io";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
+/// Most connections that have not shown the token. A browser opens six.
+const MAX_ANONYMOUS: usize = 64;
 
 pub struct Proxy {
     client: kube::Client,
@@ -41,20 +47,40 @@ impl Proxy {
         Proxy { client, endpoints, session, files }
     }
 
-    /// Accepts connections until that fails.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Result<()> {
+    /// Accepts connections forever. All users of the machine can connect, so only the newest connections that have not
+    /// shown the token stay open.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> ! {
+        let mut anonymous = VecDeque::<(AbortHandle, Arc<AtomicBool>)>::new();
         loop {
-            let (stream, peer) = listener.accept().await.context("accept a connection")?;
-            let proxy = self.clone();
-            tokio::spawn(async move {
-                let service = hyper::service::service_fn(move |request| proxy.clone().respond(request, peer));
-                let connection = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service)
-                    .with_upgrades();
-                if let Err(error) = connection.await {
-                    tracing::debug!(%error, "console connection failed");
-                }
-            });
+            let (stream, peer) = http_server::accept(&listener).await;
+            anonymous.retain(|(task, is_signed_in)| !task.is_finished() && !is_signed_in.load(Relaxed));
+            if anonymous.len() >= MAX_ANONYMOUS
+                && let Some((oldest, _)) = anonymous.pop_front()
+            {
+                oldest.abort();
+            }
+            let is_signed_in = Arc::new(AtomicBool::new(false));
+            let task = tokio::spawn(self.clone().serve_connection(stream, peer, is_signed_in.clone()));
+            anonymous.push_back((task.abort_handle(), is_signed_in));
+            // Lets the tasks read their requests and close their sockets, also during a flood.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn serve_connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        peer: SocketAddr,
+        is_signed_in: Arc<AtomicBool>,
+    ) {
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            is_signed_in
+                .fetch_or(self.session.accepts(&bearer(request.headers()).unwrap_or_default()), Relaxed);
+            self.clone().respond(request, peer)
+        });
+        let connection = http_server::builder().serve_connection(TokioIo::new(stream), service);
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "console connection failed");
         }
     }
 
@@ -209,5 +235,39 @@ mod tests {
         assert_eq!(bearer(request.headers()).unwrap(), b"abc");
         let sent = upgrade_headers(request.headers()).unwrap();
         assert_eq!((bearer(&sent), text(&sent, header::ACCEPT)), (None, TABLE));
+    }
+
+    #[tokio::test]
+    async fn idle_connections_displace_only_each_other() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let session = Session::new(address.port());
+        let link = session.link(None);
+        let token = session.redeem(link.split_once('=').unwrap().1.as_bytes(), 0).unwrap().to_owned();
+        let unused =
+            hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new()).build_http();
+        let proxy = Proxy::new(kube::Client::new(unused, "default"), client::Endpoints::default(), session);
+        tokio::spawn(Arc::new(proxy).serve(listener));
+        let request =
+            format!("GET /console/ HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");
+        let mut browser = TcpStream::connect(address).await.unwrap();
+        browser.write_all(request.as_bytes()).await.unwrap();
+        browser.read_u8().await.unwrap();
+        let mut idle = Vec::new();
+        for _ in 0..=MAX_ANONYMOUS {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        let mut byte = [0];
+        let closed = tokio::time::timeout(std::time::Duration::from_secs(60), idle[0].read(&mut byte));
+        assert_eq!(closed.await.unwrap().unwrap(), 0);
+        browser
+            .write_all(request.replace("\r\n\r\n", "\r\nconnection: close\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
+        let mut rest = String::new();
+        browser.read_to_string(&mut rest).await.unwrap();
+        assert!(rest.contains("HTTP/1.1 200"), "{rest}");
     }
 }

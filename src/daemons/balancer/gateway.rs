@@ -14,18 +14,19 @@ use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::support::http_server;
+
 type Body = BoxBody<Bytes, hyper::Error>;
 
 /// Accepts connections forever.
 pub async fn serve(listener: TcpListener, secret: Arc<str>) {
     loop {
-        let Ok((stream, _)) = listener.accept().await else { continue };
+        let (stream, _) = http_server::accept(&listener).await;
         let secret = secret.clone();
         tokio::spawn(async move {
             let service = hyper::service::service_fn(move |request| respond(request, secret.clone()));
-            let connection = hyper::server::conn::http1::Builder::new()
-                .serve_connection(TokioIo::new(stream), service)
-                .with_upgrades();
+            let connection =
+                http_server::builder().serve_connection(TokioIo::new(stream), service).with_upgrades();
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "gateway connection failed");
             }

@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde::{Deserialize, Serialize};
 
 use super::flags::Flags;
+use crate::support::http_server;
 use crate::support::release::RELEASE;
 
 const HELP: &str =
@@ -80,7 +81,7 @@ async fn serve(address: String, storage: Bytes) -> Result<()> {
     let listener =
         tokio::net::TcpListener::bind(&address).await.with_context(|| format!("listen on {address}"))?;
     loop {
-        let (stream, _) = listener.accept().await.context("accept a connection")?;
+        let (stream, _) = http_server::accept(&listener).await;
         let storage = storage.clone();
         let service = hyper::service::service_fn(move |request: Request<_>| {
             let (status, body) = match request.uri().path() {
@@ -92,9 +93,7 @@ async fn serve(address: String, storage: Bytes) -> Result<()> {
             *response.status_mut() = status;
             std::future::ready(Ok::<_, Infallible>(response))
         });
-        tokio::spawn(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
-        );
+        tokio::spawn(http_server::builder().serve_connection(TokioIo::new(stream), service));
     }
 }
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use futures::future::Either;
 use http::{Method, Request, Response, Uri};
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
 use prometheus::IntCounterVec;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -51,6 +52,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Time for which connections beyond the limit get an error response.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limit of the URL and the headers in HTTP/1. The default for HTTP/2 is lower.
+const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Concurrent requests on one connection.
 const MAX_STREAMS: u32 = 100;
 /// While the agent hangs, each probe and each request for a promise stays in the backlog, even after its client has left.
@@ -152,7 +155,7 @@ impl Gate {
         if caller != Caller::Unknown {
             slot.set_authenticated();
         }
-        let builder = builder(session.alpn_protocol() == Some(b"h2"));
+        let is_h2 = session.alpn_protocol() == Some(b"h2");
         let is_rejected = slot.is_rejected;
         let invalid = certificate.clone().invalid();
         let service = service_fn(move |request: Request<Incoming>| {
@@ -168,7 +171,12 @@ impl Gate {
                 })
             }
         });
-        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        let connection = match is_h2 {
+            true => Either::Left(http2_builder().serve_connection(TokioIo::new(stream), service)),
+            false => {
+                Either::Right(http1_builder().serve_connection(TokioIo::new(stream), service).with_upgrades())
+            }
+        };
         tokio::select! {
             result = connection => if let Err(error) = result {
                 tracing::debug!(%error, "connection ended");
@@ -206,13 +214,15 @@ impl Gate {
     }
 }
 
-/// The handshake has determined the protocol.
-fn builder(is_h2: bool) -> Builder<TokioExecutor> {
-    let builder = Builder::new(TokioExecutor::new());
-    let mut builder = if is_h2 { builder.http2_only() } else { builder.http1_only() };
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+fn http1_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_header_size(MAX_HEADER_BYTES);
     builder
-        .http2()
+}
+
+fn http2_builder() -> http2::Builder<TokioExecutor> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
         .keep_alive_interval(IDLE_TIMEOUT)

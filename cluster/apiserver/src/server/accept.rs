@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use http::Method;
+use http::{Method, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
@@ -154,9 +154,15 @@ async fn serve_connection(
         let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
         let is_head = parts.method == Method::HEAD;
         // Boxed with the request, because the task of an HTTP/2 stream keeps the memory of its future as long as a watch lasts.
-        let handling = boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade));
+        let handling = (!has_oversized_head(&parts))
+            .then(|| boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade)));
         async move {
-            let reply = handling.instrument(span).await;
+            let reply = match handling {
+                Some(handling) => handling.instrument(span).await,
+                None => {
+                    reply::text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the headers exceed 64 KiB\n")
+                }
+            };
             Ok::<_, std::convert::Infallible>(if is_head { reply::without_body(reply) } else { reply })
         }
     });
@@ -187,6 +193,13 @@ async fn serve_connection(
     }
 }
 
+/// Completes the limit for HTTP/1. Hyper checks the size of its buffer only while a head is incomplete, so one read can exceed it.
+fn has_oversized_head(head: &http::request::Parts) -> bool {
+    let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let fields = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    head.version != Version::HTTP_2 && target + fields.sum::<usize>() > MAX_HEADER_BYTES as usize
+}
+
 /// Waits for a rare event. Its future is polled only when it was woken itself, not with each request of the connection.
 async fn poll_when_woken(event: impl Future<Output = ()>) {
     FuturesUnordered::from_iter([event]).next().await;
@@ -202,7 +215,11 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
 
 fn http_builder(header_timeout: Duration) -> Builder<StreamExecutor> {
     let mut builder = Builder::new(StreamExecutor);
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(header_timeout);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(header_timeout)
+        .max_buf_size(MAX_HEADER_BYTES as usize);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -449,6 +449,20 @@ async fn exchange(cluster: &Cluster, identity: Option<&IssuedCertificate>, reque
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_limit_for_headers_holds_for_http_1() {
+    let cluster = Cluster::start().await;
+    for (bytes, code) in [(60 << 10, 200), (64 << 10, 431)] {
+        let request = format!(
+            "GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx: {}\r\n\r\n",
+            "a".repeat(bytes)
+        );
+        let answer = exchange(&cluster, None, &request).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{bytes}: {answer}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn request_smuggling_is_rejected() {
     let (cluster, extension) = cluster_with_backend().await;
     let root = cluster.pki.issue_client("root", &["system:masters"]).unwrap();

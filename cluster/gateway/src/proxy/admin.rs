@@ -19,6 +19,7 @@ use tokio::{
 
 /// Time limit of a connection, which carries one request.
 const CONNECTION: Duration = Duration::from_secs(30);
+const HEADER_BYTES: usize = 64 << 10;
 /// Longest delay of a response while all endpoints of its request are in use.
 const RELEASE_WAIT: Duration = Duration::from_millis(100);
 
@@ -32,8 +33,10 @@ pub async fn serve(listener: TcpListener, state: Arc<State>) {
     loop {
         let (stream, _) = socket::accept(&listener).await;
         let service = TowerToHyperService::new(router.clone());
-        let connection =
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .max_header_size(HEADER_BYTES)
+            .serve_connection(TokioIo::new(stream), service);
         tokio::spawn(timeout(CONNECTION, connection));
     }
 }

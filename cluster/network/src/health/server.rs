@@ -29,6 +29,7 @@ use crate::proxy::Proxy;
 const STATUS_PORT: u16 = 10249;
 /// Delay before another attempt to listen on a port that is in use.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Time limit for one connection. Load balancers send one request on each.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of simultaneous connections to one port.
@@ -133,8 +134,10 @@ async fn serve(address: SocketAddr, router: Router) {
             continue;
         };
         let service = TowerToHyperService::new(router.clone());
-        let connection =
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .max_header_size(MAX_HEADER_BYTES)
+            .serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
             // Fails if the client disconnects or is too slow.
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;

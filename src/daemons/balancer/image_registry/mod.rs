@@ -11,7 +11,6 @@ use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -25,13 +24,14 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio_util::io::ReaderStream;
 
-use crate::support::private_files;
+use crate::support::{http_server, private_files};
 use storage::Storage;
 
 /// The port that setups for kind commonly use.
 const DEFAULT_PORT: u16 = 5001;
 const PORT_FILE: &str = "port";
 const CONTENT_DIGEST: &str = "docker-content-digest";
+const OPAQUE: &str = "application/octet-stream";
 const CHUNK_BYTES: usize = 256 << 10;
 
 type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -52,15 +52,11 @@ pub async fn start(dir: &Path) -> Result<()> {
     private_files::write(&dir.join(PORT_FILE), listener.local_addr()?.port().to_string().as_bytes())?;
     tokio::spawn(async move {
         loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            };
+            let (stream, _) = http_server::accept(&listener).await;
             let storage = storage.clone();
             tokio::spawn(async move {
                 let service = hyper::service::service_fn(move |request| respond(request, storage.clone()));
-                let connection = hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service);
+                let connection = http_server::builder().serve_connection(TokioIo::new(stream), service);
                 if let Err(error) = connection.await {
                     tracing::debug!(%error, "registry connection failed");
                 }
@@ -102,10 +98,10 @@ async fn route(request: Request<Incoming>, storage: &Storage) -> io::Result<Repl
     let segments: Vec<&str> = parent.split('/').collect();
     match (method.as_str(), segments.as_slice()) {
         ("GET" | "HEAD", ["", "v2"]) if last.is_empty() => with_text(head(200), "{}".to_owned()),
-        ("GET" | "HEAD", ["", "v2", _, .., "blobs"]) => send(storage, last, "application/octet-stream").await,
+        ("GET" | "HEAD", ["", "v2", _, .., "blobs"]) => send(storage, last, OPAQUE).await,
         ("GET" | "HEAD", ["", "v2", _, .., "manifests"]) => {
             let (digest, media_type) = storage.resolve(&path).await?;
-            send(storage, &digest, &media_type).await
+            send(storage, &digest, if is_manifest_type(&media_type) { &media_type } else { OPAQUE }).await
         }
         ("PUT", ["", "v2", _, .., "manifests"]) => put_manifest(request, storage, parent, last).await,
         ("POST", ["", "v2", _, .., "blobs", "uploads"]) => {
@@ -150,6 +146,13 @@ async fn put_manifest(
     created(parent, &digest)
 }
 
+/// Returns whether a type that an uploader has chosen is one of JSON. A browser would run the scripts of HTML or SVG.
+fn is_manifest_type(media_type: &str) -> bool {
+    let essence = media_type.split(';').next().unwrap_or_default().trim();
+    // Browsers use the last type of a list.
+    !media_type.contains(',') && ["+json", "/json", "+prettyjws"].iter().any(|end| essence.ends_with(end))
+}
+
 async fn send(storage: &Storage, digest: &str, media_type: &str) -> io::Result<Reply> {
     let file = tokio::fs::File::open(storage.blob(digest)?).await?;
     let size = file.metadata().await?.len();
@@ -157,6 +160,7 @@ async fn send(storage: &Storage, digest: &str, media_type: &str) -> io::Result<R
     let found = head(200)
         .header(CONTENT_LENGTH, size)
         .header(CONTENT_TYPE, media_type)
+        .header("x-content-type-options", "nosniff")
         .header(CONTENT_DIGEST, digest);
     found.body(UnsyncBoxBody::new(body)).map_err(io::Error::other)
 }
@@ -220,6 +224,19 @@ mod tests {
             let reply = ask(&line, "localhost:1", body).await;
             assert!(reply.contains(expected), "{line}: {reply}");
         }
+        let manifest = "application/vnd.oci.image.manifest.v1+json";
+        for (sent, served) in [(manifest, manifest), ("text/html", OPAQUE), ("a/b+json;,text/html", OPAQUE)] {
+            ask("PUT /v2/app/manifests/v2", &format!("localhost:1\r\nContent-Type: {sent}"), "<p>").await;
+            let reply = ask("GET /v2/app/manifests/v2", "localhost", "").await;
+            assert!(reply.contains(&format!("content-type: {served}\r\n")), "{reply}");
+        }
+        let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let oversized =
+            format!("GET /v2/ HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "a".repeat(64 << 10));
+        stream.write_all(oversized.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 431");
         for host in ["example.com", "localhost\r\nOrigin: http://example.com"] {
             assert!(ask("GET /v2/", host, "").await.contains("DENIED"), "{host}");
         }

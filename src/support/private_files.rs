@@ -1,7 +1,8 @@
 //! Files and directories that other users of the machine cannot access.
 
+use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -41,6 +42,26 @@ pub fn create_dir(dir: &Path) -> Result<()> {
     restrict().with_context(|| format!("restrict access to {}", dir.display()))
 }
 
+/// Opens a directory, or else a file that it creates if necessary, for a lock. Anyone who can open it could hold the lock, so
+/// other users lose that permission. They can still reach the files in a directory.
+pub fn open_for_lock(path: &Path) -> Result<File> {
+    let open = || -> std::io::Result<File> {
+        let (file, access) = match path.is_dir() {
+            true => (File::open(path)?, 0o044),
+            false => (File::options().append(true).create(true).mode(0o600).open(path)?, 0o066),
+        };
+        let mode = file.metadata()?.mode();
+        if mode & access != 0
+            && mode & STICKY == 0
+            && let Err(error) = file.set_permissions(std::fs::Permissions::from_mode(mode & !access))
+        {
+            tracing::warn!(path = %path.display(), %error, "other users can hold this lock");
+        }
+        Ok(file)
+    };
+    open().with_context(|| format!("open {}", path.display()))
+}
+
 fn has_files_of_others(dir: &Path) -> std::io::Result<bool> {
     let owner = std::fs::metadata(dir)?.uid();
     for entry in std::fs::read_dir(dir)? {
@@ -74,6 +95,21 @@ mod tests {
         if std::os::unix::fs::chown(shared.join("database"), Some(65_534), None).is_ok() {
             create_dir(&shared).unwrap();
             assert_eq!(std::fs::metadata(&shared).unwrap().permissions().mode() & 0o7777, 0o755);
+        }
+    }
+
+    #[test]
+    fn other_users_cannot_open_a_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let [new, old] = ["new", "old"].map(|name| dir.path().join(name));
+        std::fs::write(&old, "").unwrap();
+        for (path, before, after) in
+            [(&*new, None, 0o600), (&*old, Some(0o644), 0o600), (dir.path(), Some(0o755), 0o711)]
+        {
+            if let Some(mode) = before {
+                std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+            }
+            assert_eq!(open_for_lock(path).unwrap().metadata().unwrap().mode() & 0o7777, after);
         }
     }
 }

@@ -64,6 +64,9 @@ pub fn run(options: &Options) -> Result<()> {
     }
     crate::daemons::server::forget_member(&server)?;
     files::remove_empty_directories();
+    if std::fs::exists(super::upgrade::LOCK)? {
+        std::fs::remove_file(super::upgrade::LOCK)?;
+    }
     kept.iter().for_each(|path| println!("Kept {}", path.display()));
     println!("\nIf the cluster continues, remove this machine's node from it: `kubectl delete node NAME`.");
     Ok(())

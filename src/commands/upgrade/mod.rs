@@ -24,6 +24,8 @@ use crate::support::{duration, errors, progress};
 use service::{Service, is_same};
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
+/// File that is locked during an upgrade.
+pub const LOCK: &str = "/run/trireme-upgrade.lock";
 const UNHEALTHY: &str = "nothing was changed, because the cluster is not healthy (--force continues anyway)";
 /// `deploy/upgrade.sh` drains a machine only after this output.
 const DRY_RUN: &str = "A restart is needed.";
@@ -67,8 +69,7 @@ pub fn run(options: &Options) -> Result<()> {
     if services.iter().any(|service| service.program != program) {
         bail!("the server and the agent have different programs: upgrade each with --only");
     }
-    let lock =
-        File::open(program.parent().unwrap_or(&program)).context("open the directory of the program")?;
+    let lock = crate::support::private_files::open_for_lock(Path::new(LOCK))?;
     ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
     let new = Path::new(OWN_PROGRAM);
     if options.rollback {

@@ -6,11 +6,12 @@ use anyhow::{Context, Result, bail};
 use rustix::fs::{FlockOperation, flock};
 
 use super::layout::Files;
+use crate::support::private_files;
 
 /// Takes the lock. It is held until the returned file is dropped.
 pub fn take(files: &Files) -> Result<File> {
     let path = files.lock();
-    let file = File::create(&path).with_context(|| format!("open {}", path.display()))?;
+    let file = private_files::open_for_lock(&path)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => {

@@ -104,7 +104,7 @@ impl Supervisor {
         for dir in [records.as_path(), Path::new(MANIFESTS_DIR)] {
             std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         }
-        let volume = File::open(&records).with_context(|| format!("open {}", records.display()))?;
+        let volume = crate::support::private_files::open_for_lock(&records)?;
         volume
             .try_lock()
             .with_context(|| format!("another container runs the cluster in {}", root.display()))?;

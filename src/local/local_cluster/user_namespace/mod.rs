@@ -63,8 +63,8 @@ pub fn enter(root: &Path) -> Result<()> {
         }
         return Ok(());
     }
-    let lock = fs::create_dir_all(root).and_then(|()| File::open(root));
-    let lock = lock.with_context(|| format!("create {}", root.display()))?;
+    fs::create_dir_all(root).with_context(|| format!("create {}", root.display()))?;
+    let lock = private_files::open_for_lock(root)?;
     lock.lock().with_context(|| format!("lock {}", root.display()))?;
     let record = read(&files)?;
     let identity = record.as_ref().map(|record| identity(&files, record)).transpose()?;

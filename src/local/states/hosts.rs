@@ -1,5 +1,6 @@
 //! Copies the directories of servers and nodes, without the files that describe running processes.
 
+use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +13,8 @@ use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::local::local_cluster::origin::entries;
 
 const LAYERS: &str = "runtime/images/layers";
+/// Number of components of `pods/UID/volumes/KIND/NAME`.
+const VOLUME_DEPTH: usize = 5;
 /// Backups of a server, which stay with the cluster.
 pub const BACKUPS: &str = "backups";
 
@@ -52,17 +55,29 @@ pub fn copy(from: &Path, to: &Path, cluster: &Cluster, layers: Treatment) -> Res
     let mounts = mounts::below(from)?;
     for name in parts(cluster) {
         let dir = from.join(&name);
+        let latest = RefCell::new(PathBuf::new());
         let select = |path: &Path| {
+            latest.replace(path.iter().take(VOLUME_DEPTH).collect());
             // The agent mounts `pods` on itself.
             let is_mount = path != Path::new("pods") && mounts.contains(&dir.join(path));
             if is_mount { Treatment::Skip } else { treatment(path, layers) }
         };
         if dir.try_exists()? {
             copy_selected(&dir, &to.join(&name), &select)
-                .with_context(|| format!("copy {}", dir.display()))?;
+                .with_context(|| format!("copy {}", describe(&dir, &latest.borrow())))?;
         }
     }
     Ok(())
+}
+
+/// Names a path in the directory of a host, and the pod that it belongs to.
+fn describe(host: &Path, path: &Path) -> String {
+    let pod = path.strip_prefix("pods").ok().and_then(|rest| {
+        let suffix = format!("_{}", rest.iter().next()?.to_str()?);
+        let name = |logs: PathBuf| Some(logs.file_name()?.to_str()?.strip_suffix(&suffix)?.replace('_', "/"));
+        entries(&host.join("pod-logs")).find_map(name)
+    });
+    format!("{:?}{}", host.join(path), pod.map(|pod| format!(" of the pod {pod}")).unwrap_or_default())
 }
 
 /// Returns the treatment of a path in the directory of a host.
@@ -156,5 +171,23 @@ mod tests {
         refuse_outside_data(&files, &Cluster::sample()).unwrap();
         std::os::unix::fs::symlink(to.path(), files.host("node-1").join("local-volumes/w")).unwrap();
         assert!(refuse_outside_data(&files, &Cluster::sample()).is_err());
+    }
+
+    #[test]
+    fn a_failed_copy_names_the_pod_and_its_volume() {
+        let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let volume = "node-1/pods/u/volumes/kubernetes.io~empty-dir/cache";
+        for dir in ["node-1/pod-logs/shop_web_u".to_owned(), format!("{volume}{}", "/d".repeat(600))] {
+            fs::create_dir_all(from.path().join(dir)).unwrap();
+        }
+        // The stack of a test is smaller than that of a command.
+        let copying = std::thread::Builder::new().stack_size(8 << 20);
+        let copying =
+            copying.spawn(move || copy(from.path(), to.path(), &Cluster::sample(), Treatment::Link));
+        let error = format!("{:#}", copying.unwrap().join().unwrap().unwrap_err());
+        assert!(
+            error.contains(&format!("{volume}\" of the pod shop/web: directories are nested")),
+            "{error}"
+        );
     }
 }

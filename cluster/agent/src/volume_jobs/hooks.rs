@@ -22,7 +22,7 @@ use crate::pod::spec;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_PAUSE: Duration = Duration::from_secs(10);
-/// Longest pause or hook. The other backups of the node wait meanwhile.
+/// Longest pause or hook. The other backups of the node wait meanwhile. Admission warns of longer ones.
 pub const LONGEST: Duration = Duration::from_secs(300);
 
 /// The annotations of one pod.

@@ -1,6 +1,6 @@
 //! Permissions for the annotations that run commands in a pod.
 
-use rules::volume_jobs::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER};
+use rules::volume_jobs::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE};
 use serde_json::json;
 
 use crate::support::Cluster;
@@ -43,5 +43,12 @@ async fn changing_a_hook_needs_the_permission_to_exec() {
         user.post(&format!("{path}/binding"), &binding).await.expect(403);
         user.post(&format!("{SHOP}/bindings"), &binding).await.expect(403);
         admin.merge(&path, &patch).await.expect(200);
+    }
+    for key in [MAX_PAUSE, HOOK_TIMEOUT] {
+        for (value, warns) in [("5m", false), ("301s", true), ("301s", false), ("0s", true), ("soon", true)] {
+            let response = user.merge(&path, &json!({"metadata": {"annotations": {key: value}}})).await;
+            let warning = response.headers.get("warning").map(|text| text.to_str().unwrap());
+            assert_eq!(warning.is_some_and(|text| text.contains(key)), warns, "{key}: {value}");
+        }
     }
 }

@@ -3,15 +3,37 @@
 //! Invariant: only the creator of a pod, or a user with `pods/exec`, chooses these commands and their container. The
 //! permissions to patch a pod, to write its status and to bind it all change annotations, and do not suffice.
 
+use std::time::Duration;
+
 use api::Status;
 use api::json::Value;
+use api::value::get;
 
 use super::Attributes;
+use super::misspelled_keys::METADATA;
 use crate::authorization::{self, Target};
 
 /// The annotations of `rules::volume_jobs` that select code to run.
 const HOOKS: [&str; 3] =
     ["trireme.io/before-backup", "trireme.io/after-backup", "trireme.io/backup-hook-container"];
+/// The annotations of `rules::volume_jobs` with durations, and their limit.
+const DURATIONS: [&str; 2] = ["trireme.io/backup-max-pause", "trireme.io/backup-hook-timeout"];
+const LONGEST: Duration = Duration::from_secs(300);
+
+/// Adds a `Warning` header for each new duration of a pod or template that nodes refuse.
+pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
+    let Some(notes) = attributes.notes().filter(|_| attributes.subresource().is_empty()) else { return };
+    for (path, key) in METADATA.into_iter().flat_map(|path| DURATIONS.map(|key| (path, key))) {
+        let Some(text) = get(object, path)["annotations"][key].as_str() else { continue };
+        if api::duration::parse(text.trim()).is_none_or(|time| time.is_zero() || time > LONGEST)
+            && attributes.old.is_none_or(|old| get(old, path)["annotations"][key].as_str() != Some(text))
+        {
+            notes.warn(format!(
+                "{key}: must be a duration above 0 and of at most 5m, or backups of the pod's volumes fail"
+            ));
+        }
+    }
+}
 
 fn hooks(object: &Value) -> [Option<&str>; 3] {
     HOOKS.map(|key| object["metadata"]["annotations"][key].as_str())

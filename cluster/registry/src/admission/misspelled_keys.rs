@@ -31,7 +31,7 @@ const SETTINGS: &[&str] = &[
 /// Key that nodes set, and that resembles `volume-size`.
 const VOLUME_SPACE: &str = "volume-space";
 /// Paths of the metadata of an object and of its templates.
-const METADATA: [&str; 4] = [
+pub(super) const METADATA: [&str; 4] = [
     "metadata",
     "spec.template.metadata",
     "spec.jobTemplate.metadata",

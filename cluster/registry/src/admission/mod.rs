@@ -208,6 +208,7 @@ impl Admission {
         unserved::warn(attributes, object);
         ignored_fields::warn(attributes, object);
         misspelled_keys::warn(attributes, object);
+        backup_hooks::warn(attributes, object);
         Ok(())
     }
 

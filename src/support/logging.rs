@@ -1,11 +1,16 @@
 //! The program's own log, on standard error.
 
+use std::fmt;
 use std::io::{self, Write};
 use std::sync::LazyLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
+
+use super::output::controls_layout;
 
 /// Libraries that log routine events at a high level, and the level from which their messages matter.
 ///
@@ -52,7 +57,8 @@ impl LogOptions {
         match self.log_format {
             Some(Format::Json) => log.json().flatten_event(true).init(),
             Some(Format::Text) | None => {
-                log.with_target(false).with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init();
+                let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
+                log.with_target(false).with_ansi(is_terminal).fmt_fields(EscapedFields).init();
             }
         }
     }
@@ -61,6 +67,27 @@ impl LogOptions {
     pub fn arguments(&self) -> Vec<String> {
         let level = self.log_level.iter().map(|level| format!("--log-level={level}"));
         level.chain((self.log_format == Some(Format::Json)).then(|| "--log-format=json".to_owned())).collect()
+    }
+}
+
+/// Formats the message and the fields of events and spans. They contain names and texts of users, which must neither add lines
+/// nor control a terminal.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'w>, fields: R) -> fmt::Result {
+        DefaultFields::new().format_fields(Writer::new(&mut Escaping(writer)), fields)
+    }
+}
+
+struct Escaping<'w>(Writer<'w>);
+
+impl fmt::Write for Escaping<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        text.chars().try_for_each(|character| match controls_layout(character) {
+            true => write!(self.0, "{}", character.escape_default()),
+            false => self.0.write_char(character),
+        })
     }
 }
 
@@ -145,9 +172,20 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "no test: the other process of the test above"]
+    fn names_add_no_lines_and_no_escapes() {
+        let mut log = std::process::Command::new(std::env::current_exe().unwrap());
+        log.args(["--exact", "support::logging::tests::log_an_error", "--ignored", "--nocapture"]);
+        let text = String::from_utf8(log.env_remove("TRIREME_LOG").output().unwrap().stderr).unwrap();
+        assert_eq!(text.matches(r"é\nINFO forged\r").count(), 3, "{text}");
+        assert!(!text.trim_end().contains(controls_layout), "{text:?}");
+    }
+
+    #[test]
+    #[ignore = "no test: the other process of the tests above"]
     fn log_an_error() {
         LogOptions::default().start();
-        tracing::error!("written to a full disk");
+        let name = "é\nINFO forged\r\x1b[2J\u{9b}\u{2028}";
+        let _span = tracing::error_span!("reconcile", %name).entered();
+        tracing::error!(%name, "cannot update {name}");
     }
 }

@@ -36,3 +36,8 @@ pub fn table(header: &[&str]) -> comfy_table::Table {
     table.load_preset(comfy_table::presets::NOTHING).set_header(header);
     table
 }
+
+/// Returns whether a character can begin a line, control a terminal, or reverse the direction of text.
+pub fn controls_layout(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}

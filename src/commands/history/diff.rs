@@ -4,6 +4,8 @@ use anyhow::Result;
 use api::json::Value;
 use api::value::{get_mut, text};
 
+use crate::support::output::controls_layout;
+
 /// Annotation of `kubectl apply`. It repeats the object, also the data of a Secret.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Time after which a diff is finished in a simpler way, with more changed lines.
@@ -28,7 +30,8 @@ pub(super) fn unified(before: &Value, after: &Value, shows_secrets: bool) -> Res
     let before = yaml(&sides[0])?;
     let after = yaml(&sides[1])?;
     let diff = similar::TextDiff::configure().timeout(TIME_LIMIT).diff_lines(&before, &after);
-    Ok(printable(&diff.unified_diff().context_radius(5).to_string()))
+    let diff = diff.unified_diff().context_radius(5).to_string();
+    Ok(diff.split_terminator('\n').map(|line| printable(line) + "\n").collect())
 }
 
 fn hide_values(secret: &mut Value, other: &Value, changed: &str) {
@@ -39,9 +42,9 @@ fn hide_values(secret: &mut Value, other: &Value, changed: &str) {
     }
 }
 
-/// Replaces the characters with which other users could control the terminal.
+/// Returns the text as one line, without the characters with which other users could control the terminal.
 pub(super) fn printable(text: &str) -> String {
-    text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), "\u{fffd}")
+    text.replace(|c: char| controls_layout(c) && c != '\t', "\u{fffd}")
 }
 
 #[cfg(test)]

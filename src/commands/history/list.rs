@@ -54,7 +54,7 @@ async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options
     if entries.is_empty() {
         let place = Some(&object.namespace).filter(|name| !name.is_empty());
         let place = place.map(|name| format!(" in the namespace {name}")).unwrap_or_default();
-        println!("No changes of {object}{place} are recorded.");
+        println!("{}", printable(&format!("No changes of {object}{place} are recorded.")));
     }
     for entry in entries {
         if let Some(reason) = entry["gapAfter"].as_str() {
@@ -68,7 +68,7 @@ async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options
             printable(&format!("revision {}  {time}  {verb}d by {user}{client}", entry["revision"]))
         );
         if let Some(reason) = entry["unreadable"].as_str() {
-            println!("Not available: {reason}.");
+            println!("Not available: {}.", printable(reason));
         }
         let [before, after] = ["before", "after"].map(|side| comparable(entry[side].clone()));
         println!("{}", unified(&before, &after, options.selection.show_secrets)?);
@@ -122,7 +122,8 @@ fn print_reach(list: &Value) {
 
 async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
     let counts = cluster.send("DELETE", &object.view_path("history"), None).await.map_err(error)?;
-    println!("Purged {} from the history of {object}.", counted(&counts["purged"], "entry", "entries"));
+    let purged = counted(&counts["purged"], "entry", "entries");
+    println!("Purged {purged} from the history of {}.", printable(&object.to_string()));
     for volume in api::value::texts(&counts, "erased") {
         println!("Erased the data of persistentvolumes/{}.", printable(volume));
     }
@@ -151,8 +152,12 @@ fn purge_result(counts: &Value) -> Result<()> {
     let has_any = |list: &str| api::value::members(counts, list).next().is_some();
     let incomplete = text(counts, "incomplete");
     match counts["withheld"].as_u64() {
-        Some(1) => bail!("1 entry remains: you may not delete its object"),
-        Some(left @ 2..) => bail!("{left} entries remain: you may not delete their objects"),
+        Some(1) => bail!(
+            "1 entry remains: you may not delete the subresource history of its object, such as secrets/history"
+        ),
+        Some(left @ 2..) => bail!(
+            "{left} entries remain: you may not delete the subresource history of their objects, such as secrets/history"
+        ),
         _ if !incomplete.is_empty() => bail!(
             "nodes may still keep data of its volumes: {}. To erase a volume, run: trireme history pv/NAME --purge",
             printable(incomplete)

@@ -35,8 +35,8 @@ pub(super) async fn check(
     }
     if !commands.is_empty() {
         return Err(Status::bad_request(format!(
-            "that change deletes claims, so the pods would get empty volumes. Use kubectl scale for that, or first run:\n  {}",
-            commands.join("\n  ")
+            "that change deletes claims, so the pods would get empty volumes. Use kubectl scale for that, or first run: {}",
+            commands.join("; ")
         )));
     }
     let deleted = deleted_claims(before, after);

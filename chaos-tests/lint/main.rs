@@ -9,6 +9,7 @@ mod docs;
 mod features;
 mod imports;
 mod links;
+mod names;
 mod sizes;
 mod statements;
 mod string_errors;

@@ -112,7 +112,7 @@ impl Supervisor {
         self.ready.cancelled().await;
         let label = async || -> Result<()> {
             let nodes =
-                kube::Api::<Node>::all(client::connect(server_access::admin_endpoints(&self.server_dir)?)?);
+                client::Api::<Node>::all(client::connect(server_access::admin_endpoints(&self.server_dir)?)?);
             // k3s and kubeadm give it different values.
             if !nodes.get(&self.node_name).await?.labels().contains_key(ROLE_LABEL) {
                 let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));

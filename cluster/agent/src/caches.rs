@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use client::Cache;
+use client::{Api, Cache};
 use k8s_openapi::api::core::v1::{Pod, Service};
-use kube::Api;
 
 use crate::env;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use client::Api;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kube::Api;
 use runtime::{BUILT_IN_HANDLERS, Handler};
 
 use crate::pod::spec;

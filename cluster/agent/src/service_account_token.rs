@@ -1,10 +1,10 @@
 //! Requests service account tokens bound to a pod.
 
+use client::Api;
 use k8s_openapi::api::authentication::v1::{
     BoundObjectReference, TokenRequest, TokenRequestSpec, TokenRequestStatus,
 };
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
-use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 
 use crate::offline::RequestFailure;

@@ -10,10 +10,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use client::newer_kinds::ClusterTrustBundle;
-use client::{Cache, Cacheable, ToJson};
+use client::{Api, Cache, Cacheable, ToJson, url_encode};
 use futures::stream::{BoxStream, SelectAll, StreamExt};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kube::Api;
 use parking_lot::{Mutex, RwLock};
 
 use crate::env::{ReferencedObjects, SourceRef};
@@ -76,10 +75,11 @@ pub struct PodSources {
 }
 
 /// File name of an object's copy. Unambiguous, because neither namespaces nor names contain an underscore.
+/// The API does not validate the names in the volumes of a pod, so they may contain `/`.
 fn file_name(namespace: &str, source: &SourceRef) -> String {
     match source {
-        SourceRef::ConfigMap(name) => format!("{namespace}_configmap_{name}.json"),
-        SourceRef::Secret(name) => format!("{namespace}_secret_{name}.json"),
+        SourceRef::ConfigMap(name) => format!("{namespace}_configmap_{}.json", url_encode(name)),
+        SourceRef::Secret(name) => format!("{namespace}_secret_{}.json", url_encode(name)),
         SourceRef::TrustBundles => "clustertrustbundles.json".to_owned(),
     }
 }
@@ -115,7 +115,7 @@ impl Sources {
         K: Cacheable + ToJson + kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
     {
         let api = Api::namespaced(client.clone(), namespace);
-        Cache::builder(api).fields(&format!("metadata.name={name}")).keep_in(self.copies.join(copy)).start()
+        Cache::builder(api).named(name).keep_in(self.copies.join(copy)).start()
     }
 
     /// Removes leftover copies of a previous agent. Call this once all pods are known.

@@ -3,7 +3,8 @@
 //! The server that makes the backups writes it; other servers, `trireme status` and `trireme admin snapshot` read it.
 //! An annotation requests a backup.
 
-use client::kube::api::{Api, ObjectMeta, PostParams};
+use client::Api;
+use client::kube::api::{ObjectMeta, PostParams};
 use client::kube::{self, ResourceExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use client::k8s_openapi::api::core::v1::{ConfigMap, Namespace};
-use client::kube::{self, Api, ResourceExt};
-use client::{Cache, EventType, Recorder};
+use client::kube::{self, ResourceExt};
+use client::{Api, Cache, EventType, Recorder};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -117,7 +117,7 @@ struct Runner {
 impl Runner {
     async fn run(mut self) {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), record::NAMESPACE);
-        let cache = Cache::builder(maps).fields(&format!("metadata.name={}", record::CONFIG_MAP)).start();
+        let cache = Cache::builder(maps).named(record::CONFIG_MAP).start();
         cache.synced().await;
         let cluster = cluster_namespace(&self.client).await;
         let mut changes = cache.changes();

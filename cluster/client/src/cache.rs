@@ -6,12 +6,13 @@ use crate::{
     disk::DiskCopy,
     entry::{Entry, Packer},
     lenient,
+    names::name_selector,
     object::{Cacheable, revision_of, typed, typed_ref},
     reflector::WatchHandler,
+    resource_api::Api,
     settings::Settings,
     store::{Decode, Initial, Store},
 };
-use kube::Api;
 use std::{path::PathBuf, sync::Arc};
 use tokio_util::sync::DropGuard;
 
@@ -76,6 +77,11 @@ impl<K: Cacheable> CacheBuilder<K> {
         self
     }
 
+    /// Selects the object with this name.
+    pub fn named(self, name: &str) -> Self {
+        self.fields(&name_selector(name))
+    }
+
     /// Indexes objects by the values that `values` returns: see [`Cache::by_index`].
     pub fn index(mut self, name: &'static str, values: fn(&K) -> Vec<String>) -> Self {
         self.settings.indexes.push((name, Box::new(move |object| values(typed_ref(object)))));
@@ -123,13 +129,14 @@ impl<K: Cacheable> CacheBuilder<K> {
 
 impl<K: Cacheable> Cache<K> {
     /// Returns the builder of a cache of all objects that `api` lists.
-    pub fn builder(api: Api<K>) -> CacheBuilder<K> {
+    pub fn builder(api: impl Into<Api<K>>) -> CacheBuilder<K> {
+        let api = api.into();
         let resource_url = api.resource_url().to_owned();
         CacheBuilder { settings: Settings::new(api.into_client(), resource_url), trim: None }
     }
 
     /// Starts a cache of all objects that `api` lists.
-    pub fn start(api: Api<K>) -> Cache<K> {
+    pub fn start(api: impl Into<Api<K>>) -> Cache<K> {
         Self::builder(api).start()
     }
 

@@ -15,6 +15,7 @@ use crate::lease_duration::LeaseDuration;
 use crate::lease_rules::{
     QUIESCENT_LEASE, Step, epoch, is_held_by, marked_holder, renewal_delay, set_marker, step,
 };
+use crate::resource_api::Api;
 use base::lease_heartbeats::LeaseHeartbeats;
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -22,10 +23,7 @@ use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
     apimachinery::pkg::apis::meta::v1::MicroTime,
 };
-use kube::{
-    Api,
-    api::{ObjectMeta, PostParams},
-};
+use kube::api::{ObjectMeta, PostParams};
 use prometheus::{IntGaugeVec, Opts, Registry};
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
@@ -186,7 +184,7 @@ struct Candidate {
 impl Candidate {
     fn new(client: kube::Client, cfg: ElectorConfig) -> Self {
         let api: Api<Lease> = Api::namespaced(client, &cfg.namespace);
-        let cache = Cache::builder(api.clone()).fields(&format!("metadata.name={}", cfg.name)).start();
+        let cache = Cache::builder(api.clone()).named(&cfg.name).start();
         let opts = Opts::new("leader_election_master_status", "1 for the leader, 0 for a standby.");
         let status = cfg.registry.as_ref().map(|registry| {
             let gauge =

@@ -8,6 +8,7 @@
 //!   that it never acts on a state older than its own last action.
 //! - A [`Queue`] gives a key to one worker at a time, and never loses a request to process a key.
 //! - Writes of a leader carry its epoch ([`fenced`]): a deposed leader cannot write.
+//! - Callers pass names as they are. [`Api`], [`Requests`] and [`CacheBuilder::named`] encode them.
 //! - A [`Recorder`] never blocks its caller.
 //!
 //! Map
@@ -19,6 +20,7 @@
 //!   without a server; `object.rs` keys, revisions and erased type of objects
 //! - `codec.rs` JSON decoders and encoders of the kinds; `lenient.rs` decoding of objects that lack required fields
 //! - `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
+//! - `resource_api.rs` requests for the objects of a resource; `names.rs` names in URLs and selectors
 //! - `requests.rs` requests that use the decoders and encoders of `codec.rs`
 //! - `duplex.rs` a request that stays open in both directions
 //! - `wait.rs` waits for a state of one object
@@ -44,12 +46,14 @@ mod lease_duration;
 mod lease_rules;
 mod lenient;
 pub mod machine_probe;
+mod names;
 pub mod newer_kinds;
 mod object;
 mod queue;
 mod recorder;
 mod reflector;
 mod requests;
+mod resource_api;
 mod settings;
 mod store;
 mod stream;
@@ -69,11 +73,13 @@ pub use duplex::Duplex;
 pub use elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
 pub use entry::Stored;
 pub use fenced_client::{FENCE_HEADER, fenced};
+pub use names::url_encode;
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};
 pub use recorder::{EventType, Recorder};
 pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
 pub use requests::Requests;
+pub use resource_api::Api;
 pub use stream::Stream;
 pub use unaggregated_client::without_aggregation;
 pub use wait::wait_for_object;

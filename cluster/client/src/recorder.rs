@@ -1,5 +1,6 @@
 //! Records Kubernetes Events.
 
+use crate::resource_api::Api;
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -7,7 +8,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::{
-    Api, Resource,
+    Resource,
     api::{ObjectMeta, Patch, PatchParams, PostParams},
 };
 use std::{

@@ -1,8 +1,8 @@
 //! Waits for a state of one object.
 
+use crate::resource_api::Api;
 use crate::{cache::Cache, object::Cacheable};
 use futures::StreamExt;
-use kube::Api;
 use std::sync::Arc;
 
 /// Watches the object `name` until it exists and `read` returns a value for it. Starts with a quorum read, so that `read`
@@ -11,11 +11,11 @@ use std::sync::Arc;
 /// # Errors
 /// The watch was refused or interrupted.
 pub async fn wait_for_object<K: Cacheable, T>(
-    api: Api<K>,
+    api: impl Into<Api<K>>,
     name: &str,
     read: impl Fn(&K) -> Option<T>,
 ) -> Result<T, Arc<kube::Error>> {
-    let cache = Cache::builder(api).fields(&format!("metadata.name={name}")).consistent().start();
+    let cache = Cache::builder(api).named(name).consistent().start();
     let mut changes = cache.changes();
     loop {
         let change = tokio::select! {

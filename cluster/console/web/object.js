@@ -52,7 +52,7 @@ export async function objectPage(resource, key, tab, signal) {
     if (all.map(button => button.textContent).join('') !== buttons.textContent) fill(buttons, all);
   };
   const render = throttled(() => { showActions(); listeners.forEach(listener => listener(object)); }, 300);
-  watch(resource, {namespace: key.namespace, fieldSelector: `metadata.name=${key.name}`, isWhole: true}, signal, list => {
+  watch(resource, {namespace: key.namespace, fieldSelector: `metadata.name=${key.name.replace(/[\\,=]/g, '\\$&')}`, isWhole: true}, signal, list => {
     const [row] = list.rows.values();
     error.textContent = list.error ? `This page is not updated. ${list.error.message}` : row ? '' : 'This object has been deleted.';
     object = row?.object ?? object;

@@ -7,10 +7,10 @@ use crate::{
     definitions::definitions,
 };
 use api::{Registry, kinds::custom_resource_definition::is_served, policy::expression_warnings};
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::admissionregistration::v1::{TypeChecking, ValidatingAdmissionPolicy};
 use kube::{
-    Api, Client,
+    Client,
     api::{DynamicObject, ListParams, PostParams},
 };
 use std::time::Duration;

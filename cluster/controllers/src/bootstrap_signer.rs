@@ -19,7 +19,7 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -30,7 +30,7 @@ use k8s_openapi::{
     },
 };
 use kube::{
-    Api, Resource,
+    Resource,
     api::{ObjectMeta, PostParams},
 };
 use pki::{Pki, TOKEN_SECRET_PREFIX};

@@ -11,7 +11,7 @@ use crate::{
 use client::newer_kinds::{
     ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, StorageVersionMigration,
 };
-use client::{Cache, CacheBuilder, Cacheable};
+use client::{Api, Cache, CacheBuilder, Cacheable};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -31,7 +31,7 @@ use k8s_openapi::api::{
     resource::v1::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass},
 };
-use kube::{Api, api::DynamicObject};
+use kube::api::DynamicObject;
 use rules::{
     resource_claims,
     volumes::{claim_ref, claims_of, class_of_claim, is_bound},
@@ -273,9 +273,7 @@ impl Caches {
             autoscalers: all(client),
             quotas: all(client),
             service_accounts: all(client),
-            root_ca: Cache::builder(Api::all(client.clone()))
-                .fields(&format!("metadata.name={ROOT_CA}"))
-                .start(),
+            root_ca: Cache::builder(Api::all(client.clone())).named(ROOT_CA).start(),
             node_leases: Cache::start(Api::namespaced(client.clone(), NODE_LEASES)),
             cluster_roles: all(client),
             certificate_requests: all(client),
@@ -286,7 +284,7 @@ impl Caches {
                 .fields(&format!("type={}", bootstrap_tokens::SECRET_TYPE))
                 .start(),
             cluster_info: Cache::builder(Api::namespaced(client.clone(), "kube-public"))
-                .fields(&format!("metadata.name={CLUSTER_INFO}"))
+                .named(CLUSTER_INFO)
                 .start(),
             system_config_maps: Cache::start(Api::namespaced(client.clone(), "kube-system")),
             definitions: Cache::builder(Api::all_with(client.clone(), &definitions::definitions()))

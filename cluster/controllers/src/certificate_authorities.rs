@@ -14,13 +14,10 @@ use crate::{
     servers::members,
     wall_clock::WallClock,
 };
-use client::{Cache, Cacheable, ObjectKey};
+use client::{Api, Cache, Cacheable, ObjectKey};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use kube::{
-    Api,
-    api::{DeleteParams, ObjectMeta, PostParams},
-};
+use kube::api::{DeleteParams, ObjectMeta, PostParams};
 use pki::{
     Pki, describe,
     rotation::{

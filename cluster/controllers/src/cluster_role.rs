@@ -5,12 +5,9 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     objects::{labels, name, selector},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::api::{Patch, PatchParams};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {

@@ -11,11 +11,10 @@ use crate::{
     objects::{namespace, uid_precondition},
 };
 use api::kinds::custom_resource_definition::{FINALIZER, is_served};
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use kube::{
-    Api,
     api::{ApiResource, DynamicObject, ListParams},
     core::GroupVersionKind,
 };

@@ -9,12 +9,9 @@ use crate::{
     objects::{api_in, labels, name, namespace, uid, uid_precondition, version_precondition},
     slices::selected_by,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
-use kube::{
-    Api,
-    api::{ObjectMeta, PostParams},
-};
+use kube::api::{ObjectMeta, PostParams};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},

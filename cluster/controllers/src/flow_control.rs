@@ -17,10 +17,10 @@ use api::{
     },
     pipeline::default,
 };
-use client::{Cache, Cacheable, ObjectKey};
+use client::{Api, Cache, Cacheable, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
-use kube::{Api, Resource, api::PostParams};
+use kube::{Resource, api::PostParams};
 use serde::Serialize;
 use std::{collections::BTreeSet, time::Duration};
 

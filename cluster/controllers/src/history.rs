@@ -10,12 +10,13 @@ use crate::{
     },
     templates::same_template,
 };
+use client::Api;
 use k8s_openapi::{
     api::{apps::v1::ControllerRevision, core::v1::PodTemplateSpec},
     apimachinery::pkg::{apis::meta::v1::LabelSelector, runtime::RawExtension},
 };
 use kube::{
-    Api, Resource,
+    Resource,
     api::{ObjectMeta, PostParams},
 };
 use serde_json::{Value, json};

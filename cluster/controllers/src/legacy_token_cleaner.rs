@@ -9,14 +9,11 @@ use crate::{
     objects::{annotation, api_in, creation_time, labels, name, namespace, uid},
     wall_clock::WallClock,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use futures::StreamExt;
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, ServiceAccount};
-use kube::{
-    Api,
-    api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
-};
+use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::json;
 use std::{
     collections::{HashMap, HashSet},

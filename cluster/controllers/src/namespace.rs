@@ -8,14 +8,11 @@ use crate::{
     objects::{name, time},
     slow_resources::SlowResources,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, NamespaceStatus};
-use kube::{
-    Api,
-    api::{DeleteParams, DynamicObject, ListParams, PostParams},
-};
+use kube::api::{DeleteParams, DynamicObject, ListParams, PostParams};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Finalizer that represents the contents of a namespace.

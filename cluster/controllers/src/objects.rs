@@ -2,7 +2,7 @@
 
 use crate::{api_errors::ignore_not_found, discovered::Meta};
 use api::selector::LabelSelector;
-use client::{Cache, Cacheable, ObjectKey};
+use client::{Api, Cache, Cacheable, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::PodTemplateSpec,
@@ -12,7 +12,7 @@ use k8s_openapi::{
     },
 };
 use kube::{
-    Api, Resource,
+    Resource,
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
     core::{ApiResource, GroupVersionKind, NamespaceResourceScope, Status},
 };

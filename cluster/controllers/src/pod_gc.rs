@@ -11,13 +11,10 @@ use crate::{
     pods::{is_deleting, is_terminal, node_name},
     sabotage::{self, Sabotage},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::placement::taints;
 use serde_json::json;

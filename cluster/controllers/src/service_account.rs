@@ -9,12 +9,9 @@ use crate::{
     key_changes::on_key_change,
     objects::{annotation, api_in, name},
 };
-use client::{Cache, Cacheable, ObjectKey};
+use client::{Api, Cache, Cacheable, ObjectKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
-use kube::{
-    Api,
-    api::{ObjectMeta, PostParams},
-};
+use kube::api::{ObjectMeta, PostParams};
 use pki::{Pki, rotation::Kind};
 use std::{collections::BTreeMap, time::Duration};
 

@@ -8,12 +8,12 @@ use crate::{
     key_changes::on_key_change,
     objects::{annotation, api_in, name, uid, uid_precondition},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::{
     ByteString,
     api::core::v1::{Secret, ServiceAccount},
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use pki::Pki;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};

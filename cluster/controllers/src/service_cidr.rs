@@ -11,17 +11,14 @@ use crate::{
     objects::{labels, name, remaining, time},
     used_addresses::used_addresses,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::networking::v1::{IPAddress, ServiceCIDR},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

@@ -9,11 +9,11 @@ use crate::{
     discovered::{Meta, discover},
     objects::{creation_time, name, remaining, set_condition, update_status},
 };
-use client::{ObjectKey, newer_kinds::StorageVersionMigration};
+use client::{Api, ObjectKey, newer_kinds::StorageVersionMigration};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{
-    Api, Client,
+    Client,
     api::{ApiResource, DynamicObject, ListParams, Patch, PatchParams},
 };
 use serde_json::json;

@@ -8,10 +8,9 @@ use crate::{
     objects::{api_in, creation_time, version_precondition},
     wall_clock::WallClock,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
 use std::time::Duration;
 
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);

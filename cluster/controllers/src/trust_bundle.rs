@@ -8,9 +8,9 @@ use crate::{
     key_changes::on_key_change,
     objects::{name, uid_precondition},
 };
-use client::{ObjectKey, newer_kinds::ClusterTrustBundle};
+use client::{Api, ObjectKey, newer_kinds::ClusterTrustBundle};
 use futures::StreamExt;
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use pki::Pki;
 use sha2::{Digest, Sha256};
 use std::time::Duration;

@@ -6,13 +6,10 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::{api_in, name, remaining, version_precondition},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use kube::{
-    Api,
-    api::{DeleteParams, PropagationPolicy},
-};
+use kube::api::{DeleteParams, PropagationPolicy};
 use std::time::Duration;
 
 pub(crate) async fn run(context: ControllerContext) {

@@ -70,7 +70,7 @@ pub async fn start(
     let controller = OverlayController {
         local: LocalNode { name: node_name, families, encryption: cfg.encryption, key: public_key },
         nodes: caches.nodes.clone(),
-        api: kube::Api::all(caches.client.clone()),
+        api: client::Api::all(caches.client.clone()),
         pod_cidrs,
         nodes_without_key: register_nodes_without_key(&cfg.registry)?,
     };

@@ -4,11 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::{Cache, ObjectKey};
+use client::{Api, Cache, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
-use kube::Api;
 
 /// Index of EndpointSlices by the `NAMESPACE/NAME` of their Service.
 pub const SLICES_BY_SERVICE: &str = "service";

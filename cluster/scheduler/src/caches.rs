@@ -1,6 +1,6 @@
 //! Caches of the API objects that decisions depend on.
 
-use client::{Cache, newer_kinds::DeviceTaintRule};
+use client::{Api, Cache, newer_kinds::DeviceTaintRule};
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, StatefulSet},
     core::v1::{
@@ -11,7 +11,6 @@ use k8s_openapi::api::{
     scheduling::v1alpha2::PodGroup,
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
-use kube::Api;
 
 /// One cache per kind, each with all objects of the cluster.
 #[derive(Clone)]

@@ -63,9 +63,9 @@ impl Reader {
         }
     }
 
-    /// Returns the object with a valid name, or none.
+    /// Returns the object with a name, or none.
     pub fn get(&self, resource: Resource, namespace: &str, name: &str) -> Result<Access> {
-        Ok(match self.get_path(&format!("{}/{name}", path(resource, namespace)))? {
+        Ok(match self.get_path(&format!("{}/{}", path(resource, namespace), client::url_encode(name)))? {
             Response::Found(object) => Access::Granted(vec![object]),
             Response::Missing => Access::Granted(Vec::new()),
             Response::Forbidden => {
@@ -142,7 +142,7 @@ fn path([version, _, resource]: Resource, namespace: &str) -> String {
     let root = if version.contains('/') { "apis" } else { "api" };
     match namespace {
         "" => format!("/{root}/{version}/{resource}"),
-        _ => format!("/{root}/{version}/namespaces/{namespace}/{resource}"),
+        _ => format!("/{root}/{version}/namespaces/{}/{resource}", client::url_encode(namespace)),
     }
 }
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use backup::record::{self, Backup, Record};
 use backup::{BackupName, PrivateKey, Reader, Target};
-use client::kube::Api;
-use client::wait_for_object;
+use client::{Api, wait_for_object};
 use k8s_openapi::api::core::v1::ConfigMap;
 use store::OpenError;
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use client::Cache;
-use client::kube::Api;
+use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::jiff::Timestamp;
@@ -298,8 +297,7 @@ async fn wait_for_start(client: &kube::Client, before: &State) -> Result<()> {
 /// Prints each phase until the new keys sign, or, with a short grace period, until the old keys are removed.
 async fn follow(client: kube::Client, before: &State, finish: bool) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
-    let cache =
-        Cache::builder(maps).fields(&format!("metadata.name={STATE_CONFIG_MAP}")).consistent().start();
+    let cache = Cache::builder(maps).named(STATE_CONFIG_MAP).consistent().start();
     let mut changes = cache.changes();
     let mut last = before.clone();
     loop {

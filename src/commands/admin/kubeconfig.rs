@@ -6,13 +6,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use client::wait_for_object;
+use client::{Api, wait_for_object};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 use pki::{self, IssuedCertificate};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
@@ -118,7 +117,7 @@ async fn request_certificate(client: &kube::Client, options: &Options) -> Result
     let approved = json!({"status": {"conditions": [{
         "type": "Approved", "status": "True", "reason": "TriremeAdmin", "message": "approved by `trireme admin kubeconfig`",
     }]}});
-    api.patch_approval(&name, &PatchParams::default(), &Patch::Merge(&approved))
+    api.patch_subresource("approval", &name, &PatchParams::default(), &Patch::Merge(&approved))
         .await
         .map_err(api_error)
         .with_context(|| format!("approve the certificate signing request {name}"))?;

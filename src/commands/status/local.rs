@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Result;
-use client::kube::{Api, api::ListParams};
+use client::Api;
+use client::kube::api::ListParams;
 use k8s_openapi::api::core::v1::Node;
 
 use super::{Member, Report, State, backups, row, unfenced, urls, volumes, with_timeout};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use client::kube::Api;
+use client::Api;
 use k8s_openapi::api::core::v1::Node;
 
 use super::{Report, State, backups, row, unfenced, volumes, with_timeout};

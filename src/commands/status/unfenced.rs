@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use client::kube::{self, Api, ResourceExt, api::ListParams};
+use client::Api;
+use client::kube::{self, ResourceExt, api::ListParams};
 use k8s_openapi::api::core::v1::Pod;
 use why::cause::printable;
 use why::unfenced::{MissingFencing, missing_fencing};

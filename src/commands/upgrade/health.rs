@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use client::Api;
 pub use faults::monitor::health::{MAX_SILENCE_MS, Members};
 use faults::monitor::health::{MEMBERS, check_members};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use kube::Api;
 use kube::api::ListParams;
 use rules::volume_transfer::Transfer;
 use serde_json::Value;

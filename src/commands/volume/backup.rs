@@ -1,9 +1,10 @@
 //! `trireme volume backup`: requests backups, and waits for them.
 
 use anyhow::{Result, ensure};
+use client::Api;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
+use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use kube::{Api, ResourceExt};
 use rules::volume_backups::{BACKUP, BACKUP_REQUEST, NAMESPACE, VolumeRecord, backup_source, record_name};
 use rules::volume_usage::format_bytes;
 

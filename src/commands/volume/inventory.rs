@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
+use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use rules::volume_backups::{NAMESPACE, RECORD_LABEL, VolumeBackup, VolumeRecord, wants_backup};
 use rules::volume_transfer::{BackupRef, Phase, Source, Transfer, is_local, place_of};
 use rules::volumes::{claim_ref, class_of_volume};

@@ -1,9 +1,10 @@
 //! `trireme volume restore CLAIM`: in the place of its data, or into a new claim.
 
 use anyhow::{Result, ensure};
+use client::Api;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use kube::{Api, ResourceExt};
 use rules::volume_backups::{BACKUP, GRANT, NAMESPACE, record_name};
 use rules::volume_transfer::{BackupRef, MOVE_ON_DRAIN, Phase, Source, Transfer};
 use rules::volumes::{claims_of, is_bound};

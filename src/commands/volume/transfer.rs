@@ -1,10 +1,11 @@
 //! Requests, cancels and follows the transfers of existing volumes.
 
 use anyhow::{Context, Result, bail, ensure};
+use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kube::ResourceExt;
 use kube::api::PostParams;
-use kube::{Api, ResourceExt};
 use rules::volume_transfer::{self, Phase, Source, Transfer, place_of};
 use rules::volumes::claim_ref;
 use why::transfers::describe;

@@ -157,10 +157,12 @@ async fn apply(
             (resource, capabilities.scope)
         }
     };
-    let api: kube::Api<DynamicObject> = match (scope, text("/metadata/namespace")) {
-        (Scope::Cluster, _) => kube::Api::all_with(client.clone(), &resource),
-        (Scope::Namespaced, "") => kube::Api::default_namespaced_with(client.clone(), &resource),
-        (Scope::Namespaced, namespace) => kube::Api::namespaced_with(client.clone(), namespace, &resource),
+    let api: client::Api<DynamicObject> = match (scope, text("/metadata/namespace")) {
+        (Scope::Cluster, _) => client::Api::all_with(client.clone(), &resource),
+        (Scope::Namespaced, "") => {
+            client::Api::namespaced_with(client.clone(), client.default_namespace(), &resource)
+        }
+        (Scope::Namespaced, namespace) => client::Api::namespaced_with(client.clone(), namespace, &resource),
     };
     let parameters = PatchParams::apply(manager).force().validation_strict();
     let applied = api.patch(text("/metadata/name"), &parameters, &Patch::Apply(object)).await;

@@ -4,9 +4,10 @@
 use std::time::SystemTime;
 
 use anyhow::{Result, bail};
+use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{Api, PostParams};
+use kube::api::PostParams;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use client::Api;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 
 use super::settings::Settings;
 use crate::support::errors;
@@ -44,8 +44,7 @@ fn react(request: &ConfigMap, address: &str, is_earlier: bool) -> Reaction {
 /// Returns when the server with this `address` has accepted a request to restart.
 pub async fn requested(client: kube::Client, address: &str, check_options: OptionsCheck<'_>) {
     let api = Api::<ConfigMap>::namespaced(client, NAMESPACE);
-    let requests =
-        client::Cache::builder(api.clone()).fields(&format!("metadata.name={NAME}")).consistent().start();
+    let requests = client::Cache::builder(api.clone()).named(NAME).consistent().start();
     let mut changes = requests.later_changes();
     requests.synced().await;
     let earlier = requests.get(NAMESPACE, NAME).and_then(|request| request.metadata.uid.clone());

@@ -20,9 +20,9 @@ pub(super) fn start(shared: &SharedCaches, client: &kube::Client) -> scheduler::
         replica_sets: shared.replica_sets.clone(),
         stateful_sets: shared.stateful_sets.clone(),
         replication_controllers: shared.replication_controllers.clone(),
-        groups: client::Cache::start(kube::Api::all(client.clone())),
-        device_taint_rules: client::Cache::start(kube::Api::all(client.clone())),
-        device_classes: client::Cache::start(kube::Api::all(client.clone())),
-        capacities: client::Cache::start(kube::Api::all(client.clone())),
+        groups: client::Cache::start(client::Api::all(client.clone())),
+        device_taint_rules: client::Cache::start(client::Api::all(client.clone())),
+        device_classes: client::Cache::start(client::Api::all(client.clone())),
+        capacities: client::Cache::start(client::Api::all(client.clone())),
     }
 }

@@ -7,13 +7,13 @@ mod status;
 use std::time::Duration;
 
 use api::meta::RENEWED_BY_HEARTBEATS;
-use client::{Cache, ObjectKey, Queue};
+use client::{Api, Cache, ObjectKey, Queue};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use kube::{Api, ResourceExt};
 use serde_json::json;
 use store::Broadcasts;
 use tokio_util::sync::CancellationToken;

@@ -113,8 +113,8 @@ fn of_route(api: &Api, host: &str) -> Result<Option<String>> {
     };
     let parent = &route["spec"]["parentRefs"][0];
     let namespace = parent["namespace"].as_str().unwrap_or(text(route, "/metadata/namespace"));
-    let gateway =
-        api.get(&format!("{GATEWAY_API}/namespaces/{namespace}/gateways/{}", text(parent, "/name")))?;
+    let [namespace, name] = [namespace, text(parent, "/name")].map(client::url_encode);
+    let gateway = api.get(&format!("{GATEWAY_API}/namespaces/{namespace}/gateways/{name}"))?;
     Ok(Some(text(&gateway, "/status/addresses/0/value").to_owned()))
 }
 

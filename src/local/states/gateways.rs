@@ -1,13 +1,14 @@
 //! Checks that the gateway pods send to the current endpoints. They start with the saved table, and are ready before that.
 
 use anyhow::{Context, Result, ensure};
+use client::Api;
 use futures::future::try_join_all;
 use gateway::config::ADMIN_PORT;
 use gateway_controller::backends::{Backends, LABEL};
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 
 use crate::support::requests::request;
 

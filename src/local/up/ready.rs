@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use client::Cache;
-use client::kube::Api;
+use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 

@@ -2,6 +2,7 @@
 //!
 //! - `manual.rs`: the examples of the manual, on the cluster that most tests share
 //! - `changes.rs`, `restores.rs`, `reused_names.rs`: single cases. They share a cluster, and each has its own namespaces
+//! - `odd_names.rs`: controllers, nodes and commands with the oddest names that the API allows
 //! - `seeded.rs`: a random mix of mistakes and faults
 //! - `earlier_release.rs`: data that release 0.3 has written
 //! - `lab.rs`: the cluster and its users; `state.rs`: comparisons; `manifests.rs`: the applications
@@ -11,6 +12,7 @@ mod earlier_release;
 pub mod lab;
 mod manifests;
 pub mod manual;
+mod odd_names;
 mod restores;
 mod reused_names;
 mod seeded;
@@ -34,6 +36,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("erased_data_stays_erased", restores::erased_data),
         group.step("the_exit_status_tells_the_result", restores::exit_status),
         group.step("a_rejected_object_blocks_the_restore", restores::rejected_object),
+        group.step("odd_names_stay_text", odd_names::run),
         group.step("fields_return_to_their_managers", changes::field_managers),
         group.step("a_stale_plan_is_a_conflict", changes::stale_plan),
         group.step("an_unrecorded_change_is_refused", changes::gap),

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Api;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;

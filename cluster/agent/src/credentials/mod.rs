@@ -18,12 +18,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base::{Backoff, Secret};
-use client::{Cache, Changes, Endpoints};
+use client::{Api, Cache, Changes, Endpoints};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio::sync::watch;
@@ -149,7 +148,7 @@ impl CertificateManager {
 
     async fn keep_up_to_date(&mut self) {
         let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "kube-system");
-        let root_ca = Cache::builder(maps).fields(&format!("metadata.name={ROOT_CA}")).consistent().start();
+        let root_ca = Cache::builder(maps).named(ROOT_CA).consistent().start();
         let mut changes = root_ca.changes();
         let mut backoff = BACKOFF;
         let mut clock_steps = ClockSteps::from_now();

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::extended_resources::claim_status;
+use client::Api;
 use k8s_openapi::api::core::v1::{ContainerExtendedResourceRequest, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kube::Api;
 use rules::resource_claims::{
     allocated_devices, check_owner, claim_name, entries, is_request, is_reserved_for,
 };

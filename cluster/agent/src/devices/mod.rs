@@ -126,7 +126,7 @@ impl DeviceManager {
                 }
             }
         };
-        let nodes = kube::Api::all(self.claims.client.clone());
+        let nodes = client::Api::all(self.claims.client.clone());
         tokio::join!(
             plugins,
             node_annotation::maintain(nodes, self.node.clone(), &self.plugins.resources),

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use client::Api;
 use fencing::Terms;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use prometheus::IntGauge;
 use rules::fencing_conditions::{Unfenced, declaration_patch, declared, requested, shows};

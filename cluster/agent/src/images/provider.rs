@@ -9,9 +9,9 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client::Api;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
-use kube::Api;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::NETWORK_AGENT_PORT;
-use client::Cache;
+use client::{Api, Cache};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use kube::{Api, ResourceExt};
 use network::{CniConfig, PodNetwork};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -20,11 +20,11 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Cache;
+use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
+use kube::ResourceExt;
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, ResourceExt};
 use rules::fencing::FENCES;
 use rules::nodes::status_interval;
 use serde_json::json;
@@ -75,7 +75,7 @@ impl NodeReporter {
     pub async fn run(self) {
         let api: Api<Node> = Api::all(self.client.clone());
         let mut node = self.start(&api).await;
-        let own = Cache::builder(api.clone()).fields(&format!("metadata.name={}", self.object.name)).start();
+        let own = Cache::builder(api.clone()).named(&self.object.name).start();
         let mut changes = own.changes();
         let mut pressures = self.object.pressures.clone();
         let mut shutting_down = self.object.shutting_down.clone();

@@ -4,10 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Cache;
+use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use tokio::sync::{mpsc, watch};
 

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use api::annotations::{COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
+use client::Api;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
-use kube::Api;
 use rules::volumes::{claim_of, claim_ref, fits_node, is_bound, is_made_for, volume_name};
 
 use super::iscsi::IscsiVolume;

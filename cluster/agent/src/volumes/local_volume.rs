@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use client::Api;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 
 use super::expand::{self, StatusReport, Step};

@@ -2,11 +2,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use client::Cache;
+use client::{Api, Cache};
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use tokio::sync::watch;
 
 /// Namespace and name of the ConfigMap on which the controllers publish the key's ID.
@@ -26,7 +26,7 @@ impl SigningKey {
     pub fn follow(client: &kube::Client) -> watch::Receiver<Option<SigningKey>> {
         let (namespace, name) = CONFIG_MAP;
         let maps = Cache::<ConfigMap>::builder(Api::namespaced(client.clone(), namespace));
-        let maps = maps.fields(&format!("metadata.name={name}")).start();
+        let maps = maps.named(name).start();
         let (sender, receiver) = watch::channel(None::<SigningKey>);
         tokio::spawn(async move {
             let mut changes = maps.changes().take_until(Box::pin(sender.closed()));

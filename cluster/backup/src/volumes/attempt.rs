@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use client::EventType;
 use client::k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
-use client::kube::{Api, ResourceExt};
+use client::kube::ResourceExt;
+use client::{Api, EventType};
 use jiff::Timestamp;
 use rules::volume_backups::{BackupFailure, VolumeBackup, VolumeRecord, backup_source};
 use rules::volume_jobs::JobOutcome;

@@ -79,7 +79,11 @@ async fn send<T: serde::de::DeserializeOwned>(
     method: Method,
     body: Vec<u8>,
 ) -> io::Result<T> {
-    let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{}/job", place.node, place.directory);
+    let path = format!(
+        "/api/v1/nodes/{}/proxy/localVolumes/{}/job",
+        client::url_encode(&place.node),
+        client::url_encode(&place.directory)
+    );
     let request =
         http::Request::builder().method(method).uri(path).header("content-type", "application/json");
     let request = request.body(Body::from(body)).map_err(io::Error::other)?;

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use client::Api;
 use client::k8s_openapi::ByteString;
 use client::k8s_openapi::api::core::v1::Secret;
+use client::kube;
 use client::kube::api::{ObjectMeta, PostParams};
-use client::kube::{self, Api};
 use ring::hmac;
 use rules::volume_backups::NAMESPACE;
 use tokio::sync::watch;

@@ -1,9 +1,9 @@
 //! The records of volumes in the API, and the locks in them. Reads are linearizable, and writes are conditional.
 
-use client::Cache;
 use client::k8s_openapi::api::core::v1::ConfigMap;
 use client::kube::api::{DeleteParams, PostParams, Preconditions};
-use client::kube::{self, Api, ResourceExt};
+use client::kube::{self, ResourceExt};
+use client::{Api, Cache};
 use rules::volume_backups::{Activity, NAMESPACE, RECORD_KEY, RECORD_LABEL, VolumeRecord, record_name};
 
 use super::error::VolumeError;

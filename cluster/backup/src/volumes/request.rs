@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use client::Api;
 use client::k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim};
 use client::k8s_openapi::api::storage::v1::StorageClass;
 use client::kube::api::{ListParams, Patch, PatchParams};
-use client::kube::{self, Api, ResourceExt};
+use client::kube::{self, ResourceExt};
 use rules::volume_backups::{
     BACKUP_REQUEST, NAMESPACE, RECORD_LABEL, VolumeRecord, backup_source, wants_backup,
 };

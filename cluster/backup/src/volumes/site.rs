@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use client::k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use client::k8s_openapi::api::storage::v1::StorageClass;
-use client::kube::{self, Api};
-use client::{Cache, Recorder};
+use client::kube;
+use client::{Api, Cache, Recorder};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::{RwLock, Semaphore, watch};

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{api_errors::error_message, objects::selector};
 use api::quantity::Quantity;
+use client::url_encode;
 use k8s_openapi::api::autoscaling::v2::{MetricIdentifier, MetricSpec, ObjectMetricSource};
 use serde_json::Value;
 use std::time::Duration;
@@ -56,7 +57,7 @@ impl MetricsClient<'_> {
 
     async fn resource(&self, resource: &str, container: Option<&str>) -> Result<Measurement, String> {
         let namespace = self.namespace;
-        let selector = encoded(self.pod_selector);
+        let selector = url_encode(self.pod_selector);
         let path =
             format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods?labelSelector={selector}");
         let items = self.items("resource", &path).await;
@@ -65,9 +66,9 @@ impl MetricsClient<'_> {
     }
 
     async fn pods(&self, metric: &MetricIdentifier) -> Result<Measurement, String> {
-        let path = self.custom_path(&format!("pods/*/{}", encoded(&metric.name)), metric).await?;
+        let path = self.custom_path(&format!("pods/*/{}", url_encode(&metric.name)), metric).await?;
         let items =
-            self.items("custom", &format!("{path}&labelSelector={}", encoded(self.pod_selector))).await?;
+            self.items("custom", &format!("{path}&labelSelector={}", url_encode(self.pod_selector))).await?;
         let sample = |item: &Value| {
             let name = item["describedObject"]["name"].as_str().unwrap_or_default().to_owned();
             Ok((name, Sample { value: value_of(item)?, at: time_of(item), window: Duration::ZERO }))
@@ -81,10 +82,10 @@ impl MetricsClient<'_> {
         let described = match api::status::qualified(&resource.plural, &resource.group) {
             // Always the autoscaler's own namespace: its author may have no access to others.
             resource if resource == "namespaces" => "metrics".to_owned(),
-            resource => format!("{resource}/{}", encoded(&object.name)),
+            resource => format!("{resource}/{}", url_encode(&object.name)),
         };
         let path = self
-            .custom_path(&format!("{described}/{}", encoded(&source.metric.name)), &source.metric)
+            .custom_path(&format!("{described}/{}", url_encode(&source.metric.name)), &source.metric)
             .await?;
         match self.items("custom", &path).await?.as_slice() {
             [item] => value_of(item).map(Measurement::Total),
@@ -98,7 +99,7 @@ impl MetricsClient<'_> {
 
     async fn external(&self, metric: &MetricIdentifier) -> Result<Measurement, String> {
         let namespace = self.namespace;
-        let name = encoded(&metric.name);
+        let name = url_encode(&metric.name);
         let selector = metric_selector(metric)?;
         let path = format!(
             "/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{name}?labelSelector={selector}"
@@ -139,20 +140,12 @@ impl MetricsClient<'_> {
     }
 }
 
-/// Percent-encodes a path segment or the value of a query parameter.
-pub(super) fn encoded(text: &str) -> String {
-    let is_kept = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_kept(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
-        .collect()
-}
-
 /// Returns the selector of a metric as the value of a query parameter.
 fn metric_selector(metric: &MetricIdentifier) -> Result<String, String> {
     let Some(labels) = &metric.selector else { return Ok(String::new()) };
     let parsed = selector(labels).ok_or_else(|| format!("invalid selector of metric {}", metric.name))?;
     let requirements: Vec<String> = parsed.requirements.iter().map(ToString::to_string).collect();
-    Ok(encoded(&requirements.join(",")))
+    Ok(url_encode(&requirements.join(",")))
 }
 
 fn value_of(item: &Value) -> Result<i64, String> {
@@ -215,10 +208,5 @@ mod tests {
         assert_eq!(value_of(&json!({"value": "1500m"})), Ok(1500));
         assert_eq!(value_of(&json!({"value": 2})), Ok(2000));
         assert!(value_of(&json!({"value": "NaN"})).is_err() && value_of(&json!({})).is_err());
-    }
-
-    #[test]
-    fn names_stay_within_their_segment() {
-        assert_eq!(encoded("job:rate|5m/../x?y#z"), "job:rate%7C5m%2F..%2Fx%3Fy%23z");
     }
 }

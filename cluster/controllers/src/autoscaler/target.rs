@@ -1,14 +1,15 @@
 //! Target of an autoscaler: the scale subresource of an object of any kind.
 
-use super::{calculate::Replicas, kinds::Kinds, metrics::encoded};
+use super::{calculate::Replicas, kinds::Kinds};
 use crate::api_errors::{error_message, has_status_code};
 use api::selector::LabelSelector;
+use client::Api;
 use k8s_openapi::api::autoscaling::{
     v1::{Scale, ScaleSpec},
     v2::CrossVersionObjectReference,
 };
 use kube::{
-    Api, Client,
+    Client,
     api::{DynamicObject, PostParams},
 };
 
@@ -31,8 +32,8 @@ impl Target {
     ) -> Result<Self, String> {
         let resource = kinds.resource(reference.api_version.as_deref(), &reference.kind).await?;
         let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &resource);
-        match api.get_scale(&encoded(&reference.name)).await {
-            Ok(scale) => Ok(Self { api, name: encoded(&reference.name), scale }),
+        match api.get_scale(&reference.name).await {
+            Ok(scale) => Ok(Self { api, name: reference.name.clone(), scale }),
             Err(error) => {
                 // Without the name of an object, the error is about the resource.
                 if matches!(&error, kube::Error::Api(status) if status.code == 404 && !status.message.contains('"'))

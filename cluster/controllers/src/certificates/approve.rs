@@ -4,11 +4,12 @@
 
 use super::{add_condition, certificate, has_condition, serving::OwnNames};
 use api::user::User;
+use client::Api;
 use k8s_openapi::api::{
     authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec},
     certificates::v1::CertificateSigningRequest,
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use pki::CertificateRequest;
 
 const SELF: &str = "Auto approving self kubelet client certificate after SubjectAccessReview.";

@@ -16,13 +16,13 @@ use crate::{
     servers::ServerNames,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use client::{Cache, Change, ObjectKey};
+use client::{Api, Cache, Change, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
     core::v1::Node,
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use pki::{CertificateRequest, CsrError, Pki, Signer};
 use serving::{NodeNames, OwnNames};
 use std::time::Duration;

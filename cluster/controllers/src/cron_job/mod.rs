@@ -11,14 +11,14 @@ use crate::{
     objects::{api_in, controller_key, controller_of, name, namespace, uid, uid_precondition, update_status},
     wall_clock::WallClock,
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{CronJob, CronJobStatus, Job},
     core::v1::ObjectReference,
 };
 use kube::{
-    Api, Resource, ResourceExt,
+    Resource, ResourceExt,
     api::{DeleteParams, PostParams, PropagationPolicy},
 };
 use plan::{Plan, plan, restart_schedule, succeeded};

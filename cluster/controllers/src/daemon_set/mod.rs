@@ -16,13 +16,13 @@ use crate::{
     },
     pods::{BURST_REPLICAS, is_deleting, phase},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{Node, Pod},
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use memory::Memory;
 use parking_lot::Mutex;
 use plan::{Plan, Snapshot, plan};
@@ -155,7 +155,7 @@ impl DaemonSetController {
             self.recorder.event_for(set, EventType::Warning, "FailedDelete", message);
         })?;
         let Some(answer) = answer else { return Ok(()) };
-        if let Some(deleted) = answer.left().filter(is_deleting) {
+        if let Some(deleted) = answer.filter(is_deleting) {
             self.context.caches.pods.record_write(deleted);
         }
         let message = format!("Deleted pod: {}", name(&pod.metadata));

@@ -16,10 +16,10 @@ use crate::{
         owner_reference, selector, uid, uid_precondition, update_status,
     },
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use plan::{Plan, Snapshot, plan};
 use std::time::Duration;
 

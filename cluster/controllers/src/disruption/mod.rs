@@ -10,10 +10,9 @@ use crate::{
     indexes::{selectable, selecting},
     objects::{api_in, labels, name, namespace, remaining, selector, update_status},
 };
-use client::{Cache, EventType, ObjectKey, Recorder};
+use client::{Api, Cache, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
-use kube::Api;
 use plan::{depends_on_replicas, failed_status, is_deletion_overdue, plan, selected_pods};
 use replicas::{ExpectedReplicas, ScaleError, expected_replicas, unmanaged_pods_message};
 use std::{collections::BTreeSet, time::Duration};

@@ -7,12 +7,12 @@ use crate::{
     objects::{controller_of, name, namespace, selector_text, uid},
     pods::is_terminal,
 };
+use client::Api;
 use k8s_openapi::{
     api::{core::v1::Pod, policy::v1::PodDisruptionBudget},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use kube::{
-    Api,
     api::{DynamicObject, ObjectMeta},
     core::GroupVersionKind,
     discovery::pinned_kind,

@@ -9,13 +9,10 @@ use crate::{
     objects::{api_in, remaining, time},
     pods::{condition, is_active},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use std::time::Duration;
 

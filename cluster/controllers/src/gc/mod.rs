@@ -18,13 +18,10 @@ use crate::{
     slow_resources::SlowResources,
 };
 use base::panics;
-use client::{EventType, Queue, Recorder};
+use client::{Api, EventType, Queue, Recorder};
 use graph::{Graph, Item};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::{
-    Api,
-    api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy},
-};
+use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
 use parking_lot::Mutex;
 use plan::{Action, OwnerState, plan};
 use std::{

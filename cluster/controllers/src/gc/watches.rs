@@ -2,12 +2,9 @@
 
 use super::{Collector, graph_updater::GraphUpdater};
 use crate::discovered::{Discovered, Meta, discover};
-use client::{Cache, Change};
+use client::{Api, Cache, Change};
 use futures::{StreamExt, stream::BoxStream};
-use kube::{
-    Api,
-    core::{ApiResource, GroupVersionKind},
-};
+use kube::core::{ApiResource, GroupVersionKind};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,

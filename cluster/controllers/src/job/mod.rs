@@ -21,13 +21,10 @@ use crate::{
     pods::{TRACKING_FINALIZER, is_deleting, job_of},
     sabotage::{self, Sabotage},
 };
-use client::{Cache, Change, EventType, ObjectKey, Recorder};
+use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use kube::{
-    Api,
-    api::{Patch, PatchParams, PostParams},
-};
+use kube::api::{Patch, PatchParams, PostParams};
 use orphans::orphans;
 use parking_lot::Mutex;
 use plan::{Plan, RecentFailures, plan};
@@ -120,7 +117,7 @@ impl JobController {
                 let message = format!("Error deleting: {}", error_message(error));
                 self.recorder.event_for(job, EventType::Warning, "FailedDelete", message);
             })?;
-            if let Some(deleted) = deleted.and_then(|d| d.left()).filter(is_deleting) {
+            if let Some(deleted) = deleted.flatten().filter(is_deleting) {
                 caches.pods.record_write(deleted);
             }
             let message = format!("Deleted pod: {}", name(&pod.metadata));

@@ -125,7 +125,7 @@ impl LoadBalancerController {
     /// leader may lack the last assignments of its predecessor.
     async fn is_stored(&self, address: IpAddr, wanting: &Service) -> Result<bool, kube::Error> {
         let balancers = ListParams::default().fields("spec.type=LoadBalancer");
-        let stored = kube::Api::<Service>::all(self.context.client.clone()).list(&balancers).await?;
+        let stored = client::Api::<Service>::all(self.context.client.clone()).list(&balancers).await?;
         Ok(stored
             .iter()
             .any(|service| has_address(service, address) && !sharing::can_share(wanting, service)))

@@ -11,13 +11,10 @@ use crate::{
     pods::{fenced_by, is_deleting, node_name},
     sabotage::{self, Sabotage},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::{
     fencing::{UNREACHABLE, keeps_declarations},
@@ -219,7 +216,7 @@ pub(super) async fn evict(
     if !is_deleting(pod)
         && let Some(deleted) =
             ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?
-        && let Some(deleted) = deleted.left().filter(is_deleting)
+        && let Some(deleted) = deleted.filter(is_deleting)
     {
         context.caches.pods.record_write(deleted);
     }

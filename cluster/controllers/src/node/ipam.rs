@@ -5,14 +5,11 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::name,
 };
-use client::{Changes, EventType, ObjectKey, Recorder};
+use client::{Api, Changes, EventType, ObjectKey, Recorder};
 use futures::{FutureExt, StreamExt};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::api::{Patch, PatchParams};
 use std::{
     collections::{BTreeSet, HashMap},
     time::Duration,

@@ -7,10 +7,10 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::annotation,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::Node;
 use kube::{
-    Api, ResourceExt,
+    ResourceExt,
     api::{Patch, PatchParams},
 };
 use rules::nodes::{KUBELET_LABEL, has_agent, has_kubelet};

@@ -24,17 +24,14 @@ use crate::{
     pods::{is_deleting, is_ready, node_name},
     sabotage::{self, Sabotage},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use futures::{
     StreamExt, TryStreamExt,
     channel::mpsc::{UnboundedSender, unbounded},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{
-    Api,
-    api::{DeleteParams, Patch, PatchParams},
-};
+use kube::api::{DeleteParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::nodes::has_agent;
 use std::{sync::Arc, time::Duration};

@@ -11,7 +11,7 @@ use crate::{
     objects::{api_in, name, namespace},
     pods::{fenced_by, is_deleting, is_terminal},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use fencing::{Answers, Silence, Statement, Terms, may_release, release_delay};
 use futures::{StreamExt, stream::FuturesUnordered};
 use k8s_openapi::{
@@ -22,7 +22,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use kube::{
-    Api, Resource,
+    Resource,
     api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use rules::{fencing::keeps_declarations, fencing_conditions as conditions, placement::taints};

@@ -21,14 +21,14 @@ use crate::{
     sabotage::{self, Sabotage},
 };
 use api::annotations::REPLACEMENT_REQUESTED;
-use client::{Cache, EventType, ObjectKey, Recorder};
+use client::{Api, Cache, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::ReplicaSet,
     core::v1::{ObjectReference, Pod, ReplicationController},
 };
 use kube::{
-    Api, Resource,
+    Resource,
     api::{Patch, PatchParams, PostParams},
 };
 use serde_json::{Value, json};
@@ -267,7 +267,7 @@ impl<K: ReplicaOwner> ReplicaController<K> {
         match ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await) {
             Ok(None) => Ok(()),
             Ok(Some(answer)) => {
-                if let Some(deleted) = answer.left().filter(pods::is_deleting) {
+                if let Some(deleted) = answer.filter(pods::is_deleting) {
                     self.context.caches.pods.record_write(deleted);
                 }
                 let message = format!("Deleted pod: {}", name(&pod.metadata));

@@ -11,12 +11,12 @@ use crate::{
     pods::{is_deleting, is_terminal, node_name},
 };
 use api::extended_resources;
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::{
     core::v1::Pod,
     resource::v1::{ResourceClaim, ResourceClaimStatus},
 };
-use kube::api::{Api, PostParams};
+use kube::api::PostParams;
 use rules::resource_claims::{FINALIZER, allocation, claim_names, consumers, has_finalizer};
 use std::time::Duration;
 

@@ -136,7 +136,7 @@ impl Controller for Reporter {
         let mut next = (*rule).clone();
         set_condition(next.status.conditions.get_or_insert_default(), condition);
         if next != *rule {
-            update_status(&kube::Api::all(client.clone()), &caches.device_taint_rules, &next).await?;
+            update_status(&client::Api::all(client.clone()), &caches.device_taint_rules, &next).await?;
         }
         Ok(is_pending.then_some(INTERVAL))
     }

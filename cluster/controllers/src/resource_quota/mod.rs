@@ -16,11 +16,10 @@ use api::{
     extended_resources::claim_status,
     quota::{GroupResource, counts, extended, total, usage},
 };
-use client::{Cache, Cacheable, Change, Changes, ObjectKey};
+use client::{Api, Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceRequirements};
-use kube::Api;
 use parking_lot::Mutex;
 use pod_usage::PodUsage;
 use serde::Serialize;

@@ -31,12 +31,9 @@ use crate::{
 };
 use ::rules::rolls::stamp;
 use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
-use client::{Cache, Change, EventType, ObjectKey, Recorder};
+use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
-use kube::{
-    Api,
-    api::{DynamicObject, Patch, PatchParams},
-};
+use kube::api::{DynamicObject, Patch, PatchParams};
 use parking_lot::Mutex;
 use pki::Pki;
 use plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, convert, plan};

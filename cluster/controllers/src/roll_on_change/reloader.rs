@@ -5,11 +5,12 @@ use crate::{
     context::ControllerContext,
     objects::{name, namespace},
 };
+use client::Api;
 use k8s_openapi::api::{
     apps::v1::Deployment,
     authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec},
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 
 /// Returns whether a Reloader may update the workloads of `resource` in a namespace. Its permissions tell which namespaces it
 /// serves, and keep a tenant's copy from disabling the rolls of other tenants.

@@ -4,9 +4,9 @@ use crate::{
     api_errors::ignore_not_found,
     objects::{annotation, name},
 };
-use client::Cache;
+use client::{Api, Cache};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kube::{Api, api::DynamicObject, core::ApiResource};
+use kube::{api::DynamicObject, core::ApiResource};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

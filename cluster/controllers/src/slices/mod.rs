@@ -16,12 +16,12 @@ use crate::{
     objects::{api_in, labels, name, uid_precondition},
     pods::node_name,
 };
-use client::{Cache, ObjectKey};
+use client::{Api, Cache, ObjectKey};
 use k8s_openapi::api::{
     core::v1::{Pod, Service},
     discovery::v1::EndpointSlice,
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use plan::{Edit, plan};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

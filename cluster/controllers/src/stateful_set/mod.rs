@@ -18,17 +18,14 @@ use crate::{
     pods::{is_deleting, is_terminal},
     sabotage::{self, Sabotage},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use identity::has_claim;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     core::v1::{PersistentVolumeClaim, Pod},
 };
-use kube::{
-    Api,
-    api::{Patch, PatchParams, PostParams},
-};
+use kube::api::{Patch, PatchParams, PostParams};
 use plan::{Plan, Revisions, Snapshot, plan};
 use std::{sync::Arc, time::Duration};
 
@@ -190,7 +187,7 @@ impl StatefulSetController {
         let pod_name = name(&pod.metadata);
         let result = ignore_not_found(pods.delete(pod_name, &uid_precondition(&pod.metadata)).await);
         let answer = self.report(set, "Delete", pod_name, result)?;
-        if let Some(deleted) = answer.and_then(|answer| answer.left()).filter(is_deleting) {
+        if let Some(deleted) = answer.flatten().filter(is_deleting) {
             self.context.caches.pods.record_write(deleted);
         }
         Ok(())

@@ -11,9 +11,9 @@ use crate::{
     controller::{Controller, Keys, mapped_keys, run_controller},
     objects::{api_in, name, namespace, uid},
 };
-use client::{ObjectKey, Recorder};
+use client::{Api, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use parking_lot::Mutex;
 use rules::volumes::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, annotate, bind_volume, claim_ref, class_of_volume, is_bound,

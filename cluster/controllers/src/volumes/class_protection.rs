@@ -6,12 +6,12 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::VolumeAttributesClass,
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use std::time::Duration;
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";

@@ -10,9 +10,9 @@ use crate::{
     objects::{annotation, api_in, name, namespace, owner_reference},
     pods::is_deleting,
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{Api, ObjectMeta, PostParams};
+use kube::api::{ObjectMeta, PostParams};
 use rules::volumes::{claim_of, is_made_for};
 use std::time::Duration;
 

@@ -3,11 +3,12 @@
 use super::LOCAL_PROVISIONER;
 use crate::{context::ControllerContext, objects::annotation};
 use api::annotations::KEEP_DATA;
+use client::Api;
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
-use kube::api::{Api, ObjectMeta, PostParams};
+use kube::api::{ObjectMeta, PostParams};
 use rules::volumes::{PROVISIONED_BY, annotate, class_of_volume, is_bound, is_reserved_for, volume_name};
 
 /// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.

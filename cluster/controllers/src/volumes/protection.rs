@@ -11,12 +11,9 @@ use crate::{
     pods::node_name,
     selection::Selection,
 };
-use client::ObjectKey;
+use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use kube::{
-    Api,
-    api::{ListParams, ObjectMeta, PostParams},
-};
+use kube::api::{ListParams, ObjectMeta, PostParams};
 use rules::volumes::{claim_of, claims_of, class_of_claim, is_made_for};
 use std::time::Duration;
 

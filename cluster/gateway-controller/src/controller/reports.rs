@@ -2,11 +2,11 @@
 
 use super::watches::Watches;
 use crate::plan::{Kind, Plan, StatusUpdate, Warning};
-use client::{EventType, Recorder};
+use client::{Api, EventType, Recorder};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::{
-    Api, ResourceExt,
+    ResourceExt,
     api::{DynamicObject, Patch, PatchParams, PostParams},
 };
 use serde_json::{Value, json};

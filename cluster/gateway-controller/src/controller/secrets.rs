@@ -2,11 +2,9 @@
 
 use super::reports::message;
 use crate::plan::{secrets::Data, workload::is_managed};
+use client::Api;
 use k8s_openapi::api::core::v1::Secret;
-use kube::{
-    Api,
-    api::{DeleteParams, ObjectMeta, PostParams},
-};
+use kube::api::{DeleteParams, ObjectMeta, PostParams};
 
 /// Replaces the data of a Secret, or deletes it if there is none. A missing one is created if it `is_needed`.
 pub async fn put(

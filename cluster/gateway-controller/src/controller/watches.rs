@@ -3,7 +3,7 @@
 
 use super::lookup::{CacheLookup, Certificates, Dependency, SharedCaches};
 use crate::plan::{self, GROUP, Kind, Snapshot, secrets::is_old_release, trim_config_map, workload};
-use client::{Cache, Cacheable, Change};
+use client::{Api, Cache, Cacheable, Change};
 use futures::{
     FutureExt, StreamExt,
     stream::{BoxStream, SelectAll},
@@ -13,10 +13,7 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Node, Secret},
     networking::v1::{Ingress, IngressClass},
 };
-use kube::{
-    Api,
-    api::{ApiResource, DynamicObject, GroupVersionKind},
-};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::{

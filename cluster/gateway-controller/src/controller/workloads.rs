@@ -6,6 +6,7 @@ use crate::plan::{
     secrets::{Data, FORMAT, Files, ROUTES_KEY},
     workload::{LABEL, RELEASE, REPLICAS, Workload, is_managed},
 };
+use client::Api;
 use gateway::config::HOST_PORTS_FILE;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::{
@@ -13,7 +14,7 @@ use k8s_openapi::api::{
     core::v1::{Secret, Service},
 };
 use kube::{
-    Api, ResourceExt,
+    ResourceExt,
     api::{ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams},
 };
 use serde_json::{Value, json};

@@ -5,11 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use base::atomic_file::{self, Durability, FileMode};
-use client::Cache;
+use client::{Api, Cache};
 use corefile::{CONFIG_MAPS, Corefile, NAMESPACE};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use prometheus::IntCounter;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -36,7 +35,7 @@ pub fn follow_corefile(
     let (valid, receiver) = watch::channel(seen.clone());
     let caches = CONFIG_MAPS.map(|(name, _)| {
         let builder = Cache::builder(Api::namespaced(client.clone(), NAMESPACE));
-        builder.fields(&format!("metadata.name={name}")).consistent().start()
+        builder.named(name).consistent().start()
     });
     let reloader = Reloader { caches, path, failures, seen, valid };
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(reloader.run()));

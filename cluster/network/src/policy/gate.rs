@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Cache, Cacheable};
+use client::{Api, Cache, Cacheable};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::Api;
 use kube::api::ListParams;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;

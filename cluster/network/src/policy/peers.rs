@@ -3,10 +3,9 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use client::{Cache, Change, Changes};
+use client::{Api, Cache, Change, Changes};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::{Namespace, Node};
-use kube::Api;
 
 use super::directory::Directory;
 use super::nodes::NodeIdentity;

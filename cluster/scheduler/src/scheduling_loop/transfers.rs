@@ -6,9 +6,10 @@ use crate::{
     state::pod_info::PodInfo,
     transfers::{NoTarget, place, placeholders},
 };
+use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::{Api, ResourceExt, api::PostParams};
+use kube::{ResourceExt, api::PostParams};
 use rules::volume_transfer::{Phase, Transfer};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::Instant;

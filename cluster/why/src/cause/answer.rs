@@ -75,7 +75,7 @@ impl Answer {
 /// Two lines, and then those of the log.
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}: {}", self.chain.join(" > "), printable(&self.state))?;
+        writeln!(f, "{}: {}", printable(&self.chain.join(" > ")), printable(&self.state))?;
         write!(f, "{}", printable(self.help.as_deref().unwrap_or("Nothing holds it up.")))?;
         self.log.iter().try_for_each(|line| write!(f, "\n  | {line}"))
     }

@@ -179,7 +179,7 @@ impl Kind {
     /// Returns the path of the objects in a namespace, or in all if it is empty.
     pub fn path(self, namespace: &str) -> String {
         match self.is_namespaced && !namespace.is_empty() {
-            true => format!("/{}/namespaces/{namespace}/{}", self.prefix, self.plural),
+            true => format!("/{}/namespaces/{}/{}", self.prefix, client::url_encode(namespace), self.plural),
             false => format!("/{}/{}", self.prefix, self.plural),
         }
     }
@@ -233,7 +233,12 @@ impl Object {
 
     /// Returns a command line of kubectl for this object.
     pub fn kubectl(&self, verb: &str, options: &str) -> String {
-        self.kubectl_nearby(format!("{verb} {self} {options}").trim_end())
+        // Users paste the line into a shell, and the name of a budget may have any character.
+        let object = match api::names::subdomain(self.name()).is_empty() {
+            true => self.to_string(),
+            false => format!("'{}'", self.to_string().replace('\'', r"'\''")),
+        };
+        self.kubectl_nearby(format!("{verb} {object} {options}").trim_end())
     }
 
     /// Returns a command line of kubectl in the namespace of this object.

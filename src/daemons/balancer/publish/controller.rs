@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use client::{Cache, EventType, Recorder};
+use client::{Api, Cache, EventType, Recorder};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use kube::{Api, ResourceExt};
 use rules::published::{self, CONDITION};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

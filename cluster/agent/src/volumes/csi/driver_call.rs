@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Pod, Secret, SecretReference, Volume};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
-use kube::Api;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 

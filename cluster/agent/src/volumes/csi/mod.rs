@@ -20,12 +20,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{EventType, Recorder};
+use client::{Api, EventType, Recorder};
 use grpc::{Code, RpcError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::volumes::{attachment_name, driver_volume, storage};

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::Cache;
+use client::{Api, Cache};
 use futures::StreamExt;
 use grpc::RpcError;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::Api;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
@@ -92,7 +91,7 @@ impl PluginHandler for Registration {
 /// Queries the driver's volume limit for this node, as often as its CSIDriver object requests.
 async fn follow_volume_limit(name: &str, endpoint: &Path, publisher: &Publisher) {
     let api: Api<CSIDriver> = Api::all(publisher.client.clone());
-    let own = Cache::builder(api).fields(&format!("metadata.name={name}")).start();
+    let own = Cache::builder(api).named(name).start();
     let mut changes = own.changes();
     loop {
         let period_s = own.get("", name).and_then(|d| d.spec.node_allocatable_update_period_seconds);

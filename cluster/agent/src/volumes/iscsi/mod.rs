@@ -21,8 +21,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::Api;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret};
-use kube::Api;
 use kube::api::ListParams;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;

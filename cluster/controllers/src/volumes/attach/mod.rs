@@ -12,12 +12,12 @@ use crate::{
     objects::{name, namespace, uid, uid_precondition},
     pods::{is_terminal, node_name},
 };
-use client::{Cache, ObjectKey, Recorder};
+use client::{Api, Cache, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
 };
-use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;
 use plan::{
     Plan, Snapshot, is_out_of_service, is_ready, plan, update_volumes_attached, volumes_attached,

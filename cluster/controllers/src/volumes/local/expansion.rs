@@ -6,11 +6,11 @@ use crate::{
     context::ControllerContext,
     objects::{api_in, name, namespace, update_status},
 };
-use client::{EventType, Recorder};
+use client::{Api, EventType, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{Api, PostParams};
+use kube::api::PostParams;
 use rules::volume_usage::{RESIZE_ERROR, condition, with_condition};
 use rules::volumes::{capacity, is_reserved_for, requested};
 use std::time::Duration;

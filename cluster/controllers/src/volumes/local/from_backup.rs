@@ -29,7 +29,7 @@ pub(super) async fn volume(
     }
     let map = api_in::<ConfigMap>(client, NAMESPACE).get_opt(&record_name(&backup.repository)).await?;
     // A cache could still have the earlier namespace.
-    let own = kube::Api::<Namespace>::all(client.clone()).get_opt(namespace(&claim.metadata)).await?;
+    let own = client::Api::<Namespace>::all(client.clone()).get_opt(namespace(&claim.metadata)).await?;
     let (Some(map), Some(own)) = (map, own) else { return Ok(None) };
     let record = VolumeRecord::from_config_map(&map).map_err(kube::Error::SerdeError)?;
     let grant = map.annotations().get(GRANT).map(String::as_str);

@@ -2,6 +2,7 @@
 
 use crate::api_errors::{error_message, has_status_code};
 use client::ObjectKey;
+use client::url_encode;
 use http::Method;
 use rules::{
     eviction::STOPPED_CAUSE,
@@ -83,15 +84,22 @@ fn is_stopped(error: &kube::Error) -> bool {
 /// Returns the subject for messages, the method, the path and the body.
 fn describe(call: &Call) -> (String, Method, String, Value) {
     let of_node = |node: &str, method: Method, path: String, body: Value| {
-        (format!("node {node}"), method, format!("/api/v1/nodes/{node}/proxy/localVolumes/{path}"), body)
+        (
+            format!("node {node}"),
+            method,
+            format!("/api/v1/nodes/{}/proxy/localVolumes/{path}", url_encode(node)),
+            body,
+        )
     };
     let at = |place: &Place, method: Method, rest: &str, body: Value| {
-        of_node(&place.node, method, format!("{}{rest}", place.directory), body)
+        of_node(&place.node, method, format!("{}{rest}", url_encode(&place.directory)), body)
     };
     match call {
         Call::List(node) => of_node(node, Method::PUT, "-/directories".to_owned(), Value::Null),
         Call::Source(place, request) => at(place, Method::PUT, "/source", json!(request)),
-        Call::Unseal(place, id) => at(place, Method::DELETE, &format!("/source?transfer={id}"), Value::Null),
+        Call::Unseal(place, id) => {
+            at(place, Method::DELETE, &format!("/source?transfer={}", url_encode(id)), Value::Null)
+        }
         Call::Job(place, request, quota) => {
             let query = quota.map(|bytes| format!("?quota={bytes}")).unwrap_or_default();
             at(place, Method::PUT, &format!("/job{query}"), json!(request))

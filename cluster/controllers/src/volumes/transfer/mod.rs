@@ -25,12 +25,12 @@ use crate::{
     controller::{Controller, keys_of_changes, mapped_keys, run_controller},
     objects::{api_in, name},
 };
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{
     ResourceExt,
-    api::{Api, Patch, PatchParams, PostParams},
+    api::{Patch, PatchParams, PostParams},
 };
 use plan::Step;
 use rules::{

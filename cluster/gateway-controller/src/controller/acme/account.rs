@@ -6,13 +6,11 @@ use crate::plan::{
     acme::{ACCOUNT, ACCOUNT_KEY},
 };
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use client::Api;
 use instant_acme::{Account, Key};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
-use kube::{
-    Api,
-    api::{Patch, PatchParams, PostParams},
-};
+use kube::api::{Patch, PatchParams, PostParams};
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use serde_json::{Map, Value, json};

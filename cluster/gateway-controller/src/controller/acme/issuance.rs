@@ -5,12 +5,13 @@ use crate::plan::{
     CERTIFICATE_KEY, Order, PRIVATE_KEY,
     acme::{KEY, issuer_label, issuer_of},
 };
+use client::Api;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, NewOrder, OrderStatus,
     RetryPolicy,
 };
 use k8s_openapi::{ByteString, api::core::v1::Secret};
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
 use std::time::Duration;
 
 /// Time for the thumbprint of an account to reach the proxies.

@@ -7,10 +7,9 @@ use super::{
 };
 use crate::{controller::reports::message, plan::Order};
 use base::Backoff;
-use client::{EventType, Recorder};
+use client::{Api, EventType, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, Semaphore},

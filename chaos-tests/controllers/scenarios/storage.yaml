@@ -28,7 +28,11 @@ scenarios:
       - {create: storageclasses/local, with: {provisioner: trireme.io/local-path, volumeBindingMode: WaitForFirstConsumer}}
       - create: persistentvolumeclaims/data
         with: {metadata: {annotations: {volume.kubernetes.io/selected-node: n1}}, spec: {storageClassName: local}}
+      - {expect: persistentvolumeclaims/data, with: {metadata: {annotations: {volume.trireme.io/refused: no pod uses the claim}}}}
+      - {expect: persistentvolumes, count: 0}
+      - {create: pods/db-0, with: *uses_data}
       - {expect: persistentvolumeclaims/data, with: *bound}
+      - {delete: pods/db-0, with: *at_once}
       - {delete: persistentvolumeclaims/data}
       - {expect: persistentvolumes, count: 0}
 

@@ -14,8 +14,8 @@ use kube::ResourceExt;
 use crate::volume_transfer::Transfer;
 use crate::volume_usage::format_bytes;
 use crate::volumes::{
-    LOCAL_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, capacity, class_of_claim, class_of_volume, requested,
-    volume_name,
+    LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONING_FAILURE, SELECTED_NODE, capacity, class_of_claim,
+    class_of_volume, requested, volume_name,
 };
 
 /// Annotation of a node: the bytes that its local volumes can have in total. Its agent writes it.
@@ -111,10 +111,13 @@ pub fn promising_nodes(volume: &PersistentVolume) -> Vec<String> {
     nodes.into_iter().collect()
 }
 
-/// Returns the node on which the volume of a claim is about to be created.
+/// Returns the node on which the volume of a claim is about to be created. A claim that its provisioner has refused gets none.
 pub fn awaited_node(claim: &PersistentVolumeClaim) -> Option<&String> {
     let waits = volume_name(claim).is_empty() && claim.metadata.deletion_timestamp.is_none();
-    claim.annotations().get(SELECTED_NODE).filter(|_| waits)
+    claim
+        .annotations()
+        .get(SELECTED_NODE)
+        .filter(|_| waits && !claim.annotations().contains_key(PROVISIONING_FAILURE))
 }
 
 /// Index of promised space by node.
@@ -275,7 +278,9 @@ mod tests {
     fn claims_volumes_and_transfers_count_once() {
         let mut promises = Promises::default();
         promises.set_class("c", Some(&class("reserved")));
-        for claim in [claim("a", "c"), claim("b", "c"), claim("forged", "none")] {
+        let mut unused = claim("unused", "c");
+        unused.annotations_mut().insert(PROVISIONING_FAILURE.to_owned(), "no pod".to_owned());
+        for claim in [claim("a", "c"), claim("b", "c"), claim("forged", "none"), unused] {
             promises.set_claim(&claim, true);
         }
         promises.set_volume(&volume("pvc-a", "n", "3"), true);

@@ -21,7 +21,7 @@ pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// Annotation of a claim: the node selected for its first pod, on which the volume must be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Annotation of an unbound claim: why provisioning failed on the node selected last.
+/// Annotation of an unbound claim: why provisioning failed, or waits, on the node selected last.
 pub const PROVISIONING_FAILURE: &str = "volume.trireme.io/refused";
 /// Annotation of a volume: its provisioner.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";

@@ -62,7 +62,8 @@ fn unbound(objects: &Objects, claim: &Object) -> Result<Option<Answer>> {
         );
     }
     let Lookup::Found(class) = class else { return Ok(None) };
-    let has_node = claim["metadata"]["annotations"][rules::volumes::SELECTED_NODE].is_string();
+    let has = |key: &str| claim["metadata"]["annotations"][key].is_string();
+    let has_node = has(rules::volumes::SELECTED_NODE) && !has(rules::volumes::PROVISIONING_FAILURE);
     match text(&class["provisioner"]) {
         _ if class["volumeBindingMode"] == "WaitForFirstConsumer" && !has_node => Ok(None),
         rules::volumes::NO_PROVISIONER => held_up(

@@ -2,7 +2,7 @@
 //!
 //! The node's agent creates and removes the directory (`nodes/NAME/proxy/localVolumes/DIRECTORY`); the node affinity
 //! of the volume restricts it to that node. All volumes of a node share its disk: `space` guards the promises of it,
-//! `expansion` grows a volume, and `usage` reports how full each one is.
+//! `expansion` grows a volume, and `usage` reports how full each one is. `consumer` keeps claims without a pod from taking space.
 //!
 //! A new directory has the name of its volume, with the UID of the claim. So no other claim ever gets it, and an attempt that a failover
 //! interrupts leaves no second one. The object of a volume is kept until its directory is removed, even while its node is unavailable.
@@ -10,6 +10,7 @@
 //! The node keeps the data of a deleted volume for a time. A volume that is created again asks for it with the annotation
 //! [`RESTORE_DATA`]. Nodes may neither watch nor write volumes, so this controller passes on the request and the answer.
 
+mod consumer;
 mod expansion;
 mod from_backup;
 mod plan;
@@ -24,9 +25,9 @@ use crate::{
     objects::{api_in, name, namespace, version_precondition},
 };
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
-use client::{EventType, ObjectKey, Recorder};
+use client::{Api, EventType, ObjectKey, Recorder, url_encode};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, PostParams};
+use kube::api::PostParams;
 use plan::{ClaimStep, VolumeStep};
 use rules::volume_transfer::BackupRef;
 use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
@@ -49,7 +50,12 @@ pub(crate) async fn run(context: ControllerContext) {
         let terminating = all.into_iter().filter(|v| v.metadata.deletion_timestamp.is_some());
         terminating.map(|volume| ObjectKey::from_object(&*volume)).collect::<Vec<_>>()
     });
-    let sources = vec![changed_keys(&context.caches.claims), changed_keys(&context.caches.volumes), nodes];
+    let sources = vec![
+        changed_keys(&context.caches.claims),
+        changed_keys(&context.caches.volumes),
+        nodes,
+        consumer::keys(&context),
+    ];
     let recorder = context.recorder(LOCAL_PROVISIONER);
     let provisioner =
         LocalVolumeProvisioner { context: context.clone(), recorder, space: space::SpaceGate::default() };
@@ -105,7 +111,11 @@ impl Controller for LocalVolumeProvisioner {
             ClaimStep::None => {}
             ClaimStep::Restore(backup) => return self.create_from_backup(&claim, backup).await,
             ClaimStep::Reject(why) => self.report_failure(&claim, &why).await?,
-            ClaimStep::Create { node } => self.create_volume(&claim, &node).await?,
+            ClaimStep::Create { node } => {
+                if consumer::confirm(&self.context, &claim).await? {
+                    self.create_volume(&claim, &node).await?;
+                }
+            }
             ClaimStep::Expand => {
                 if let Some(volume) = volume {
                     return expansion::expand(&self.context, &self.recorder, &self.space, &claim, &volume)
@@ -268,8 +278,9 @@ impl LocalVolumeProvisioner {
         let (Some(node), Some(directory)) = (node, plan::directory_name(&now)) else {
             return self.answer(&now, "the node of the volume is not in the cluster").await.map(|()| None);
         };
+        let directory = url_encode(directory);
         let (path, unsupported) = match plan::copy_source(&now) {
-            Some(source) => (format!("{directory}/copy?of={source}"), "copy volumes"),
+            Some(source) => (format!("{directory}/copy?of={}", url_encode(source)), "copy volumes"),
             None => (format!("{directory}/restore"), "keep the data of deleted volumes"),
         };
         let answer = match self.send_to_agent::<Restoration>(node, &path, http::Method::PUT).await {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::Status;
+use api::selector::FieldSelector;
 
 /// The parameter `resourceVersionMatch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,8 +116,7 @@ impl Query {
 
     /// Returns NAME of `metadata.name=NAME` in the field selector, which authorization uses as the name.
     pub(crate) fn name_in_field_selector(&self) -> Option<String> {
-        let selector = self.get("fieldSelector");
-        let term = selector.split(',').find_map(|t| t.strip_prefix("metadata.name="))?;
-        Some(term.trim_start_matches('=').to_owned()).filter(|name| !name.is_empty())
+        let selector = FieldSelector::parse(self.get("fieldSelector")).ok()?;
+        selector.required("metadata.name").filter(|name| !name.is_empty()).map(str::to_owned)
     }
 }

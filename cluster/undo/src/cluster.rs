@@ -118,7 +118,9 @@ impl Cluster {
         let matches = |kind: &&Kind| {
             kind.group == object.group && text(&kind.discovered, "resource") == object.resource
         };
-        match self.kinds.iter().find(matches) {
+        // A reference may have a name that no object can have.
+        let is_name = api::names::path_segment(&object.name).is_empty();
+        match self.kinds.iter().find(matches).filter(|_| is_name) {
             Some(kind) => self.get(&object.path(&kind.api_version)).await,
             None => Ok(None),
         }

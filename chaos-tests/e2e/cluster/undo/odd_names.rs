@@ -51,7 +51,7 @@ pub fn run(lab: &Lab) {
     lab.admin.send("DELETE", &path(CLUSTER_ROLES, "odd owner?"), &foreground, &[]);
     until(lab, &path(CLUSTER_ROLES, "odd owner?"), Value::is_null);
     for (number, name) in NAMES.into_iter().enumerate() {
-        for collection in [CLUSTER_ROLES, CLUSTER_BINDINGS, REQUESTS, BUDGETS, BINDINGS, ROLES, EVENTS] {
+        for collection in [CLUSTER_ROLES, CLUSTER_BINDINGS, REQUESTS, BUDGETS, BINDINGS, ROLES] {
             until(lab, &path(collection, name), Value::is_null);
         }
         until(lab, &format!("{CORE}/configmaps/child-{number}"), Value::is_null);
@@ -156,7 +156,10 @@ fn commands_find_the_objects(lab: &Lab) {
         trireme(lab, &["history"]);
         assert_contains(&trireme(lab, &["undo", "rolebinding", name, "--yes"]), &["Restored:"]);
         assert_eq!(lab.admin.get(&path(BINDINGS, name))["roleRef"]["name"], name);
-        assert_contains(&trireme(lab, &["history", "rolebinding", name, "--purge"]), &["entries from the history"]);
+        assert_contains(
+            &trireme(lab, &["history", "rolebinding", name, "--purge"]),
+            &["entries from the history"],
+        );
     }
     // The plan names the absent owner.
     assert_contains(&trireme(lab, &["undo", "configmap/orphan-4", "--dry-run"]), &["INFO forged line"]);

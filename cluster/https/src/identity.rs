@@ -1,4 +1,5 @@
-//! Own certificates with their private keys. Unlike rustls' loaders, these accept X.509 version 1 and keys on P-521.
+//! Own certificates with their private keys. Unlike rustls' loaders, these accept X.509 version 1, keys on P-521, and
+//! RSA keys of all the sizes that Go accepts.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::der_parser::der::parse_der;
 
 use crate::handshake::{ClientBuilder, provider};
+use crate::rsa::{self, Padding};
 use crate::x509;
 
 const MISMATCH: &str = "the key does not belong to the certificate";
@@ -51,29 +53,40 @@ pub fn certified_key(
         let own = p521::ecdsa::VerifyingKey::from_sec1_bytes(&public.subject_public_key.data);
         own.ok().filter(|own| own == key.verifying_key()).ok_or(MISMATCH)?;
         Arc::new(P521Key(Arc::new(key)))
-    } else {
-        let key = provider().key_provider.load_private_key(key).map_err(
-            |_| "the key is not supported: use RSA with 2,048 to 4,096 bits, ECDSA on P-256, P-384 or P-521, or Ed25519",
-        )?;
+    } else if let Ok(key) = provider().key_provider.load_private_key(key.clone_key()) {
         if key.public_key().is_some_and(|own| *own != *public.raw) {
             return Err(MISMATCH.to_owned());
         }
         key
+    } else {
+        let key = unwrapped(&key).and_then(|der| rsa::PrivateKey::parse(&der)).ok_or(
+            "the key is not supported: use RSA with 1,024 to 8,192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519",
+        )?;
+        rsa::PublicKey::parse(&public.subject_public_key.data)
+            .filter(|own| *own == key.public)
+            .ok_or(MISMATCH)?;
+        Arc::new(RsaKey(Arc::new(key)))
     };
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Reads the secret of an `ECPrivateKey` (RFC 5915), which PKCS #8 has as its third field.
+/// Returns the contents of a field of a sequence.
+fn field(der: &[u8], index: usize) -> Option<Vec<u8>> {
+    let (_, sequence) = parse_der(der).ok()?;
+    sequence.as_sequence().ok()?.get(index)?.as_slice().ok().map(<[u8]>::to_vec)
+}
+
+/// Returns a key in the format of its algorithm, which PKCS #8 has as its third field.
+fn unwrapped(key: &PrivateKeyDer<'_>) -> Option<Vec<u8>> {
+    match key {
+        PrivateKeyDer::Pkcs8(_) => field(key.secret_der(), 2),
+        _ => Some(key.secret_der().to_vec()),
+    }
+}
+
+/// Reads the secret of an `ECPrivateKey` (RFC 5915).
 fn p521_key(key: &PrivateKeyDer<'_>) -> Option<p521::ecdsa::SigningKey> {
-    let field = |der: &[u8], index: usize| {
-        let (_, sequence) = parse_der(der).ok()?;
-        sequence.as_sequence().ok()?.get(index)?.as_slice().ok().map(<[u8]>::to_vec)
-    };
-    let secret = match key {
-        PrivateKeyDer::Pkcs8(_) => field(&field(key.secret_der(), 2)?, 1)?,
-        _ => field(key.secret_der(), 1)?,
-    };
-    p521::ecdsa::SigningKey::from_slice(&secret).ok()
+    p521::ecdsa::SigningKey::from_slice(&field(&unwrapped(key)?, 1)?).ok()
 }
 
 #[derive(Clone)]
@@ -104,5 +117,44 @@ impl Signer for P521Key {
 
     fn scheme(&self) -> SignatureScheme {
         SignatureScheme::ECDSA_NISTP521_SHA512
+    }
+}
+
+/// An RSA key that ring refuses.
+#[derive(Clone)]
+struct RsaKey(Arc<rsa::PrivateKey>);
+
+#[derive(Debug)]
+struct RsaSigner(RsaKey, SignatureScheme, Padding);
+
+impl std::fmt::Debug for RsaKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RsaKey")
+    }
+}
+
+impl SigningKey for RsaKey {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        x509::SCHEMES.into_iter().filter(|(scheme, _)| offered.contains(scheme)).find_map(
+            |(scheme, method)| {
+                let padding = method.padding().filter(|padding| self.0.public.fits(*padding))?;
+                Some(Box::new(RsaSigner(self.clone(), scheme, padding)) as Box<dyn Signer>)
+            },
+        )
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::RSA
+    }
+}
+
+impl Signer for RsaSigner {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
+        let RsaSigner(RsaKey(key), _, padding) = self;
+        key.sign(*padding, message).ok_or_else(|| rustls::Error::General("the RSA key is damaged".to_owned()))
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        self.1
     }
 }

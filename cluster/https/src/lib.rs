@@ -2,6 +2,7 @@
 //! CAs and proxy settings.
 //!
 //! - `x509`: verifies certificates by the rules of Go; `identity`: own certificates and keys; `handshake`: both, for rustls
+//! - `rsa`: signatures with the keys that ring refuses
 //! - `proxy`: `HTTPS_PROXY` and `NO_PROXY`; `url`: URLs, and their form in errors
 //! - `error`: failures in the words of Kubernetes; `client`: requests with a response of limited size
 //! - `address`: addresses that users may not direct connections to
@@ -12,6 +13,7 @@ mod error;
 mod handshake;
 mod identity;
 mod proxy;
+mod rsa;
 mod url;
 mod x509;
 

@@ -3,7 +3,7 @@
 //!
 //! - `roots`: trusted CAs; `chain`: finds a valid path to one; `names`: host names and name constraints; `signature`: algorithms
 //!
-//! Stricter than Go: RSA keys need 2,048 bits, and a CA that requires an explicit certificate policy is refused. So are an
+//! Stricter than Go: a CA that requires an explicit certificate policy is refused. So are an
 //! empty key usage of a CA, an empty extended key usage, and more than 250,000 pairs of a name and a name constraint.
 //! More lenient than Go: the serial number, the authority information access and the leaf's own key are not examined.
 

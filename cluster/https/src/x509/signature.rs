@@ -1,4 +1,5 @@
-//! Signatures of certificates and of TLS handshakes. ring verifies those that it has, and RustCrypto the other ECDSA ones.
+//! Signatures of certificates and of TLS handshakes. ring verifies those that it has, RustCrypto the other ECDSA ones,
+//! and `rsa` those of small RSA keys.
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use ring::digest;
@@ -10,12 +11,13 @@ use x509_parser::signature_algorithm::RsaSsaPssParams;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use super::{parse, refusal};
+use crate::rsa::{self, Padding};
 
 const P256: Oid<'static> = oid!(1.2.840.10045.3.1.7);
 const P384: Oid<'static> = oid!(1.3.132.0.34);
 pub(crate) const P521: Oid<'static> = oid!(1.3.132.0.35);
-/// Length of the modulus of the smallest RSA key that ring accepts.
-const MIN_RSA_BYTES: usize = 256;
+/// Size of the smallest RSA key that ring accepts.
+const MIN_RING_BITS: usize = 2048;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hash {
@@ -33,6 +35,23 @@ enum Kind {
     RsaPss,
     Ecdsa,
     Ed25519,
+}
+
+impl Hash {
+    fn algorithm(self) -> &'static digest::Algorithm {
+        [&digest::SHA256, &digest::SHA384, &digest::SHA512][self as usize]
+    }
+}
+
+impl Method {
+    /// Returns the padding of an RSA signature.
+    pub(crate) fn padding(self) -> Option<Padding> {
+        match self {
+            Method(Kind::RsaPkcs1, hash) => Some(Padding::Pkcs1(hash.algorithm())),
+            Method(Kind::RsaPss, hash) => Some(Padding::Pss(hash.algorithm())),
+            _ => None,
+        }
+    }
 }
 
 /// Schemes of TLS handshakes, in the order of preference.
@@ -128,7 +147,7 @@ fn verify(
     };
     macro_rules! with_curve {
         ($curve:ident) => {{
-            let hash = [&digest::SHA256, &digest::SHA384, &digest::SHA512][hash as usize];
+            let hash = hash.algorithm();
             let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes(bytes).ok();
             let both = key.zip($curve::ecdsa::Signature::from_der(signature).ok());
             both.is_some_and(|(key, signature)| {
@@ -137,8 +156,15 @@ fn verify(
         }};
     }
     let is_rsa = key.algorithm.algorithm == oids::OID_PKCS1_RSAENCRYPTION;
-    if is_rsa && bytes.len() < MIN_RSA_BYTES {
-        return Err(refusal("the RSA key is too small: use one of 2,048 bits or more"));
+    if is_rsa && let Some(padding) = Method(kind, hash).padding() {
+        let key = rsa::PublicKey::parse(bytes)
+            .ok_or_else(|| refusal("the RSA key is not supported: use one of 1,024 to 8,192 bits"))?;
+        if key.bits() < MIN_RING_BITS {
+            return key
+                .verify(padding, message, signature)
+                .then_some(())
+                .ok_or(CertificateError::BadSignature);
+        }
     }
     let is_valid = match (kind, hash, curve(key)) {
         (Kind::RsaPkcs1, Hash::Sha256, _) => is_rsa && with_ring(&algorithms::RSA_PKCS1_2048_8192_SHA256),

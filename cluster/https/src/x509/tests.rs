@@ -16,6 +16,7 @@ const CA: Request<'_> = Request::new("/CN=ca", "basicConstraints=critical,CA:TRU
 const MIDDLE: Request<'_> = Request { subject: "/CN=middle", ..CA };
 const LEAF: Request<'_> = Request::new("/CN=hook", "subjectAltName=DNS:hook.shop.svc");
 const OWN_CA: Request<'_> = leaf("subjectAltName=DNS:hook.shop.svc\nbasicConstraints=critical,CA:TRUE");
+const PSS: &str = "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:32";
 const EXPIRED: &str = "-days -1";
 
 const fn leaf(extensions: &str) -> Request<'_> {
@@ -88,10 +89,12 @@ fn certificates_that_go_accepts_are_valid() {
         &[with_key(CA, "P-384", ""), with_key(LEAF, "P-256", "-sha512")],
         &[with_key(CA, "ED25519", ""), LEAF],
         &[with_key(CA, "2048", "-sha1"), LEAF],
-        &[
-            with_key(CA, "2048", ""),
-            with_key(LEAF, "P-256", "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:32"),
-        ],
+        &[with_key(CA, "2048", ""), with_key(LEAF, "P-256", PSS)],
+        &[with_key(CA, "1024", ""), LEAF],
+        &[with_key(CA, "1024", ""), with_key(LEAF, "P-256", "-sha384")],
+        &[with_key(CA, "1536", ""), with_key(LEAF, "P-256", "-sha512")],
+        &[with_key(CA, "1024", ""), with_key(LEAF, "P-256", PSS)],
+        &[with_key(CA, "1025", ""), with_key(LEAF, "P-256", PSS)],
         &[ca("basicConstraints=CA:TRUE,pathlen:1"), MIDDLE, LEAF],
         &[ca("basicConstraints=CA:TRUE\nnameConstraints=critical,permitted;DNS:shop.svc"), LEAF],
         &[CA, leaf("subjectAltName=DNS:*.SHOP.svc\nextendedKeyUsage=anyExtendedKeyUsage")],
@@ -179,8 +182,7 @@ fn certificates_that_go_refuses_are_refused() {
         (&[leaf("subjectAltName=DNS:other.shop.svc\nbasicConstraints=CA:TRUE")], "not valid for"),
         (&[CA, leaf("subjectAltName=DNS:*.svc")], "not valid for"),
         (&[CA, leaf("subjectAltName=DNS:h*.shop.svc")], "not valid for"),
-        // Go accepts this one.
-        (&[with_key(CA, "1024", ""), LEAF], "too small"),
+        (&[with_key(CA, "1016", ""), LEAF], "1,024 to 8,192 bits"),
     ]);
 }
 
@@ -196,7 +198,13 @@ fn an_address_needs_an_address_in_the_certificate() {
 
 #[test]
 fn another_key_under_a_trusted_name_is_refused() {
-    for requests in [&[OWN_CA][..], &[CA, LEAF], &[CA, MIDDLE, LEAF], &[with_key(CA, "P-521", ""), LEAF]] {
+    for requests in [
+        &[OWN_CA][..],
+        &[CA, LEAF],
+        &[CA, MIDDLE, LEAF],
+        &[with_key(CA, "P-521", ""), LEAF],
+        &[with_key(CA, "1024", ""), LEAF],
+    ] {
         let chain = [&issue(requests)[..1], &issue(requests)].concat();
         assert_eq!(verdict(&chain, NAME), "certificate signed by unknown authority");
     }
@@ -267,7 +275,7 @@ fn handshakes(ca: &Issued, server: &Issued, client: &Issued, forged: Option<Usag
 #[test]
 fn both_sides_prove_that_they_have_their_keys() {
     let dir = tempfile::tempdir().unwrap();
-    for key in ["P-256", "P-384", "P-521", "ED25519", "2048"] {
+    for key in ["P-256", "P-384", "P-521", "ED25519", "1024", "2048"] {
         let ca = with_key(CA, key, "").issue(None, dir.path());
         let server = with_key(LEAF, key, "").issue(Some(&ca), dir.path());
         let version_1 = with_key(Request::new("/CN=jane", ""), key, "").issue(Some(&ca), dir.path());

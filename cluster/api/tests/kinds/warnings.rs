@@ -10,8 +10,18 @@ type Row = (&'static str, &'static str, &'static [&'static str]);
 const POD: &str = "/v1/pods";
 const DEPLOYMENT: &str = "apps/v1/deployments";
 const SERVICE: &str = "/v1/services";
+const DEFINITIONS: &str = "apiextensions.k8s.io/v1/customresourcedefinitions";
+const WITH_FORMATS: &str = "{metadata: {name: as.example.com}, spec: {group: example.com, scope: Cluster, names: {plural: as, kind: A}, versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: string, format: date-time}, b: {type: integer, format: int64}, c: {type: array, items: {type: string, format: colour}}, d: {type: number, format: int32}}}}}]}}";
 
 const ROWS: &[Row] = &[
+    (DEFINITIONS, WITH_FORMATS, &["unrecognized format \"colour\"", "unrecognized format \"int32\""]),
+    (
+        POD,
+        "{metadata: {name: p}, spec: {containers: [{name: c, image: i, ports: [{containerPort: 80, name: web, hostIP: 192.0.2.1}]}]}}",
+        &[
+            "spec.containers[0].ports[0]: hostIP set without hostPort: {Name:web HostPort:0 ContainerPort:80 Protocol:TCP HostIP:192.0.2.1}",
+        ],
+    ),
     (
         POD,
         "{metadata: {name: a.b, annotations: {scheduler.alpha.kubernetes.io/critical-pod: '', seccomp.security.alpha.kubernetes.io/pod: unconfined, container.apparmor.security.beta.kubernetes.io/c: runtime/default}}, spec: {containers: [{name: c, image: i}], nodeSelector: {beta.kubernetes.io/os: linux}, hostAliases: [{ip: 1.1.1.1}, {ip: 1.1.1.1}], imagePullSecrets: [{name: s}, {name: s}, {}]}}",
@@ -216,5 +226,6 @@ fn warnings_about_updates() {
         0
     );
     assert_eq!(warned(DEPLOYMENT, &deployment, |d| d["spec"]["replicas"] = 5.into()), 1);
+    assert_eq!(warned(DEFINITIONS, WITH_FORMATS, |d| d["spec"]["names"]["listKind"] = "As".into()), 0);
     assert_eq!(warned(POD, &pod, |p| p["metadata"]["labels"] = api::json::json!({"x": "y"})), 0);
 }

@@ -1,5 +1,6 @@
 //! CustomResourceDefinition.
 
+mod formats;
 mod nested;
 mod versions;
 
@@ -87,11 +88,12 @@ impl Strategy for Definition {
         }
     }
 
-    fn warnings(&self, _r: &Resource, object: &Value, _old: Option<&Value>) -> Vec<String> {
-        match bad_bundle(object).is_some_and(|bytes| !bytes.trim_ascii().is_empty()) {
-            true => vec![format!("{BUNDLE}: {BAD_BUNDLE}")],
-            false => Vec::new(),
+    fn warnings(&self, _r: &Resource, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let mut found = formats::warnings(object, old);
+        if bad_bundle(object).is_some_and(|bytes| !bytes.trim_ascii().is_empty()) {
+            found.push(format!("{BUNDLE}: {BAD_BUNDLE}"));
         }
+        found
     }
 
     fn prepare_delete(&self, _r: &Resource, object: &mut Value, ctx: &Ctx) {

@@ -231,6 +231,13 @@ fn ports(containers: &[(&Value, String)], found: &mut Vec<String>) {
             let at = format!("{path}.ports[{i}]");
             let ip = text(port, "hostIP");
             let number = int(port, "hostPort").unwrap_or_default();
+            if !ip.is_empty() && number == 0 {
+                let [name, protocol] = ["name", "protocol"].map(|field| text(port, field));
+                let inner = int(port, "containerPort").unwrap_or_default();
+                found.push(format!(
+                    "{at}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{inner} Protocol:{protocol} HostIP:{ip}}}"
+                ));
+            }
             let same = known.entry((int(port, "containerPort"), text(port, "protocol"))).or_default();
             for (other_ip, other_number, place) in same.iter() {
                 let how = if (ip, number) == (*other_ip, *other_number) {

@@ -53,6 +53,25 @@ scenarios:
       - {expect: nodes/n2, with: *attached}
       - {expect: nodes, with: *attached}
 
+  - name: volumes-share-a-disk
+    controllers: [attach-detach]
+    always: [{of: volumeattachments, most: 1}]
+    steps:
+      - {create: nodes/n1, with: *managed}
+      - {create: nodes/n2, with: *managed}
+      - {create: persistentvolumeclaims/data, with: {spec: {volumeName: first}}}
+      - {create: persistentvolumeclaims/copy, with: {spec: {volumeName: second}}}
+      - {create: persistentvolumes/first, with: {spec: {claimRef: {namespace: default, name: data}}}}
+      - {create: persistentvolumes/second, with: {spec: {claimRef: {namespace: default, name: copy}}}}
+      - {create: pods/a, with: *uses_data}
+      - {expect: nodes/n1, with: *attached}
+      - {create: pods/b, with: {spec: {nodeName: n2, volumes: [{name: data, persistentVolumeClaim: {claimName: copy}}]}}, wait: 5}
+      # The attachment outlives its PersistentVolume.
+      - {delete: persistentvolumes/first, wait: 1}
+      - {delete: pods/a, with: *at_once}
+      - {expect: nodes/n2, with: *attached}
+      - {expect: nodes, with: *attached}
+
   - name: ephemeral-volumes
     controllers: [ephemeral-volumes]
     steps:

@@ -56,6 +56,8 @@ const STOPPING: &str = "stopping";
 pub(crate) const BY_SERVICE: &str = "service";
 /// Index of pods and volumes by `NAMESPACE/CLAIM`, and of attachments by volume name.
 pub(crate) const BY_CLAIM: &str = "claim";
+/// Index of CSI volumes by [`disk_of_volume`].
+pub(crate) const BY_DISK: &str = "disk";
 /// Index of pods by `NAMESPACE/NAME` of their ResourceClaims and ResourceClaimTemplates.
 pub(crate) const BY_RESOURCE_CLAIM: &str = "resource-claim";
 /// Index of ResourceSlices and allocated ResourceClaims by the name of the pool.
@@ -194,6 +196,7 @@ impl SharedCaches {
             claims: Cache::builder(Api::all(client.clone())).index(UNBOUND, unbound).start(),
             volumes: Cache::builder(Api::all(client.clone()))
                 .index(BY_CLAIM, claim_of_volume)
+                .index(BY_DISK, |volume: &PersistentVolume| Vec::from_iter(disk_of_volume(volume)))
                 .index(BY_NODE, rules::volume_space::promising_nodes)
                 .start(),
             classes: Cache::start(Api::all(client.clone())),
@@ -467,6 +470,12 @@ fn pools_of_claim(claim: &ResourceClaim) -> Vec<String> {
 fn claim_of_volume(volume: &PersistentVolume) -> Vec<String> {
     let key = |r: &ObjectReference| Some(claim_key(r.namespace.as_deref()?, r.name.as_deref()?));
     claim_ref(volume).and_then(key).into_iter().collect()
+}
+
+/// Returns the name by which nodes list a CSI volume. Volumes with the same driver and handle share it.
+pub(crate) fn disk_of_volume(volume: &PersistentVolume) -> Option<String> {
+    let source = volume.spec.as_ref()?.csi.as_ref()?;
+    Some(rules::volumes::driver_volume(&source.driver, &source.volume_handle))
 }
 
 fn volume_of_attachment(attachment: &VolumeAttachment) -> Vec<String> {

@@ -6,13 +6,14 @@ mod plan;
 use super::EventDetails;
 use crate::{
     api_errors::{has_status_code, ignore_not_found},
-    caches::{BY_CLAIM, BY_NODE, claim_key},
+    caches::{BY_CLAIM, BY_DISK, BY_NODE, claim_key, disk_of_volume},
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
+    controller::{Controller, Keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
     objects::{name, namespace, uid, uid_precondition},
     pods::{is_terminal, node_name},
 };
 use client::{Api, Cache, ObjectKey, Recorder};
+use futures::{StreamExt, future::ready, stream};
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
@@ -20,7 +21,7 @@ use k8s_openapi::api::{
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;
 use plan::{
-    Plan, Snapshot, is_out_of_service, is_ready, plan, update_volumes_attached, volumes_attached,
+    Consumer, Plan, Snapshot, is_out_of_service, is_ready, plan, update_volumes_attached, volumes_attached,
     volumes_in_use,
 };
 use rules::volumes::{attachment_name, claim_ref, claims_of, driver_volume, volume_name};
@@ -31,56 +32,38 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// Keys are persistent volumes.
+/// Interval of checks while the attachment of a deleted PersistentVolume exists, whose changes name no disk.
+const ORPHAN_POLL: Duration = Duration::from_secs(2);
+
+/// Keys are disks, so that one plan covers all PersistentVolumes with the same driver and handle.
 pub(crate) async fn run(context: ControllerContext) {
-    let drivers = context.caches.volumes.clone();
-    let drivers = mapped_keys(&context.caches.drivers, move |_| {
-        drivers.list().iter().map(|volume| ObjectKey::from_object(&**volume)).collect::<Vec<_>>()
+    let caches = &context.caches;
+    let volumes = caches.volumes.clone();
+    let drivers = mapped_keys(&caches.drivers, move |_| {
+        volumes.list().iter().map(|volume| ObjectKey::from_object(&**volume)).collect::<Vec<_>>()
     });
-    let claims = mapped_keys(&context.caches.claims, |change| {
-        let names = change.both().map(|claim| volume_name(claim).to_owned());
-        names.filter(|name| !name.is_empty()).map(|name| ObjectKey::new("", name)).collect::<Vec<_>>()
+    let claims = mapped_keys(&caches.claims, |change| {
+        change.both().map(|claim| ObjectKey::new("", volume_name(claim))).collect::<Vec<_>>()
     });
-    let volumes = changed_keys(&context.caches.volumes);
-    let sources = vec![
-        volumes,
-        claims,
-        on_pods(&context),
-        on_nodes(&context),
-        on_new_nodes(&context),
-        on_attachments(&context),
-        drivers,
-    ];
+    let attachments = mapped_keys(&caches.attachments, |change| {
+        change.latest().spec.source.persistent_volume_name.as_deref().map(|name| ObjectKey::new("", name))
+    });
+    let of_volumes =
+        [claims, on_pods(&context), on_nodes(&context), on_new_nodes(&context), attachments, drivers];
+    let volumes = caches.volumes.clone();
+    let related = stream::select_all(of_volumes)
+        .filter_map(move |key| ready(volumes.get("", &key.name).and_then(|volume| disk_key(&volume))));
+    let changed = mapped_keys(&caches.volumes, |change| {
+        change.both().filter_map(|volume| disk_key(volume)).collect::<Vec<_>>()
+    });
     let recorder = context.recorder("attachdetach-controller");
-    run_controller(
-        context.clone(),
-        AttachDetachController { context, recorder, unused_since: Mutex::default() },
-        sources,
-    )
-    .await;
+    let controller =
+        AttachDetachController { context: context.clone(), recorder, unused_since: Mutex::default() };
+    run_controller(context, controller, vec![changed, related.boxed()]).await;
 }
 
-/// Returns the volume of a changed attachment. Volumes with the same handle share the attachment, so its deletion affects them all.
-fn on_attachments(context: &ControllerContext) -> Keys {
-    let volumes = context.caches.volumes.clone();
-    mapped_keys(&context.caches.attachments, move |change| {
-        let Some(name) = change.latest().spec.source.persistent_volume_name.as_deref() else {
-            return Vec::new();
-        };
-        let mut keys = vec![ObjectKey::new("", name)];
-        if change.new.is_none()
-            && let Some(volume) = volumes.get("", name)
-            && let Some(shared) = handle(&volume)
-        {
-            let others = volumes.list().into_iter().filter(|other| handle(other) == Some(shared));
-            keys.extend(others.map(|other| ObjectKey::from_object(&*other)));
-        }
-        keys
-    })
-}
-
-fn handle(volume: &PersistentVolume) -> Option<&str> {
-    Some(volume.spec.as_ref()?.csi.as_ref()?.volume_handle.as_str())
+fn disk_key(volume: &PersistentVolume) -> Option<ObjectKey> {
+    Some(ObjectKey::new("", disk_of_volume(volume)?.as_str()))
 }
 
 /// Returns the volumes of a pod that is assigned to a node, terminates or is deleted. They are found through their
@@ -150,21 +133,30 @@ impl Controller for AttachDetachController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let unused_since = self.unused_since.lock().remove(key).unwrap_or_default();
-        let Some(volume) = caches.volumes.get("", &key.name) else { return Ok(None) };
-        let Some(source) = volume.spec.as_ref().and_then(|s| s.csi.as_ref()) else { return Ok(None) };
+        let volumes = caches.volumes.by_index(BY_DISK, &key.name);
+        let Some(source) = volumes.iter().find_map(|volume| volume.spec.as_ref()?.csi.as_ref()) else {
+            return Ok(None);
+        };
         let driver = caches.drivers.get("", &source.driver);
         if driver.is_some_and(|driver| driver.spec.attach_required == Some(false)) {
             return Ok(None);
         }
-        let pods = self.pods(&volume);
-        let attachments = caches.attachments.by_index(BY_CLAIM, &key.name);
+        let consumers: Vec<_> = volumes.iter().flat_map(|volume| self.consumers(volume)).collect();
+        let of_volume =
+            |volume: &Arc<PersistentVolume>| caches.attachments.by_index(BY_CLAIM, name(&volume.metadata));
+        let mut attachments: Vec<_> = volumes.iter().flat_map(of_volume).collect();
+        let has_attachment = |node: &str| attachments.iter().any(|one| one.spec.node_name == node);
+        let mut needed =
+            consumers.iter().filter(|one| !is_terminal(&one.pod)).filter_map(|one| node_name(&one.pod));
+        let orphans = if needed.all(has_attachment) { Vec::new() } else { self.orphans(source, &volumes) };
+        let poll = (!orphans.is_empty()).then_some(ORPHAN_POLL);
+        attachments.extend(orphans);
         let named = attachments.iter().map(|a| a.spec.node_name.as_str());
-        let named = named.chain(pods.iter().filter_map(|pod| node_name(pod)));
+        let named = named.chain(consumers.iter().filter_map(|one| node_name(&one.pod)));
         let nodes = named.filter_map(|name| Some((name.to_owned(), caches.nodes.get("", name)?))).collect();
         let plan = plan(&Snapshot {
-            volume: &volume,
             source,
-            pods: &pods,
+            consumers: &consumers,
             attachments: &attachments,
             nodes: &nodes,
             unused_since: &unused_since,
@@ -173,35 +165,52 @@ impl Controller for AttachDetachController {
         if !plan.unused_since.is_empty() {
             self.unused_since.lock().insert(key.clone(), plan.unused_since.clone());
         }
-        self.execute(&plan, &volume, source, &attachments).await?;
-        for pod in &pods {
-            if let Some(event) = attach_event(&plan, &volume, &pods, pod) {
-                self.recorder.event_for(&**pod, event.kind, event.reason, event.message);
+        self.execute(&plan, source, &attachments).await?;
+        for consumer in &consumers {
+            if let Some(event) = attach_event(&plan, &consumers, consumer) {
+                self.recorder.event_for(&*consumer.pod, event.kind, event.reason, event.message);
             }
         }
-        Ok(plan.again_after)
+        Ok(poll.or(plan.again_after))
     }
 }
 
 impl AttachDetachController {
     /// Returns the pods whose claim is bound to this volume: a claim of the same name may have another volume by
     /// now.
-    fn pods(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
+    fn consumers(&self, volume: &Arc<PersistentVolume>) -> Vec<Consumer> {
         let caches = &self.context.caches;
         let key = claim_ref(volume).and_then(|r| Some((r.namespace.as_deref()?, r.name.as_deref()?)));
         let claim = key.and_then(|(namespace, name)| caches.claims.get(namespace, name));
         match (key, claim) {
             (Some((namespace, claim_name)), Some(claim)) if volume_name(&claim) == name(&volume.metadata) => {
-                caches.pods.by_index(BY_CLAIM, &claim_key(namespace, claim_name))
+                let pods = caches.pods.by_index(BY_CLAIM, &claim_key(namespace, claim_name));
+                pods.into_iter().map(|pod| Consumer { pod, volume: volume.clone() }).collect()
             }
             _ => Vec::new(),
         }
     }
 
+    /// Returns the attachments of the disk whose PersistentVolume is deleted. This reads all attachments.
+    fn orphans(
+        &self,
+        source: &CSIPersistentVolumeSource,
+        volumes: &[Arc<PersistentVolume>],
+    ) -> Vec<Arc<VolumeAttachment>> {
+        let caches = &self.context.caches;
+        let is_orphan = |one: &Arc<VolumeAttachment>| {
+            let Some(volume) = one.spec.source.persistent_volume_name.as_deref() else { return false };
+            caches.volumes.get("", volume).is_none()
+                && volumes.iter().all(|own| name(&own.metadata) != volume)
+                && name(&one.metadata)
+                    == attachment_name(&source.driver, &source.volume_handle, &one.spec.node_name)
+        };
+        caches.attachments.list().into_iter().filter(is_orphan).collect()
+    }
+
     async fn execute(
         &self,
         plan: &Plan,
-        volume: &PersistentVolume,
         source: &CSIPersistentVolumeSource,
         attachments: &[Arc<VolumeAttachment>],
     ) -> Result<(), kube::Error> {
@@ -212,11 +221,7 @@ impl AttachDetachController {
                 continue;
             }
             if detach.forced {
-                tracing::warn!(
-                    volume = name(&volume.metadata),
-                    node = detach.node,
-                    "detaching volume by force: node failed"
-                );
+                tracing::warn!(volume = id, node = detach.node, "detaching volume by force: node failed");
             }
             for old in attachments.iter().filter(|a| a.spec.node_name == detach.node) {
                 if name(&old.metadata) == attachment_name(&source.driver, &source.volume_handle, &detach.node)
@@ -227,7 +232,7 @@ impl AttachDetachController {
                 }
             }
         }
-        for node in &plan.attach {
+        for (node, volume) in &plan.attach {
             match api.create(&PostParams::default(), &attachment(volume, source, node)).await {
                 Ok(created) => self.context.caches.attachments.record_write(created),
                 Err(error) if has_status_code(&error, 409) => {}
@@ -277,23 +282,28 @@ impl AttachDetachController {
     }
 }
 
-/// Returns the event for a pod about its volume, in the wording of Kubernetes. `pods`: all that use the volume.
+/// Returns the event for a pod about its volume, in the wording of Kubernetes. `consumers`: all that use the disk.
 fn attach_event(
     plan: &Plan,
-    volume: &PersistentVolume,
-    pods: &[Arc<Pod>],
-    pod: &Pod,
+    consumers: &[Consumer],
+    Consumer { pod, volume }: &Consumer,
 ) -> Option<EventDetails> {
     const FAILED: &str = "FailedAttachVolume";
     let volume = name(&volume.metadata);
-    let is_blocked = |pod: &Pod| plan.blocked.iter().any(|blocked| blocked == name(&pod.metadata));
+    let is_blocked = |pod: &Pod| plan.blocked.iter().any(|blocked| blocked == uid(&pod.metadata));
     if is_blocked(pod) {
-        let uses =
-            |other: &&Arc<Pod>| node_name(other).is_some() && !is_terminal(other) && !is_blocked(other);
-        let users: Vec<&str> = pods.iter().filter(uses).map(|other| name(&other.metadata)).collect();
-        let reason = match users.is_empty() {
-            true => "exclusively attached to one node and can't be attached to another".to_owned(),
-            false => format!("used by pod(s) {}", users.join(", ")),
+        let uses = |other: &&Pod| node_name(other).is_some() && !is_terminal(other) && !is_blocked(other);
+        let (near, far): (Vec<_>, Vec<_>) = consumers
+            .iter()
+            .map(|other| &*other.pod)
+            .filter(uses)
+            .partition(|other| other.metadata.namespace == pod.metadata.namespace);
+        let names = Vec::from_iter(near.iter().map(|other| name(&other.metadata))).join(", ");
+        let reason = match (near.len(), far.len()) {
+            (0, 0) => "exclusively attached to one node and can't be attached to another".to_owned(),
+            (_, 0) => format!("used by pod(s) {names}"),
+            (0, others) => format!("used by {others} pod(s) in different namespaces"),
+            (_, others) => format!("used by pod(s) {names} and {others} pod(s) in different namespaces"),
         };
         let message = format!("Multi-Attach error for volume \"{volume}\" Volume is already {reason}");
         return Some(EventDetails::warning(FAILED, message));
@@ -307,7 +317,7 @@ fn attach_event(
     Some(EventDetails::warning(FAILED, format!("AttachVolume.Attach failed for volume \"{volume}\" : {why}")))
 }
 
-fn attachment(volume: &PersistentVolume, source: &CSIPersistentVolumeSource, node: &str) -> VolumeAttachment {
+fn attachment(volume: &str, source: &CSIPersistentVolumeSource, node: &str) -> VolumeAttachment {
     VolumeAttachment {
         metadata: ObjectMeta {
             name: Some(attachment_name(&source.driver, &source.volume_handle, node)),
@@ -317,7 +327,7 @@ fn attachment(volume: &PersistentVolume, source: &CSIPersistentVolumeSource, nod
             attacher: source.driver.clone(),
             node_name: node.to_owned(),
             source: VolumeAttachmentSource {
-                persistent_volume_name: volume.metadata.name.clone(),
+                persistent_volume_name: Some(volume.to_owned()),
                 inline_volume_spec: None,
             },
         },
@@ -333,17 +343,23 @@ mod tests {
 
     #[test]
     fn an_exclusive_volume_is_in_use() {
-        let volume = object(json!({ "metadata": { "name": "v" } }));
-        let plan = Plan { blocked: vec!["waits".to_owned()], ..Plan::default() };
+        let volume: Arc<PersistentVolume> = Arc::new(object(json!({ "metadata": { "name": "v" } })));
+        let consumer = |pod: &Arc<Pod>| Consumer { pod: pod.clone(), volume: volume.clone() };
+        let plan = Plan { blocked: vec!["waits-uid".to_owned()], ..Plan::default() };
         let waits = pod("waits", json!({ "node": "n2" }));
-        let others =
-            [pod("ended", json!({ "node": "n1", "phase": "Failed" })), pod("a", json!({ "node": "n1" }))];
+        let others = [
+            pod("ended", json!({ "node": "n1", "phase": "Failed" })),
+            pod("a", json!({ "node": "n1" })),
+            Arc::new(object(json!({ "metadata": { "namespace": "bank" }, "spec": { "nodeName": "n1" } }))),
+        ];
         for (pods, reason) in [
             (&others[..1], "exclusively attached to one node and can't be attached to another"),
-            (&others[..], "used by pod(s) a"),
+            (&others[..2], "used by pod(s) a"),
+            (&others[2..], "used by 1 pod(s) in different namespaces"),
+            (&others[..], "used by pod(s) a and 1 pod(s) in different namespaces"),
         ] {
-            let pods = [pods, std::slice::from_ref(&waits)].concat();
-            let event = attach_event(&plan, &volume, &pods, &waits).unwrap();
+            let consumers = Vec::from_iter(pods.iter().chain([&waits]).map(consumer));
+            let event = attach_event(&plan, &consumers, &consumer(&waits)).unwrap();
             let expected = format!("Multi-Attach error for volume \"v\" Volume is already {reason}");
             assert_eq!((event.reason, event.message), ("FailedAttachVolume", expected));
         }

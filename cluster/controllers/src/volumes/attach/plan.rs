@@ -5,7 +5,7 @@
 //! a pod uses it, except by force from a failed node.
 
 use crate::{
-    objects::name,
+    objects::{name, uid},
     pods::{is_terminal, node_name},
 };
 use k8s_openapi::api::{
@@ -21,11 +21,11 @@ const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(360);
 /// Taint with which administrators declare that the node is shut down: its volumes can be detached at once.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// Planned actions for a volume.
+/// Planned actions for a disk.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
-    /// Nodes to attach it to.
-    pub attach: Vec<String>,
+    /// Nodes to attach it to, each with the name of a PersistentVolume that it needs.
+    pub attach: Vec<(String, String)>,
     /// Nodes to which it is attached, and whose pods may mount it.
     pub attached: Vec<String>,
     /// Those of them whose `volumesAttached` does not contain it yet.
@@ -34,7 +34,7 @@ pub(super) struct Plan {
     pub failed: Vec<(String, String)>,
     /// Nodes to detach it from.
     pub detach: Vec<Detach>,
-    /// Pods that wait until it is detached from another node.
+    /// UIDs of the pods that wait until it is detached from another node.
     pub blocked: Vec<String>,
     /// Since when it is unused on nodes to which it is still attached.
     pub unused_since: BTreeMap<String, Instant>,
@@ -49,12 +49,17 @@ pub(super) struct Detach {
     pub forced: bool,
 }
 
-/// Input of the plan.
+/// A pod, and the PersistentVolume through which it uses the disk.
+#[derive(Clone)]
+pub(super) struct Consumer {
+    pub pod: Arc<Pod>,
+    pub volume: Arc<PersistentVolume>,
+}
+
+/// Input of the plan for one disk. Several PersistentVolumes can have its driver and handle.
 pub(super) struct Snapshot<'a> {
-    pub volume: &'a PersistentVolume,
     pub source: &'a CSIPersistentVolumeSource,
-    /// Pods that use its claim.
-    pub pods: &'a [Arc<Pod>],
+    pub consumers: &'a [Consumer],
     pub attachments: &'a [Arc<VolumeAttachment>],
     /// Existing nodes of the pods and attachments.
     pub nodes: &'a BTreeMap<String, Arc<Node>>,
@@ -75,7 +80,11 @@ pub(super) fn plan(snapshot: &Snapshot<'_>) -> Plan {
         }
         held.push(node);
         let is_deleting = attachment.metadata.deletion_timestamp.is_some();
-        if snapshot.pods.iter().any(|pod| node_name(pod) == Some(node) && !is_terminal(pod)) {
+        if snapshot
+            .consumers
+            .iter()
+            .any(|Consumer { pod, .. }| node_name(pod) == Some(node) && !is_terminal(pod))
+        {
             let status = attachment.status.as_ref().filter(|_| !is_deleting);
             if status.is_some_and(|status| status.attached) {
                 let id = driver_volume(&source.driver, &source.volume_handle);
@@ -92,16 +101,16 @@ pub(super) fn plan(snapshot: &Snapshot<'_>) -> Plan {
             plan_detach(snapshot, node, &mut plan);
         }
     }
-    for pod in snapshot.pods.iter().filter(|pod| !is_terminal(pod)) {
+    for Consumer { pod, volume } in snapshot.consumers.iter().filter(|one| !is_terminal(&one.pod)) {
         let Some(node) = node_name(pod) else { continue };
-        if held.contains(&node) || !snapshot.nodes.contains_key(node) || plan.attach.iter().any(|n| n == node)
-        {
+        if held.contains(&node) || !snapshot.nodes.contains_key(node) {
             continue;
         }
-        if !can_attach_to_several_nodes(snapshot.volume) && (!held.is_empty() || !plan.attach.is_empty()) {
-            plan.blocked.push(name(&pod.metadata).to_owned());
+        if !can_attach_to_several_nodes(volume) && !held.is_empty() {
+            plan.blocked.push(uid(&pod.metadata).to_owned());
         } else {
-            plan.attach.push(node.to_owned());
+            plan.attach.push((node.to_owned(), name(&volume.metadata).to_owned()));
+            held.push(node);
         }
     }
     plan
@@ -211,10 +220,11 @@ mod tests {
         let attachments: Vec<_> = case.attached.iter().map(attachment).collect();
         let nodes = case.nodes.iter().map(|(name, node)| ((*name).to_owned(), node.clone())).collect();
         let start = Instant::now();
+        let volume = Arc::new(volume);
+        let consumer = |pod: &Arc<Pod>| Consumer { pod: pod.clone(), volume: volume.clone() };
         let created = plan(&Snapshot {
-            volume: &volume,
             source: &source,
-            pods: &case.pods,
+            consumers: &Vec::from_iter(case.pods.iter().map(consumer)),
             attachments: &attachments,
             nodes: &nodes,
             unused_since: &BTreeMap::from([("n1".to_owned(), start)]),
@@ -223,7 +233,7 @@ mod tests {
         let mut words: Vec<String> = created.attached.iter().map(|node| format!("attached {node}")).collect();
         let detach = |d: &Detach| format!("{} {}", if d.forced { "force" } else { "detach" }, d.node);
         words.extend(created.detach.iter().map(detach));
-        words.extend(created.attach.iter().map(|node| format!("attach {node}")));
+        words.extend(created.attach.iter().map(|(node, _)| format!("attach {node}")));
         words.extend(created.blocked.iter().map(|pod| format!("block {pod}")));
         words.extend(created.again_after.map(|again| format!("again {}", again.as_secs())));
         words.join(", ")
@@ -238,8 +248,15 @@ mod tests {
             (&["ReadWriteOnce"], vec![on("n1", "Succeeded")], &["n1"], true, ""),
             (&["ReadWriteOnce"], vec![on("n1", "Succeeded")], &["n1"], false, "detach n1"),
             (&["ReadWriteOnce"], vec![], &["n1"], true, ""),
-            (&["ReadWriteOnce"], vec![on("n2", "Pending")], &["n1"], true, "block n2"),
-            (&["ReadWriteOnce"], vec![on("n2", "Pending")], &["n1"], false, "detach n1, block n2"),
+            (&["ReadWriteOnce"], vec![on("n2", "Pending")], &["n1"], true, "block n2-uid"),
+            (&["ReadWriteOnce"], vec![on("n2", "Pending")], &["n1"], false, "detach n1, block n2-uid"),
+            (
+                &["ReadWriteOnce"],
+                vec![on("n1", "Pending"), on("n2", "Pending")],
+                &[],
+                false,
+                "attach n1, block n2-uid",
+            ),
             (&["ReadWriteMany"], vec![on("n2", "Pending")], &["n1"], true, "attach n2"),
             (&["ReadWriteMany"], vec![on("n9", "Pending")], &[], true, ""),
         ] {
@@ -251,7 +268,8 @@ mod tests {
 
     #[test]
     fn events_report_the_result_to_the_pod() {
-        let volume: PersistentVolume = object(json!({ "metadata": { "name": "v" } }));
+        let volume = Arc::new(object(json!({ "metadata": { "name": "v" } })));
+        let consumers = [Consumer { pod: on("n1", "Pending"), volume }];
         let source: CSIPersistentVolumeSource = object(json!({ "driver": "d", "volumeHandle": "h" }));
         let attached: Node =
             object(json!({ "status": { "volumesAttached": [{ "name": ID, "devicePath": "" }] } }));
@@ -272,15 +290,14 @@ mod tests {
             let attachment = object(json!({ "metadata": { "name": attachment_name("d", "h", "n1") },
                 "spec": { "attacher": "d", "nodeName": "n1", "source": {} }, "status": status }));
             let created = plan(&Snapshot {
-                volume: &volume,
                 source: &source,
-                pods: &[on("n1", "Pending")],
+                consumers: &consumers,
                 attachments: &[Arc::new(attachment)],
                 nodes: &BTreeMap::from([("n1".to_owned(), Arc::new(node))]),
                 unused_since: &BTreeMap::new(),
                 now: Instant::now(),
             });
-            let event = super::super::attach_event(&created, &volume, &[], &on("n1", "Pending"));
+            let event = super::super::attach_event(&created, &consumers, &consumers[0]);
             assert_eq!(event.map(|event| event.message).as_deref(), expected, "{status}");
         }
     }

@@ -9,11 +9,17 @@ use super::{
 };
 use crate::{objects::uid, pods::phase};
 use jiff::Timestamp;
-use k8s_openapi::api::{batch::v1::UncountedTerminatedPods, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::{Job, UncountedTerminatedPods},
+    core::v1::Pod,
+};
 use std::{
     collections::{BTreeSet, HashSet},
     sync::Arc,
 };
+
+/// Most uids in `uncountedTerminatedPods`, as in Kubernetes. They take about 20 kB.
+const MAX_UNCOUNTED: usize = 500;
 
 /// Uids of terminated pods that may still have their finalizer (`uncountedTerminatedPods`).
 pub(super) struct UncountedPods {
@@ -22,7 +28,9 @@ pub(super) struct UncountedPods {
 }
 
 impl UncountedPods {
-    pub fn read(status: UncountedTerminatedPods) -> Self {
+    pub fn read(job: &Job) -> Self {
+        let status = job.status.as_ref().and_then(|status| status.uncounted_terminated_pods.clone());
+        let status = status.unwrap_or_default();
         let set = |list: Option<Vec<String>>| -> BTreeSet<String> { list.into_iter().flatten().collect() };
         Self { succeeded: set(status.succeeded), failed: set(status.failed) }
     }
@@ -32,8 +40,23 @@ impl UncountedPods {
         UncountedTerminatedPods { succeeded: list(self.succeeded), failed: list(self.failed) }
     }
 
+    /// Removes and returns the uids beyond [`MAX_UNCOUNTED`]. Those in `stored` stay: their finalizer may be gone.
+    pub fn split_off_excess(&mut self, stored: &Self) -> HashSet<String> {
+        let all = self.succeeded.iter().chain(&self.failed);
+        let (old, new): (Vec<_>, Vec<_>) = all.partition(|uid| stored.has_uid(uid));
+        let room = MAX_UNCOUNTED.saturating_sub(old.len());
+        let excess: HashSet<String> = new.into_iter().skip(room).cloned().collect();
+        for uids in [&mut self.succeeded, &mut self.failed] {
+            uids.retain(|uid| !excess.contains(uid));
+        }
+        excess
+    }
+
     fn has(&self, pod: &Pod) -> bool {
-        let uid = uid(&pod.metadata);
+        self.has_uid(uid(&pod.metadata))
+    }
+
+    fn has_uid(&self, uid: &str) -> bool {
         self.succeeded.contains(uid) || self.failed.contains(uid)
     }
 }

@@ -8,7 +8,7 @@ mod indexes;
 mod policy;
 
 use crate::{
-    objects::{ClaimedObjects, claim_objects, selector, time},
+    objects::{ClaimedObjects, claim_objects, selector, time, uid},
     pods::{TRACKING_FINALIZER, is_active, is_deleting, is_ready, is_terminal, is_tracked, node_name, phase},
 };
 pub(super) use backoff::RecentFailures;
@@ -79,7 +79,7 @@ struct Step<'a> {
     pods: Vec<Arc<Pod>>,
     active: Vec<Arc<Pod>>,
     now: Timestamp,
-    /// Without the uids of uncounted pods, which are in `uncounted`.
+    /// Its uids of uncounted pods are replaced by `uncounted` at the end.
     status: JobStatus,
     uncounted: UncountedPods,
     create: Vec<Pod>,
@@ -97,7 +97,7 @@ impl<'a> Step<'a> {
     fn new(job: &'a Job, spec: &'a JobSpec, pods: Vec<Arc<Pod>>, now: Timestamp) -> Self {
         let active: Vec<Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).cloned().collect();
         let mut status = job.status.clone().unwrap_or_default();
-        let uncounted = UncountedPods::read(status.uncounted_terminated_pods.take().unwrap_or_default());
+        let uncounted = UncountedPods::read(job);
         status.active = Some(active.len() as i32).filter(|n| *n > 0);
         status.ready = Some(active.iter().filter(|pod| is_ready(pod)).count() as i32);
         status.terminating = Some(pods.iter().filter(|pod| is_terminating(pod)).count() as i32);
@@ -250,6 +250,9 @@ impl<'a> Step<'a> {
     }
 
     fn into_plan(mut self, claimed: ClaimedObjects<Pod>) -> Plan {
+        // The decisions have considered these pods. They keep their finalizer, and a later step records them.
+        let excess = self.uncounted.split_off_excess(&UncountedPods::read(self.job));
+        self.release.retain(|pod| !excess.contains(uid(&pod.metadata)));
         self.status.uncounted_terminated_pods = Some(self.uncounted.write());
         let status = (self.job.status.as_ref() != Some(&self.status)).then_some(self.status);
         Plan {

@@ -547,3 +547,23 @@ fn the_youngest_pod_is_superfluous() {
     let pods = [member("a", "Running", true), Arc::new(young)];
     assert_eq!(names(&decide(&job(json!({}), json!({})), &pods, 1000).delete), ["b"]);
 }
+
+#[test]
+fn many_ended_pods_are_counted_once_in_batches() {
+    let mut job = job(json!({ "completions": 1001, "parallelism": 1200, "backoffLimit": 200 }), json!({}));
+    let phase = |number| if number < 1000 { "Succeeded" } else { "Failed" };
+    let mut pods: Vec<_> =
+        (0..1200).map(|number| member(&format!("p{number}"), phase(number), true)).collect();
+    // The second step finds that no finalizer was removed.
+    for (expected, is_released) in [(500, false), (500, true), (500, true), (200, true), (0, true)] {
+        let plan = decide(&job, &pods, 9999);
+        job.status = plan.status.or(job.status);
+        let uncounted = job.status.clone().unwrap().uncounted_terminated_pods.unwrap();
+        let uids: BTreeSet<_> = uncounted.succeeded.into_iter().chain(uncounted.failed).flatten().collect();
+        assert_eq!(uids, plan.release.iter().map(|pod| uid(&pod.metadata).to_owned()).collect());
+        assert_eq!((uids.len(), plan.create.len()), (expected, 1));
+        pods.retain(|pod| !is_released || !uids.contains(uid(&pod.metadata)));
+    }
+    let status = job.status.unwrap();
+    assert_eq!((status.succeeded, status.failed), (Some(1000), Some(200)));
+}

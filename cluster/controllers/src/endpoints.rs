@@ -1,23 +1,20 @@
 //! Endpoints: the predecessor of EndpointSlices.
 
 use crate::{
-    api_errors::{has_status_code, ignore_not_found, is_delete_protected},
+    api_errors::ignore_not_found,
     backends::{Backend, Port, address, backends, is_headless, node, reference, selector},
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, run_controller},
     indexes::selectable,
-    objects::{api_in, labels, name, namespace, uid, uid_precondition, version_precondition},
+    objects::{api_in, labels, name, namespace, uid, uid_precondition},
     slices::selected_by,
 };
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
-use kube::api::{ObjectMeta, PostParams};
-use parking_lot::Mutex;
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-    time::Duration,
+use kube::{
+    api::{ObjectMeta, PostParams},
 };
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Label with the controller that manages the Endpoints; with it they are not mirrored to EndpointSlices.
 const MANAGER_LABEL: &str = "endpoints.kubernetes.io/managed-by";
@@ -30,31 +27,13 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
-    let orphans: Orphans = Arc::default();
-    let recorded = orphans.clone();
-    let endpoints = caches.endpoints.clone();
-    let services = mapped_keys(&caches.services, move |change| {
-        // The servers create their Service again at once, and pods need its endpoints to reach them.
-        let is_of_servers = &*change.key.namespace == "default" && &*change.key.name == "kubernetes";
-        if change.new.is_none()
-            && !is_of_servers
-            && let Some(found) = endpoints.get(&change.key.namespace, &change.key.name)
-        {
-            recorded.lock().insert(change.key.clone(), found);
-        }
-        Some(change.key.clone())
-    });
-    let sources = vec![services, selected_by(&context), changed_keys(&caches.endpoints)];
-    run_controller(context.clone(), EndpointsController { context, orphans }, sources).await;
+    let sources =
+        vec![changed_keys(&caches.services), selected_by(&context), changed_keys(&caches.endpoints)];
+    run_controller(context.clone(), EndpointsController { context }, sources).await;
 }
-
-/// Endpoints that existed when their Service was deleted. They have no owner reference, and other manual Endpoints without a
-/// Service may just have been created before it.
-type Orphans = Arc<Mutex<HashMap<ObjectKey, Arc<Endpoints>>>>;
 
 struct EndpointsController {
     context: ControllerContext,
-    orphans: Orphans,
 }
 
 impl Controller for EndpointsController {
@@ -66,16 +45,11 @@ impl Controller for EndpointsController {
         let caches = &self.context.caches;
         let api: Api<Endpoints> = api_in(&self.context.client, &key.namespace);
         let found = caches.endpoints.get(&key.namespace, &key.name);
-        let orphan = self.orphans.lock().remove(key);
         let Some(service) = caches.services.get(&key.namespace, &key.name) else {
+            // The API server deletes Endpoints with their Service. Manual ones that are left may precede a new Service.
             let own = found.filter(|e| labels(&e.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
             if let Some(endpoints) = own {
                 ignore_not_found(api.delete(&key.name, &uid_precondition(&endpoints.metadata)).await)?;
-            } else if let Some(orphan) = orphan
-                && let Err(error) = self.delete_manual(key, &orphan).await
-            {
-                self.orphans.lock().entry(key.clone()).or_insert(orphan);
-                return Err(error);
             }
             return Ok(None);
         };
@@ -92,21 +66,6 @@ impl Controller for EndpointsController {
         };
         caches.endpoints.record_write(written?);
         Ok(None)
-    }
-}
-
-impl EndpointsController {
-    /// Deletes Endpoints that no controller would create again, unless they are protected or have changed, or their Service is back.
-    async fn delete_manual(&self, key: &ObjectKey, endpoints: &Endpoints) -> Result<(), kube::Error> {
-        let services: Api<Service> = api_in(&self.context.client, &key.namespace);
-        if services.get_opt(&key.name).await?.is_some() {
-            return Ok(());
-        }
-        let api: Api<Endpoints> = api_in(&self.context.client, &key.namespace);
-        match api.delete(&key.name, &version_precondition(&endpoints.metadata)).await {
-            Err(error) if has_status_code(&error, 409) || is_delete_protected(&error) => Ok(()),
-            result => ignore_not_found(result).map(drop),
-        }
     }
 }
 

@@ -220,7 +220,7 @@ impl Deleted {
 fn next_deletion(history: &Value, since: u64) -> Option<&Value> {
     let next = items(history, "items")
         .iter()
-        .rfind(|entry| revision(entry) > since && text(entry, "verb") != "update");
+        .rfind(|entry| revision(entry) >= since && text(entry, "verb") != "update");
     next.filter(|entry| text(entry, "verb") == "delete")
 }
 
@@ -265,7 +265,7 @@ mod tests {
         }
         let entry = |revision: u64, verb: &str| json!({ "revision": revision, "verb": verb });
         let history = json!({ "items": [entry(8, "delete"), entry(6, "create"), entry(4, "delete"), entry(2, "update")] });
-        let found = [1, 5, 7, 9].map(|since| next_deletion(&history, since).map(revision));
+        let found = [1, 5, 8, 9].map(|since| next_deletion(&history, since).map(revision));
         assert_eq!(found, [Some(4), None, Some(8), None]);
     }
 }

@@ -29,24 +29,40 @@ async fn a_lost_claim_is_bound_when_its_volume_is_created_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn manual_endpoints_are_deleted_with_their_service() {
+async fn manual_endpoints_are_deleted_with_their_service_without_a_controller() {
     let cluster = Cluster::start().await;
-    let _controllers = cluster.start_controllers();
     let admin = cluster.admin();
-    for name in ["early", "db"] {
+    let hold = json!({"finalizers": ["example.com/hold"]});
+    // Metadata of the Service and of its Endpoints; whether the Endpoints are being deleted, if they are left.
+    for (name, mut service, mut endpoints, expected) in [
+        ("plain", json!({}), json!({}), None),
+        ("late", hold.clone(), json!({}), None),
+        ("held", json!({}), hold, Some(true)),
+        (
+            "protected",
+            json!({}),
+            json!({"annotations": {"trireme.io/delete-protection": "true"}}),
+            Some(false),
+        ),
+    ] {
+        (service["name"], endpoints["name"]) = (name.into(), name.into());
         let subset = json!({"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 80}]});
-        admin.post(ENDPOINTS, &json!({"metadata": {"name": name}, "subsets": [subset]})).await.expect(201);
+        admin.post(ENDPOINTS, &json!({"metadata": endpoints, "subsets": [subset]})).await.expect(201);
+        admin
+            .post(SERVICES, &json!({"metadata": service, "spec": {"ports": [{"port": 80}]}}))
+            .await
+            .expect(201);
+        let [service, endpoints] = [SERVICES, ENDPOINTS].map(|path| format!("{path}/{name}"));
+        admin.delete(&format!("{service}?dryRun=All")).await.expect(200);
+        admin.get(&endpoints).await.expect(200);
+        admin.delete(&service).await.expect(200);
+        if name == "late" {
+            admin.get(&endpoints).await.expect(200);
+            admin.merge(&service, &json!({"metadata": {"finalizers": null}})).await.expect(200);
+        }
+        let left = admin.get(&endpoints).await.expect(if expected.is_some() { 200 } else { 404 });
+        assert_eq!(left["metadata"]["deletionTimestamp"].is_string(), expected == Some(true), "{name}");
     }
-    for (name, selector) in [("db", json!({})), ("web", json!({"app": "web"}))] {
-        let spec = json!({"selector": selector, "ports": [{"port": 80}]});
-        admin.post(SERVICES, &json!({"metadata": {"name": name}, "spec": spec})).await.expect(201);
-    }
-    // These two objects show that the controller runs, and that its caches have the Service and its Endpoints.
-    admin.until_code(&format!("{ENDPOINTS}/web"), 200).await;
-    wait_for(&admin, SLICES, |event| event["object"]["metadata"]["generateName"] == "db-").await;
-    admin.delete(&format!("{SERVICES}/db")).await.expect(200);
-    admin.until_code(&format!("{ENDPOINTS}/db"), 404).await;
-    admin.get(&format!("{ENDPOINTS}/early")).await.expect(200);
     cluster.stop().await;
 }
 

@@ -101,6 +101,7 @@ impl Valid {
         let mut additions = self.additions;
         let op = if finished {
             alloc::release(write.storage, view, &old.value, &mut additions);
+            writer.delete_endpoints(write, view, &old, &mut additions)?;
             Op::Delete { key }
         } else {
             writer.history.updated(write, view, &old, &self.object, &put, &mut additions);
@@ -133,6 +134,7 @@ impl Writer {
         if write.dry_run {
             return Ok(old.object.clone());
         }
+        self.delete_endpoints(write, view, old, &mut additions)?;
         additions.guards.extend(old.object.renewal_guard());
         let op = Op::Delete { key: old.object.key.to_string() };
         let name = old.value["metadata"]["name"].as_str().unwrap_or_default();

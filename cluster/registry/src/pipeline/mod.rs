@@ -3,7 +3,7 @@
 //!
 //! `stages`, `commit`: the stages; `attempt`: repeats them when the basis of the decision has changed; `create`,
 //! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: guards of custom resources;
-//! `fenced_pods`: their shortest grace period
+//! `fenced_pods`: their shortest grace period; `endpoints`: their deletion with a Service
 
 mod attempt;
 mod change;
@@ -11,6 +11,7 @@ mod commit;
 mod create;
 mod definition;
 mod delete;
+mod endpoints;
 mod fenced_pods;
 mod owners;
 mod stages;

@@ -35,6 +35,7 @@ pub(super) use lifting::{keep_in_rollback, warn_if_lifted};
 use markers::Marker;
 pub(super) use markers::rebuild;
 use rules::KeyParts;
+pub(crate) use rules::is_protected;
 
 /// Maximum number of protected objects that a message names.
 const MAX_NAMED: usize = 5;

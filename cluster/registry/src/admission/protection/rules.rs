@@ -20,7 +20,7 @@ pub(super) fn is_annotated(object: &Value) -> bool {
 }
 
 /// Returns whether the object at a store key is protected. A deletion that has begun cannot be stopped.
-pub(super) fn is_protected(key: &str, object: &Value) -> bool {
+pub(crate) fn is_protected(key: &str, object: &Value) -> bool {
     is_annotated(object) && !is_deleting(object) && !is_copy(key, object)
 }
 

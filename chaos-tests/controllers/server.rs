@@ -49,6 +49,7 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             shared: SharedCaches::start(&client),
             node_monitoring: config.node_monitoring,
             terminated_pod_gc_threshold: TERMINATED_PODS,
+            cron_time_zone: "UTC",
             external: Vec::new(),
             selection: controllers::Selection::default(),
         };

@@ -21,6 +21,12 @@ pub const EXTRA_REPLICA_FOR: &str = "trireme.io/extra-replica-for";
 /// On a pod: `false` stops its containers without waiting until nodes and gateways have stopped sending to it.
 pub const WAIT_FOR_PROXIES: &str = "trireme.io/wait-for-proxies";
 
+/// On the namespace `kube-system`: the time zone of CronJobs without `timeZone`, a name or [`LOCAL_TIME_ZONE`]. Clusters from
+/// before release 0.5 lack it, and use UTC.
+pub const CRON_TIME_ZONE: &str = "trireme.io/cron-time-zone";
+/// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers.
+pub const LOCAL_TIME_ZONE: &str = "Local";
+
 /// On a local PersistentVolume that is created again after its deletion: [`DATA_REQUESTED`] asks its node for the kept data.
 /// The node replaces the value by [`DATA_RESTORED`], or by the reason why it has no data.
 pub const RESTORE_DATA: &str = "trireme.io/restore-data";
@@ -32,6 +38,9 @@ pub const DATA_RESTORED: &str = "restored";
 pub const COPY_REQUESTED: &str = "copy-requested";
 /// On a local PersistentVolume: the name of the directory on the same node from which its data is copied.
 pub const COPY_OF: &str = "trireme.io/copy-of";
+
+/// On a PersistentVolume: the UIDs of a claim and of the successors that undo has restored, separated by spaces.
+pub const RESTORED_CLAIMS: &str = "trireme.io/restored-claims";
 
 /// On a local PersistentVolume: the node with its directory.
 pub const VOLUME_NODE: &str = "trireme.io/node";

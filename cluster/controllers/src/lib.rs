@@ -147,6 +147,8 @@ pub struct Options {
     pub node_monitoring: NodeMonitoring,
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all.
     pub terminated_pod_gc_threshold: usize,
+    /// Value of [`api::annotations::CRON_TIME_ZONE`] in a cluster without that annotation.
+    pub cron_time_zone: &'static str,
     /// Controllers of other crates.
     pub external: Vec<ExternalController>,
     /// Enabled controllers.
@@ -206,7 +208,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("statefulset", |context, _| Box::pin(stateful_set::run(context))),
     ("roll-on-change", |context, inputs| Box::pin(roll_on_change::run(context, inputs.options.pki.clone()))),
     ("job", |context, _| Box::pin(job::run(context))),
-    ("cronjob", |context, _| Box::pin(cron_job::run(context))),
+    ("cronjob", |context, inputs| Box::pin(cron_job::run(context, inputs.options.cron_time_zone))),
     ("ttl-after-finished", |context, _| Box::pin(ttl::run(context))),
     ("autoscaler", |context, _| Box::pin(autoscaler::run(context))),
     ("disruption", |context, _| Box::pin(disruption::run(context))),

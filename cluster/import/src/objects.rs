@@ -224,6 +224,7 @@ impl Converter {
         default(&stored, &mut object);
         if kind == "Namespace" {
             registry::admission::initialize_fencing_default(&mut object);
+            registry::admission::initialize_cron_time_zone(&mut object);
         }
         if kind == "Service" {
             self.reservations.extend(reservations(&self.ip_addresses, &object, &ctx())?);

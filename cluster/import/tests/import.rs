@@ -40,9 +40,10 @@ fn objects_are_those_that_the_old_api_server_returned() {
     let dir = fixtures();
     let expected = std::fs::read(dir.path().join("objects.json")).unwrap();
     let mut expected: Vec<Value> = serde_json::from_slice(&expected).unwrap();
-    // The only addition: pods stay unfenced, as they were on Kubernetes.
+    // The only additions: pods stay unfenced, and CronJobs follow the server's time zone, as on Kubernetes.
     let system = expected.iter_mut().find(|object| identity(object) == "Namespace -/kube-system").unwrap();
     system["metadata"]["annotations"]["trireme.io/fence-by-default"] = "false".into();
+    system["metadata"]["annotations"]["trireme.io/cron-time-zone"] = "Local".into();
     for file in ["snapshot.db", "state.db"] {
         let imported = convert(dir.path(), file);
         let objects: BTreeMap<String, Value> =

@@ -420,6 +420,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         lease_heartbeats: Some(api.lease_heartbeats()),
         quiescent: Some(store.quiescent()),
         heartbeats: Some(Arc::new(store.broadcasts().subscribe())),
+        cron_time_zone: if is_standalone { ::api::annotations::LOCAL_TIME_ZONE } else { "UTC" },
         external: Vec::from_iter(gateway),
         selection: selection.clone(),
         shared,

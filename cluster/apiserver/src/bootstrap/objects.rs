@@ -7,12 +7,13 @@ use crate::config::Config;
 /// Plural resource name and object.
 type Batch = Vec<(&'static str, Value)>;
 
-/// Existing namespaces are never updated, so a cluster of an earlier release keeps its default for fencing.
+/// Existing namespaces are never updated, so a cluster of an earlier release keeps its defaults for fencing and CronJobs.
 pub(super) fn namespaces(cfg: &Config) -> Batch {
     let namespace = |name: &str| {
         let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         if !cfg.is_standalone {
             registry::admission::initialize_fencing_default(&mut object);
+            registry::admission::initialize_cron_time_zone(&mut object);
         }
         ("namespaces", object)
     };

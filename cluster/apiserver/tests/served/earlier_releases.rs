@@ -89,6 +89,7 @@ async fn the_data_of_every_earlier_release_opens_whole() {
             system["metadata"]["annotations"]["trireme.io/fence-by-default"].is_null(),
             "{release}: {system}"
         );
+        assert!(system["metadata"]["annotations"]["trireme.io/cron-time-zone"].is_null(), "{release}");
         api.shutdown().await;
         store.shutdown().await;
     }

@@ -59,3 +59,21 @@ async fn a_standalone_server_has_the_namespaces_of_kube_apiserver() {
     assert!(namespace["metadata"]["annotations"].is_null(), "{namespace}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cron_jobs_of_a_new_cluster_have_the_time_zone_of_the_server() {
+    const ZONE: &str = "trireme.io/cron-time-zone";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let set = |value: Value| json!({"metadata": {"annotations": {ZONE: value}}});
+    for (value, expected) in
+        [(Value::Null, "Local"), (json!("Asia/Tokyo"), "Asia/Tokyo"), (json!("UTC"), "UTC")]
+    {
+        let namespace = admin.merge(KUBE_SYSTEM, &set(value)).await.expect(200);
+        assert_eq!(namespace["metadata"]["annotations"][ZONE], expected);
+    }
+    for invalid in ["", "local", "Mars"] {
+        admin.merge(KUBE_SYSTEM, &set(json!(invalid))).await.expect(422);
+    }
+    cluster.stop().await;
+}

@@ -7,15 +7,16 @@ use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
     caches::BY_CONTROLLER,
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, keys_of_changes, mapped_keys, run_controller},
     objects::{api_in, controller_key, controller_of, name, namespace, uid, uid_precondition, update_status},
     wall_clock::WallClock,
 };
+use api::annotations::CRON_TIME_ZONE;
 use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{CronJob, CronJobStatus, Job},
-    core::v1::ObjectReference,
+    core::v1::{Namespace, ObjectReference},
 };
 use kube::{
     Resource, ResourceExt,
@@ -26,24 +27,38 @@ use std::{sync::Arc, time::Duration};
 
 /// Time for the correction of a clock that is behind, before a schedule is restarted.
 const SETTLE: Duration = Duration::from_secs(600);
+const SYSTEM_NAMESPACE: &str = "kube-system";
 
-pub(crate) async fn run(context: ControllerContext) {
+/// `default_zone` applies while the namespace `kube-system` names no time zone.
+pub(crate) async fn run(context: ControllerContext, default_zone: &'static str) {
     let jobs = mapped_keys(&context.caches.jobs, |change| {
         change.both().filter_map(|job| controller_key(&**job, "CronJob")).collect::<Vec<_>>()
     });
     let recorder = context.recorder("cronjob-controller");
-    let sources = vec![changed_keys(&context.caches.cron_jobs), jobs];
+    let all = context.caches.cron_jobs.clone();
+    let zones = keys_of_changes(context.caches.namespaces.later_changes(), move |change| {
+        let [old, new] = [&change.old, &change.new].map(|own| own.as_deref().and_then(named_zone));
+        let affected =
+            if &*change.key.name == SYSTEM_NAMESPACE && old != new { all.list() } else { Vec::new() };
+        affected.iter().map(|cron| ObjectKey::from_object(&**cron)).collect::<Vec<_>>()
+    });
+    let sources = vec![changed_keys(&context.caches.cron_jobs), jobs, zones];
     run_controller(
         context.clone(),
-        CronJobController { context, recorder, clock: WallClock::from_now() },
+        CronJobController { context, recorder, default_zone, clock: WallClock::from_now() },
         sources,
     )
     .await;
 }
 
+fn named_zone(namespace: &Namespace) -> Option<&str> {
+    namespace.annotations().get(CRON_TIME_ZONE).map(String::as_str)
+}
+
 struct CronJobController {
     context: ControllerContext,
     recorder: Recorder,
+    default_zone: &'static str,
     clock: WallClock,
 }
 
@@ -56,11 +71,13 @@ impl Controller for CronJobController {
         let caches = &self.context.caches;
         let Some(cron) = caches.cron_jobs.get(&key.namespace, &key.name) else { return Ok(None) };
         let jobs = caches.jobs.by_index(BY_CONTROLLER, uid(&cron.metadata));
+        let system = caches.namespaces.get("", SYSTEM_NAMESPACE);
+        let zone = system.as_deref().and_then(named_zone).unwrap_or(self.default_zone);
         let now = Timestamp::now();
         let plan = match (restart_schedule(&cron, now), self.clock.time_to_settle(SETTLE)) {
-            (None, _) => plan(&cron, &jobs, now),
+            (None, _) => plan(&cron, &jobs, zone, now),
             (Some(restart), None) => restart,
-            (Some(_), again_after) => Plan { again_after, ..plan(&cron, &jobs, now) },
+            (Some(_), again_after) => Plan { again_after, ..plan(&cron, &jobs, zone, now) },
         };
         self.act(&cron, &plan).await?;
         Ok(plan.again_after)

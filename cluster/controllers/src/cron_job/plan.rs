@@ -3,7 +3,7 @@
 use super::times::{MISSED_LIMIT, scheduled_times, time_zone};
 use crate::objects::{annotation, creation_time, name, owner_reference, time};
 use client::EventType;
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, Zoned, tz::TimeZone};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use kube::{Resource, api::ObjectMeta};
 use std::{sync::Arc, time::Duration};
@@ -26,8 +26,8 @@ pub(crate) struct Plan {
     pub again_after: Option<Duration>,
 }
 
-/// Plans the actions for `cron`, given its Jobs.
-pub(crate) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
+/// Plans the actions for `cron`, given its Jobs. `default_zone` applies unless it names a time zone.
+pub(crate) fn plan(cron: &CronJob, jobs: &[Arc<Job>], default_zone: &str, now: Timestamp) -> Plan {
     let mut plan = Plan { delete: jobs_beyond_history_limits(&cron.spec, jobs, now), ..Plan::default() };
     let mut status = cron.status.clone().unwrap_or_default();
     let successes = jobs.iter().filter(|job| succeeded(job) == Some(true));
@@ -38,7 +38,7 @@ pub(crate) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
     status.last_successful_time = last_success.max(status.last_successful_time.take());
     update_active_jobs(&mut status, jobs, &mut plan);
     if cron.metadata.deletion_timestamp.is_none() {
-        start_next_job(cron, jobs, now, &mut status, &mut plan);
+        start_next_job(cron, jobs, default_zone, now, &mut status, &mut plan);
     }
     status.active = status.active.filter(|active| !active.is_empty());
     plan.status = (cron.status.as_ref() != Some(&status)).then_some(status);
@@ -115,11 +115,12 @@ fn scheduled_at(job: &Job) -> Option<Timestamp> {
 fn start_next_job(
     cron: &CronJob,
     jobs: &[Arc<Job>],
+    default_zone: &str,
     now: Timestamp,
     status: &mut CronJobStatus,
     plan: &mut Plan,
 ) {
-    let zone = match time_zone(cron) {
+    let zone = match time_zone(cron, default_zone) {
         Ok(zone) => zone,
         Err((reason, message)) => return plan.events.push((EventType::Warning, reason, message)),
     };
@@ -134,7 +135,7 @@ fn start_next_job(
         );
         plan.events.push((EventType::Warning, "UnsupportedSchedule", message));
     }
-    let times = match scheduled_times(cron, now) {
+    let times = match scheduled_times(cron, &zone, now) {
         Ok(times) => times,
         Err((reason, message)) => return plan.events.push((EventType::Warning, reason, message)),
     };
@@ -161,6 +162,8 @@ fn start_next_job(
         }
         _ => {}
     }
+    // Kubernetes notes the time in UTC unless the CronJob names a time zone.
+    let zone = if cron.spec.time_zone.is_some() { zone } else { TimeZone::UTC };
     plan.create = Some(new_job(cron, moment.to_zoned(zone)));
     status.last_schedule_time = time(moment);
 }
@@ -240,6 +243,28 @@ mod tests {
         Arc::new(object(
             json!({ "metadata": { "name": name, "uid": name }, "status": { "conditions": conditions } }),
         ))
+    }
+
+    fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
+        super::plan(cron, jobs, "UTC", now)
+    }
+
+    #[test]
+    fn the_time_zone_of_the_cluster_applies_unless_the_cron_job_names_one() {
+        for (own, default, hours) in [
+            (None, "UTC", Some(12)),
+            (None, "Asia/Tokyo", Some(3)),
+            (Some("UTC"), "Mars", Some(12)),
+            (None, "Mars", None),
+        ] {
+            let cron = cron(json!({ "schedule": "0 12 * * *", "timeZone": own }), None);
+            let plan = super::plan(&cron, &[], default, at(0));
+            assert_eq!(plan.again_after, hours.map(Duration::from_hours), "{own:?} {default}");
+            assert_eq!(
+                plan.events.first().map(|event| event.1),
+                hours.is_none().then_some("UnknownTimeZone")
+            );
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Scheduled times of a CronJob.
 
 use crate::objects::creation_time;
+use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::kinds::{CronSchedule, CronTimes};
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
@@ -22,17 +23,24 @@ pub(super) struct ScheduledTimes {
 /// Reason and message of the event that reports an unusable schedule.
 pub(super) type ScheduleError = (&'static str, String);
 
-/// Returns the time zone of `spec.timeZone`.
-pub(super) fn time_zone(cron: &CronJob) -> Result<TimeZone, ScheduleError> {
-    let name = cron.spec.time_zone.as_deref();
-    name.map_or(Ok(TimeZone::UTC), |name| {
-        TimeZone::get(name)
-            .map_err(|_| ("UnknownTimeZone", format!("invalid timeZone: {name:?}: unknown time zone {name}")))
-    })
+/// Returns the time zone of `spec.timeZone`, or else the one that `default` names.
+pub(super) fn time_zone(cron: &CronJob, default: &str) -> Result<TimeZone, ScheduleError> {
+    let (source, name) = match cron.spec.time_zone.as_deref() {
+        Some(name) => ("timeZone", name),
+        // As in Go, a machine without a time zone has UTC.
+        None if default == LOCAL_TIME_ZONE => return Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
+        None => (CRON_TIME_ZONE, default),
+    };
+    TimeZone::get(name)
+        .map_err(|_| ("UnknownTimeZone", format!("invalid {source}: {name:?}: unknown time zone {name}")))
 }
 
-/// Returns the times of `cron` since its last run, or since its creation.
-pub(super) fn scheduled_times(cron: &CronJob, now: Timestamp) -> Result<ScheduledTimes, ScheduleError> {
+/// Returns the times of `cron` since its last run, or since its creation. A time zone in its schedule overrides `zone`.
+pub(super) fn scheduled_times(
+    cron: &CronJob,
+    zone: &TimeZone,
+    now: Timestamp,
+) -> Result<ScheduledTimes, ScheduleError> {
     let text = &cron.spec.schedule;
     let unparseable =
         |error: String| ("UnparseableSchedule", format!("unparseable schedule: {text:?} : {error}"));
@@ -45,7 +53,7 @@ pub(super) fn scheduled_times(cron: &CronJob, now: Timestamp) -> Result<Schedule
         CronTimes::Fields(fields) => {
             let zone = match schedule.time_zone {
                 Some(name) => TimeZone::get(&name).map_err(|error| unparseable(error.to_string()))?,
-                None => time_zone(cron)?,
+                None => zone.clone(),
             };
             let fields = Cron::from_str(&fields).map_err(|error| unparseable(error.to_string()))?;
             times_of_fields(&fields, &zone, deadline.map_or(last_run, |at| at.max(last_run)), now)
@@ -106,6 +114,10 @@ mod tests {
         let last_run = last_run.map(|seconds| at(seconds).to_string());
         object(json!({ "metadata": { "creationTimestamp": START }, "spec": spec,
             "status": { "lastScheduleTime": last_run } }))
+    }
+
+    fn scheduled_times(cron: &CronJob, now: Timestamp) -> Result<ScheduledTimes, ScheduleError> {
+        super::scheduled_times(cron, &time_zone(cron, "UTC")?, now)
     }
 
     #[test]

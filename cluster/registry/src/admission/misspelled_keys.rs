@@ -17,6 +17,7 @@ const SETTINGS: &[&str] = &[
     "backup-hook-timeout",
     "backup-max-pause",
     "before-backup",
+    "cron-time-zone",
     "delete-protection",
     "fence-by-default",
     "fencing",

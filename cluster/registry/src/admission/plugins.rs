@@ -14,9 +14,9 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    admin_access, backup_hooks, certificates, claim_status, classes, cluster_policies, dns_config,
-    escalation, event_limits, fencing_default, images, limit_range, namespace, node_restriction, nodes,
-    optional, policy, priority, protection, reserved_claims, runtime_class, service_account,
+    admin_access, backup_hooks, certificates, claim_status, classes, cluster_policies, cron_time_zone,
+    dns_config, escalation, event_limits, fencing_default, images, limit_range, namespace, node_restriction,
+    nodes, optional, policy, priority, protection, reserved_claims, runtime_class, service_account,
     service_addresses, service_families, unreadable,
 };
 use crate::write::{Operation, TxnAdditions};
@@ -316,6 +316,17 @@ const PLUGINS: &[Plugin] = &[
     always(
         fencing_default::is_target,
         Step::Validate(|_, a, namespace, _| fencing_default::check(a, namespace)),
+    ),
+    always(
+        cron_time_zone::is_target,
+        Step::Mutate(|_, a, namespace| {
+            cron_time_zone::keep(a, namespace);
+            Ok(())
+        }),
+    ),
+    always(
+        cron_time_zone::is_target,
+        Step::Validate(|_, a, namespace, _| cron_time_zone::check(a, namespace)),
     ),
     always(
         dns_config::is_target,

@@ -47,6 +47,7 @@ fn run(
         shared: SharedCaches::start(&client),
         node_monitoring,
         terminated_pod_gc_threshold: 0,
+        cron_time_zone: "UTC",
     };
     let stop = CancellationToken::new();
     tokio::spawn(controllers::run(client, options, stop.clone()));

@@ -19,7 +19,7 @@
 
 use std::collections::BTreeSet;
 
-use api::annotations::{DATA_RESTORED, RESTORE_DATA};
+use api::annotations::{DATA_RESTORED, RESTORE_DATA, RESTORED_CLAIMS};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::jiff::Timestamp;
@@ -27,6 +27,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use crate::volume_transfer::{Place, place_of};
+use crate::volumes::claim_ref;
 
 /// Annotation of a claim, a namespace or a class: `true` or `false`.
 pub const BACKUP: &str = "trireme.io/backup";
@@ -65,6 +66,13 @@ pub fn backup_source(volume: &PersistentVolume) -> Option<Place> {
     let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
     let has_data = volume.annotations().get(RESTORE_DATA).is_none_or(|answer| answer == DATA_RESTORED);
     place_of(volume).filter(|_| is_bound && has_data)
+}
+
+/// Returns whether two UIDs are of one claim, or of claims that undo has restored from it. `restored`: the volume's
+/// [`RESTORED_CLAIMS`].
+pub fn is_same_claim(restored: &str, one: &str, other: &str) -> bool {
+    let is_listed = |uid: &str| restored.split_whitespace().any(|listed| listed == uid);
+    one == other || (is_listed(one) && is_listed(other))
 }
 
 /// Returns the name of the ConfigMap with the record of a volume.
@@ -121,6 +129,8 @@ pub struct VolumeBackup {
     /// Tells that namespace from later ones with its name. Empty if the claim was gone.
     pub namespace_uid: String,
     pub claim: String,
+    /// Empty in the backups of release 0.4.
+    pub claim_uid: String,
     pub class: String,
     /// Capacity of the volume, as a quantity.
     pub capacity: String,
@@ -159,6 +169,34 @@ impl VolumeBackup {
     pub fn grant(&self, namespace_uid: &str) -> String {
         format!("{namespace_uid}/{}", self.id)
     }
+
+    /// Returns whether the backup was made in this namespace, or granted to it. `grant`: the [`GRANT`] of its record.
+    pub fn belongs_to(&self, namespace: &Namespace, grant: Option<&str>) -> bool {
+        let is_entitled = |uid: String| uid == self.namespace_uid || grant == Some(self.grant(&uid).as_str());
+        self.namespace == namespace.name_any() && namespace.uid().is_some_and(is_entitled)
+    }
+
+    /// Returns whether an existing volume may get the backup. The name of the volume proves nothing, because it can have
+    /// served another tenant. `namespace`: that of the volume's claim, if it exists.
+    pub fn is_for(
+        &self,
+        volume: &PersistentVolume,
+        namespace: Option<&Namespace>,
+        grant: Option<&str>,
+    ) -> bool {
+        let Some(claim) = claim_ref(volume) else { return false };
+        let uid = claim.uid.as_deref().unwrap_or_default();
+        let restored = volume.annotations().get(RESTORED_CLAIMS).map_or("", String::as_str);
+        let is_of_claim = if self.claim_uid.is_empty() {
+            // Names suffice only if undo has restored the claim, or no namespace can use the volume.
+            (namespace.is_none() || restored.split_whitespace().any(|listed| listed == uid))
+                && claim.namespace.as_ref() == Some(&self.namespace)
+                && claim.name.as_ref() == Some(&self.claim)
+        } else {
+            is_same_claim(restored, &self.claim_uid, uid)
+        };
+        is_of_claim || namespace.is_some_and(|own| self.belongs_to(own, grant))
+    }
 }
 
 impl VolumeRecord {
@@ -174,5 +212,61 @@ impl VolumeRecord {
     /// Returns the volume's request for a backup, unless it has ended.
     pub fn open_request<'v>(&self, volume: &'v PersistentVolume) -> Option<&'v String> {
         volume.annotations().get(BACKUP_REQUEST).filter(|id| self.completed_request.as_ref() != Some(*id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    fn backup(claim_uid: &str) -> VolumeBackup {
+        let backup = json!({"id": "1", "namespace": "a", "namespaceUid": "first", "claim": "db", "claimUid": claim_uid});
+        from_value(backup).unwrap()
+    }
+
+    fn namespace(name: &str, uid: &str) -> Namespace {
+        from_value(json!({"metadata": {"name": name, "uid": uid}})).unwrap()
+    }
+
+    #[test]
+    fn a_claim_gets_only_the_backups_of_its_namespace() {
+        for (name, uid, grant, expected) in [
+            ("a", "first", None, true),
+            ("a", "second", None, false),
+            ("a", "second", Some("second/1"), true),
+            ("a", "second", Some("second/2"), false),
+            ("a", "third", Some("second/1"), false),
+            ("b", "other", Some("other/1"), false),
+        ] {
+            assert_eq!(
+                backup("").belongs_to(&namespace(name, uid), grant),
+                expected,
+                "{name} {uid} {grant:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_volume_gets_no_backup_of_an_earlier_tenant() {
+        // Namespace of the volume's claim and its UID, UID of the claim, restored claims; result with and without `claimUid`.
+        for (name, uid, claim, restored, expected) in [
+            ("a", Some("first"), "new", "", [true, true]),
+            ("b", Some("other"), "new", "", [false, false]),
+            ("a", Some("second"), "new", "", [false, false]),
+            ("a", Some("second"), "new", "old new", [true, true]),
+            ("a", Some("second"), "new", "old earlier", [false, false]),
+            ("copy", Some("other"), "new", "old new", [true, false]),
+            ("a", None, "old", "", [true, true]),
+            ("b", None, "new", "", [false, false]),
+        ] {
+            let volume = from_value(json!({"metadata": {"annotations": {RESTORED_CLAIMS: restored}},
+                "spec": {"claimRef": {"namespace": name, "name": "db", "uid": claim}}}))
+            .unwrap();
+            let own = uid.map(|uid| namespace(name, uid));
+            let found = ["old", ""].map(|uid| backup(uid).is_for(&volume, own.as_ref(), None));
+            assert_eq!(found, expected, "{name} {uid:?} {claim} {restored}");
+        }
+        assert!(!backup("old").is_for(&PersistentVolume::default(), None, None), "an available volume");
     }
 }

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume, Persist
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::ListParams;
-use rules::volume_backups::{NAMESPACE, RECORD_LABEL, VolumeBackup, VolumeRecord, wants_backup};
+use rules::volume_backups::{GRANT, NAMESPACE, RECORD_LABEL, VolumeBackup, VolumeRecord, wants_backup};
 use rules::volume_transfer::{BackupRef, Phase, Source, Transfer, is_local, place_of};
 use rules::volumes::{claim_ref, class_of_volume};
 
@@ -38,7 +38,7 @@ pub struct Volume {
     pub claim: Option<PersistentVolumeClaim>,
     pub wants_backup: bool,
     pub record: VolumeRecord,
-    /// Its newest backup, else the one from which it was restored.
+    /// Its newest backup, else the one from which it was restored. Those of an earlier tenant do not count.
     pub last_backup: Option<Backup>,
 }
 
@@ -62,7 +62,7 @@ impl Inventory {
             records.list(&labelled),
         )
         .map_err(api_error)?;
-        let mut inventory = Self::join(volumes, claims, &maps.items);
+        let mut inventory = Self::join(volumes, claims, &namespaces, &maps.items);
         for Volume { object, claim, wants_backup: wants, .. } in &mut inventory.volumes {
             let Some(claim) = claim else { continue };
             let namespace = namespaces.iter().find(|own| own.metadata.name == claim.metadata.namespace);
@@ -75,10 +75,12 @@ impl Inventory {
     pub(super) fn join(
         volumes: Vec<PersistentVolume>,
         claims: Vec<PersistentVolumeClaim>,
+        namespaces: &[Namespace],
         maps: &[ConfigMap],
     ) -> Self {
         let mut inventory = Self::default();
         let mut records = BTreeMap::new();
+        let mut grants = BTreeMap::new();
         for map in maps {
             match VolumeRecord::from_config_map(map) {
                 Ok(record) => {
@@ -86,6 +88,9 @@ impl Inventory {
                     inventory
                         .backups
                         .extend(backups.map(|facts| Backup { volume: record.volume.clone(), facts }));
+                    grants.extend(
+                        map.annotations().get(GRANT).map(|grant| (record.volume.clone(), grant.as_str())),
+                    );
                     records.insert(record.volume.clone(), record);
                 }
                 Err(error) => inventory.damaged.push(format!(
@@ -98,9 +103,15 @@ impl Inventory {
         for object in volumes.into_iter().filter(is_local) {
             let name = object.name_any();
             let claim = claim_ref(&object).and_then(|reference| claims.remove(&reference.uid));
-            let origin = || inventory.origin(&object, claim.as_ref()?);
-            let last_backup =
-                inventory.backups.iter().find(|backup| backup.volume == name).or_else(origin).cloned();
+            let tenant = claim_ref(&object).and_then(|reference| reference.namespace.as_ref());
+            let namespace = namespaces.iter().find(|own| own.metadata.name.as_ref() == tenant);
+            let last_backup = inventory
+                .backups
+                .iter()
+                .filter(|backup| backup.volume == name)
+                .chain(claim.as_ref().and_then(|claim| inventory.origin(&object, claim)))
+                .find(|backup| backup.facts.is_for(&object, namespace, grants.get(&backup.volume).copied()))
+                .cloned();
             let record = records.remove(&name).unwrap_or_default();
             inventory.volumes.push(Volume { object, claim, wants_backup: false, record, last_backup });
         }
@@ -108,7 +119,7 @@ impl Inventory {
         inventory
     }
 
-    /// Returns the backup from which a volume has, or awaits, its data.
+    /// Returns the backup from which a volume has, or awaits, its data. A tenant can name any backup in a claim.
     fn origin(&self, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&Backup> {
         let find = |source: BackupRef| {
             self.backups.iter().find(|own| own.facts.id == source.snapshot && own.volume == source.repository)
@@ -116,9 +127,7 @@ impl Inventory {
         let last = Transfer::read(volume).filter(|own| own.phase == Phase::Done || own.from.is_none());
         match last.map(|transfer| transfer.source) {
             Some(Source::Backup(source)) => find(source),
-            // A tenant can name any backup in a claim.
-            _ => find(BackupRef::from_claim(claim)?)
-                .filter(|own| claim.metadata.namespace.as_ref() == Some(&own.facts.namespace)),
+            _ => find(BackupRef::from_claim(claim)?),
         }
     }
 

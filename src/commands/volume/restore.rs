@@ -29,6 +29,9 @@ pub(super) async fn in_place(
     println!("Replace the data of {} with {}.", volume.label(), backup.describe());
     print_pods(client, volume).await?;
     println!("Later writes are lost. `--to NEW` restores beside the original.");
+    if volume.last_backup.as_ref().is_none_or(|last| last.facts.id != backup.facts.id) {
+        grant(client, backup, options).await?;
+    }
     if options.dry_run {
         return Ok(());
     }

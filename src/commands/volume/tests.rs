@@ -14,7 +14,7 @@ use super::{Action, backup, lost, transfer};
 
 fn volume(name: &str) -> PersistentVolume {
     let annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER, "trireme.io/node": "n1"});
-    let spec = json!({"local": {"path": format!("/volumes/{name}")}, "claimRef": {"uid": name}});
+    let spec = json!({"local": {"path": format!("/volumes/{name}")}, "claimRef": {"namespace": "shop", "uid": name}});
     from_value(json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec})).unwrap()
 }
 
@@ -24,8 +24,10 @@ fn claim((name, source): (&str, Option<&str>)) -> PersistentVolumeClaim {
 }
 
 fn record(volume: &str, namespace: &str, claim: &str, ids: &[&str]) -> ConfigMap {
-    let backups: Vec<_> =
-        ids.iter().map(|id| json!({"id": id, "namespace": namespace, "claim": claim})).collect();
+    let backups: Vec<_> = ids
+        .iter()
+        .map(|id| json!({"id": id, "namespace": namespace, "namespaceUid": namespace, "claim": claim}))
+        .collect();
     from_value(json!({"data": {RECORD_KEY: json!({"volume": volume, "backups": backups}).to_string()}}))
         .unwrap()
 }
@@ -38,8 +40,16 @@ pub fn shop() -> Inventory {
         record("deleted", "shop", "gone", &["b2", "b1"]),
         record("earlier", "shop", "new", &["c1"]),
         record("vault", "bank", "db", &["e1"]),
+        // The volume has served another tenant.
+        record("new", "bank", "new", &["f1"]),
     ];
-    Inventory::join(claims.map(|(name, _)| volume(name)).into(), claims.map(claim).into(), &records)
+    let namespaces = [from_value(json!({"metadata": {"name": "shop", "uid": "shop"}})).unwrap()];
+    Inventory::join(
+        claims.map(|(name, _)| volume(name)).into(),
+        claims.map(claim).into(),
+        &namespaces,
+        &records,
+    )
 }
 
 fn named(claim: &str) -> Volume {
@@ -65,7 +75,7 @@ fn a_backup_of_another_claim_is_never_the_default() {
             inventory.named_backup(id).map_or_else(|error| error.to_string(), |own| own.facts.id.clone());
         assert!(found.starts_with(expected), "{claim} {id:?}: {found}");
     }
-    assert_eq!(Inventory::join(Vec::new(), Vec::new(), &[ConfigMap::default()]).damaged.len(), 1);
+    assert_eq!(Inventory::join(Vec::new(), Vec::new(), &[], &[ConfigMap::default()]).damaged.len(), 1);
 }
 
 #[test]

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
+use api::annotations::{
+    COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA, RESTORED_CLAIMS,
+};
 use api::json::{Value, json};
 use api::value::{set, text};
 use api::{Status, meta};
@@ -10,7 +12,7 @@ use rules::volume_transfer::{Phase, TRANSFER, Transfer};
 
 use super::from_backup::with_transfer;
 use super::step::{Step, VolumeStep};
-use super::volume::{RESTORED_CLAIMS, claim_uid, copy_prefix};
+use super::volume::{claim_uid, copy_prefix};
 use crate::cluster::{Cluster, DRY_RUN, Polling};
 use crate::managers::{RESTORE, ROLLBACK};
 use crate::object::{ObjectName, annotate, annotation, uid};

@@ -2,20 +2,22 @@
 //!
 //! Invariant: the claim names that volume from its creation and stays after a failure, so no pod starts on an empty one.
 
-use api::annotations::{COPY_OF, RESTORE_DATA, VOLUME_NODE};
+use api::annotations::{COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::{Value, from_value, json};
 use api::value::{set, text};
 use api::{Status, meta};
 use jiff::Timestamp;
-use rules::volume_backups::{BACKUP_REQUEST, NAMESPACE, RECORD_KEY, VolumeRecord, record_name};
+use rules::volume_backups::{
+    BACKUP_REQUEST, NAMESPACE, RECORD_KEY, VolumeRecord, is_same_claim, record_name,
+};
 use rules::volume_transfer::{BackupRef, NO_DIRECTORY, Source, TRANSFER, Transfer, set_node};
 
 use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
 use super::step::VolumeStep;
-use super::volume::{RESTORED_CLAIMS, is_local, is_of_successor};
+use super::volume::{is_local, is_of_successor};
 use crate::cluster::Cluster;
-use crate::object::ObjectName;
+use crate::object::{ObjectName, annotation, uid};
 
 /// Reads the backups of a volume whose data is lost, or cannot be copied because it is in use.
 pub(super) async fn observe(cluster: &Cluster, volume: &mut Volume, is_copied: bool) -> Result<(), Status> {
@@ -50,11 +52,13 @@ pub(super) fn plan(
     if !is_of_successor(&volume.object, claim) {
         return None;
     }
+    let restored = annotation(&volume.object, RESTORED_CLAIMS);
     let own = || {
         volume
             .backups
             .iter()
             .filter(|one| one.namespace == meta::namespace(claim) && one.claim == meta::name(claim))
+            .filter(|one| one.claim_uid.is_empty() || is_same_claim(restored, &one.claim_uid, uid(claim)))
     };
     let chosen = own().min_by_key(|one| saved_at.map(|time| one.at.duration_since(time).abs()))?;
     let name = ObjectName::volume(text(claim, "spec.volumeName"));

@@ -7,7 +7,7 @@ use rules::volume_backups::VolumeBackup;
 use super::beside::Destination;
 use super::snapshot::{Namespace, Snapshot, Volume};
 use super::step::{Action, Step, VolumeStep};
-use super::volume::{self, Problem, RESTORED_CLAIMS};
+use super::volume::{self, Problem};
 use crate::object::{ObjectName, annotate};
 use crate::{Deleted, Existing, Need, Outcome, Request};
 
@@ -184,7 +184,7 @@ fn data_goes_only_to_the_successor_of_its_claim() {
     ] {
         let mut found =
             Volume { exists: state != "deleted", has_claim: state == "bound", ..local_volume(last, data) };
-        annotate(&mut found.object, RESTORED_CLAIMS, restored);
+        annotate(&mut found.object, api::annotations::RESTORED_CLAIMS, restored);
         set(&mut found.object, volume::RECLAIM_POLICY, state);
         let result = match volume::plan(&claim("old", "full").1, None, &found, false) {
             Ok((VolumeStep::Create(_), _)) => "create",
@@ -238,15 +238,20 @@ fn a_copy_of_a_namespace_does_not_refer_to_the_original() {
 #[test]
 fn lost_data_comes_from_the_closest_backup_of_the_same_claim() {
     let time = |second| jiff::Timestamp::from_second(second).unwrap();
-    let backups = [("foreign", "bank", 300), ("late", "shop", 200), ("early", "shop", 100)].map(
-        |(id, namespace, second)| VolumeBackup {
-            id: id.into(),
-            namespace: namespace.into(),
-            claim: "data".into(),
-            at: time(second),
-            ..VolumeBackup::default()
-        },
-    );
+    let backups = [
+        ("foreign", "bank", "", 300),
+        ("late", "shop", "old", 200),
+        ("early", "shop", "", 100),
+        ("of an earlier namespace", "shop", "other", 99),
+    ]
+    .map(|(id, namespace, claim_uid, second)| VolumeBackup {
+        claim_uid: claim_uid.into(),
+        id: id.into(),
+        namespace: namespace.into(),
+        claim: "data".into(),
+        at: time(second),
+        ..VolumeBackup::default()
+    });
     for (last_claim, state, saved_at, expected) in [
         ("old", "missing", None, "late"),
         ("old", "missing", Some(time(99)), "early"),

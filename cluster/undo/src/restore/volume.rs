@@ -1,9 +1,10 @@
 //! Decides how a deleted claim gets its data back.
 
-use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, VOLUME_NODE};
+use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::Value;
 use api::meta;
 use api::value::{flag, get, has, set, text};
+use rules::volume_backups::is_same_claim;
 use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
 
 use super::prepare::{creatable, drop_keys};
@@ -13,8 +14,6 @@ use crate::managers::is_being_restored;
 use crate::object::{ObjectName, annotate, annotation, uid};
 
 pub(super) const RECLAIM_POLICY: &str = "spec.persistentVolumeReclaimPolicy";
-/// On a volume: the UIDs of a claim and of its restored successors, separated by spaces.
-pub(super) const RESTORED_CLAIMS: &str = "trireme.io/restored-claims";
 /// For each type of volume, the fields of its spec that identify its storage.
 const STORAGE_ADDRESSES: [&[&str]; 5] = [
     &["csi.volumeHandle", "csi.driver"],
@@ -77,9 +76,7 @@ pub(super) fn survives_claim(volume: &Volume) -> bool {
 
 /// Returns whether the last claim of a volume is `claim`, or was restored from it.
 pub(super) fn is_of_successor(volume: &Value, claim: &Value) -> bool {
-    let is_listed =
-        |uid: &str| annotation(volume, RESTORED_CLAIMS).split_whitespace().any(|listed| listed == uid);
-    claim_uid(volume) == uid(claim) || (is_listed(claim_uid(volume)) && is_listed(uid(claim)))
+    is_same_claim(annotation(volume, RESTORED_CLAIMS), claim_uid(volume), uid(claim))
 }
 
 /// Returns whether `other` was created after `old`, for the same disk or directory.

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use rules::volume_backups::{NAMESPACE, VolumeRecord, record_name};
+use rules::volume_backups::{NAMESPACE, VolumeBackup, VolumeRecord, record_name};
 use rules::volume_transfer::{Transfer, awaits_first_data, place_of};
 
 use super::answer::Answer;
@@ -51,7 +51,8 @@ fn remedy(objects: &Objects, claim: &Object, volume: &str, node: &str) -> Result
         Lookup::Missing => Some(VolumeRecord::default()),
         Lookup::Forbidden(_) => None,
     };
-    Ok(match record.as_ref().map(|record| record.backups.first()) {
+    let is_own = |backup: &&VolumeBackup| claim["metadata"]["namespace"] == backup.namespace.as_str();
+    Ok(match record.as_ref().map(|record| record.backups.iter().find(is_own)) {
         Some(Some(backup)) => restore(&format!("the backup of {}", backup.at.strftime("%F %H:%M UTC"))),
         // A restored volume can use the backup of its original.
         Some(None) if claim["spec"]["dataSourceRef"].is_null() && volume.starts_with("pvc-") => {

@@ -265,7 +265,8 @@ fn a_route_is_followed_to_its_service_and_its_class_or_gateway() {
 #[test]
 fn a_pod_is_followed_to_the_lost_node_or_the_transfer_of_its_volume() {
     let node = |ready: &str| json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
-    let record = json!({"data": {"status.json": json!({"backups": [{"at": FAILED_AT}]}).to_string()}});
+    let backups = json!([{"namespace": "bank"}, {"namespace": "shop", "at": FAILED_AT}]);
+    let record = json!({"data": {"status.json": json!({"backups": backups}).to_string()}});
     for (node, record, phase, expected) in [
         (json!(404), &record, "Done", "backup of 2026-03-04 06:00 UTC: trireme volume restore --node n1"),
         (node("Unknown"), &json!(404), "Failed", "n1, which is unreachable\nThe volume has no backup"),

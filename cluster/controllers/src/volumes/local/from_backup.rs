@@ -13,7 +13,7 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use rules::{
-    volume_backups::{GRANT, NAMESPACE, VolumeBackup, VolumeRecord, record_name},
+    volume_backups::{GRANT, NAMESPACE, VolumeRecord, record_name},
     volume_transfer::{BackupRef, NO_DIRECTORY, Source, Transfer},
 };
 
@@ -34,7 +34,7 @@ pub(super) async fn volume(
     let record = VolumeRecord::from_config_map(&map).map_err(kube::Error::SerdeError)?;
     let grant = map.annotations().get(GRANT).map(String::as_str);
     let found =
-        record.backups.into_iter().find(|one| one.id == backup.snapshot && belongs_to(one, &own, grant));
+        record.backups.into_iter().find(|one| one.id == backup.snapshot && one.belongs_to(&own, grant));
     let Some(recorded) = found else { return Ok(None) };
     let source = Source::Backup(BackupRef { server: recorded.server, ..backup });
     // No node has the empty name.
@@ -42,34 +42,4 @@ pub(super) async fn volume(
     volume.annotations_mut().remove(VOLUME_NODE);
     Transfer::new(&volume, source, Timestamp::now()).write(&mut volume);
     Ok(Some(volume))
-}
-
-fn belongs_to(backup: &VolumeBackup, own: &Namespace, grant: Option<&str>) -> bool {
-    backup.namespace == own.name_any()
-        && own
-            .uid()
-            .is_some_and(|uid| uid == backup.namespace_uid || grant == Some(backup.grant(&uid).as_str()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::object;
-    use serde_json::json;
-
-    #[test]
-    fn a_claim_gets_only_the_backups_of_its_namespace() {
-        let backup: VolumeBackup = object(json!({"id": "1", "namespace": "a", "namespaceUid": "first"}));
-        for (name, uid, grant, expected) in [
-            ("a", "first", None, true),
-            ("a", "second", None, false),
-            ("a", "second", Some("second/1"), true),
-            ("a", "second", Some("second/2"), false),
-            ("a", "third", Some("second/1"), false),
-            ("b", "other", Some("other/1"), false),
-        ] {
-            let own: Namespace = object(json!({"metadata": {"name": name, "uid": uid}}));
-            assert_eq!(belongs_to(&backup, &own, grant), expected, "{name} {uid} {grant:?}");
-        }
-    }
 }

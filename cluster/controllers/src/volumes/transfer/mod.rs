@@ -7,8 +7,10 @@
 //!   are not reused, so a deposed leader's late request harms no later transfer.
 //! - No directory is retired unless the volume's own one exists, or the volume is deleted.
 //! - A transfer does not fail while its target reports that a pod has had the new directory, as after a restore of the store.
+//! - A volume gets no backup of another namespace.
 //!
-//! `plan` and `cleanup` decide on a `snapshot`; `calls` has their requests; `found` recovers from a restore of the store.
+//! `plan` and `cleanup` decide on a `snapshot`; `calls` has their requests; `found` recovers from a restore of the store;
+//! `tenant` finds the owner of a backup.
 
 mod calls;
 mod cleanup;
@@ -17,6 +19,7 @@ mod plan;
 #[cfg(test)]
 mod simulation;
 mod snapshot;
+mod tenant;
 
 use super::{LOCAL_PROVISIONER, keep_data};
 use crate::{
@@ -137,6 +140,7 @@ impl VolumeTransfers {
         let class = caches.classes.get("", class_of_volume(&volume));
         Ok(Some(Snapshot {
             keeps_data: keep_data::keeps_data(&volume, class.as_deref()),
+            ownership: tenant::ownership(&self.context.client, &volume, &transfer).await?,
             volume,
             transfer,
             peers,

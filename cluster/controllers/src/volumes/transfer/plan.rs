@@ -3,7 +3,7 @@
 use super::{
     calls::{Call, Manner},
     cleanup,
-    snapshot::{Halt, Snapshot},
+    snapshot::{Halt, Ownership, Snapshot},
 };
 use crate::pods::{is_active, is_terminal, node_name};
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
@@ -142,6 +142,10 @@ fn check_wanted(snapshot: &Snapshot) -> Result<(), Halt> {
         format!("the pods were stopped for an hour: {}", transfer.message)
     } else if transfer.is_for_drain && age_s > CORDON_LAG_S && snapshot.is_source_uncordoned() {
         "the node was uncordoned".to_owned()
+    } else if snapshot.ownership == Ownership::Foreign {
+        "the backup belongs to another namespace than the volume's claim".to_owned()
+    } else if snapshot.ownership == Ownership::Unknown {
+        return Err(Halt::Blocked("no record lists the backup".to_owned()));
     } else {
         return Ok(());
     };

@@ -46,6 +46,7 @@ struct World {
     /// Reconciliations in progress, also those of deposed leaders.
     running: Vec<(usize, Snapshot)>,
     sent: Vec<Call>,
+    ownership: super::snapshot::Ownership,
 }
 
 fn node(name: &str) -> Node {
@@ -197,6 +198,7 @@ impl World {
             nodes: self.cached_nodes.clone(),
             pods: self.cached_pods.clone(),
             keeps_data: true,
+            ownership: self.ownership,
             answers: Vec::new(),
             now: at(self.second),
         };
@@ -305,6 +307,19 @@ fn a_budget_keeps_the_pod_running_until_the_move_fails() {
     assert_eq!(world.settle(), [Phase::Failed; 2]);
     assert_eq!(world.transfer(0).message, "refused");
     assert!(world.mounts == world.places() && world.seals.is_empty());
+}
+
+#[test]
+fn a_backup_that_is_not_the_tenants_is_not_restored() {
+    use super::snapshot::Ownership::{Foreign, Unknown};
+    for (ownership, reason) in [(Foreign, "another namespace"), (Unknown, "no record")] {
+        let mut world = World { ownership, ..World::new(0, &backup()) };
+        world.settle();
+        world.second += 700;
+        assert_eq!(world.settle(), [Phase::Failed; 2]);
+        assert!(world.transfer(0).message.contains(reason));
+        assert!(!world.sent.iter().any(|call| matches!(call, Call::Job(..))));
+    }
 }
 
 #[test]

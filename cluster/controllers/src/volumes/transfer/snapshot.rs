@@ -21,9 +21,20 @@ pub(super) struct Snapshot {
     pub nodes: Vec<Arc<Node>>,
     pub pods: Vec<Arc<Pod>>,
     pub keeps_data: bool,
+    pub ownership: Ownership,
     /// Calls that were made for this snapshot.
     pub answers: Vec<(Call, Answer)>,
     pub now: Timestamp,
+}
+
+/// Relation between the source of a transfer and the volume's tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Ownership {
+    #[default]
+    Own,
+    Foreign,
+    /// No readable record lists the backup.
+    Unknown,
 }
 
 /// Reason why a decision has no next record.

@@ -72,7 +72,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
         move |source| StorageError::File { action, path: path.to_owned(), source }
     }
 }

@@ -10,7 +10,7 @@ use super::{Content, Storage, StorageError, StoredFile};
 impl StoredFile {
     /// Returns whether the file still has its temporary name.
     pub(crate) fn is_unfinished(&self) -> bool {
-        self.name.ends_with(TEMPORARY)
+        self.name.rsplit('/').next().is_some_and(|name| name.starts_with('.') && name.ends_with(TEMPORARY))
     }
 }
 

@@ -91,7 +91,7 @@ async fn back_up(
     };
     // A run that has only read may have failed on a lost pack, which pruning removes from the index.
     if session.is_used.load(Ordering::Relaxed)
-        && let Err(error) = retention::prune(site, lock, &baseline.snapshots(), result.is_err()).await
+        && let Err(error) = retention::prune(site, lock, result.is_err()).await
     {
         warn(site, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));
     }
@@ -108,8 +108,9 @@ async fn namespace_uid(site: &Site, volume: &PersistentVolume) -> Result<Option<
     Ok(claim.filter(|claim| claim.metadata.uid == reference.uid).and_then(|_| owner?.metadata.uid))
 }
 
-/// Creates the repository if it is missing. Returns the number of its files.
+/// Creates the repository if it is missing, and ties the lock to it. Returns the number of its files.
 async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
+    site.check_target().await?;
     let storage = site.repository(&lock.volume)?;
     let files = storage.walk().await?;
     for file in &files {
@@ -120,6 +121,8 @@ async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
     if !files.iter().any(|file| file.name == CONFIG) {
         site.work(lock, Operation::Create).await?;
     }
+    let config = storage.get(CONFIG, None).await?;
+    lock.config.get_or_init(|| config);
     Ok(files.len())
 }
 
@@ -131,7 +134,7 @@ async fn verify(
     snapshot: &str,
 ) -> Result<(), VolumeError> {
     let snapshot = snapshot.to_owned();
-    if !is_id(&snapshot) || baseline.snapshots().contains(&snapshot) {
+    if !is_id(&snapshot) || baseline.has("snapshots", &snapshot) {
         return Err(VolumeError::Node {
             node: place.node.clone(),
             reason: "it reported no new snapshot".to_owned(),
@@ -147,11 +150,12 @@ async fn commit(site: &Site, lock: &Lock, mut backup: VolumeBackup) -> Result<()
     // The password has opened the repository, so a wrong one never replaces the stored one.
     let password = site.keys.password(&lock.volume).await?;
     let key = site.options.public_key.as_ref();
+    site.confirm(lock).await?;
     repository::write_password(&site.repository(&lock.volume)?, &password, key, (site.state_bytes)()).await?;
     let record = catalog::sync(site, &lock.volume, &[]).await?;
     backup.sequence = record.backups.first().map_or(1, |last| last.sequence.saturating_add(1));
     backup.server.clone_from(&site.options.server);
-    site.records.confirm(lock).await?;
+    site.confirm(lock).await?;
     catalog::add(site, &lock.volume, &backup).await?;
     catalog::sync(site, &lock.volume, &[]).await.map(drop)
 }
@@ -164,6 +168,7 @@ fn describe(volume: &PersistentVolume, place: &Place, outcome: JobOutcome, at: T
         at,
         namespace: claim.namespace.unwrap_or_default(),
         claim: claim.name.unwrap_or_default(),
+        claim_uid: claim.uid.unwrap_or_default(),
         class: class_of_volume(volume).to_owned(),
         capacity: spec.capacity.and_then(|mut sizes| sizes.remove("storage")).unwrap_or_default().0,
         access_modes: spec.access_modes.unwrap_or_default(),

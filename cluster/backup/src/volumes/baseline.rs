@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog;
 use super::error::VolumeError;
 use super::records::Lock;
 use super::repository::{self, file_path};
 use super::site::Site;
+use super::{catalog, marks};
 use crate::storage::Storage;
 
 const FILE: &str = "baseline.json";
@@ -39,24 +39,38 @@ impl Baseline {
                 return Ok(Baseline(paths));
             }
         }
+        site.confirm(lock).await?;
         storage.put(FILE, &serde_json::to_vec(&present)?, (site.state_bytes)()).await?;
         Ok(Baseline(present))
     }
 
-    pub fn snapshots(&self) -> Vec<String> {
-        self.0.iter().filter_map(|path| path.strip_prefix("snapshots/")).map(str::to_owned).collect()
+    pub fn has(&self, kind: &str, id: &str) -> bool {
+        self.0.contains(&file_path(kind, id))
     }
 
-    /// Ends a run. Unless it is verified, its snapshots and indexes are deleted. Pruning then deletes its data.
+    /// Ends a run. Unless it is verified, the snapshots and indexes that it has added are deleted. Pruning then deletes its data.
     pub async fn end(&self, site: &Site, lock: &Lock, is_verified: bool) -> Result<(), VolumeError> {
         let storage = site.repository(&lock.volume)?;
-        let mut paths = if is_verified { Vec::new() } else { current(&storage).await? };
-        paths.retain(|path| !self.0.contains(path));
-        paths.push(FILE.to_owned());
-        for path in paths {
-            site.records.confirm(lock).await?;
-            storage.delete(&path).await?;
+        let complete = catalog::ids(site, &lock.volume).await?;
+        // A copy of the cluster has made a backup meanwhile, which may need the indexes of this run.
+        let is_outdated = repository::list(&storage, "snapshots")
+            .await?
+            .iter()
+            .any(|file| complete.contains(&file.id) && !self.has("snapshots", &file.id));
+        let rolls_back = !is_verified && !is_outdated;
+        for id in marks::list(site, lock, "snapshots").await? {
+            if rolls_back && !self.has("snapshots", &id) {
+                marks::delete_file(site, lock, "snapshots", &id).await?;
+            }
         }
-        Ok(())
+        for id in marks::list(site, lock, "index").await? {
+            if rolls_back && !self.has("index", &id) {
+                marks::delete_file(site, lock, "index", &id).await?;
+            } else {
+                marks::remove(site, lock, "index", &id).await?;
+            }
+        }
+        site.confirm(lock).await?;
+        Ok(storage.delete(FILE).await?)
     }
 }

@@ -21,6 +21,7 @@ pub(super) async fn add(site: &Site, volume: &str, backup: &VolumeBackup) -> Res
 /// Returns the IDs of the volume's backups in this server's target.
 pub(super) async fn ids(site: &Site, volume: &str) -> Result<BTreeSet<String>, VolumeError> {
     let files = site.catalog()?.below(volume).walk().await?;
+    site.check_target().await?;
     Ok(files.into_iter().map(|file| file.name).filter(|name| is_id(name)).collect())
 }
 

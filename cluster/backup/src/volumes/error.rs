@@ -1,5 +1,7 @@
 //! Errors of the backups of volumes.
 
+use std::path::PathBuf;
+
 use api::Status;
 use client::kube;
 
@@ -24,6 +26,12 @@ pub(super) enum VolumeError {
     Key(&'static str),
     #[error("another run has locked the repository")]
     Locked,
+    #[error(
+        "the directory {0} with the backups of volumes is missing: mount its disk. To begin without those backups, create it"
+    )]
+    TargetMissing(PathBuf),
+    #[error("the repository was removed or replaced during the run: check the mount of the backup target")]
+    Replaced,
     #[error("the volume is not a bound local volume with data")]
     NoData,
     #[error("the volume was moved, restored or deleted during the backup")]

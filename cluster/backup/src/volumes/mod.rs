@@ -12,13 +12,15 @@
 //! - Retention counts entries in the order of their sequence numbers. No date decides a deletion.
 //! - A node adds files only during its run, under the hash of their content. It cannot change or delete one.
 //! - A run is rolled back unless its snapshot is complete and its indexes leave earlier data alone.
+//! - A run deletes only the snapshots and indexes that runs have marked, and only in the repository with which it began.
+//! - A directory that had backups is not created again, and its absence removes no backup from a record.
 //! - The activity in a record locks its repository. Data is deleted only under that lock, and not during a restore.
 //! - The server's process parses no file of a node.
 //!
 //! # Files, in layers: each imports only those above it
 //! - `error.rs`; `records.rs`: records and locks; `keys.rs`: passwords; `repository.rs`: files in the target
 //! - `operations.rs`: creates, verifies and prunes repositories; `worker.rs`: the process for that
-//! - `site.rs`: options and shared state; `catalog.rs`: copies it to records
+//! - `site.rs`: options and shared state; `catalog.rs`: copies it to records; `marks.rs`: files that may be deleted
 //! - `baseline.rs`: rolls failed runs back; `retention.rs`: deletes backups; `job.rs`: polls an agent; `attempt.rs`: one backup
 //! - `access.rs`: permissions of nodes; `relay.rs`: their requests
 //! - `metrics.rs`; `scheduler.rs`: starts backups; `scan.rs`: finds backups, and ages those of deleted volumes
@@ -31,6 +33,7 @@ mod catalog;
 mod error;
 mod job;
 mod keys;
+mod marks;
 mod metrics;
 mod operations;
 mod records;

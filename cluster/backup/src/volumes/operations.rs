@@ -44,13 +44,15 @@ pub(super) fn execute(order: &Order, permit: fn() -> io::Result<()>) -> io::Resu
     let files: Arc<dyn Files> = Arc::new(files);
     match &order.operation {
         Operation::Create => {
+            // The keys are listed first: those of a disk that is mounted after the check must stay.
+            let keys = files.list("keys")?;
             if !files.list(CONFIG)?.is_empty() || !files.list("data")?.is_empty() {
                 return Err(io::Error::other(
                     "it has files already: restore its file `config`, or move it away",
                 ));
             }
             // An interrupted creation leaves a key that the same password would open.
-            files.list("keys")?.iter().try_for_each(|(id, _)| files.remove("keys", id))?;
+            keys.iter().try_for_each(|(id, _)| files.remove("keys", id))?;
             Repository::create(files, &order.password).map(drop)
         }
         Operation::Verify { snapshot, baseline } => {
@@ -72,6 +74,10 @@ struct TargetFiles {
 impl Files for TargetFiles {
     fn list(&self, kind: &str) -> io::Result<Vec<(String, u64)>> {
         let files = self.runtime.block_on(repository::list(&self.storage, kind)).map_err(io::Error::other)?;
+        // A disk that is not mounted looks like a repository whose data no snapshot uses.
+        if files.is_empty() {
+            (self.permit)()?;
+        }
         Ok(files.into_iter().map(|file| (file.id, file.bytes)).collect())
     }
 

@@ -1,5 +1,7 @@
 //! The records of volumes in the API, and the locks in them. Reads are linearizable, and writes are conditional.
 
+use std::sync::OnceLock;
+
 use client::k8s_openapi::api::core::v1::ConfigMap;
 use client::kube::api::{DeleteParams, PostParams, Preconditions};
 use client::kube::{self, ResourceExt};
@@ -17,14 +19,21 @@ pub(super) struct Records {
 }
 
 /// A run's claim to a repository. It is valid while the record has an activity with its ID.
+#[derive(Clone)]
 pub(super) struct Lock {
     pub volume: String,
     pub id: String,
+    /// Content of the repository's file `config`, once the run has read it. It differs in every other repository.
+    pub config: OnceLock<Vec<u8>>,
 }
 
 impl Lock {
     pub fn new(volume: &str) -> Lock {
-        Lock { volume: volume.to_owned(), id: format!("{:016x}", rand::random::<u64>()) }
+        Lock {
+            volume: volume.to_owned(),
+            id: format!("{:016x}", rand::random::<u64>()),
+            config: OnceLock::new(),
+        }
     }
 
     /// Returns the activity of a backup by `node`, or without one that of a deletion.
@@ -103,11 +112,6 @@ impl Records {
     ) -> Result<VolumeRecord, VolumeError> {
         let is_held = |record: &VolumeRecord| record.activity.as_ref().is_some_and(|held| held.id == lock.id);
         self.update_if(&lock.volume, is_held, change).await
-    }
-
-    /// Fails unless the lock is still valid.
-    pub async fn confirm(&self, lock: &Lock) -> Result<(), VolumeError> {
-        self.update(lock, |_| {}).await.map(drop)
     }
 
     /// Deletes the record unless it is locked.

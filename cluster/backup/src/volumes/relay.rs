@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use super::access::{self, Access};
 use super::error::VolumeError;
+use super::marks;
 use super::repository::{self, KINDS, file_path, is_id};
 use super::site::{Session, Site};
 use crate::storage::{Content, Upload};
@@ -193,6 +194,10 @@ async fn add(site: &Site, call: &Call, session: &Session, id: &str, body: Conten
             "",
             format!("the repository has reached its limit of {MAX_FILES} files"),
         ));
+    }
+    site.check_repository(&session.lock).await?;
+    if call.kind != "data" {
+        marks::add(site, &session.lock, &call.kind, id).await?;
     }
     let state_bytes = (site.state_bytes)();
     let (directory, name) = storage.prepare(&path).await?;

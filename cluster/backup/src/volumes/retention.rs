@@ -10,12 +10,12 @@ use client::k8s_openapi::api::core::v1::PersistentVolume;
 use rules::volume_backups::{Activity, VolumeRecord};
 use rules::volume_transfer::{Source, Transfer};
 
-use super::catalog;
 use super::error::VolumeError;
 use super::operations::Operation;
 use super::records::Lock;
-use super::repository::{self, KINDS};
+use super::repository::KINDS;
 use super::site::Site;
+use super::{catalog, marks};
 
 /// Most backups of a volume that one target keeps.
 const MAX_RETENTION: usize = 200;
@@ -47,7 +47,7 @@ async fn exclude_readers(site: &Site, lock: &Lock) -> Result<Option<VolumeRecord
 async fn forget(site: &Site, lock: &Lock, ids: &BTreeSet<String>) -> Result<(), VolumeError> {
     let catalog = site.catalog()?.below(&lock.volume);
     for id in ids {
-        site.records.confirm(lock).await?;
+        site.confirm(lock).await?;
         catalog.delete(id).await?;
     }
     site.records
@@ -56,34 +56,32 @@ async fn forget(site: &Site, lock: &Lock, ids: &BTreeSet<String>) -> Result<(), 
         .map(drop)
 }
 
-/// Deletes expired backups and unused data after a run. `earlier` has the snapshots from before the run.
-pub(super) async fn prune(
-    site: &Site,
-    lock: &Lock,
-    earlier: &[String],
-    has_failed: bool,
-) -> Result<(), VolumeError> {
+/// Deletes expired backups and unused data after a run. A snapshot that has neither a mark nor an expired entry stays.
+pub(super) async fn prune(site: &Site, lock: &Lock, has_failed: bool) -> Result<(), VolumeError> {
     let retention = site.options.retention.clamp(1, MAX_RETENTION);
-    let mut keep = catalog::ids(site, &lock.volume).await?;
+    let complete = catalog::ids(site, &lock.volume).await?;
     let record = site.records.read(&lock.volume).await?;
     let stored = record.backups.into_iter().map(|backup| backup.id);
     let expired: BTreeSet<String> =
-        stored.filter(|id| !has_failed && keep.contains(id)).skip(retention).collect();
-    keep.retain(|id| !expired.contains(id));
-    if keep.len() < retention {
-        // The catalog may have been lost, so unknown snapshots stay until enough backups replace them.
-        keep.extend(earlier.iter().cloned());
+        stored.filter(|id| !has_failed && complete.contains(id)).skip(retention).collect();
+    let mut unwanted = expired.clone();
+    for id in marks::list(site, lock, "snapshots").await? {
+        if complete.contains(&id) {
+            marks::remove(site, lock, "snapshots", &id).await?;
+        } else {
+            unwanted.insert(id);
+        }
     }
-    let repository = site.repository(&lock.volume)?;
-    let mut unwanted = repository::list(&repository, "snapshots").await?;
-    unwanted.retain(|file| !keep.contains(&file.id));
     if (unwanted.is_empty() && !has_failed) || exclude_readers(site, lock).await?.is_none() {
         return Ok(());
     }
+    for id in &expired {
+        site.confirm(lock).await?;
+        marks::add(site, lock, "snapshots", id).await?;
+    }
     forget(site, lock, &expired).await?;
-    for file in unwanted {
-        site.records.confirm(lock).await?;
-        repository.delete(&repository::file_path("snapshots", &file.id)).await?;
+    for id in &unwanted {
+        marks::delete_file(site, lock, "snapshots", id).await?;
     }
     site.work(lock, Operation::Prune).await
 }
@@ -109,7 +107,7 @@ async fn remove_files(site: &Site, lock: &Lock) -> Result<bool, VolumeError> {
     let mut files = repository.walk().await?;
     files.sort_by_key(|file| KINDS.iter().position(|kind| file.name.starts_with(kind)));
     for file in files {
-        site.records.confirm(lock).await?;
+        site.confirm(lock).await?;
         repository.delete(&file.name).await?;
     }
     repository.remove_empty_directories().await?;
@@ -119,7 +117,7 @@ async fn remove_files(site: &Site, lock: &Lock) -> Result<bool, VolumeError> {
 
 /// Frees a lock that no run of this leader holds.
 pub(super) async fn break_lock(site: &Site, volume: &str, held: &Activity) -> Result<(), VolumeError> {
-    let mut lock = Lock { volume: volume.to_owned(), id: held.id.clone() };
+    let mut lock = Lock { id: held.id.clone(), ..Lock::new(volume) };
     if held.node.is_none() {
         // The removal of a repository can end meanwhile. A longer one continues with the next scan.
         tokio::time::sleep(LATE_CHANGE).await;

@@ -48,6 +48,7 @@ pub(super) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
 
 /// Visits all volumes with a backup or a record, and returns the first error.
 pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<(), VolumeError> {
+    site.check_target().await?;
     let mut stored = BTreeMap::<String, BTreeSet<String>>::new();
     for file in site.catalog()?.walk().await? {
         if let Some((volume, id)) = file.name.split_once('/').filter(|(_, id)| is_id(id)) {

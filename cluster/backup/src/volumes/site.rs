@@ -10,6 +10,7 @@ use client::k8s_openapi::api::storage::v1::StorageClass;
 use client::kube;
 use client::{Api, Cache, Recorder};
 use parking_lot::Mutex;
+use rules::volume_backups::VolumeRecord;
 use serde::Deserialize;
 use tokio::sync::{RwLock, Semaphore, watch};
 
@@ -17,6 +18,7 @@ use super::error::VolumeError;
 use super::keys::Keys;
 use super::operations::{Operation, Order};
 use super::records::{Lock, Records};
+use super::repository::CONFIG;
 use super::worker;
 use crate::name::CLUSTER_LENGTH;
 use crate::runner::Options;
@@ -49,6 +51,7 @@ pub struct VolumeOptions {
 
 /// Permission of a node to add files during one run.
 pub(super) struct Session {
+    pub lock: Lock,
     /// An upload holds this for reading while it gives a file its name, so that none appears after the end.
     pub is_open: RwLock<bool>,
     /// Files in the repository, including those that were begun.
@@ -142,9 +145,40 @@ impl Site {
         self.open(&self.repository_path(volume))
     }
 
+    /// Fails if this server has made backups in a directory that is missing, as on a disk that is not mounted.
+    pub async fn check_target(&self) -> Result<(), VolumeError> {
+        let Target::Directory(target) = &self.options.target else { return Ok(()) };
+        let path = target.join(&self.directory);
+        let has_backups = || {
+            let maps = self.records.cache.list();
+            let records = maps.iter().filter_map(|map| VolumeRecord::from_config_map(map).ok());
+            records.flat_map(|record| record.backups).any(|backup| backup.server == self.options.server)
+        };
+        let exists = tokio::fs::try_exists(&path).await.map_err(StorageError::file("read", &path))?;
+        if exists || !has_backups() { Ok(()) } else { Err(VolumeError::TargetMissing(path)) }
+    }
+
+    /// Fails unless the target still has the repository with which the run began.
+    pub async fn check_repository(&self, lock: &Lock) -> Result<(), VolumeError> {
+        let Some(config) = lock.config.get() else { return Ok(()) };
+        let storage = self.repository(&lock.volume)?;
+        match storage.get(CONFIG, None).await {
+            Ok(found) if found == *config => Ok(()),
+            Err(error) if storage.size(CONFIG).await?.is_some() => Err(error.into()),
+            _ => Err(VolumeError::Replaced),
+        }
+    }
+
+    /// Permits one change of the target. Fails unless the lock is still valid, for the same repository.
+    pub async fn confirm(&self, lock: &Lock) -> Result<(), VolumeError> {
+        self.records.update(lock, |_| {}).await?;
+        self.check_repository(lock).await
+    }
+
     /// Lets the node of a run add files to a repository that has `files`, until the result is closed or dropped.
     pub fn open_session(&self, lock: &Lock, files: usize) -> Arc<Session> {
         let session = Arc::new(Session {
+            lock: lock.clone(),
             is_open: RwLock::new(true),
             files: AtomicUsize::new(files),
             is_used: AtomicBool::new(false),
@@ -175,6 +209,6 @@ impl Site {
             state_bytes: (self.state_bytes)(),
             operation,
         };
-        worker::supervise(&self.worker, &order, &self.records, lock).await
+        worker::supervise(&self.worker, &order, &|| Box::pin(self.confirm(lock))).await
     }
 }

@@ -1,5 +1,6 @@
 //! The relay, retention and scans, with an API in memory and a directory. In place of the worker, `sed` reads the order and exits.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,10 +16,11 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::baseline::Baseline;
+use super::error::VolumeError;
 use super::keys::Keys;
 use super::records::Lock;
 use super::site::{Caches, Site, VolumeOptions};
-use super::{Relay, attempt, catalog, retention, scan, scheduler};
+use super::{Relay, attempt, catalog, marks, retention, scan, scheduler};
 use crate::runner::Options;
 use crate::schedule::Schedule;
 use crate::storage::Target;
@@ -117,6 +119,26 @@ impl Server {
         scan::scan(&self.site, false).await.unwrap();
     }
 
+    /// Writes the file that the worker would create.
+    async fn create_repository(&self) {
+        self.site.repository("v").unwrap().put("config", b"first", 0).await.unwrap();
+    }
+
+    /// Adds a snapshot and an index as the node of a run does.
+    async fn upload(&self, lock: &Lock) -> Result<(), u16> {
+        let _session = self.site.open_session(lock, 0);
+        for kind in ["index", "snapshots"] {
+            self.send("n1", "PUT", &format!("run_{}", lock.id), &format!("{kind}/{}", id("content"))).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the sorted names of the files in the target.
+    async fn files(&self) -> Vec<String> {
+        let files = self.site.options.target.open().unwrap().walk().await.unwrap();
+        Vec::from_iter(BTreeSet::from_iter(files.into_iter().map(|file| file.name)))
+    }
+
     async fn edit(&self, change: impl Fn(&mut VolumeRecord)) -> VolumeRecord {
         self.site.records.update_if("v", |_| true, change).await.unwrap()
     }
@@ -189,33 +211,90 @@ async fn a_run_that_only_reads_counts_for_pruning() {
 }
 
 #[tokio::test]
-async fn retention_ignores_dates_and_extra_snapshots() {
+async fn retention_ignores_dates_and_deletes_only_expired_and_marked_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     server.store(3).await;
     let snapshots = server.site.repository("v").unwrap().below("snapshots");
-    let lock = server.lock().await;
+    snapshots.put(&id("unknown"), b"", 0).await.unwrap();
     for (has_failed, expected) in [(true, vec![3, 2, 1]), (false, vec![3, 2])] {
-        snapshots.put(&id("extra"), b"", 0).await.unwrap();
-        retention::prune(&server.site, &lock, &[], has_failed).await.unwrap();
+        let lock = server.lock().await;
+        server.upload(&lock).await.unwrap();
+        marks::add(&server.site, &lock, "snapshots", &id("3")).await.unwrap();
+        retention::prune(&server.site, &lock, has_failed).await.unwrap();
         assert_eq!(server.sequences().await, expected);
-        assert_eq!(snapshots.walk().await.unwrap().len(), expected.len());
+        let left = BTreeSet::from_iter(snapshots.walk().await.unwrap().into_iter().map(|file| file.name));
+        let kept = expected.iter().map(|number| id(&number.to_string())).chain([id("unknown")]);
+        assert_eq!(left, kept.collect());
+        assert!(marks::list(&server.site, &lock, "snapshots").await.unwrap().is_empty());
     }
 }
 
 #[tokio::test]
-async fn a_rollback_includes_the_files_of_an_interrupted_run() {
+async fn a_rollback_deletes_the_files_of_an_interrupted_run_and_no_others() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     server.store(1).await;
-    let repository = server.site.repository("v").unwrap();
-    let before = repository.walk().await.unwrap();
-    Baseline::begin(&server.site, &server.lock().await).await.unwrap();
-    repository.put(&format!("index/{}", id("unverified")), b"", 0).await.unwrap();
+    let interrupted = server.lock().await;
+    Baseline::begin(&server.site, &interrupted).await.unwrap();
+    for kind in ["index", "snapshots"] {
+        server.site.repository("v").unwrap().put(&format!("{kind}/{}", id("unknown")), b"", 0).await.unwrap();
+    }
+    let mut before = server.files().await;
+    before.retain(|name| !name.ends_with("baseline.json"));
+    server.upload(&interrupted).await.unwrap();
     let lock = server.lock().await;
     let baseline = Baseline::begin(&server.site, &lock).await.unwrap();
     baseline.end(&server.site, &lock, false).await.unwrap();
-    assert_eq!(repository.walk().await.unwrap(), before);
+    assert_eq!(server.files().await, before);
+}
+
+#[tokio::test]
+async fn a_rollback_keeps_indexes_that_a_later_backup_may_need() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    let lock = server.lock().await;
+    let baseline = Baseline::begin(&server.site, &lock).await.unwrap();
+    server.upload(&lock).await.unwrap();
+    server.store(1).await;
+    baseline.end(&server.site, &lock, false).await.unwrap();
+    let index = format!("index/{}", id("content"));
+    assert!(server.site.repository("v").unwrap().size(&index).await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_run_changes_nothing_in_a_repository_that_replaces_its_own() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    let lock = server.lock().await;
+    lock.config.set(b"below the mount point".to_vec()).unwrap();
+    server.create_repository().await;
+    server.store(3).await;
+    let before = server.files().await;
+    assert_eq!(server.upload(&lock).await, Err(500));
+    let ended = Baseline(BTreeSet::new()).end(&server.site, &lock, false).await;
+    assert!(matches!(ended, Err(VolumeError::Replaced)));
+    assert!(matches!(retention::prune(&server.site, &lock, false).await, Err(VolumeError::Replaced)));
+    assert_eq!(server.files().await, before);
+}
+
+#[tokio::test]
+async fn a_directory_that_had_backups_is_not_created_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("disk");
+    let server = Server::start(&target, true).await;
+    let site = &server.site;
+    server.store(2).await;
+    std::fs::rename(&target, dir.path().join("unmounted")).unwrap();
+    assert!(matches!(scan::scan(site, false).await, Err(VolumeError::TargetMissing(_))));
+    let volume = site.volume("v").await.unwrap().unwrap();
+    attempt::run(site, &volume, &site.records.read("v").await.unwrap()).await.unwrap();
+    let failure = site.records.read("v").await.unwrap().failure.unwrap();
+    assert!(failure.reason.contains("mount its disk") && !target.exists(), "{failure:?}");
+    assert_eq!(server.sequences().await, [2, 1]);
+    std::fs::create_dir_all(target.join("volumes-0123abcd")).unwrap();
+    scan::scan(site, false).await.unwrap();
+    assert!(server.sequences().await.is_empty());
 }
 
 #[tokio::test]
@@ -229,14 +308,14 @@ async fn restores_and_deletions_exclude_each_other_despite_stale_caches() {
     assert!(server.send("n2", "GET", "old", "snapshots").await.is_ok());
     assert_eq!(server.send("n2", "PUT", "old", &format!("data/{}", id("content"))).await, Err(403));
     let lock = server.lock().await;
-    retention::prune(&server.site, &lock, &[], false).await.unwrap();
+    retention::prune(&server.site, &lock, false).await.unwrap();
     assert_eq!(server.sequences().await, [3, 2, 1]);
     server.edit(|record| record.activity = Some(Lock::new("v").activity("s2", None))).await;
     assert_eq!(server.send("n2", "GET", "old", "snapshots").await, Err(429));
     server.api.put(VOLUME, volume(Some(Phase::Done)));
     assert_eq!(server.send("n2", "GET", "old", "snapshots").await, Err(403));
     // The first run has lost its lock.
-    let _ended = retention::prune(&server.site, &lock, &[], false).await;
+    let _ended = retention::prune(&server.site, &lock, false).await;
     assert_eq!(catalog::ids(&server.site, "v").await.unwrap().len(), 3);
 }
 
@@ -261,6 +340,7 @@ async fn backups_are_found_without_their_volume_until_they_expire() {
 async fn a_request_ends_with_a_backup_or_a_failure() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
+    server.create_repository().await;
     let site = &server.site;
     for (request, fails) in [("a", false), ("b", true)] {
         server.api.edit(VOLUME, |volume| volume["metadata"]["annotations"][BACKUP_REQUEST] = request.into());
@@ -331,6 +411,7 @@ async fn the_leader_backs_up_the_volumes_that_ask_when_they_are_due() {
         volume["metadata"]["creationTimestamp"] = start.to_string().into();
         api.put(VOLUME, volume);
         let server = Server::with_api(dir.path(), api).await;
+        server.create_repository().await;
         let mut scheduler = scheduler::Scheduler::new(&server.site);
         scheduler.pass(leads.then_some(start), start + SignedDuration::from_hours(hours));
         while let Some(ended) = scheduler.tasks.join_next().await {

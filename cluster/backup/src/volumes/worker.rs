@@ -7,12 +7,12 @@ use std::io::{self, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use super::error::VolumeError;
 use super::operations::{self, Operation, Order};
-use super::records::{Lock, Records};
 
 /// The argument with which the program calls [`run_worker`].
 pub const WORKER_COMMAND: &str = "volume-repository-worker";
@@ -21,12 +21,14 @@ const MEMORY_CHECK: Duration = Duration::from_millis(10);
 const MAX_DURATION: Duration = Duration::from_secs(2 * 3600);
 const MAX_MESSAGE_BYTES: u64 = 1000;
 
+/// Permits the next step of a worker, or fails.
+type Confirm<'c> = dyn Fn() -> BoxFuture<'c, Result<(), VolumeError>> + Sync + 'c;
+
 /// Runs a worker to its end. Dropping the future kills it.
 pub(super) async fn supervise(
     [program, argument]: &[String; 2],
     order: &Order,
-    records: &Records,
-    lock: &Lock,
+    confirm: &Confirm<'_>,
 ) -> Result<(), VolumeError> {
     let action = match order.operation {
         Operation::Create => "create",
@@ -37,7 +39,7 @@ pub(super) async fn supervise(
     let mut command = Command::new(program);
     command.arg(argument).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(format!("{program}: {error}")))?;
-    let message = tokio::time::timeout(MAX_DURATION, converse(&mut child, order, records, lock)).await;
+    let message = tokio::time::timeout(MAX_DURATION, converse(&mut child, order, confirm)).await;
     if let Some(message) = message.map_err(|_| failed("it took more than two hours".to_owned()))?? {
         return Err(failed(message));
     }
@@ -49,8 +51,7 @@ pub(super) async fn supervise(
 async fn converse(
     child: &mut Child,
     order: &Order,
-    records: &Records,
-    lock: &Lock,
+    confirm: &Confirm<'_>,
 ) -> Result<Option<String>, VolumeError> {
     let (mut input, mut output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
     input.write_all(format!("{}\n", serde_json::to_string(order)?).as_bytes()).await?;
@@ -61,7 +62,7 @@ async fn converse(
             output.take(MAX_MESSAGE_BYTES).read_to_end(&mut message).await?;
             return Ok(Some(String::from_utf8_lossy(&message).trim().to_owned()));
         }
-        records.confirm(lock).await?;
+        confirm().await?;
         input.write_all(b"\n").await?;
     }
     Ok(None)

@@ -123,7 +123,7 @@ async fn foreground_deletion_leaves_a_dependent_while_it_is_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_is_attached_after_another_one_with_its_handle_is_detached() {
+async fn a_disk_stays_attached_while_another_volume_with_its_handle_is_used() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
     const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
     let cluster = Cluster::start().await;
@@ -146,8 +146,14 @@ async fn a_volume_is_attached_after_another_one_with_its_handle_is_detached() {
         until(|| admin.post(PODS, &pod), |created| created.body["kind"] == "Pod").await;
         wait_for(&admin, ATTACHMENTS, |event| is_for(event, "a")).await;
     }
+    let list = admin.get(ATTACHMENTS).await.expect(200);
+    let path = format!("{ATTACHMENTS}/{}", list["items"][0]["metadata"]["name"].as_str().unwrap());
     admin.delete(&format!("{PODS}/a?gracePeriodSeconds=0")).await.expect(200);
-    assert!(!wait_for(&admin, ATTACHMENTS, |event| is_for(event, "b")).await.is_null());
+    admin.merge(&format!("{path}/status"), &json!({"status": {"attached": true}})).await.expect(200);
+    until(|| admin.get("/api/v1/nodes/n"), |node| node.body["status"]["volumesAttached"].is_array()).await;
+    assert_eq!(admin.get(&path).await.expect(200)["metadata"]["uid"], list["items"][0]["metadata"]["uid"]);
+    admin.delete(&format!("{PODS}/b?gracePeriodSeconds=0")).await.expect(200);
+    admin.until_code(&path, 404).await;
     cluster.stop().await;
 }
 

@@ -343,7 +343,10 @@ impl Agent {
                 servers: self.cfg.servers.clone(),
                 neighbours: self.cfg.neighbours.clone(),
             },
-            witness: Arc::new(WitnessService::new((self.cfg.node_ip, self.cfg.listen.port()).into())),
+            witness: Arc::new(WitnessService::new(
+                (self.cfg.node_ip, self.cfg.listen.port()).into(),
+                base::clock::raw_time,
+            )),
             configz: server::kubelet_config(&self.cfg, &self.network.dns()),
             auth: Auth::new(self.client.clone(), &self.cfg.node_name),
             limits: Arc::default(),

@@ -59,7 +59,7 @@ test_support::sandbox!(
 );
 
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
-pub use guard_order::{GuardOrder, boot_time};
+pub use guard_order::GuardOrder;
 pub use handle::{DirectSandbox, ExecSession, Pause, Runtime, stop_all};
 pub use handler::BUILT_IN_HANDLERS;
 pub use image::{

@@ -136,7 +136,7 @@ impl Service {
 fn start_time(pid: u32) -> Option<Timestamp> {
     let ticks = Process::of(pid).ok()?.started_ticks;
     let since_boot = Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
-    Timestamp::now().checked_sub(runtime::boot_time().saturating_sub(since_boot)).ok()
+    Timestamp::now().checked_sub(base::clock::boot_time().saturating_sub(since_boot)).ok()
 }
 
 /// Returns whether two files have the same content.

@@ -130,7 +130,7 @@ impl Parts {
         let heartbeats =
             tokio::spawn(uplink.clone().send_heartbeats(record.clone(), neighbours.clone(), host.clone()));
         tokio::spawn(fencer.clone().run());
-        let witness = Arc::new(WitnessService::new((node_ip(node), AGENT_PORT).into()));
+        let witness = Arc::new(WitnessService::new((node_ip(node), AGENT_PORT).into(), clock::now));
         let is_direct = uplink.is_direct.clone();
         world.listeners.lock()[node] =
             Some(Listener { record, neighbours: neighbours.clone(), witness, is_direct });

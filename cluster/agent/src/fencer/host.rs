@@ -12,7 +12,7 @@ use crate::volumes::Layout;
 
 /// No method blocks its thread. Pods are named by their uids.
 pub trait FenceHost: Send + Sync {
-    /// Returns the time since the boot, including suspension.
+    /// Returns the time since the boot, including suspension, by a clock that no time daemon can slew.
     fn now(&self) -> Duration;
 
     /// Returns the pods that have a running sandbox.
@@ -38,7 +38,7 @@ pub struct LocalHost {
 
 impl FenceHost for LocalHost {
     fn now(&self) -> Duration {
-        runtime::boot_time()
+        base::clock::raw_time()
     }
 
     fn sandboxes(&self) -> Vec<String> {

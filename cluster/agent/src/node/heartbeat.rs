@@ -96,7 +96,7 @@ impl Heartbeat {
             if *self.is_deleted.borrow() {
                 continue;
             }
-            let sent_since_boot = runtime::boot_time();
+            let sent_since_boot = base::clock::raw_time();
             Self::log_contact(session.schedule.failures, &mut is_lost);
             let has_owner = self.owner().is_some_and(|owner| session.owners.contains(&owner));
             let must_write =

@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
+use base::clock::raw_time;
 use fencing::Fence;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
@@ -19,7 +20,7 @@ use super::shim_connection::ShimConnection;
 use super::shim_spawner::ShimSpawner;
 use crate::cgroup::Group;
 use crate::error::RuntimeError;
-use crate::guard_order::{GuardOrder, boot_time};
+use crate::guard_order::GuardOrder;
 use crate::scm_rights;
 use crate::wire::{self, GuardRequest, Reply};
 
@@ -34,7 +35,7 @@ pub struct Guards {
 impl Runtime {
     /// Sets the deadline of a pod, for its current sandbox and all later ones. Returns when the deadline is enforced.
     pub async fn set_guard_order(&self, id: &str, order: GuardOrder) -> Result<(), RuntimeError> {
-        let has_passed = order.fence.deadline.is_some_and(|deadline| deadline.has_passed(boot_time()));
+        let has_passed = order.fence.deadline.is_some_and(|deadline| deadline.has_passed(raw_time()));
         self.guards.orders.lock().insert(id.to_owned(), order);
         let Ok(entry) = self.sandboxes.get(id) else { return Ok(()) };
         if has_passed {
@@ -79,7 +80,7 @@ impl Guards {
     pub async fn check_start(&self, entry: &Arc<SandboxEntry>) -> Result<(), RuntimeError> {
         let id = entry.id();
         self.deliver(entry).await.map_err(guard_error(id))?;
-        if self.orders.lock().get(id).is_some_and(|order| !order.fence.may_start(boot_time())) {
+        if self.orders.lock().get(id).is_some_and(|order| !order.fence.may_start(raw_time())) {
             return Err(RuntimeError::WrongState {
                 what: "sandbox",
                 id: id.to_owned(),

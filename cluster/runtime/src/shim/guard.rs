@@ -11,13 +11,14 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base::clock::{Reading, raw_time};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::{Pid, Signal};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 
 use super::{memory, setup};
 use crate::cgroup::{Group, Layout};
-use crate::guard_order::{GuardOrder, boot_time};
+use crate::guard_order::GuardOrder;
 use crate::scm_rights;
 use crate::wire::{self, GuardRequest, Reply, ShimSpec, ShimState};
 
@@ -25,6 +26,8 @@ use crate::wire::{self, GuardRequest, Reply, ShimSpec, ShimState};
 const AGENT_HEAD_START: Duration = Duration::from_secs(1);
 /// Interval at which an overdue pod is killed again while its shim has not exited.
 const KILL_INTERVAL: Duration = Duration::from_millis(100);
+/// Shortest sleep before a deadline.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(5);
 const MAX_REQUEST_BYTES: usize = 32 << 10;
 
 pub struct Guard {
@@ -84,8 +87,9 @@ impl Guard {
 
     fn serve(&mut self) -> io::Result<()> {
         loop {
-            let next = self.enforce(boot_time());
-            self.set_timer(next)?;
+            let now = Reading::now();
+            let next = self.enforce(now.raw);
+            self.set_timer(next.map(|at| wake_time(now, at)))?;
             let mut fds = [self.shim.as_fd(), self.socket.as_fd(), self.timer.as_fd()]
                 .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
             rustix::io::retry_on_intr(|| rustix::event::poll(&mut fds, None))?;
@@ -131,7 +135,7 @@ impl Guard {
         let length = scm_rights::receive(&self.socket, &mut bytes, &mut fds)?;
         // The agent reports an invalid request when its connection closes without a reply.
         let Ok(request) = serde_json::from_slice(&bytes[..length]) else { return Ok(()) };
-        let has_passed = self.order.fence.deadline.is_some_and(|deadline| deadline.has_passed(boot_time()));
+        let has_passed = self.order.fence.deadline.is_some_and(|deadline| deadline.has_passed(raw_time()));
         match request {
             GuardRequest::Set(order) if !has_passed => self.order = order,
             // Before the reply, so that the agent starts nothing more in this sandbox.
@@ -166,8 +170,34 @@ impl Guard {
     }
 }
 
+/// Returns the time on the boot clock at which to check the raw time `at` again. The raw clock has no timers, and the kernel lets a
+/// time daemon slow the boot clock by a tenth. So the guard sleeps for less than the remaining time, and repeats that.
+fn wake_time(now: Reading, at: Duration) -> Duration {
+    now.boot + (at.saturating_sub(now.raw) * 7 / 8).max(TIMER_RESOLUTION)
+}
+
 /// Never blocks: the connection is new, and the reply is small.
 fn reply(connection: OwnedFd, reply: &Reply) {
     // The caller may have been cancelled.
     let _cancelled = wire::encode(reply).and_then(|frame| scm_rights::send(&connection, &frame, &[]));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slewed_boot_clock_delays_no_deadline() {
+        let deadline = Duration::from_secs(1336);
+        for speed in [0.9, 1.0, 1.1] {
+            let mut now = Reading { boot: Duration::from_secs(970), raw: Duration::from_secs(1000) };
+            let mut sleeps = 0;
+            while now.raw < deadline {
+                let boot = wake_time(now, deadline);
+                now = Reading { boot, raw: now.raw + (boot - now.boot).div_f64(speed) };
+                sleeps += 1;
+            }
+            assert!(now.raw - deadline < TIMER_RESOLUTION * 2 && sleeps < 10, "{speed}: {now:?} {sleeps}");
+        }
+    }
 }

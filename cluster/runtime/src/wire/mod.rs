@@ -157,7 +157,7 @@ pub enum Reply {
     /// The process of `Exec` has exited: exit code, or 128 + signal.
     ExecExited(i32),
     /// The fence that a guard enforces.
-    Guarding(fencing::Fence),
+    Guarding(#[serde(with = "crate::guard_order::on_both_clocks")] fencing::Fence),
 }
 
 /// Encodes a message as a frame.

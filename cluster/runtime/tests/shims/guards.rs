@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use base::clock::raw_time;
 use fencing::{Deadline, Fence};
-use runtime::{GuardOrder, RuntimeError, SandboxSpec, boot_time};
+use runtime::{GuardOrder, RuntimeError, SandboxSpec};
 
 use super::processes_named;
 use crate::support::*;
@@ -17,7 +18,7 @@ const NEVER: u64 = 3600;
 
 /// Returns an order whose times count from now, in seconds.
 fn order(stop_after: u64, kill_after: u64) -> GuardOrder {
-    let now = boot_time();
+    let now = raw_time();
     let [stop_at, kill_at] = [stop_after, kill_after].map(|seconds| now + Duration::from_secs(seconds));
     let fence = Fence { deadline: Some(Deadline { stop_at, kill_at }), ..Fence::default() };
     GuardOrder { fence, is_stopping: false }
@@ -31,7 +32,7 @@ async fn kill_after(f: &Fixture, sandbox: &str, seconds: u64) -> Fence {
 }
 
 fn has_passed(fence: &Fence) -> bool {
-    fence.deadline.expect("a deadline").has_passed(boot_time())
+    fence.deadline.expect("a deadline").has_passed(raw_time())
 }
 
 /// The processes of a pod with one container.

@@ -223,8 +223,7 @@ impl Converter {
         let mut object = resource.convert_to_stored(object);
         default(&stored, &mut object);
         if kind == "Namespace" {
-            registry::admission::initialize_fencing_default(&mut object);
-            registry::admission::initialize_cron_time_zone(&mut object);
+            registry::admission::initialize_cluster_settings(&mut object);
         }
         if kind == "Service" {
             self.reservations.extend(reservations(&self.ip_addresses, &object, &ctx())?);

@@ -43,6 +43,7 @@ fn objects_are_those_that_the_old_api_server_returned() {
     // The only additions: pods stay unfenced, and CronJobs follow the server's time zone, as on Kubernetes.
     let system = expected.iter_mut().find(|object| identity(object) == "Namespace -/kube-system").unwrap();
     system["metadata"]["annotations"]["trireme.io/fence-by-default"] = "false".into();
+    system["metadata"]["annotations"]["trireme.io/fence-by-toleration"] = "false".into();
     system["metadata"]["annotations"]["trireme.io/cron-time-zone"] = "Local".into();
     for file in ["snapshot.db", "state.db"] {
         let imported = convert(dir.path(), file);

@@ -12,8 +12,7 @@ pub(super) fn namespaces(cfg: &Config) -> Batch {
     let namespace = |name: &str| {
         let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         if !cfg.is_standalone {
-            registry::admission::initialize_fencing_default(&mut object);
-            registry::admission::initialize_cron_time_zone(&mut object);
+            registry::admission::initialize_cluster_settings(&mut object);
         }
         ("namespaces", object)
     };

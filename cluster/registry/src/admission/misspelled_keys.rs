@@ -20,6 +20,7 @@ const SETTINGS: &[&str] = &[
     "cron-time-zone",
     "delete-protection",
     "fence-by-default",
+    "fence-by-toleration",
     "fencing",
     "keep-data",
     "move-on-drain",

@@ -14,10 +14,10 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    admin_access, backup_hooks, certificates, claim_status, classes, cluster_policies, cron_time_zone,
-    dns_config, escalation, event_limits, fencing_default, images, limit_range, namespace, node_restriction,
-    nodes, optional, policy, priority, protection, reserved_claims, runtime_class, service_account,
-    service_addresses, service_families, unreadable,
+    admin_access, backup_hooks, certificates, claim_status, classes, cluster_policies, cluster_settings,
+    dns_config, escalation, event_limits, images, limit_range, namespace, node_restriction, nodes, optional,
+    policy, priority, protection, reserved_claims, runtime_class, service_account, service_addresses,
+    service_families, unreadable,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -307,15 +307,15 @@ const PLUGINS: &[Plugin] = &[
         Step::Check(|_, a, claim| Box::pin(claim_status::check(a, claim))),
     ),
     always(
-        fencing_default::is_target,
+        cluster_settings::is_target,
         Step::Mutate(|_, a, namespace| {
-            fencing_default::keep(a, namespace);
+            cluster_settings::keep(a, namespace);
             Ok(())
         }),
     ),
     always(
-        fencing_default::is_target,
-        Step::Validate(|_, a, namespace, _| fencing_default::check(a, namespace)),
+        cluster_settings::is_target,
+        Step::Validate(|_, a, namespace, _| cluster_settings::check(a, namespace)),
     ),
     always(
         cron_time_zone::is_target,

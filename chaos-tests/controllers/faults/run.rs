@@ -155,6 +155,7 @@ impl Cluster<'_> {
         let environment = Environment {
             only: Some(self.scenario.controllers.clone()),
             machine_answers: Arc::new(|_| Box::pin(std::future::ready(true))),
+            promise_clock: Arc::new(clock::now),
         };
         // A process with the identity of the last holder acquires the Lease at once.
         let identity = "s0_0".to_owned();

@@ -6,9 +6,9 @@ use super::plan::Host::{Node, Server};
 use super::plan::Kind::{
     Adopted, AgentDead, AgentHangs, AgentStopped, ClockStep, ControllersDead, ControllersFrozen,
     Deregistered, DiskLost, Isolated, IsolatedPair, NoServers, OneWayCut, Orphaned, Outage, PowerOff,
-    StaleCache, Suspended, WriteStall,
+    Rollout, StaleCache, Suspended, WriteStall,
 };
-use super::plan::{Fault, Fencing, Kind, Plan};
+use super::plan::{Fault, Fencing, Kind, Plan, SHAPES};
 
 /// Number of nodes, toleration and grace period in seconds, and faults with their first and last second.
 type Case = (usize, u64, u64, &'static [(Kind, u64, u64)]);
@@ -28,7 +28,7 @@ const FENCED: &[Case] = &[
     (2, 2, 1, &[(AgentStopped(0), 4, 20)]),
     (2, 20, 2, &[(Outage, 4, 34)]),
     // Two machines fail together, so their interchangeable pods stay.
-    (3, 2, 1, &[(Isolated(0), 4, 58), (Isolated(1), 4, 58)]),
+    (3, 2, 1, &[(Isolated(1), 4, 58), (Isolated(0), 5, 58)]),
     // An outage turns into isolation.
     (3, 2, 6, &[(Outage, 4, 20), (Isolated(0), 19, 40)]),
     // The machine answers without its agent, then becomes silent.
@@ -38,7 +38,10 @@ const FENCED: &[Case] = &[
     // The agent restarts during its isolation.
     (2, 20, 1, &[(Isolated(0), 4, 40), (AgentDead(0), 14, 16)]),
     (2, 20, 1, &[(Isolated(0), 4, 40), (AgentDead(0), 8, 12), (ClockStep(Node(0), 3600), 10, 40)]),
-    // The leader misses the return of a node.
+    // The leader's clock jumps, or it misses the return of a node, while the toleration of the pod without an owner runs.
+    (2, 2, 1, &[(Isolated(0), 4, 62), (ClockStep(Server(0), 3600), 56, 62)]),
+    (2, 2, 1, &[(Isolated(0), 4, 58), (StaleCache(Server(0), "nodes"), 57, 74)]),
+    // The leader misses the return of a node before the release of a fenced pod.
     (2, 20, 1, &[(Isolated(0), 4, 12), (StaleCache(Server(0), "nodes"), 11, 40)]),
     (2, 2, 1, &[(Isolated(0), 4, 30), (ClockStep(Server(0), -30), 12, 30)]),
     // An agent misses the return of its only peer.
@@ -83,7 +86,20 @@ pub fn plans() -> Vec<Plan> {
     let isolation: Case = (2, 2, 1, &[(Isolated(0), 4, 28)]);
     let mut plans: Vec<Plan> = FENCED.iter().map(plan).collect();
     // Early, because the search for each sabotage ends with the first seed that detects it.
-    plans.insert(1, Plan { fencing: Fencing::Unrequested, has_volume: true, ..plan(&isolation) });
+    let eviction: Case = (2, 2, 1, &[(Isolated(0), 4, 74)]);
+    plans.insert(
+        1,
+        Plan { fencing: Fencing::Unrequested, has_volume: true, shape: Some("operator"), ..plan(&eviction) },
+    );
+    plans.splice(
+        2..2,
+        [
+            // The node returns before its extra replica is ready.
+            Plan { startup_s: 7, shape: Some("emptydir"), ..plan(&(2, 2, 1, &[(Isolated(0), 4, 17)])) },
+            Plan { shape: Some("recreate"), ..plan(&(2, 2, 1, &[(Isolated(0), 4, 28), (Rollout, 6, 7)])) },
+        ],
+    );
+    plans.extend(SHAPES.map(|shape| Plan { shape: Some(shape), ..plan(&isolation) }));
     plans.extend([
         Plan { has_volume: true, ..plan(&isolation) },
         Plan { fencing: Fencing::PortClosed, ..plan(&isolation) },

@@ -16,6 +16,7 @@ pub struct Container {
     pub pod_name: String,
     pub attempt: u32,
     pub is_running: bool,
+    pub ready_at: Duration,
     /// Time at which its shim kills it, also without an agent.
     pub kill_at: Option<Duration>,
     /// The guard of its sandbox; `None` if the sandbox has ended.

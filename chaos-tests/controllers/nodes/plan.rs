@@ -70,6 +70,8 @@ pub enum Kind {
     Orphaned,
     /// A user creates the StatefulSet again.
     Adopted,
+    /// A user changes the template of the Deployment `recreate`.
+    Rollout,
 }
 
 impl Kind {
@@ -107,6 +109,9 @@ pub enum Fencing {
     PortClosed,
 }
 
+/// Applications for which no extra replica is harmless. All but the last are Deployments with one replica.
+pub const SHAPES: [&str; 6] = ["pinned", "hostpath", "emptydir", "recreate", "shared", "operator"];
+
 /// A plan to run.
 #[derive(Clone)]
 pub struct Trial {
@@ -132,6 +137,10 @@ pub struct Plan {
     pub has_bare_pod: bool,
     /// There is a ReplicaSet whose pod has a ReadWriteOnce volume.
     pub has_volume: bool,
+    /// One of [`SHAPES`].
+    pub shape: Option<&'static str>,
+    /// Time from the start of a container of `web` until it is ready, in seconds.
+    pub startup_s: u64,
     pub fencing: Fencing,
     /// Faults of this kind are small, and must not prevent progress.
     pub recurring: Option<Kind>,
@@ -149,6 +158,8 @@ impl Plan {
             policy: "Parallel",
             has_bare_pod: true,
             has_volume: false,
+            shape: None,
+            startup_s: 0,
             fencing: Fencing::Declared,
             recurring: None,
             faults: Vec::new(),
@@ -188,6 +199,10 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Plan { nodes, default_toleration_s, toleration_s, grace_s, policy, fencing, .. } = self;
         write!(f, "{nodes} nodes; {policy} StatefulSet with a toleration of {toleration_s} s, ")?;
-        write!(f, "other pods with {default_toleration_s} s; grace period {grace_s} s; fencing: {fencing:?}")
+        write!(
+            f,
+            "other pods with {default_toleration_s} s; grace period {grace_s} s; fencing: {fencing:?}; "
+        )?;
+        write!(f, "web is ready after {} s; shape: {}", self.startup_s, self.shape.unwrap_or("none"))
     }
 }

@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fake_api::{Author, timeline};
+use api::annotations::EXTRA_REPLICA_FOR;
+use fake_api::{Author, Change, timeline};
 use pki::Pki;
 use tokio::sync::watch;
 
@@ -92,6 +93,7 @@ impl Cluster<'_> {
             for change in changes.iter().filter(|change| matches!(change.author, Author::Controllers(_))) {
                 let is_member = workload::MEMBERS.contains(&change.latest().name());
                 self.count("evicted pods", (change.resource.plural == "pods" && change.is_deletion()).into());
+                self.count("extra replicas", is_extra_replica(change).into());
                 self.count("released pods", (is_member && change.new.is_none()).into());
             }
             let fenced = machines.iter_mut().map(|machine| machine.stops.drain(..).count() as u64).sum();
@@ -141,9 +143,14 @@ impl Cluster<'_> {
         }
         let revisions = ["pods", "nodes"].map(|plural| world.store.revision_of(plural));
         if conditions.stores_writes() && std::mem::replace(&mut self.scheduled, revisions) != revisions {
+            workload::operate(&world.store, &world.plan);
             workload::schedule(&world.store);
         }
     }
+}
+
+fn is_extra_replica(change: &Change) -> bool {
+    change.old.is_none() && change.latest().value["metadata"]["annotations"][EXTRA_REPLICA_FOR].is_string()
 }
 
 fn run_machine(world: &World, node: usize, conditions: &Conditions) {

@@ -4,12 +4,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::cases;
-use super::plan::{FIRST_FAULT, Fault, Fencing, Host, Kind, Plan, Trial};
+use super::plan::{FIRST_FAULT, Fault, Fencing, Host, Kind, Plan, SHAPES, Trial};
 use crate::process::TICK;
 use crate::rng::SimRng;
 
 /// Caches of the controllers that may be stale.
-const CACHES: [&str; 5] = ["leases", "nodes", "pods", "statefulsets", "replicasets"];
+const CACHES: [&str; 6] = ["leases", "nodes", "pods", "statefulsets", "replicasets", "deployments"];
 
 pub fn trials(seeds: Range<u64>) -> Vec<Trial> {
     let cases = cases::plans();
@@ -36,6 +36,8 @@ impl Plan {
             policy: pick(rng, &["Parallel", "Parallel", "OrderedReady"]),
             has_bare_pod: rng.per_mille(200),
             has_volume: rng.per_mille(200),
+            shape: rng.per_mille(400).then(|| pick(rng, &SHAPES)),
+            startup_s: pick(rng, &[0, 0, 2, 7]),
             fencing: match rng.below(10) {
                 0 => Fencing::PortClosed,
                 1 | 2 => Fencing::Unrequested,
@@ -58,8 +60,8 @@ impl Plan {
             };
             let replacement = plan.toleration_s + plan.grace_s + 9;
             let duration = match rng.below(20) {
-                0 => seconds(rng, replacement + 45, replacement + 55),
-                1..=5 => seconds(rng, 3, replacement),
+                0 | 1 => seconds(rng, replacement + 40, replacement + 60),
+                2..=6 => seconds(rng, 3, replacement),
                 _ => seconds(rng, replacement, replacement + 12),
             };
             Fault { kind, start, end: start + duration }
@@ -67,6 +69,10 @@ impl Plan {
             Fault { kind: plan.random_kind(rng), start, end: start + random_duration(rng) }
         };
         plan.faults.push(first);
+        if plan.shape == Some("recreate") && rng.per_mille(500) {
+            let start = first.start + seconds(rng, 0, 10);
+            plan.faults.push(Fault { kind: Kind::Rollout, start, end: start + TICK });
+        }
         for _ in 0..further {
             let fault = plan.further_fault(rng);
             plan.faults.push(fault);

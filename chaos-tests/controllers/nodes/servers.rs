@@ -21,7 +21,8 @@ use crate::process::{Process, TICK};
 use crate::server::{self, ServerConfig};
 
 /// Controllers that can stop or start the pods of the workload.
-const CONTROLLERS: [&str; 5] = ["node-lifecycle", "taint-eviction", "pod-gc", "statefulset", "replicaset"];
+const CONTROLLERS: [&str; 6] =
+    ["node-lifecycle", "taint-eviction", "pod-gc", "statefulset", "replicaset", "deployment"];
 /// Time of a request.
 const LATENCY: Duration = Duration::from_millis(2);
 /// Time without a quorum after which a server fails requests and closes watches.
@@ -37,6 +38,7 @@ pub fn start(world: &Arc<World>, server: usize, pki: &Pki, quiescent: watch::Rec
             let node = Host::Node(node_at(address));
             Box::pin(async move { network.connect(Host::Server(server), node, PROBE_TIMEOUT).await })
         }),
+        promise_clock: Arc::new(clock::now),
     };
     let identity = format!("s{server}-{}_{server}", clock::now().as_millis());
     let default_toleration = Duration::from_secs(world.plan.default_toleration_s);

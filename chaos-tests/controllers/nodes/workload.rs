@@ -5,7 +5,7 @@ use api::json::{Value, json};
 use api::meta;
 use api::value::{items, remove, set};
 use fake_api::{Author, Store, condition};
-use rules::fencing::{FENCE_BY_DEFAULT, FENCING, UNREACHABLE};
+use rules::fencing::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING, UNREACHABLE};
 
 use super::plan::{Fencing, Kind, Plan};
 use super::world::node_name;
@@ -23,29 +23,37 @@ pub fn app_of(pod_name: &str) -> &str {
 pub fn exclusive_identity(pod_name: &str) -> Option<&str> {
     match app_of(pod_name) {
         "db" => Some(pod_name),
-        "disk" => Some("disk"),
+        app @ ("disk" | "operator") => Some(app),
         _ => None,
     }
 }
 
-/// Creates the namespaces, the Leases of the nodes, the StatefulSet `db` and the ReplicaSet `web`. The plan may add the pod `task`
-/// and the ReplicaSet `disk`.
+/// Creates the namespaces, the Leases of the nodes, the StatefulSet `db` and the Deployment `web`. The plan may add the pod `task`,
+/// the ReplicaSet `disk`, and an application of another shape.
 pub fn create(store: &Store, plan: &Plan) {
-    let annotated = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
-    add(store, "namespaces", "kube-system", annotated(FENCE_BY_DEFAULT, "false"));
-    let namespace = if plan.fencing == Fencing::Unrequested { json!({}) } else { annotated(FENCING, "true") };
-    add(store, "namespaces", "default", namespace);
+    let of_new_cluster = json!({FENCE_BY_DEFAULT: "false", FENCE_BY_TOLERATION: "false"});
+    add(store, "namespaces", "kube-system", json!({"metadata": {"annotations": of_new_cluster}}));
+    add(store, "namespaces", "default", json!({"metadata": {"annotations": fencing_request(plan)}}));
     for node in 0..plan.nodes {
         add(store, "leases", &node_name(node), json!({"spec": {}}));
     }
     add_stateful_set(store, plan);
-    add(store, "replicasets", "web", owner(plan, "web", 1));
+    add(store, "deployments", "web", owner(plan, "web", 1));
     if plan.has_bare_pod {
         add(store, "pods", "task", template(plan, "task"));
     }
     if plan.has_volume {
         add_volume_user(store, plan);
     }
+    if let Some(shape) = plan.shape {
+        add_claim(store, "shared", "ReadWriteMany");
+        add_shape(store, plan, shape);
+    }
+}
+
+/// Returns the annotations that ask for fencing if the plan does.
+fn fencing_request(plan: &Plan) -> Value {
+    if plan.fencing == Fencing::Unrequested { json!({}) } else { json!({FENCING: "true"}) }
 }
 
 fn add(store: &Store, plural: &str, name: &str, mut object: Value) {
@@ -71,33 +79,67 @@ fn add_stateful_set(store: &Store, plan: &Plan) {
         "tolerationSeconds": plan.toleration_s});
     set(&mut db, "spec.template.spec.tolerations", vec![toleration]);
     set(&mut db, "spec.podManagementPolicy", plan.policy);
-    if plan.fencing == Fencing::Unrequested {
-        // Its own toleration would ask for fencing.
-        set(&mut db, "spec.template.metadata.annotations", json!({FENCING: "false"}));
-    }
     add(store, "statefulsets", "db", db);
 }
 
-fn add_volume_user(store: &Store, plan: &Plan) {
-    let volume = json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
-        "csi": {"driver": "disks.example.com", "volumeHandle": "disk"}}});
-    add(store, "persistentvolumes", "disk", volume);
-    let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "volumeName": "disk",
+fn add_claim(store: &Store, name: &str, access_mode: &str) {
+    let volume = json!({"spec": {"accessModes": [access_mode], "capacity": {"storage": "1Gi"},
+        "csi": {"driver": "disks.example.com", "volumeHandle": name}}});
+    add(store, "persistentvolumes", name, volume);
+    let claim = json!({"spec": {"accessModes": [access_mode], "volumeName": name,
         "resources": {"requests": {"storage": "1Gi"}}}});
-    add(store, "persistentvolumeclaims", "disk", claim);
+    add(store, "persistentvolumeclaims", name, claim);
+}
+
+fn volumes(kind: &str, source: Value) -> Value {
+    json!([{"name": "data", kind: source}])
+}
+
+fn claim_volumes(claim: &str) -> Value {
+    volumes("persistentVolumeClaim", json!({"claimName": claim}))
+}
+
+fn add_volume_user(store: &Store, plan: &Plan) {
+    add_claim(store, "disk", "ReadWriteOnce");
     let mut disk = owner(plan, "disk", 1);
-    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "disk"}}]);
-    set(&mut disk, "spec.template.spec.volumes", volumes);
+    set(&mut disk, "spec.template.spec.volumes", claim_volumes("disk"));
     add(store, "replicasets", "disk", disk);
 }
 
-/// Binds each pending pod to the first ready node without taints that has the fewest pods of its application.
+fn add_shape(store: &Store, plan: &Plan, shape: &str) {
+    let (path, value) = match shape {
+        "pinned" => ("spec.template.spec.nodeSelector", json!({"name": node_name(0)})),
+        "hostpath" => ("spec.template.spec.volumes", volumes("hostPath", json!({"path": "/data"}))),
+        "emptydir" => ("spec.template.spec.volumes", volumes("emptyDir", json!({}))),
+        "recreate" => ("spec.strategy.type", "Recreate".into()),
+        "shared" => ("spec.template.spec.volumes", claim_volumes("shared")),
+        _ => return operate(store, plan),
+    };
+    let mut deployment = owner(plan, shape, 1);
+    set(&mut deployment, path, value);
+    add(store, "deployments", shape, deployment);
+}
+
+/// Creates the pod `operator` as soon as its name is free. Only its own annotation shows that it must not run twice.
+pub fn operate(store: &Store, plan: &Plan) {
+    if plan.shape == Some("operator") && store.get("pods", "default", "operator").is_none() {
+        let mut pod = template(plan, "operator");
+        set(&mut pod, "metadata.annotations", fencing_request(plan));
+        set(&mut pod, "spec.volumes", claim_volumes("shared"));
+        add(store, "pods", "operator", pod);
+    }
+}
+
+/// Binds each pending pod to the first ready, selected node without taints that has the fewest pods of its application.
 pub fn schedule(store: &Store) {
     for pod in store.list("pods").iter().filter(|pod| pod.text("spec.nodeName").is_empty()) {
         let mut nodes = store.list("nodes");
         let mut siblings = store.list("pods");
         nodes.retain(|node| {
-            condition(&node.value, "Ready") == "True" && items(&node.value, "spec.taints").is_empty()
+            let is_selected = ["", node.name()].contains(&pod.text("spec.nodeSelector.name"));
+            is_selected
+                && condition(&node.value, "Ready") == "True"
+                && items(&node.value, "spec.taints").is_empty()
         });
         siblings.retain(|other| other.text("metadata.labels.app") == pod.text("metadata.labels.app"));
         // This stands for the attachment of the volume, which lasts until its pod is removed.
@@ -131,6 +173,15 @@ pub fn act(store: &Store, plan: &Plan, kind: Kind, is_start: bool) {
         Kind::Orphaned if is_start => delete("statefulsets", "db"),
         Kind::Orphaned => orphan_members(store),
         Kind::Adopted if is_start => add_stateful_set(store, plan),
+        Kind::Rollout if is_start => {
+            store.edit(
+                Author::User,
+                &store.target("deployments", "default", "recreate"),
+                &mut |deployment| {
+                    set(deployment, "spec.template.metadata.labels.version", "2");
+                },
+            );
+        }
         Kind::OutOfService(node) => {
             store.edit(Author::User, &store.target("nodes", "", &node_name(node)), &mut |node| {
                 let mut taints = items(node, "spec.taints").to_vec();

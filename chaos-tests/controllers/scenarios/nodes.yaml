@@ -17,6 +17,28 @@ scenarios:
       - {patch: nodes/n1, with: {status: {conditions: [{type: Ready, status: "True"}]}}}
       - {expect: nodes, with: {spec: {taints: []}}, count: 2}
 
+  - name: extra-replica
+    controllers: [node-lifecycle, replicaset]
+    # The taints of n2 depend on the length of the run.
+    ignore: [nodes]
+    steps:
+      - {create: leases/kube-node-lease/n1, with: {metadata: {annotations: {renewed: "true"}}}}
+      - {create: nodes/n1}
+      - {create: nodes/n2, with: {status: {conditions: [{type: Ready, status: Unknown}]}}}
+      - {create: pods/old, with: {metadata: {annotations: {stuck: "true"}}, spec: {nodeName: n2}, status: {phase: Running}}, wait: 12}
+      - {create: replicasets/web, with: {spec: {replicas: 1}}}
+      - {expect: replicasets/web, with: {status: {replicas: 1}}}
+      - create: pods/extra
+        with:
+          metadata:
+            annotations: {trireme.io/extra-replica-for: old}
+            ownerReferences:
+              - {apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: $uid replicasets/web, controller: true, blockOwnerDeletion: true}
+      - {expect: pods/extra, with: {metadata: {annotations: {trireme.io/extra-replica-for: null}}, status: {phase: Running}}}
+      - {expect: pods/old, with: {metadata: {deletionGracePeriodSeconds: 30}}}
+      - {expect: replicasets/web, with: {status: {replicas: 1, readyReplicas: 1, terminatingReplicas: 1}}}
+      - {expect: pods, count: 2}
+
   - name: taint-eviction
     controllers: [taint-eviction]
     steps:

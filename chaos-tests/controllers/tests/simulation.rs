@@ -39,7 +39,7 @@ fn long_simulation_of_nodes_violates_no_invariant() {
     let seeds =
         std::env::var("CHAOS_SEEDS").map_or(SEEDS, |all| all.parse::<u64>().expect("a number") * 3 / 4);
     let output = simulate(&["nodes", "--seeds", &seeds.to_string()]);
-    for event in ["fenced pods", "evicted pods", "released pods"] {
+    for event in ["fenced pods", "evicted pods", "released pods", "extra replicas"] {
         assert!(count(&output, event) > seeds / 10, "too few {event}: {output}");
     }
 }

@@ -46,6 +46,8 @@ pub(crate) const BY_NODE: &str = "node";
 pub(crate) const MAY_BE_FENCED: &str = "may-be-fenced";
 /// Index of fenced pods by node.
 pub(crate) const DECLARED_BY_NODE: &str = "declared";
+/// Index of extra replicas by [`pods::original_key`].
+pub(crate) const EXTRA_REPLICAS: &str = "extra-replicas";
 /// Index of pods that have ended or are about to: [`TERMINATED`], or [`STOPPING`].
 pub(crate) const BY_ENDING: &str = "ending";
 /// Value in [`BY_ENDING`] of pods that have succeeded or failed, and are not being deleted.
@@ -187,6 +189,10 @@ impl SharedCaches {
                 })
                 .index(DECLARED_BY_NODE, |pod: &Pod| {
                     Vec::from_iter(crate::pods::fenced_by(pod).map(str::to_owned))
+                })
+                .index(EXTRA_REPLICAS, |pod: &Pod| {
+                    let space = pod.metadata.namespace.as_deref().unwrap_or_default();
+                    Vec::from_iter(pods::extra_replica_for(pod).map(|name| pods::original_key(space, name)))
                 })
                 .index(BY_CLAIM, claims_of_pod)
                 .index(BY_RESOURCE_CLAIM, resource_claims_of_pod)

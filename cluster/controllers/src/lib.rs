@@ -103,9 +103,10 @@ pub use caches::SharedCaches;
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
 use context::ControllerContext;
 pub use external::{ExternalController, Term};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 pub use load_balancer::AddressRange;
 use node::heartbeats::Heartbeats;
+pub use node::heartbeats::PromiseClock;
 pub use node::machine::MachineProbe;
 pub use node::options::NodeMonitoring;
 use pki::Pki;
@@ -161,6 +162,7 @@ pub struct Environment {
     /// Names of the controllers that run, of [`names`]; `None`: all.
     pub only: Option<Vec<String>>,
     pub machine_answers: MachineProbe,
+    pub promise_clock: PromiseClock,
 }
 
 /// Inputs of controllers besides their context.
@@ -265,7 +267,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn run(client: kube::Client, options: Options, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     let machine_answers: MachineProbe =
         Arc::new(|address| Box::pin(client::machine_probe::machine_answers(address)));
-    run_in(Environment { only: None, machine_answers }, client, options, shutdown)
+    let promise_clock = Arc::new(base::clock::raw_time);
+    run_in(Environment { only: None, machine_answers, promise_clock }, client, options, shutdown)
 }
 
 /// Runs only the controllers whose work kube-apiserver does itself, without a Lease: for a server that has no peers.
@@ -306,8 +309,9 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     // Before the Leases are listed, which stands for all earlier heartbeats.
     let relayed = options.heartbeats.as_ref().map(|heartbeats| heartbeats.resubscribe());
     let caches = Arc::new(Caches::start(&client, options.shared.clone()));
+    let grace = options.node_monitoring.silent_grace();
     let heartbeats =
-        Heartbeats::start(&caches, relayed, options.node_monitoring.silent_grace(), shutdown.clone());
+        Heartbeats::start(&caches, relayed, grace, environment.promise_clock.clone(), shutdown.clone());
     let elector = Elector::start(client.clone(), config, shutdown.clone());
     let inputs =
         Inputs { options: Arc::new(options), environment, confirmed: elector.confirmed(), heartbeats };
@@ -320,7 +324,7 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     elector.stopped().await;
 }
 
-/// Runs fencing, and the node lifecycle controller while the Lease is renewed in time. When this server cannot write, nodes
+/// Runs fencing, and the node lifecycle controller and fast failover while the Lease is renewed in time. When this server cannot write, nodes
 /// may be unable to send heartbeats, too: that time does not count against them.
 async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
     let Inputs { options, environment, confirmed, heartbeats } = inputs;
@@ -336,14 +340,18 @@ async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
         }
         let context = ControllerContext { stop, ..term.clone() };
         let probe = environment.machine_answers.clone();
-        let run = node::lifecycle::run(
-            context,
+        let (lifecycle, prober) = node::lifecycle::start(
+            context.clone(),
             heartbeats.clone(),
             monitoring.clone(),
             probe,
             Arc::clone(&zones),
             write_limit.clone(),
         );
+        // Another program's ReplicaSet controller would delete the extra replicas as surplus.
+        let failover = (options.selection.has("replicaset"))
+            .then(|| node::failover::run(context, heartbeats.clone(), prober, monitoring.clone()));
+        let run = async move { _ = tokio::join!(lifecycle, OptionFuture::from(failover)) };
         let stalled_at = stalled_at.clone();
         let heartbeats = heartbeats.clone();
         async move {

@@ -6,15 +6,15 @@ use crate::{
     caches::{BY_ENDING, BY_NODE, Caches, TERMINATED},
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, run_controller},
-    node::{eviction::add_disruption_target, lifecycle::force_delete},
-    objects::{api_in, creation_time, name, namespace},
+    node::eviction::add_disruption_target,
+    objects::{api_in, creation_time, name, namespace, uid_precondition},
     pods::{is_deleting, is_terminal, node_name},
     sabotage::{self, Sabotage},
 };
 use client::{Api, ObjectKey};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{Patch, PatchParams};
+use kube::api::{DeleteParams, Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::placement::taints;
 use serde_json::json;
@@ -204,6 +204,14 @@ impl PodGcController {
         tokio::time::sleep(pause).await;
         Ok(None)
     }
+}
+
+/// Removes a pod without its node's confirmation. The caller must know that its processes have ended.
+pub(crate) async fn force_delete(context: &ControllerContext, pod: &Pod) -> Result<(), kube::Error> {
+    let api: Api<Pod> = api_in(&context.client, namespace(&pod.metadata));
+    let params = DeleteParams { grace_period_seconds: Some(0), ..uid_precondition(&pod.metadata) };
+    ignore_not_found(api.delete(name(&pod.metadata), &params).await)?;
+    Ok(())
 }
 
 /// Returns the terminated pods beyond `limit` (0: none), evicted ones first, then the oldest.

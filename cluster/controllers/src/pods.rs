@@ -1,6 +1,7 @@
 //! Interpretation of a pod's state by controllers that count pods.
 
-use crate::objects::{MAX_NAME_LEN, controller_of, creation_time, labels, remaining};
+use crate::objects::{MAX_NAME_LEN, annotation, controller_of, creation_time, labels, remaining};
+use api::annotations::{EXTRA_REPLICA_FOR, REPLACEMENT_REQUESTED};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -100,6 +101,16 @@ pub(crate) fn fenced_by(pod: &Pod) -> Option<&str> {
     condition(pod, FENCED).filter(|fenced| fenced.status == "True").and(node_name(pod))
 }
 
+/// Returns the name of the pod on a failed node for which this one is an extra replica.
+pub(crate) fn extra_replica_for(pod: &Pod) -> Option<&str> {
+    annotation(&pod.metadata, EXTRA_REPLICA_FOR)
+}
+
+/// Returns the value under which the extra replicas of a pod are indexed.
+pub(crate) fn original_key(namespace: &str, name: &str) -> String {
+    format!("{namespace}/{name}")
+}
+
 /// Returns whether a container is in a crash loop, or lacks a part of its configuration.
 pub(crate) fn cannot_start(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
@@ -122,9 +133,10 @@ pub(crate) fn from_template(
     owner: OwnerReference,
 ) -> Pod {
     let mut meta = template.metadata.clone().unwrap_or_default();
-    // Each replacement would ask for its own replacement.
+    // Pods with these annotations do not count as replicas, so each would cause another one.
     if let Some(annotations) = &mut meta.annotations {
-        annotations.remove(api::annotations::REPLACEMENT_REQUESTED);
+        annotations.remove(REPLACEMENT_REQUESTED);
+        annotations.remove(EXTRA_REPLICA_FOR);
     }
     Pod {
         metadata: ObjectMeta {

@@ -15,10 +15,16 @@ pub enum Sabotage {
     TolerationsIgnored,
     /// A node that is ready again keeps its taints.
     TaintsKept,
-    /// Interchangeable pods are replaced early on nodes that became unreachable together.
+    /// Interchangeable pods get extra replicas on nodes that became unreachable together.
     SimultaneousFailuresIgnored,
-    /// No pod of a silent machine is replaced.
-    AllPodsPinned,
+    /// No pod of a silent machine gets an extra replica.
+    NoExtraReplicas,
+    /// Pods get an extra replica whatever their volumes are.
+    EveryVolumeStateless,
+    /// A pod is deleted as soon as its extra replica exists.
+    OriginalDeletedFirst,
+    /// Tolerations begin when a silent machine loses its traffic, not after the grace period of Kubernetes.
+    TolerationsBeginEarly,
     /// Terminating pods are removed from every node that is not ready.
     UnreadyNodesOutOfService,
     /// A StatefulSet replaces its terminating pods at once.
@@ -44,7 +50,10 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("tolerations-ignored", Sabotage::TolerationsIgnored),
     ("taints-kept", Sabotage::TaintsKept),
     ("simultaneous-failures-ignored", Sabotage::SimultaneousFailuresIgnored),
-    ("all-pods-pinned", Sabotage::AllPodsPinned),
+    ("no-extra-replicas", Sabotage::NoExtraReplicas),
+    ("every-volume-stateless", Sabotage::EveryVolumeStateless),
+    ("original-deleted-first", Sabotage::OriginalDeletedFirst),
+    ("tolerations-begin-early", Sabotage::TolerationsBeginEarly),
     ("unready-nodes-out-of-service", Sabotage::UnreadyNodesOutOfService),
     ("terminating-members-replaced", Sabotage::TerminatingMembersReplaced),
     ("job-pods-released-first", Sabotage::JobPodsReleasedFirst),

@@ -50,3 +50,9 @@ pub(crate) fn pod(name: &str, has: Value) -> Arc<Pod> {
     }
     Arc::new(object(json!({ "metadata": meta, "spec": spec, "status": status })))
 }
+
+/// Returns a clock for promises that follows the time of the tokio runtime.
+pub(crate) fn paused_clock() -> crate::PromiseClock {
+    let start = tokio::time::Instant::now();
+    Arc::new(move || start.elapsed())
+}

@@ -3,10 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint, Toleration,
+    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint,
 };
 
-use crate::{nodes::has_agent, placement::tolerates, volumes::claims_of};
+use crate::{
+    nodes::has_agent,
+    placement::{toleration_limit, untolerated},
+    volumes::claims_of,
+};
 
 /// Taint of a node that sends no heartbeats.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -14,6 +18,8 @@ pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 pub const FENCING: &str = "trireme.io/fencing";
 /// Annotation of the namespace `kube-system`: the default of `--fence-by-default`. Clusters from before release 0.4 lack it.
 pub const FENCE_BY_DEFAULT: &str = "trireme.io/fence-by-default";
+/// Annotation of the namespace `kube-system`: a pod's own toleration asks for fencing. Clusters from before release 0.5 lack it.
+pub const FENCE_BY_TOLERATION: &str = "trireme.io/fence-by-toleration";
 /// Annotation of a Node, for agents of release 0.3: grace period of the servers, if it is longer than the default.
 pub const GRACE_PERIOD: &str = "trireme.io/node-monitor-grace-period";
 /// Annotation that an agent of release 0.3 sets on its Node. Servers of that release then replace its pods without a declaration.
@@ -23,8 +29,8 @@ const GRACE_EXTENSION: Duration = Duration::from_secs(2);
 /// Access modes of volumes that only one node, or one pod, may use at a time.
 const EXCLUSIVE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
-/// Returns whether a second copy of the pod could do harm: it belongs to a StatefulSet, or uses a volume that only
-/// one node or pod may use at a time. `claim` finds a claim in the pod's namespace by name; a missing claim counts
+/// Returns whether a second copy of the pod could do harm: it asks for fencing, belongs to a StatefulSet, or uses a volume that
+/// only one node or pod may use at a time. `claim` finds a claim in the pod's namespace by name; a missing claim counts
 /// as such a volume.
 pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
@@ -34,7 +40,11 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
         .labels
         .as_ref()
         .is_some_and(|labels| labels.contains_key("statefulset.kubernetes.io/pod-name"));
-    if has_identity || owners.any(|owner| owner.controller == Some(true) && owner.kind == "StatefulSet") {
+    let choice = pod.metadata.annotations.as_ref().and_then(|all| all.get(FENCING));
+    if has_identity
+        || choice.is_some_and(|choice| choice == "true")
+        || owners.any(|owner| owner.controller == Some(true) && owner.kind == "StatefulSet")
+    {
         return true;
     }
     let exclusive = |claim: Arc<PersistentVolumeClaim>| {
@@ -60,7 +70,16 @@ pub fn keeps_declarations(node: &Node) -> bool {
 
 /// Returns whether a cluster fences pods that do not choose, if its servers set no option.
 pub fn fences_by_default(kube_system: &Namespace) -> bool {
-    let choice = kube_system.metadata.annotations.as_ref().and_then(|all| all.get(FENCE_BY_DEFAULT));
+    keeps_earlier_rule(kube_system, FENCE_BY_DEFAULT)
+}
+
+/// Returns whether a cluster takes a pod's own toleration for an unreachable node as a request for fencing.
+pub fn fences_by_toleration(kube_system: &Namespace) -> bool {
+    keeps_earlier_rule(kube_system, FENCE_BY_TOLERATION)
+}
+
+fn keeps_earlier_rule(kube_system: &Namespace, key: &str) -> bool {
+    let choice = kube_system.metadata.annotations.as_ref().and_then(|all| all.get(key));
     choice.is_none_or(|choice| choice == "true")
 }
 
@@ -91,23 +110,18 @@ pub fn stop_duration(pod: &Pod) -> Duration {
         + if pod.spec.as_ref().is_some_and(is_extended) { GRACE_EXTENSION } else { Duration::ZERO }
 }
 
-fn unreachable_tolerations(spec: &PodSpec) -> impl Iterator<Item = &Toleration> {
-    let taint = Taint { key: UNREACHABLE.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() };
-    spec.tolerations.iter().flatten().filter(move |toleration| tolerates(toleration, &taint))
+fn unreachable_taint() -> Taint {
+    Taint { key: UNREACHABLE.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() }
 }
 
 /// Returns whether the spec has a toleration for an unreachable node.
 pub fn tolerates_unreachable(spec: &PodSpec) -> bool {
-    unreachable_tolerations(spec).next().is_some()
+    untolerated(spec, &[unreachable_taint()], &["NoExecute"]).is_none()
 }
 
 /// Returns how long the pod tolerates an unreachable node; `None` for ever.
 pub fn unreachable_toleration(pod: &Pod) -> Option<Duration> {
-    let Some(spec) = pod.spec.as_ref().filter(|spec| tolerates_unreachable(spec)) else {
-        return Some(Duration::ZERO);
-    };
-    let seconds = unreachable_tolerations(spec).filter_map(|toleration| toleration.toleration_seconds);
-    seconds.min().map(api::duration::seconds)
+    toleration_limit(pod, &unreachable_taint())
 }
 
 #[cfg(test)]
@@ -159,6 +173,15 @@ mod tests {
         let orphan =
             from_json(json!({ "metadata": { "labels": { "statefulset.kubernetes.io/pod-name": "db-0" } } }));
         assert!(must_run_once(&orphan, |_| None));
+    }
+
+    #[test]
+    fn any_pod_that_asks_for_fencing_must_not_run_twice() {
+        let annotated = |choice| from_json(json!({ "metadata": { "annotations": { FENCING: choice } } }));
+        assert_eq!(
+            ["true", "false"].map(|choice| must_run_once(&annotated(choice), |_| None)),
+            [true, false]
+        );
     }
 
     #[test]
@@ -223,7 +246,9 @@ mod tests {
             (json!([tolerates(UNREACHABLE, json!(5))]), Some(5)),
             (json!([tolerates(UNREACHABLE, json!(-1))]), Some(0)),
             (json!([tolerates(UNREACHABLE, Value::Null)]), None),
-            // The shortest counts.
+            // The first one counts.
+            (json!([tolerates(UNREACHABLE, json!(3600)), tolerates(UNREACHABLE, json!(30))]), Some(3600)),
+            (json!([{ "operator": "Exists" }, tolerates(UNREACHABLE, json!(30))]), None),
             (json!([tolerates(UNREACHABLE, json!(300)), { "operator": "Exists" }]), Some(300)),
         ] {
             let pod: Pod = from_json(json!({ "spec": { "containers": [], "tolerations": tolerations } }));

@@ -15,7 +15,7 @@
 //! - `published.rs` ports of Services on the host of a local cluster
 //! - `nodes.rs` which nodes run an agent, its address and its intervals; `heartbeats.rs` the format of its heartbeats
 //! - `trials.rs` results of the trials of a node, and their conditions
-//! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
+//! - `fencing.rs` pods that must not run twice, and how long pods stay on an unreachable node
 //! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
 
 pub mod eviction;

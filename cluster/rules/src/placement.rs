@@ -2,8 +2,9 @@
 //! eviction share these functions, so that all decide alike.
 
 use k8s_openapi::api::core::v1::{
-    Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration,
+    Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
+use std::time::Duration;
 
 /// Returns whether the toleration tolerates the taint.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
@@ -27,6 +28,13 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns how long the pod stays on a node with this NoExecute taint; `None` for ever. The first matching toleration applies.
+pub fn toleration_limit(pod: &Pod, taint: &Taint) -> Option<Duration> {
+    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
+    let first = tolerations.iter().find(|toleration| tolerates(toleration, taint));
+    first.map_or(Some(Duration::ZERO), |first| first.toleration_seconds.map(api::duration::seconds))
 }
 
 /// Returns the first taint with one of these effects that the pod does not tolerate.

@@ -249,11 +249,12 @@ mod tests {
     #[test]
     fn controllers_read_the_fencing_default_that_a_new_cluster_stores() {
         let fences = |namespace: &api::json::Value| {
-            rules::fencing::fences_by_default(&api::json::from_value(namespace.clone()).unwrap())
+            let namespace = api::json::from_value(namespace.clone()).unwrap();
+            (rules::fencing::fences_by_default(&namespace), rules::fencing::fences_by_toleration(&namespace))
         };
         let mut namespace = api::json::json!({"metadata": {"name": "kube-system"}});
-        assert!(fences(&namespace));
-        registry::admission::initialize_fencing_default(&mut namespace);
-        assert!(!fences(&namespace));
+        assert_eq!(fences(&namespace), (true, true));
+        registry::admission::initialize_cluster_settings(&mut namespace);
+        assert_eq!(fences(&namespace), (false, false));
     }
 }

@@ -16,6 +16,7 @@ use crate::clock;
 use crate::nodes::guard::Guard;
 use crate::nodes::machine::Machine;
 use crate::nodes::plan::Kind;
+use crate::nodes::workload::app_of;
 use crate::nodes::world::World;
 
 pub struct SimulatedHost {
@@ -30,6 +31,11 @@ impl SimulatedHost {
     pub fn new(world: Arc<World>, node: usize) -> Arc<SimulatedHost> {
         let booted = world.machines.lock()[node].booted;
         Arc::new(SimulatedHost { world, node, booted, orders: Mutex::default() })
+    }
+
+    /// Returns the time from the start of a pod's container until it is ready.
+    pub fn startup(&self, pod_name: &str) -> Duration {
+        Duration::from_secs(if app_of(pod_name) == "web" { self.world.plan.startup_s } else { 0 })
     }
 
     /// Returns the guard for the next container of a pod; `None` if that may not start.

@@ -93,7 +93,7 @@ impl PodManager {
         }
         for (uid, worker) in &self.workers {
             let pod = &worker.state.pod;
-            let ready = if worker.is_ready() { "True" } else { "False" };
+            let ready = if worker.is_ready { "True" } else { "False" };
             let target = store.target("pods", spec::namespace(pod), spec::name(pod));
             let Some(stored) = store.read(&target).ok().filter(|stored| stored.text("metadata.uid") == uid)
             else {

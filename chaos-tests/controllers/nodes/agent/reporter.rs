@@ -39,7 +39,8 @@ impl NodeReporter {
         }
         let target = store.target("nodes", "", &node_name(self.node));
         if known.is_none() && store.read(&target).is_err() {
-            let node = json!({"metadata": {"name": target.name}}).to_string();
+            let node =
+                json!({"metadata": {"name": target.name, "labels": {"name": target.name}}}).to_string();
             store.create(Author::Model, &target, node.as_bytes()).expect("a valid Node");
         }
         let written = store.edit(Author::Model, &target, &mut |node| {

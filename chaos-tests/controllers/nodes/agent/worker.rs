@@ -23,6 +23,7 @@ pub struct Worker {
     pub state: PodState,
     /// The pod has ended, and is to be deleted from the API.
     pub must_delete: bool,
+    pub is_ready: bool,
     inputs: VecDeque<Input>,
     messages: mpsc::UnboundedReceiver<Message>,
     view: watch::Sender<PodView>,
@@ -54,17 +55,21 @@ impl Worker {
         let inputs = VecDeque::from([Input::Wake]);
         let clock = Clock::new(Timestamp::now(), Instant::now());
         (
-            Worker { state, must_delete: false, inputs, messages, view, clock, host },
+            Worker { state, must_delete: false, is_ready: false, inputs, messages, view, clock, host },
             WorkerHandle { inbox, view: viewer },
         )
     }
 
-    pub fn is_ready(&self) -> bool {
-        matches!(self.state.containers[0].run, Run::Running(_))
+    /// Handles all pending inputs. Returns whether the pod's status may have changed.
+    pub fn run(&mut self, machine: &mut Machine, note: &dyn Fn(&Pod, &str)) -> bool {
+        let had_inputs = self.handle_inputs(machine, note);
+        let has_started =
+            machine.containers.get(self.state.uid()).is_some_and(|own| own.ready_at <= clock::now());
+        let is_ready = has_started && matches!(self.state.containers[0].run, Run::Running(_));
+        std::mem::replace(&mut self.is_ready, is_ready) != is_ready || had_inputs
     }
 
-    /// Handles all pending inputs. Returns whether there were any.
-    pub fn run(&mut self, machine: &mut Machine, note: &dyn Fn(&Pod, &str)) -> bool {
+    fn handle_inputs(&mut self, machine: &mut Machine, note: &dyn Fn(&Pod, &str)) -> bool {
         let now = Timestamp::now();
         if let Some(by) = self.clock.moved(now, Instant::now()) {
             shift(&mut self.state, by);
@@ -116,6 +121,7 @@ impl Worker {
                 note(pod, "started");
                 let pod_name = spec::name(pod).to_owned();
                 let started = Container {
+                    ready_at: clock::now() + self.host.startup(&pod_name),
                     pod_name,
                     attempt,
                     is_running: true,

@@ -1,4 +1,5 @@
-//! The controllers mark no node as unreachable, and delete no pod, earlier than the documentation allows.
+//! The controllers mark no node as unreachable, and add no replica, earlier than the documentation allows. They end a pod sooner than
+//! Kubernetes only if its replacement is ready.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use api::value::items;
 use fake_api::{Author, Change, condition};
 use rules::fencing_conditions::FENCED;
 
+use super::replicas::Replicas;
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, TOLERANCE, Tick};
 use crate::nodes::plan::{Kind, Plan, SERVERS};
 use crate::nodes::servers::is_stale;
@@ -36,13 +38,18 @@ struct Node {
 
 pub struct Evictions {
     nodes: Vec<Node>,
+    replicas: Replicas,
     /// First and last time of the latest period in which each server missed heartbeats, or its writes waited.
     stale: [Option<(Duration, Duration)>; SERVERS],
 }
 
 impl Evictions {
     pub fn new(nodes: usize) -> Evictions {
-        Evictions { nodes: vec![Node::default(); nodes], stale: [None; SERVERS] }
+        Evictions {
+            nodes: vec![Node::default(); nodes],
+            replicas: Replicas::default(),
+            stale: [None; SERVERS],
+        }
     }
 
     pub fn check(&mut self, tick: &Tick<'_>) -> Result<(), String> {
@@ -54,7 +61,13 @@ impl Evictions {
                 ("pods", Author::Controllers(server), _) if change.is_deletion() => {
                     self.check_deletion(tick, change, server)?
                 }
+                ("pods", Author::Controllers(_), _) if change.old.is_none() => {
+                    self.check_creation(tick, change)?
+                }
                 _ => {}
+            }
+            if change.resource.plural == "pods" {
+                self.replicas.observe(change);
             }
         }
         Ok(())
@@ -125,9 +138,16 @@ impl Evictions {
         if node.deleted_at.is_some_and(|at| change.at + TOLERANCE >= at + QUARANTINE) {
             return Ok(());
         }
+        let app = pod.text("metadata.labels.app");
+        let has_rollout =
+            plan.faults.iter().any(|fault| fault.kind == Kind::Rollout && fault.start <= change.at);
+        let is_outdated = has_rollout && app == "recreate" && pod.text("metadata.labels.version").is_empty();
+        if is_outdated || (app == "web" && self.replicas.is_spare(pod)) {
+            return Ok(());
+        }
         let is_declared = condition(&pod.value, FENCED) == "True";
         if is_declared && change.new.is_none() {
-            // `runs_once` judges a release.
+            // `removals` judges a release.
             return Ok(());
         }
         // An eviction may have been decided before the declaration was known.
@@ -141,6 +161,33 @@ impl Evictions {
         let Some(since) = node.missing_since else {
             return Err(format!("no early eviction: {name} is deleted while n{number} is not unreachable"));
         };
+        let allowed = KUBERNETES_GRACE + plan.toleration(app);
+        if change.at + TOLERANCE < since + allowed {
+            return Err(format!(
+                "no early eviction: {name} is deleted from n{number} without a ready replacement, not {allowed:?} after {since:?}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Only `web` gets an extra replica, only one, and only for a machine that is silent alone.
+    fn check_creation(&self, tick: &Tick<'_>, change: &Change) -> Result<(), String> {
+        let pod = change.latest();
+        let (name, siblings) = (pod.name(), self.replicas.siblings(pod));
+        let original = match (pod.text("metadata.labels.app"), &siblings[..]) {
+            ("db", _) | (_, []) => return Ok(()),
+            ("web", [original]) => *original,
+            _ => return Err(format!("no needless replica: {name} is created beside {siblings:?}")),
+        };
+        let pods = tick.world.store.list("pods");
+        let original = pods.iter().find(|pod| pod.text("metadata.uid") == original);
+        let Some(number) = original.and_then(|pod| node_named(pod.text("spec.nodeName"))) else {
+            return Ok(());
+        };
+        let node = &self.nodes[number];
+        let Some(since) = node.missing_since else {
+            return Err(format!("no needless replica: {name} is created while n{number} is not unreachable"));
+        };
         let is_silent_since =
             |node: &Node| node.silent_since.is_some_and(|silent| silent <= since + TOGETHER);
         let mut others = self.nodes.iter().enumerate().filter(|(other, _)| *other != number);
@@ -149,16 +196,9 @@ impl Evictions {
             is_silent_since(other) && other.deleted_at.is_none() && last.abs_diff(since) <= TOGETHER
         });
         let is_single = node.unanswered_at >= Some(since) && !(has_company && is_silent_since(node));
-        let app = pod.text("metadata.labels.app");
-        let toleration = plan.toleration(app);
-        let allowed = match (is_single, app) {
-            (true, "web") => EARLY_REPLACEMENT,
-            (true, _) => SILENT_GRACE + toleration,
-            (false, _) => KUBERNETES_GRACE + toleration,
-        };
-        if change.at + TOLERANCE < since + allowed {
+        if !is_single || change.at + TOLERANCE < since + EARLY_REPLACEMENT {
             return Err(format!(
-                "no early eviction: {name} is deleted from n{number}, not {allowed:?} after {since:?}"
+                "no needless replica: {name} is created, but n{number} has not been silent alone for {EARLY_REPLACEMENT:?}"
             ));
         }
         Ok(())

@@ -1,14 +1,18 @@
 //! Invariants of `docs/operate/failures.md`, checked at the end of each tick. They use the true state of the simulation, and none of
 //! the decisions of the code under test.
 //!
-//! - `runs_once`: no member of the StatefulSet, and no pod with the volume, runs twice
-//! - `evictions`: the controllers mark no node as unreachable and delete no pod too early
+//! - `runs_once`: no pod runs twice that must have its name or volume for itself
+//! - `removals`: no Pod object is gone while its container runs
+//! - `evictions`: the controllers mark no node as unreachable too early, and end no pod sooner than Kubernetes unless its replacement
+//!   is ready; `replicas` has the evidence for that
 //! - `fences`: no agent and no guard stops a pod without need
 //! - `progress`: a single failed node is marked and its pods are replaced in time, and a healed cluster converges
 
 mod evictions;
 mod fences;
 pub mod progress;
+mod removals;
+mod replicas;
 mod runs_once;
 
 use std::sync::Arc;
@@ -23,7 +27,7 @@ use super::world::World;
 const SILENT_GRACE: Duration = Duration::from_secs(5);
 /// Grace period of a machine that answers.
 const KUBERNETES_GRACE: Duration = Duration::from_secs(50);
-/// Time after which the interchangeable pods of a single silent machine are replaced.
+/// Time after which the interchangeable pods of a single silent machine get an extra replica.
 const EARLY_REPLACEMENT: Duration = Duration::from_secs(10);
 /// Allowance for the ticks, and for requests in flight.
 const TOLERANCE: Duration = Duration::from_millis(500);
@@ -40,15 +44,21 @@ pub struct Tick<'a> {
 pub struct Invariants {
     evictions: evictions::Evictions,
     fences: fences::Fences,
+    removals: removals::Removals,
 }
 
 impl Invariants {
     pub fn new(nodes: usize) -> Invariants {
-        Invariants { evictions: evictions::Evictions::new(nodes), fences: fences::Fences::new(nodes) }
+        Invariants {
+            evictions: evictions::Evictions::new(nodes),
+            fences: fences::Fences::new(nodes),
+            removals: removals::Removals::default(),
+        }
     }
 
     /// Returns the first violation.
     pub fn check(&mut self, tick: &Tick<'_>) -> Result<(), String> {
+        self.removals.check(tick)?;
         runs_once::check(tick)?;
         self.evictions.check(tick)?;
         self.fences.check(tick)?;

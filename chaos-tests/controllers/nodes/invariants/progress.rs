@@ -23,7 +23,7 @@ const RECURRING_RELEASE_DELAY: Duration = Duration::from_secs(5);
 /// Longest delay of other decisions: stalls are subtracted, and one absence of another node may look like a common failure.
 const RECURRING_DELAY: Duration = Duration::from_secs(20);
 
-/// Checks that a failed node is marked, and that its pods are removed in time. Only wrong clocks and small recurring faults may
+/// Checks that a failed node is marked, and that its pods are replaced in time. Only wrong clocks and small recurring faults may
 /// accompany its failure.
 pub fn check_replacement(tick: &Tick<'_>) -> Result<(), String> {
     let plan = &tick.world.plan;
@@ -48,35 +48,29 @@ pub fn check_replacement(tick: &Tick<'_>) -> Result<(), String> {
     {
         return Err(format!("marked in time: {name} is still ready after {grace:?}"));
     }
-    for app in ["web", "task", "db", "disk"] {
-        let Some(limit) = removal_limit(plan, app, is_silent).filter(|limit| is_due(*limit)) else {
-            continue;
-        };
-        for pod in store.list("pods").iter().filter(|pod| app_of(pod.name()) == app) {
-            // The replacement may be bound to the same node while that still counts as ready.
-            let is_original = matches!(app, "web" | "task")
-                || condition(&pod.value, FENCED) == "True"
-                || tick.machines[node].containers.contains_key(pod.text("metadata.uid"));
-            if is_original && pod.text("spec.nodeName") == name {
-                return Err(format!("replaced in time: {} is still on {name} after {limit:?}", pod.name()));
-            }
+    for pod in store.list("pods").iter().filter(|pod| pod.text("spec.nodeName") == name) {
+        let is_declared = condition(&pod.value, FENCED) == "True";
+        let is_fenced = plan.fencing == Fencing::Declared && exclusive_identity(pod.name()).is_some();
+        // The replacement may be bound to the same node while that still counts as ready.
+        let has_run = is_declared || tick.machines[node].containers.contains_key(pod.text("metadata.uid"));
+        let limit = replacement_limit(plan, app_of(pod.name()), is_fenced, is_silent);
+        if has_run && is_due(limit) && (is_fenced || !meta::is_deleting(&pod.value)) {
+            return Err(format!("replaced in time: {} is still on {name} after {limit:?}", pod.name()));
         }
     }
     Ok(())
 }
 
-/// Returns the time after which the pods of an application must be removed from a failed node; `None` if they may stay.
-fn removal_limit(plan: &Plan, app: &str, is_silent: bool) -> Option<Duration> {
-    let tolerated = SILENT_GRACE + plan.toleration(app);
-    match app {
-        "web" if is_silent => Some(delayed(plan, EARLY_REPLACEMENT, RECURRING_DELAY)),
-        "task" if is_silent => Some(delayed(plan, tolerated, RECURRING_DELAY)),
-        "db" | "disk" if plan.fencing == Fencing::Declared => {
-            let ended = tolerated + Duration::from_secs(plan.grace_s);
-            let drift = ended / 100;
-            Some(delayed(plan, ended + drift + MARGIN, RECURRING_RELEASE_DELAY))
-        }
-        _ => None,
+/// Returns the time after which a pod on a failed node must be deleted, or removed if it is fenced.
+fn replacement_limit(plan: &Plan, app: &str, is_fenced: bool, is_silent: bool) -> Duration {
+    if is_fenced {
+        let ended = SILENT_GRACE + plan.toleration(app) + Duration::from_secs(plan.grace_s);
+        let drift = ended / 100;
+        delayed(plan, ended + drift + MARGIN, RECURRING_RELEASE_DELAY)
+    } else if app == "web" && is_silent {
+        delayed(plan, EARLY_REPLACEMENT + Duration::from_secs(plan.startup_s), RECURRING_DELAY)
+    } else {
+        delayed(plan, KUBERNETES_GRACE + plan.toleration(app), RECURRING_DELAY)
     }
 }
 
@@ -112,6 +106,9 @@ pub fn check_convergence(tick: &Tick<'_>) -> Result<(), String> {
     }
     let count = |app: &str| pods.iter().filter(|pod| pod.text("metadata.labels.app") == app).count();
     let containers = tick.machines.iter().flat_map(|machine| machine.containers.values());
+    if let Some(shape) = tick.world.plan.shape.filter(|shape| count(shape) != 1) {
+        return Err(format!("{shape} has {} pods", count(shape)));
+    }
     let found = (
         count("db"),
         count("web"),

@@ -1,8 +1,6 @@
-//! No member of the StatefulSet, and no pod with the volume, runs twice. The controllers remove none of them while it runs.
+//! No member of the StatefulSet, no pod with the ReadWriteOnce volume, and no pod of the operator runs twice.
 
 use std::collections::BTreeMap;
-
-use fake_api::Author;
 
 use super::Tick;
 use crate::nodes::plan::Kind;
@@ -14,23 +12,12 @@ pub fn check(tick: &Tick<'_>) -> Result<(), String> {
     // The containers of a suspended machine count from its first tick after the suspension.
     let awake = tick.machines.iter().enumerate().filter(|(node, _)| !conditions.has(Kind::Suspended(*node)));
     for (node, machine) in awake {
-        for (uid, container) in machine.containers.iter().filter(|(_, container)| container.is_running) {
+        for container in machine.containers.values().filter(|container| container.is_running) {
             let Some(identity) = exclusive_identity(&container.pod_name) else { continue };
             if let Some(other) = nodes.insert(identity, node) {
                 return Err(format!("runs once: {identity} runs on n{other} and n{node}"));
             }
-            if is_released(tick, uid) {
-                return Err(format!("runs once: {identity} is released while it runs on n{node}"));
-            }
         }
     }
     Ok(())
-}
-
-fn is_released(tick: &Tick<'_>, uid: &str) -> bool {
-    tick.changes.iter().any(|change| {
-        matches!(change.author, Author::Controllers(_))
-            && change.new.is_none()
-            && change.latest().text("metadata.uid") == uid
-    })
 }

@@ -254,7 +254,10 @@ fn dead_node(cluster: &Cluster, workload: &Workload) {
     let fault = Fault::unplug(cluster, &[&node]);
     faults::kill_node(cluster, &node);
     until_replaced(cluster, workload, &node, &["web"]);
-    Pods::list(cluster).changes_since(&before).allow_restarts(&["web-"]);
+    let after = Pods::list(cluster);
+    after.changes_since(&before).allow_restarts(&["web-"]);
+    let unconfirmed = after.names("web", &node);
+    assert_eq!(unconfirmed, before.names("web", &node), "Pod objects stay until their node confirms the end");
     fault.heal();
     let output = cluster.run_up();
     assert!(output.status.success(), "{}", text(&output));

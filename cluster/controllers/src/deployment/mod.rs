@@ -2,7 +2,7 @@
 
 mod plan;
 mod revision;
-mod rollout;
+pub(crate) mod rollout;
 mod status;
 
 use crate::{

@@ -18,7 +18,7 @@ use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::{
     fencing::{UNREACHABLE, keeps_declarations},
-    placement::{taints, tolerates},
+    placement::{taints, toleration_limit},
 };
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
@@ -95,13 +95,6 @@ struct TaintTimer {
 fn is_evicted(pod: &Pod) -> bool {
     let target = crate::pods::condition(pod, "DisruptionTarget");
     is_deleting(pod) && target.is_some_and(|target| target.reason.as_deref() == Some(EVICTED))
-}
-
-/// Returns the limit of the first matching toleration.
-fn toleration_limit(pod: &Pod, taint: &Taint) -> Option<Duration> {
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
-    let first = tolerations.iter().find(|toleration| tolerates(toleration, taint));
-    first.map_or(Some(Duration::ZERO), |first| first.toleration_seconds.map(api::duration::seconds))
 }
 
 /// Returns a timer for each taint, so that a taint that comes and goes does not restart the toleration of another.
@@ -204,11 +197,7 @@ fn report(recorder: &Recorder, pod: &Pod, action: &str) {
 }
 
 /// Deletes a pod because of a NoExecute taint of its node.
-pub(super) async fn evict(
-    context: &ControllerContext,
-    recorder: &Recorder,
-    pod: &Pod,
-) -> Result<(), kube::Error> {
+async fn evict(context: &ControllerContext, recorder: &Recorder, pod: &Pod) -> Result<(), kube::Error> {
     let api: Api<Pod> = api_in(&context.client, namespace(&pod.metadata));
     report(recorder, pod, "Marking for deletion");
     let message = "Taint manager: deleting due to NoExecute taint";

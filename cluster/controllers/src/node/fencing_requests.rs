@@ -1,26 +1,26 @@
 //! Decides which pods ask for fencing, and with which limits, and writes that into their conditions. Agents follow the request.
 
-use super::{
-    classes::{Class, class_of, template_of},
-    options::{DEFAULT_TOLERATION, NodeMonitoring, SILENT_GRACE},
-};
+use super::options::{DEFAULT_TOLERATION, NodeMonitoring, SILENT_GRACE};
 use crate::{
     api_errors::ignore_not_found,
-    caches::MAY_BE_FENCED,
+    caches::{Caches, MAY_BE_FENCED},
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, run_controller},
-    objects::{api_in, name},
+    objects::{api_in, controller_of, name},
     pods::{is_terminal, may_be_fenced, node_name},
 };
 use client::{EventType, ObjectKey, Recorder};
 use fencing::Limits;
 use k8s_openapi::{
-    api::core::v1::{Namespace, Pod, PodCondition},
+    api::core::v1::{Namespace, Pod, PodCondition, PodSpec},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use kube::api::{Patch, PatchParams};
 use rules::{
-    fencing::{FENCING, fences_by_default, stop_duration, tolerates_unreachable, unreachable_toleration},
+    fencing::{
+        FENCING, fences_by_default, fences_by_toleration, is_node_local, must_run_once, stop_duration,
+        tolerates_unreachable, unreachable_toleration,
+    },
     fencing_conditions::{self as conditions, REQUESTED},
     nodes::has_kubelet,
     volumes::{claims_of, volume_name},
@@ -54,11 +54,14 @@ pub(crate) async fn run(context: ControllerContext, options: NodeMonitoring) {
 
 /// Information about a pod that is in other objects.
 struct Surroundings<'a> {
-    class: Class,
+    must_run_once: bool,
+    has_local_volume: bool,
     namespace: &'a Namespace,
     /// The template of its owner has a toleration for an unreachable node.
     is_toleration_in_template: bool,
     is_cluster_default: bool,
+    /// The cluster keeps the rule of release 0.4.
+    fences_by_toleration: bool,
     has_kubelet: bool,
 }
 
@@ -76,7 +79,8 @@ fn decide(pod: &Pod, around: &Surroundings<'_>, options: &NodeMonitoring) -> Req
     // Admission has added a toleration to each pod that had none.
     let is_unusual =
         toleration.is_some_and(|time| time != DEFAULT_TOLERATION && time != options.default_toleration);
-    let has_own = pod.spec.as_ref().is_some_and(tolerates_unreachable)
+    let has_own = around.fences_by_toleration
+        && pod.spec.as_ref().is_some_and(tolerates_unreachable)
         && (is_unusual || around.is_toleration_in_template);
     let own_choice = annotation(&pod.metadata);
     let choices = [
@@ -96,16 +100,16 @@ fn decide(pod: &Pod, around: &Surroundings<'_>, options: &NodeMonitoring) -> Req
             return Request::Refused("InvalidAnnotation", message);
         }
     };
-    let obstacle = match (around.class, toleration) {
-        (Class::Interchangeable | Class::Other, _) => {
-            "it belongs to no StatefulSet, and has no volume that only one node may use"
+    let owner = controller_of(&pod.metadata).map_or("", |owner| &owner.kind);
+    let obstacle = match toleration {
+        // Only its own annotation fences such a pod.
+        _ if !around.must_run_once => return Request::None,
+        _ if around.has_local_volume || matches!(owner, "DaemonSet" | "Node") => {
+            "it has a local volume, belongs to a DaemonSet or is static, so it cannot run elsewhere"
         }
-        (Class::Pinned, _) => "it has a local volume or belongs to a DaemonSet, so it cannot run elsewhere",
-        (Class::RunsOnce, None) => "it tolerates an unreachable node without a time limit",
-        (Class::RunsOnce, _) if around.has_kubelet => "its node runs a kubelet",
-        (Class::RunsOnce, Some(toleration)) => {
-            return Request::Fence(limits(pod, toleration, options), reason);
-        }
+        None => "it tolerates an unreachable node without a time limit",
+        _ if around.has_kubelet => "its node runs a kubelet",
+        Some(toleration) => return Request::Fence(limits(pod, toleration, options), reason),
     };
     match own_choice {
         Some(_) => Request::Refused("NotApplicable", format!("The pod is not fenced: {obstacle}.")),
@@ -175,20 +179,39 @@ impl FencingRequests {
     /// Returns `None` while an object is missing on which the decision depends.
     fn request(&self, pod: &Pod, namespace: &str) -> Option<Request> {
         let caches = &self.context.caches;
-        for claim in claims_of(pod) {
-            caches.volumes.get("", volume_name(&*caches.claims.get(namespace, &claim)?))?;
-        }
-        let stored_default = || Some(fences_by_default(&*caches.namespaces.get("", SYSTEM_NAMESPACE)?));
-        let namespace = caches.namespaces.get("", namespace)?;
+        let node = node_name(pod)?;
+        let claim = |name: &str| caches.claims.get(namespace, name);
+        let volumes = claims_of(pod).map(|name| caches.volumes.get("", volume_name(&*claim(&name)?)));
+        let volumes: Vec<_> = volumes.collect::<Option<_>>()?;
+        let system = caches.namespaces.get("", SYSTEM_NAMESPACE)?;
         let around = Surroundings {
-            class: class_of(pod, caches),
-            namespace: &namespace,
-            is_toleration_in_template: template_of(pod, caches).as_ref().is_some_and(tolerates_unreachable),
-            is_cluster_default: self.options.fence_by_default.or_else(stored_default)?,
-            has_kubelet: has_kubelet(&*caches.nodes.get("", node_name(pod)?)?),
+            must_run_once: must_run_once(pod, claim),
+            has_local_volume: volumes.iter().any(|volume| is_node_local(volume, node)),
+            namespace: &*caches.namespaces.get("", namespace)?,
+            is_toleration_in_template: template_of(pod, namespace, caches)
+                .as_ref()
+                .is_some_and(tolerates_unreachable),
+            is_cluster_default: self.options.fence_by_default.unwrap_or_else(|| fences_by_default(&system)),
+            fences_by_toleration: fences_by_toleration(&system),
+            has_kubelet: has_kubelet(&*caches.nodes.get("", node)?),
         };
         Some(decide(pod, &around, &self.options))
     }
+}
+
+/// Returns the pod template of the pod's owner.
+fn template_of(pod: &Pod, namespace: &str, caches: &Caches) -> Option<PodSpec> {
+    let owner = controller_of(&pod.metadata)?;
+    let template = match owner.kind.as_str() {
+        "ReplicaSet" => caches.replica_sets.get(namespace, &owner.name)?.spec.clone()?.template?,
+        "ReplicationController" => {
+            caches.replication_controllers.get(namespace, &owner.name)?.spec.clone()?.template?
+        }
+        "StatefulSet" => caches.stateful_sets.get(namespace, &owner.name)?.spec.clone()?.template,
+        "Job" => caches.jobs.get(namespace, &owner.name)?.spec.clone()?.template,
+        _ => return None,
+    };
+    template.spec
 }
 
 #[cfg(test)]
@@ -212,32 +235,39 @@ mod tests {
     fn only_pods_that_ask_are_fenced_and_the_nearest_choice_counts() {
         for (own, seconds, of_namespace, circumstance, expected) in [
             ("", Some(300), "", "", "none"),
-            ("", Some(60), "", "", "none"),
-            ("", Some(2), "false", "", "Toleration"),
-            ("", Some(300), "", "template", "Toleration"),
+            ("", Some(2), "", "", "none"),
+            ("", Some(300), "", "template", "none"),
+            ("", Some(60), "", "of 0.4", "none"),
+            ("", Some(2), "false", "of 0.4", "Toleration"),
+            ("", Some(300), "", "of 0.4, template", "Toleration"),
+            ("true", Some(300), "", "replica", "PodAnnotation"),
+            ("", Some(2), "true", "of 0.4, cluster, replica", "none"),
             ("true", Some(300), "false", "", "PodAnnotation"),
             ("false", Some(2), "true", "cluster", "none"),
             ("", Some(300), "true", "", "NamespaceAnnotation"),
             ("", Some(300), "", "cluster", "ClusterDefault"),
             ("", Some(300), "false", "cluster", "none"),
             ("", None, "true", "cluster", "none"),
-            ("", Some(2), "", "pinned", "none"),
+            ("", Some(2), "true", "pinned", "none"),
             ("true", None, "", "", "NotApplicable"),
             ("true", Some(2), "", "pinned", "NotApplicable"),
             ("true", Some(2), "", "kubelet", "NotApplicable"),
             ("yes", Some(300), "", "", "InvalidAnnotation"),
             ("", Some(300), "off", "cluster", "InvalidAnnotation"),
         ] {
+            let pod = pod(own, seconds);
             let around = Surroundings {
-                class: if circumstance == "pinned" { Class::Pinned } else { Class::RunsOnce },
+                must_run_once: !circumstance.contains("replica") || must_run_once(&pod, |_| None),
+                has_local_volume: circumstance == "pinned",
                 namespace: &object(json!({ "metadata": metadata(of_namespace) })),
-                is_toleration_in_template: circumstance == "template",
-                is_cluster_default: circumstance == "cluster",
+                is_toleration_in_template: circumstance.contains("template"),
+                is_cluster_default: circumstance.contains("cluster"),
+                fences_by_toleration: circumstance.contains("of 0.4"),
                 has_kubelet: circumstance == "kubelet",
             };
             let options =
                 NodeMonitoring { default_toleration: Duration::from_secs(60), ..Default::default() };
-            let found = match decide(&pod(own, seconds), &around, &options) {
+            let found = match decide(&pod, &around, &options) {
                 Request::Fence(_, reason) | Request::Refused(reason, _) => reason,
                 Request::None => "none",
             };

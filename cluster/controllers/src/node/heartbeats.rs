@@ -31,15 +31,21 @@ const STALL_DETECTION: Duration = Duration::from_secs(2);
 /// Number of nodes that are remembered as the latest senders of a heartbeat.
 const LATEST: usize = 4;
 
+/// Returns the time on a clock that no time daemon can slew. It measures the age of the servers' promises to nodes.
+pub type PromiseClock = Arc<dyn Fn() -> Duration + Send + Sync>;
+
 /// Last heartbeats of all nodes. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Heartbeats(Arc<Mutex<State>>);
+pub(crate) struct Heartbeats {
+    state: Arc<Mutex<State>>,
+    promise_clock: PromiseClock,
+}
 
 #[derive(Default)]
 struct State {
     nodes: HashMap<String, NodeHeartbeats>,
-    /// Version of each Lease, and the time at which it was first seen.
-    leases: HashMap<String, (u64, Instant)>,
+    /// Version of each Lease, and the time by the [`PromiseClock`] at which it was first seen.
+    leases: HashMap<String, (u64, Duration)>,
     /// Nodes that sent the latest heartbeats, the newest first.
     latest: VecDeque<String>,
     /// Like [`NodeHeartbeats::counted_from`], for the last heartbeat of any node.
@@ -84,9 +90,10 @@ impl Heartbeats {
         caches: &Caches,
         mut relayed: Option<broadcast::Receiver<Bytes>>,
         grace: Duration,
+        promise_clock: PromiseClock,
         stop: CancellationToken,
     ) -> Self {
-        let heartbeats = Self::new(grace);
+        let heartbeats = Self::new(grace, promise_clock);
         let recorder = heartbeats.clone();
         let mut leases = caches.node_leases.changes();
         let mut nodes = caches.nodes.changes();
@@ -110,8 +117,8 @@ impl Heartbeats {
         heartbeats
     }
 
-    fn new(grace: Duration) -> Self {
-        Self(Arc::new(Mutex::new(State { grace, ..State::default() })))
+    fn new(grace: Duration, promise_clock: PromiseClock) -> Self {
+        Self { state: Arc::new(Mutex::new(State { grace, ..State::default() })), promise_clock }
     }
 
     fn record_lease(&self, change: &Change<Lease>, now: Instant) {
@@ -120,17 +127,17 @@ impl Heartbeats {
         if renewal.is_some() && renewal != change.old.as_deref().and_then(renewed) {
             self.record(node, now);
         }
-        let leases = &mut self.0.lock().leases;
+        let leases = &mut self.state.lock().leases;
         match change.new.as_deref().and_then(lease_version) {
             Some(version) if leases.get(node).is_some_and(|(known, _)| *known == version) => {}
-            Some(version) => drop(leases.insert(node.to_owned(), (version, now))),
+            Some(version) => drop(leases.insert(node.to_owned(), (version, (self.promise_clock)()))),
             None => drop(leases.remove(node)),
         }
     }
 
     /// Handles lost messages, which may have named any node. A node that no other message has named for long was not among them.
     fn record_missed(&self, now: Instant) {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.state.lock();
         for known in state.nodes.values_mut() {
             if known.heard.is_some_and(|heard| now - heard < KUBERNETES_GRACE / 2) {
                 known.advance(state.grace, now);
@@ -141,7 +148,7 @@ impl Heartbeats {
 
     /// Records a heartbeat of the nodes in `names`, one on each line.
     fn record(&self, names: &str, now: Instant) {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.state.lock();
         let names: Vec<&str> = names.lines().filter(|name| !name.is_empty()).collect();
         for &node in &names {
             let known = match state.nodes.get_mut(node) {
@@ -161,13 +168,13 @@ impl Heartbeats {
 
     /// Makes [`Self::take_late`] return the node once, when its heartbeats stop.
     pub(super) fn report_when_late(&self, node: &str, now: Instant) {
-        self.0.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).is_watched = true;
+        self.state.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).is_watched = true;
     }
 
     /// Returns the watched nodes that have sent no heartbeat for `limit`, in the order of their names.
     pub(super) fn take_late(&self, limit: Duration, now: Instant) -> Vec<String> {
         let mut late = Vec::new();
-        for (node, known) in &mut self.0.lock().nodes {
+        for (node, known) in &mut self.state.lock().nodes {
             if known.is_watched && now - known.counted_from >= limit {
                 known.is_watched = false;
                 late.push(node.clone());
@@ -180,7 +187,7 @@ impl Heartbeats {
     fn record_change(&self, change: &Change<Node>, now: Instant) {
         let name = &*change.key.name;
         let Some(node) = &change.new else {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             state.nodes.remove(name);
             return state.latest.retain(|latest| latest != name);
         };
@@ -192,19 +199,19 @@ impl Heartbeats {
 
     /// Returns the nodes other than `node` that sent the latest heartbeats.
     pub(super) fn latest_except(&self, node: &str) -> Vec<String> {
-        self.0.lock().latest.iter().filter(|name| *name != node).take(LATEST - 1).cloned().collect()
+        self.state.lock().latest.iter().filter(|name| *name != node).take(LATEST - 1).cloned().collect()
     }
 
     /// Returns whether the node has just sent a heartbeat, in this term.
     pub fn is_connected(&self, node: &str, now: Instant) -> bool {
-        let state = self.0.lock();
+        let state = self.state.lock();
         let last = state.nodes.get(node).map(|known| known.last);
         last.is_some_and(|last| now - last < LATE) && last > state.resumed
     }
 
     /// Restarts the grace period of every node, as Kubernetes does. A new term may follow an outage of unknown length.
     pub fn begin_term(&self, now: Instant) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.nodes.values_mut().for_each(|known| known.counted_from = now);
         state.newest = Some(now);
         state.resumed = Some(now);
@@ -212,7 +219,7 @@ impl Heartbeats {
 
     /// Takes a stall of the store out of the grace period of every node. The time between stalls still adds up.
     pub fn subtract_stall(&self, noticed: Instant, now: Instant) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let healthy = state.resumed.map_or(Duration::ZERO, |resumed| noticed - resumed);
         let stall = now - noticed + STALL_DETECTION.min(healthy / 2);
         let moved = |from: Instant| (from + stall).min(now);
@@ -237,27 +244,27 @@ impl Heartbeats {
 
     /// Returns the time without a heartbeat that counts against the node; if there was none, starts to count now.
     pub fn time_since_heartbeat(&self, node: &str, now: Instant) -> Duration {
-        now - self.0.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).counted_from
+        now - self.state.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).counted_from
     }
 
     /// Like [`Self::time_since_heartbeat`], for the last heartbeat of any node.
     pub fn time_since_any_heartbeat(&self, now: Instant) -> Duration {
-        self.0.lock().newest.map_or(Duration::ZERO, |last| now - last)
+        self.state.lock().newest.map_or(Duration::ZERO, |last| now - last)
     }
 
     /// Returns the heartbeats of a node, including those in earlier terms.
     pub(super) fn of_node(&self, node: &str) -> Option<NodeHeartbeats> {
-        self.0.lock().nodes.get(node).cloned()
+        self.state.lock().nodes.get(node).cloned()
     }
 
     /// Returns the version of the node's Lease, and a time for which that has certainly existed; `None` without a Lease.
     /// The cache may lack a newer version.
     pub(super) fn silence(&self, node: &str, now: Instant) -> Option<Silence> {
-        let state = self.0.lock();
+        let state = self.state.lock();
         let (version, seen) = *state.leases.get(node)?;
         // Heartbeats that are not stored are no promises, but they show that it is not worth asking the witnesses.
-        let last = state.nodes.get(node).map_or(seen, |known| known.last.max(seen));
-        Some(Silence { version, duration: now - last })
+        let since_heartbeat = state.nodes.get(node).map_or(Duration::MAX, |known| now - known.last);
+        Some(Silence { version, duration: (self.promise_clock)().saturating_sub(seen).min(since_heartbeat) })
     }
 }
 
@@ -281,7 +288,9 @@ mod tests {
 
     fn start() -> (Heartbeats, impl Fn(u64) -> Instant) {
         let start = Instant::now();
-        (Heartbeats::new(Duration::from_secs(5)), move |second| start + Duration::from_secs(second))
+        (Heartbeats::new(Duration::from_secs(5), Arc::new(Duration::default)), move |second| {
+            start + Duration::from_secs(second)
+        })
     }
 
     fn lease(version: Option<&str>) -> Change<Lease> {
@@ -348,16 +357,23 @@ mod tests {
 
     #[test]
     fn a_promise_of_the_servers_ages_with_the_version_of_the_lease() {
-        let (heartbeats, second) = start();
+        let (mut heartbeats, second) = start();
+        let promise_time = Arc::new(Mutex::new(Duration::ZERO));
+        let set_promise_time = |second| *promise_time.lock() = Duration::from_secs(second);
+        let read = promise_time.clone();
+        heartbeats.promise_clock = Arc::new(move || *read.lock());
         for (at, version, expected) in [
             (0, Some("7"), Some((7, 50))),
             (10, Some("7"), Some((7, 50))),
             (20, Some("9"), Some((9, 30))),
             (30, None, None),
         ] {
+            set_promise_time(at);
             heartbeats.record_lease(&lease(version), second(at));
             heartbeats.begin_term(second(at + 1));
-            let silence = heartbeats.silence("n", second(50));
+            set_promise_time(50);
+            // A time daemon has sped up the monotonic clock.
+            let silence = heartbeats.silence("n", second(54));
             assert_eq!(
                 silence.map(|silence| (silence.version, silence.duration.as_secs())),
                 expected,

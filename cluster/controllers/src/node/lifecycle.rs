@@ -1,27 +1,25 @@
-//! Node lifecycle controller: marks nodes without heartbeats as unreachable, evicts their pods at a limited rate,
-//! and deletes terminating pods whose end their agent cannot confirm.
+//! Node lifecycle controller: marks nodes without heartbeats as unreachable, takes their pods out of Services, and
+//! taints them for eviction at a limited rate.
 
 use super::{
-    classes::class_of,
-    eviction::evict,
     grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
     heartbeats::Heartbeats,
+    is_ready as is_node_ready, is_unreachable,
     late_agents::{WriteLimit, may_postpone},
-    machine::{Machine, MachineProbe, OVERDUE, Prober},
+    machine::{MachineProbe, OVERDUE, Prober},
     options::NodeMonitoring,
     release::time_until_release,
-    replacement::{Action, SilentNode, decide},
-    taints::{condition, has_eviction_taint},
+    taints::has_eviction_taint,
     zones::{Member, Zones},
 };
 use crate::{
     api_errors::ignore_not_found,
     caches::BY_NODE,
     context::ControllerContext,
-    controller::{Controller, Keys, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, labels, name, namespace, time, uid_precondition},
-    pods::{is_deleting, is_ready, node_name},
+    controller::{Controller, Keys, mapped_keys, run_controller},
+    objects::{api_in, labels, name, namespace, time},
+    pods::is_ready,
     sabotage::{self, Sabotage},
 };
 use client::{Api, EventType, ObjectKey, Recorder};
@@ -31,7 +29,7 @@ use futures::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::nodes::has_agent;
 use std::{sync::Arc, time::Duration};
@@ -53,31 +51,30 @@ const NEEDS_TIMER: Duration = OVERDUE.saturating_sub(SCAN_INTERVAL);
 /// A review of the zones reads all nodes. Without a pause, reviews would take a whole core while many nodes join or fail.
 const REVIEW_PAUSE_PER_NODE: Duration = Duration::from_micros(30);
 
-pub(crate) async fn run(
+/// Returns the controller, which runs until the context stops, and its probes of machines.
+pub(crate) fn start(
     context: ControllerContext,
     heartbeats: Heartbeats,
     options: NodeMonitoring,
     probe: MachineProbe,
     zones: Arc<Mutex<Zones>>,
     write_limit: WriteLimit,
-) {
+) -> (impl Future<Output = ()> + use<>, Prober) {
     let caches = &context.caches;
     let nodes = mapped_keys(&caches.nodes, |change| {
         // The state of the other nodes decides about evictions.
-        let relevant =
-            |node: &Option<Arc<Node>>| node.as_deref().map(|node| (is_node_ready(node), zone(node)));
+        let relevant = |node: &Option<Arc<Node>>| {
+            node.as_deref().map(|node| (is_node_ready(node), is_unreachable(node), zone(node)))
+        };
         let zones = (relevant(&change.old) != relevant(&change.new)).then(all_zones);
         zones.into_iter().chain([change.key.clone()])
     });
-    let terminating = pod_keys(&caches.pods, |change| {
-        let pod = change.new.as_ref().filter(|pod| is_deleting(pod))?;
-        node_name(pod).map(|node| ObjectKey::new("", node))
-    });
     let late = late_nodes(heartbeats.clone());
     let (reconcile, reviewed) = unbounded();
+    let prober = Prober::new(context.clone(), heartbeats.clone(), probe, reconcile.clone());
     let controller = NodeLifecycleController {
         recorder: context.recorder("node-controller"),
-        prober: Prober::new(context.clone(), heartbeats.clone(), probe, reconcile.clone()),
+        prober: prober.clone(),
         heartbeats,
         options,
         zones,
@@ -86,7 +83,7 @@ pub(crate) async fn run(
         context: context.clone(),
     };
     let reviewed: Keys = reviewed.boxed();
-    run_controller(context, controller, vec![nodes, terminating, reviewed, late]).await;
+    (run_controller(context, controller, vec![nodes, reviewed, late]), prober)
 }
 
 fn late_nodes(heartbeats: Heartbeats) -> Keys {
@@ -101,10 +98,6 @@ fn late_nodes(heartbeats: Heartbeats) -> Keys {
 /// Returns the key that represents the review of all zones.
 fn all_zones() -> ObjectKey {
     ObjectKey::new("", "")
-}
-
-fn is_node_ready(node: &Node) -> bool {
-    condition(node, "Ready") == Some("True")
 }
 
 /// Returns region and zone of the node; both may be empty.
@@ -176,8 +169,7 @@ impl Controller for NodeLifecycleController {
         let writes: Vec<_> =
             pods.iter().filter(|pod| is_ready(pod)).map(|pod| self.mark_not_ready(pod)).collect();
         futures::stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<()>().await?;
-        let next_pod = self.replace_pods(&node, machine, &pods).await?;
-        let next = plan.again_after.into_iter().chain(next_probe).chain(next_pod).min();
+        let next = plan.again_after.into_iter().chain(next_probe).min();
         let is_settled = is_node_ready(&node)
             && plan.taints.is_none()
             && grace_period_patch(&node, &self.options).is_none();
@@ -204,7 +196,7 @@ impl NodeLifecycleController {
                 ready: is_node_ready(node),
                 since_heartbeat,
                 late: since_heartbeat > grace / 2 && !machine.answers,
-                is_silent: machine.silent_for.is_some(),
+                is_unreachable: is_unreachable(node),
                 tainted: has_eviction_taint(node),
                 counted: !labels(&node.metadata).contains_key(EXCLUDE_LABEL),
             }
@@ -273,74 +265,6 @@ impl NodeLifecycleController {
         }
         Ok(())
     }
-
-    /// Evicts and removes the pods of a silent machine that are due. Returns the time until the next one is.
-    async fn replace_pods(
-        &self,
-        node: &Node,
-        machine: Machine,
-        pods: &[Arc<Pod>],
-    ) -> Result<Option<Duration>, kube::Error> {
-        let Some(silent_for) = machine.silent_for.filter(|_| !pods.is_empty()) else { return Ok(None) };
-        let silent = self.silent_node(node, silent_for);
-        let mut next = None;
-        let now = Instant::now();
-        for pod in pods {
-            // The writes for the other pods take time.
-            if self.heartbeats.is_connected(name(&node.metadata), Instant::now()) {
-                break;
-            }
-            match decide(pod, class_of(pod, &self.context.caches), &silent, &self.options, now) {
-                Action::Keep => {}
-                Action::CheckAfter(delay) => next = next.into_iter().chain([delay]).min(),
-                Action::Evict => evict(&self.context, &self.recorder, pod).await?,
-                Action::Remove => {
-                    tracing::info!(
-                        pod = name(&pod.metadata),
-                        node = name(&node.metadata),
-                        "deleting pod without confirmation of its agent: node is unreachable"
-                    );
-                    force_delete(&self.context, pod).await?;
-                }
-            }
-        }
-        Ok(next)
-    }
-
-    /// Collects the heartbeats of a silent node, and those of the other agents.
-    fn silent_node(&self, node: &Node, silent_for: Duration) -> SilentNode {
-        let now = Instant::now();
-        let mut silent = SilentNode {
-            silent_for,
-            is_tainted: has_eviction_taint(node),
-            last_heartbeat: self.heartbeats.of_node(name(&node.metadata)).map_or(now, |own| own.last),
-            others: Vec::new(),
-            absences: Vec::new(),
-        };
-        // The others matter only for evictions. Reading them for each of many silent nodes takes quadratic time.
-        if !silent.is_tainted {
-            return silent;
-        }
-        let nodes = self.context.caches.nodes.list();
-        for other in
-            nodes.iter().filter(|other| has_agent(other) && other.metadata.name != node.metadata.name)
-        {
-            let Some(heartbeats) = self.heartbeats.of_node(name(&other.metadata)) else { continue };
-            if !self.prober.machine(name(&other.metadata), now - heartbeats.last, now).answers {
-                silent.others.push(heartbeats.last);
-            }
-            silent.absences.extend(heartbeats.absence);
-        }
-        silent
-    }
-}
-
-/// Deletes a pod immediately, without its agent's confirmation.
-pub(crate) async fn force_delete(context: &ControllerContext, pod: &Pod) -> Result<(), kube::Error> {
-    let api: Api<Pod> = api_in(&context.client, namespace(&pod.metadata));
-    let params = DeleteParams { grace_period_seconds: Some(0), ..uid_precondition(&pod.metadata) };
-    ignore_not_found(api.delete(name(&pod.metadata), &params).await)?;
-    Ok(())
 }
 
 #[cfg(test)]
@@ -379,13 +303,18 @@ mod tests {
         let context = ControllerContext { client, caches, metrics, stop: Default::default() };
         let options = NodeMonitoring::default();
         let start = Instant::now();
-        let heartbeats =
-            Heartbeats::start(&context.caches, None, options.silent_grace(), context.stop.clone());
+        let heartbeats = Heartbeats::start(
+            &context.caches,
+            None,
+            options.silent_grace(),
+            crate::testing::paused_clock(),
+            context.stop.clone(),
+        );
         // A token from the future leaves none for this test.
         let limit = WriteLimit::default();
         limit.take(LARGE_CLUSTER_NODES, start + Duration::from_secs(1000)).unwrap();
         let answers: MachineProbe = Arc::new(|_| Box::pin(std::future::ready(true)));
-        tokio::spawn(run(context, heartbeats, options, answers, Arc::default(), limit));
+        tokio::spawn(super::start(context, heartbeats, options, answers, Arc::default(), limit).0);
 
         let is_tainted = |node: &Value| node["spec"]["taints"][0].is_object();
         for (path, second) in [("/api/v1/nodes/n0", 12), ("/api/v1/nodes/n1", 50)] {

@@ -90,7 +90,7 @@ impl History {
 
 /// Probes machines, in one term of leadership. Clones share the results.
 #[derive(Clone)]
-pub(super) struct Prober {
+pub(crate) struct Prober {
     context: ControllerContext,
     heartbeats: Heartbeats,
     machine_answers: MachineProbe,
@@ -112,7 +112,7 @@ impl Prober {
     }
 
     /// Returns the state of a node's machine.
-    pub fn machine(&self, node: &str, since_heartbeat: Duration, now: Instant) -> Machine {
+    pub(super) fn machine(&self, node: &str, since_heartbeat: Duration, now: Instant) -> Machine {
         self.histories
             .lock()
             .get(node)

@@ -3,16 +3,17 @@
 //! - `heartbeats`: time of each node's last heartbeat; `machine`: whether the machine of a node without heartbeats
 //!   answers
 //! - `lifecycle`: the node lifecycle controller. It applies the decisions of `health` (conditions of one node),
-//!   `taints` (its taints), `zones` (eviction rates), `classes` and `replacement` (pods of a silent machine), with the
-//!   settings of `options`. `grace_period` sends the grace period to agents of release 0.3
+//!   `taints` (its taints), and `zones` (eviction rates), with the settings of `options`.
+//!   `grace_period` sends the grace period to agents of release 0.3
 //! - `late_agents`: limits the writes of `lifecycle` when many agents are late together
+//! - `failover`: extra replicas for the pods of a silent machine
 //! - `fencing_requests`: which pods are fenced; `release`: their deletion when their promises have run out
 //! - `eviction`: taint-based eviction
 //! - `ipam`: pod address ranges
 //! - `kubelets`: the label of nodes with a kubelet, and the time for which they may cache Secrets
 
-mod classes;
 pub(crate) mod eviction;
+pub(crate) mod failover;
 pub(crate) mod fencing_requests;
 mod grace_period;
 mod health;
@@ -24,13 +25,17 @@ pub(crate) mod lifecycle;
 pub(crate) mod machine;
 pub(crate) mod options;
 pub(crate) mod release;
-mod replacement;
 mod taints;
 pub(crate) mod zones;
 
 /// Returns whether the node's Ready condition is True.
 pub(crate) fn is_ready(node: &k8s_openapi::api::core::v1::Node) -> bool {
     taints::condition(node, "Ready") == Some("True")
+}
+
+/// Returns whether the node's Ready condition is Unknown.
+fn is_unreachable(node: &k8s_openapi::api::core::v1::Node) -> bool {
+    taints::condition(node, "Ready") == Some("Unknown")
 }
 
 /// Returns whether the node's Ready condition is False or Unknown.

@@ -14,7 +14,7 @@ pub(super) const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 pub struct NodeMonitoring {
     /// Time without a heartbeat after which a node is unreachable. `None`: it depends on whether its machine answers.
     pub monitor_grace_period: Option<Duration>,
-    /// Interchangeable pods with the default toleration leave a single silent machine after seconds.
+    /// Interchangeable pods with the default toleration get an extra replica after seconds.
     pub replaces_early: bool,
     /// Toleration for an unreachable node that admission adds to pods.
     pub default_toleration: Duration,

@@ -1,11 +1,12 @@
 //! Zone states and eviction rates: decide which nodes' pods may be evicted now.
 //!
-//! If a single node fails, its pods are evicted at once. If many nodes fail, the cause is more likely the network
-//! or the control plane than the nodes, and moving all their pods would do more harm than waiting. The rules are
-//! those of Kubernetes' node lifecycle controller; nodes that become unreachable together also get its grace
-//! period.
+//! The rules and times are those of Kubernetes' node lifecycle controller. If many nodes fail, the cause is more likely the
+//! network or the control plane than the nodes, and moving all their pods would do more harm than waiting.
+//!
+//! A silent machine is marked as unreachable early, to move its traffic. Here it counts as late until its grace period ends.
 
-use super::options::{KUBERNETES_GRACE, NodeMonitoring};
+use super::options::NodeMonitoring;
+use crate::sabotage::{self, Sabotage};
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     time::Duration,
@@ -39,12 +40,20 @@ pub(super) struct Member {
     pub since_heartbeat: Duration,
     /// Its heartbeat is overdue, and its machine does not answer: it may have failed together with others.
     pub late: bool,
-    /// Its machine answers nobody.
-    pub is_silent: bool,
+    /// Its Ready condition is Unknown.
+    pub is_unreachable: bool,
     /// Has the NoExecute taint.
     pub tainted: bool,
     /// Counts for the state of its zone.
     pub counted: bool,
+}
+
+impl Member {
+    /// Returns the rest of the grace period of a node that was marked as unreachable early.
+    fn grace_left(&self, options: &NodeMonitoring) -> Option<Duration> {
+        let is_early = self.is_unreachable && !self.tainted && !sabotage::is(Sabotage::TolerationsBeginEarly);
+        options.longest_grace().checked_sub(self.since_heartbeat).filter(|left| is_early && !left.is_zero())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,17 +133,24 @@ impl Zones {
     /// Decides from the state of all nodes. Called when a node's readiness changes, and at the time that the last
     /// review returned.
     pub(super) fn review(&mut self, members: &[Member], options: &NodeMonitoring, now: Instant) -> Review {
+        let has_failed = |member: &Member| !member.ready && member.grace_left(options).is_none();
         let mut zones: BTreeMap<&str, Count> = BTreeMap::new();
         for member in members.iter().filter(|member| member.counted) {
             let count = zones.entry(&member.zone).or_default();
-            count.ready += usize::from(member.ready);
-            count.late += usize::from(member.ready && member.late);
-            count.not_ready += usize::from(!member.ready);
+            count.ready += usize::from(!has_failed(member));
+            count.late += usize::from(!has_failed(member) && (member.late || !member.ready));
+            count.not_ready += usize::from(has_failed(member));
         }
-        let not_ready = || members.iter().filter(|member| !member.ready);
-        self.allowed.retain(|name| not_ready().any(|member| member.name == *name));
-        let mut review =
-            Review { reconcile: not_ready().map(|member| member.name.clone()).collect(), again_after: None };
+        let failed = || members.iter().filter(|member| has_failed(member));
+        self.allowed.retain(|name| failed().any(|member| member.name == *name));
+        let mut review = Review {
+            reconcile: members
+                .iter()
+                .filter(|member| !member.ready)
+                .map(|member| member.name.clone())
+                .collect(),
+            again_after: members.iter().filter_map(|member| member.grace_left(options)).min(),
+        };
         if !zones.is_empty() && zones.values().all(|zone| zone.ready == 0) {
             self.suspended = true;
             self.allowed.clear();
@@ -143,21 +159,15 @@ impl Zones {
         if std::mem::take(&mut self.suspended) {
             self.resumed = Some(now);
         }
-        let resumed = self.resumed;
-        let fresh_for =
-            |grace: Duration| (resumed? + grace).checked_duration_since(now).filter(|left| !left.is_zero());
-        if let Some(left) = fresh_for(options.silent_grace()) {
-            review.again_after = Some(left);
+        let fresh_until = self.resumed.map(|resumed| resumed + options.longest_grace());
+        if let Some(until) = fresh_until.filter(|until| *until > now) {
+            review.again_after = Some(until - now);
             return review;
         }
         let all_late = zones.values().all(|zone| zone.pessimistic().ready == 0);
-        let grace_left = simultaneous_failures(members);
         let mut waiting: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-        for member in not_ready().filter(|m| !m.tainted && !self.allowed.contains(&m.name)) {
-            match fresh_for(options.longest_grace()).filter(|_| !member.is_silent).or(grace_left(member)) {
-                None => waiting.entry(&member.zone).or_default().push(member),
-                again => review.again_after = review.again_after.into_iter().chain(again).min(),
-            }
+        for member in failed().filter(|member| !member.tainted && !self.allowed.contains(&member.name)) {
+            waiting.entry(&member.zone).or_default().push(member);
         }
         for (zone, members) in waiting {
             let count = zones.get(zone).copied().unwrap_or_default();
@@ -186,29 +196,12 @@ impl Zones {
     }
 }
 
-/// Returns a function that gives the time until the next check of a node that became unreachable together with
-/// others; `None` if it may be evicted.
-fn simultaneous_failures(all: &[Member]) -> impl Fn(&Member) -> Option<Duration> {
-    let stopped_recently = |member: &Member| member.late && member.since_heartbeat < KUBERNETES_GRACE;
-    let stopped = all.iter().filter(|member| stopped_recently(member)).count();
-    // The return of a node that still counts as ready triggers no event.
-    let may_return_unnoticed = all.iter().any(|member| member.ready && stopped_recently(member));
-    move |member| {
-        let left = if may_return_unnoticed {
-            LATE_RECHECK
-        } else {
-            KUBERNETES_GRACE.saturating_sub(member.since_heartbeat)
-        };
-        (stopped > 1 && stopped_recently(member)).then_some(left)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Nodes from text: `a:+` ready in zone a, `a:~` late, `a:*` not ready since a moment, `a:-` for a minute,
-    /// `a:!` the same and tainted, `a:k` the same with a kubelet.
+    /// Nodes from text: `a:+` ready in zone a, `a:~` late, `a:*` unreachable since a moment, `a:-` for a minute,
+    /// `a:!` the same and tainted, `a:f` has just reported that it is not ready.
     fn members(text: &str) -> Vec<Member> {
         let member = |(index, part): (usize, &str)| {
             let (zone, state) = part.split_once(':').expect("ZONE:STATE");
@@ -217,13 +210,13 @@ mod tests {
                 zone: zone.to_owned(),
                 ready: matches!(state, "+" | "~"),
                 since_heartbeat: Duration::from_secs(match state {
-                    "+" => 0,
+                    "+" | "f" => 0,
                     "~" => 3,
                     "*" => 6,
                     _ => 60,
                 }),
-                late: state != "+",
-                is_silent: !matches!(state, "+" | "~" | "k"),
+                late: !matches!(state, "+" | "f"),
+                is_unreachable: !matches!(state, "+" | "~" | "f"),
                 tainted: state == "!",
                 counted: true,
             }
@@ -257,12 +250,14 @@ mod tests {
             ("a:+ a:-".to_owned(), vec![0], 1),
             ("a:+ a:- a:-".into(), vec![0, 9], 1),
             ("a:+ a:- a:-".into(), vec![0, 10], 2),
-            // Nodes that became unreachable together may return together.
-            ("a:+ a:*".into(), vec![0], 1),
+            ("a:+ a:f".into(), vec![0], 1),
+            // Kubernetes would not have noticed these failures yet.
+            ("a:+ a:*".into(), vec![0], 0),
             ("a:+ a:* a:*".into(), vec![0, 10], 0),
             ("a:+ a:* b:+ b:*".into(), vec![0, 10], 0),
             ("a:+ a:~ a:*".into(), vec![0, 1], 0),
-            ("a:+ a:* a:!".into(), vec![0], 1),
+            ("a:+ a:* a:!".into(), vec![0], 0),
+            ("a:+ b:* b:- b:- b:-".into(), vec![0], 0),
             // Each zone has its own rate.
             ("a:+ a:- b:+ b:-".into(), vec![0], 2),
             // A zone that is completely unreachable is evicted while other zones are reachable.
@@ -296,10 +291,11 @@ mod tests {
         };
         assert_eq!(review("a:- a:+", 0), (Eviction::Allowed, None));
         assert_eq!(review("a:! a:-", 1), (Eviction::Suspended, None));
-        assert_eq!(review("a:- a:+", 20), (Eviction::Waiting, Some(5)), "n0 may return, too");
-        assert_eq!(review("a:k a:+", 25), (Eviction::Waiting, Some(45)));
-        assert_eq!(review("a:- a:+", 25), (Eviction::Allowed, None));
-        assert_eq!(review("a:+ a:+", 26), (Eviction::Waiting, None));
+        assert_eq!(review("a:- a:+", 20), (Eviction::Waiting, Some(50)), "n0 may return, too");
+        assert_eq!(review("a:- a:+", 25), (Eviction::Waiting, Some(45)));
+        assert_eq!(review("a:- a:+", 70), (Eviction::Allowed, None));
+        assert_eq!(review("a:+ a:+", 71), (Eviction::Waiting, None));
+        assert_eq!(review("a:* a:+", 80), (Eviction::Waiting, Some(44)));
     }
 
     #[test]

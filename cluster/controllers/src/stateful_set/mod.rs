@@ -93,7 +93,7 @@ impl Controller for StatefulSetController {
         if let Some(pod) =
             pods.iter().find(|pod| sabotage::is(Sabotage::TerminatingMembersReplaced) && is_deleting(pod))
         {
-            crate::node::lifecycle::force_delete(&self.context, pod).await?;
+            crate::pod_gc::force_delete(&self.context, pod).await?;
         }
         let claims = |name: &str| caches.claims.get(&key.namespace, name);
         let snapshot = Snapshot { set: &set, pods: &pods, claims: &claims, revisions };

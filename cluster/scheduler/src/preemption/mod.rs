@@ -29,6 +29,7 @@ pub(crate) const REASON: &str = "PreemptionByScheduler";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NEVER: &str = "not eligible due to preemptionPolicy=Never.";
+const EXTRA_REPLICA: &str = "not eligible as an extra replica for a pod on an unreachable node.";
 
 type ByNode<T> = Vec<(NodeId, T)>;
 
@@ -36,18 +37,14 @@ type ByNode<T> = Vec<(NodeId, T)>;
 pub(crate) fn not_helpful(attempt: Attempt, failure: Failure) -> Decision {
     let total = attempt.cluster.nodes.registered.len();
     let result = diagnosis::message(total, &Histogram::from([(NOT_HELPFUL.to_owned(), total)]));
-    Decision::Unschedulable(with_result(
-        attempt,
-        failure,
-        if may_preempt(attempt.pod) { &result } else { NEVER },
-    ))
+    Decision::Unschedulable(with_result(attempt, failure, ineligibility(attempt.pod).unwrap_or(&result)))
 }
 
 /// Decides for a pod that the filters have rejected on all nodes.
 pub(crate) fn preempt(filters: &Filters, rejected: &[(NodeId, Reason)], mut failure: Failure) -> Step {
     let attempt @ Attempt { cluster, profile, pod, answers } = filters.attempt;
-    if !profile.has(Plugin::DefaultPreemption) || !may_preempt(pod) {
-        return Ok(Decision::Unschedulable(with_result(attempt, failure, NEVER)));
+    if let Some(reason) = ineligibility(pod).or((!profile.has(Plugin::DefaultPreemption)).then_some(NEVER)) {
+        return Ok(Decision::Unschedulable(with_result(attempt, failure, reason)));
     }
     let resolvable: Vec<NodeId> =
         rejected.iter().filter(|(_, reason)| reason.is_resolvable()).map(|(node, _)| *node).collect();
@@ -89,8 +86,10 @@ pub(crate) fn preempt(filters: &Filters, rejected: &[(NodeId, Reason)], mut fail
     Ok(Decision::Unschedulable(with_result(attempt, failure, &diagnosis::message(total, &counts))))
 }
 
-fn may_preempt(pod: &PodInfo) -> bool {
-    pod.spec().preemption_policy.as_deref() != Some("Never")
+/// Returns the reason for which the pod may preempt no other, if there is one.
+fn ineligibility(pod: &PodInfo) -> Option<&'static str> {
+    let is_never = pod.spec().preemption_policy.as_deref() == Some("Never");
+    is_never.then_some(NEVER).or(pod.is_extra_replica.then_some(EXTRA_REPLICA))
 }
 
 /// Appends the results of the enabled plugins that may make room to the message: that of devices, and that of preemption.

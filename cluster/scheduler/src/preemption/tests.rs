@@ -70,6 +70,13 @@ fn no_pod_is_preempted_in_vain() {
 }
 
 #[test]
+fn an_extra_replica_preempts_no_pod() {
+    let mut extra = k8s_openapi::api::core::v1::Pod::clone(&preemptor(json!({})).pod);
+    extra.annotations_mut().insert(api::annotations::EXTRA_REPLICA_FOR.to_owned(), "old".to_owned());
+    assert_eq!(outcome(&cluster("a:1:2 b:2:2"), &PodInfo::new(Arc::new(extra))), super::EXTRA_REPLICA);
+}
+
+#[test]
 fn a_disruption_budget_is_violated_only_without_an_alternative() {
     for (pods, allowed, expected) in [
         ("a:1:2 b:2:2", 0, "n1:b"),

@@ -119,6 +119,7 @@ impl SchedulingQueue {
             };
             let is_same = old.spec() == pod.spec()
                 && claims(&old) == claims(&pod)
+                && old.is_extra_replica == pod.is_extra_replica
                 && old.pod.metadata.labels == pod.pod.metadata.labels;
             if !is_same && matches!(queued.state, QueueState::Unschedulable { .. }) {
                 self.enqueue(order, now, "UnschedulablePodUpdate");

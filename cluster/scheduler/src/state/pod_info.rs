@@ -43,6 +43,8 @@ pub(crate) struct PodInfo {
     pub is_terminating: bool,
     /// Deleting a mirror pod does not stop its static pod.
     pub is_mirror: bool,
+    /// It was added for a pod that may still run, and so must not displace others.
+    pub is_extra_replica: bool,
     started: Timestamp,
 }
 
@@ -94,6 +96,7 @@ impl PodInfo {
             tokens: Token::from_pod(pod),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
             is_mirror: pod.annotations().contains_key("kubernetes.io/config.mirror"),
+            is_extra_replica: pod.annotations().contains_key(api::annotations::EXTRA_REPLICA_FOR),
             started: started.map_or(Timestamp::MAX, |time| time.0),
         })
     }

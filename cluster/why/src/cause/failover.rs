@@ -1,4 +1,4 @@
-//! Exclusive pods: fencing that is missing, and their replacement while their node is unreachable.
+//! Fencing that is missing, and pods that stay on an unreachable node.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub fn first_unfenced(pods: &[Object]) -> Result<Option<Answer>> {
     pods.iter().find_map(|pod| unfenced(pod).transpose()).transpose()
 }
 
-/// Returns the answer for a node, if it is unreachable and the pod is exclusive.
+/// Returns the answer for a node, if it is unreachable and the pod is exclusive or terminating.
 pub fn on_unreachable_node(objects: &Objects, pod: &Object, node: &Object) -> Result<Option<Answer>> {
     let Some(ready) = node.condition("Ready", "Unknown") else { return Ok(None) };
     let decoded: Pod = pod.decode()?;
@@ -49,7 +49,7 @@ pub fn on_unreachable_node(objects: &Objects, pod: &Object, node: &Object) -> Re
                 ),
             ),
         },
-        None if is_exclusive(objects, pod, &decoded)? => (
+        None if pod.is_deleting() || is_exclusive(objects, pod, &decoded)? => (
             format!("may still run there, and is not fenced: {}", unfenced_reason(&decoded)),
             format!("Bring the node back. {}", manual_release(node.name())),
         ),

@@ -56,9 +56,9 @@ impl<'a> Application<'a> {
         Application { lab, name, node, object }
     }
 
-    /// Describes a StatefulSet that asks for fencing with its own toleration.
+    /// Describes a StatefulSet that asks for fencing, with its own toleration.
     pub fn fenced(lab: &'a Lab, name: &'a str, node: &'a str) -> Self {
-        Application::new(lab, name, node).with_toleration(lab.toleration_s)
+        Application::new(lab, name, node).with_toleration(lab.toleration_s).with_annotation("true")
     }
 
     pub fn with_toleration(mut self, seconds: u64) -> Self {

@@ -7,24 +7,24 @@ use super::lab::{Lab, hold, recur_until};
 use crate::cluster::outages::faults::Fault;
 use crate::cluster::outages::{SERVERS, disks};
 
-/// Only declared pods are stopped and replaced. A pod that has become exclusive during the isolation is not one of them.
+/// Only declared pods are stopped and replaced. A toleration is no request, and a request during the isolation comes too late.
 pub fn off_unless_asked_for(lab: &Lab) {
     let cluster = lab.cluster();
-    let orphan = Application::fenced(lab, "adopted", "node-1").start();
-    let unasked = Application::new(lab, "unasked", "node-1").start();
+    let late = Application::fenced(lab, "late", "node-1").start();
+    let unasked = Application::new(lab, "unasked", "node-1").with_toleration(lab.toleration_s).start();
     let fenced = [
         Application::new(lab, "annotated", "node-1").with_annotation("true").start(),
         Application::fenced(lab, "host-path", "node-1").into_deployment("ReadWriteOnce").start(),
+        Application::fenced(lab, "shared", "node-1").into_deployment("ReadWriteMany").start(),
     ];
-    orphan.wait_until_declared();
-    cluster.k("delete statefulset adopted --cascade=orphan");
-    orphan.wait_until_withdrawn();
+    late.wait_until_declared();
+    cluster.k("annotate pod late-0 trireme.io/fencing-");
+    late.wait_until_withdrawn();
     fenced.iter().for_each(Application::wait_until_declared);
 
     let _isolated = Fault::unplug(cluster, &["node-1"]);
-    let adopted = orphan.start();
-    wait::until("the pod is adopted", || adopted.pod()["metadata"]["ownerReferences"][0].is_object());
-    // All four pods have the same times, so a wrong replacement would start together with the right ones.
+    cluster.k("annotate pod late-0 trireme.io/fencing=true");
+    // All these pods have the same times, so a wrong replacement would start together with the right ones.
     wait::until("a fenced pod is replaced", || fenced[0].is_replaced());
     hold(2.0);
     // With a thread for each pod, one failure hides no other.
@@ -33,7 +33,7 @@ pub fn off_unless_asked_for(lab: &Lab) {
             threads.spawn(move || application.wait_until_replaced());
         }
         threads.spawn(|| unasked.assert_undisturbed());
-        threads.spawn(|| adopted.assert_undisturbed());
+        threads.spawn(|| late.assert_undisturbed());
     });
 }
 

@@ -5,9 +5,10 @@ mod replacement;
 use super::rank::rank;
 use crate::{
     api_errors::error_message,
-    objects::{ClaimedObjects, claim_objects, controller_of, labels, owner_reference, selector, time},
+    objects::{ClaimedObjects, claim_objects, controller_of, labels, name, owner_reference, selector, time},
     pods::{
-        is_active, is_available, is_deleting, is_ready, is_terminal, next_available, replacement_backoff,
+        extra_replica_for, is_active, is_available, is_deleting, is_ready, is_terminal, next_available,
+        replacement_backoff,
     },
 };
 use api::selector::LabelSelector;
@@ -177,7 +178,13 @@ pub(crate) fn plan(owner: &Owner, candidates: &[Arc<Pod>], related: &[Arc<Pod>],
     let mut create = 0;
     let mut replacements = Replacements::default();
     if owner.meta.deletion_timestamp.is_none() {
-        replacements = replacement::plan(owner, rank(active, related, now), now);
+        let mut ranked = rank(active, related, now);
+        // The node controller has added such a pod, and deletes it or its original (`node/failover/mod.rs`).
+        let is_original = |original: &str| active.iter().any(|pod| name(&pod.metadata) == original);
+        ranked.retain(|pod| {
+            owner.reference.kind != "ReplicaSet" || !extra_replica_for(pod).is_some_and(is_original)
+        });
+        replacements = replacement::plan(owner, ranked, now);
         create = desired.saturating_sub(replacements.counted + backoffs.len());
     }
     let Replacements { surplus: delete, evict, unmark, again_after, .. } = replacements;

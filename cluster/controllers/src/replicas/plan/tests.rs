@@ -109,3 +109,24 @@ fn a_failure_is_reported_until_it_is_resolved() {
     assert!(decide(&failed).status(&failed, Some(&refused), at(5)).is_none(), "up to date");
     assert!(decide(&failed).status(&failed, None, at(5)).unwrap().conditions.is_empty());
 }
+
+#[test]
+fn an_extra_replica_counts_only_when_its_original_is_gone() {
+    let replica = |name: &str, mut has: serde_json::Value| {
+        has["owner"] = "rs-uid".into();
+        pod(name, has)
+    };
+    let mut extra = (*replica("x", json!({ "phase": "Pending" }))).clone();
+    extra.metadata.annotations = Some([(api::annotations::EXTRA_REPLICA_FOR.into(), "a".into())].into());
+    for (replicas, original, expected) in [
+        (1, json!({}), (0, vec![])),
+        (2, json!({}), (1, vec![])),
+        (0, json!({}), (0, vec!["a"])),
+        (1, json!({ "deleting": true }), (0, vec![])),
+        (0, json!({ "deleting": true }), (0, vec!["x"])),
+    ] {
+        let pods = [replica("a", original.clone()), Arc::new(extra.clone())];
+        let plan = plan(&set(replicas, json!({})), &pods, &[], at(60));
+        assert_eq!((plan.create, names(&plan.delete)), expected, "{replicas} {original}");
+    }
+}

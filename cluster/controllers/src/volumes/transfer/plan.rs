@@ -255,9 +255,11 @@ fn replace_pods(snapshot: &Snapshot) -> Result<Transfer, Halt> {
     if snapshot.members().any(Transfer::is_open) {
         return Ok(transfer.clone());
     }
+    let is_restore = matches!(transfer.source, Source::Backup(_));
     for pod in snapshot.pods.iter().filter(|pod| !is_terminal(pod)) {
         match node_name(pod).filter(|node| *node != target) {
-            Some(node) if !snapshot.is_ready(node) => snapshot.stop(pod, Manner::Force)?,
+            // An administrator has confirmed that the machine is off. A move has no such confirmation.
+            Some(node) if is_restore && !snapshot.is_ready(node) => snapshot.stop(pod, Manner::Force)?,
             Some(_) if is_active(pod) => snapshot.stop(pod, Manner::Delete)?,
             _ => {}
         }

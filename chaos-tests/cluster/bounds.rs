@@ -64,10 +64,11 @@ impl Bounds<'_> {
 
     /// Returns whether healthy nodes declare the pods of an application as fenced.
     pub fn is_fenced(&self, app: &str) -> bool {
-        let is_default = self.faults.iter().any(|fault| fault.kind == UPGRADE);
-        let is_requested = app == "fast" || (app == "member" && is_default);
+        let is_older_cluster =
+            self.is_previous_release || self.faults.iter().any(|fault| fault.kind == UPGRADE);
+        let is_requested = app == "fast" || (app == "tolerant" && is_older_cluster);
         let has_witnesses = !self.faults.iter().any(|fault| has(fault, &[Firewalled]));
-        is_requested && has_witnesses && !self.is_previous_release
+        is_requested && has_witnesses
     }
 
     /// Returns the times in which a node may be not Ready because of its disk.

@@ -104,7 +104,7 @@ impl Lab {
         self.dir.join("cluster")
     }
 
-    /// Returns the directory that all containers have at `/witness`.
+    /// Returns the directory that all containers have at `$WITNESS`.
     pub fn shared(&self) -> PathBuf {
         self.dir.join("witness")
     }
@@ -128,15 +128,7 @@ impl Lab {
             std::fs::write(&path, ENCRYPTION)?;
             options.push(format!("--server-arg=--encryption-provider-config={}", path.display()));
         }
-        test_support::wait::until("the cluster starts", || match up(&program, &self.root(), &options) {
-            // A server of release 0.3 is ready before the key of its encryption provider exists.
-            Err(error)
-                if program.path != self.program && format!("{error:#}").contains("cannot be used yet") =>
-            {
-                Err(error)
-            }
-            result => Ok(result),
-        })?;
+        up(&program, &self.root(), &options)?;
         LocalCluster::open(&self.root(), program)
     }
 

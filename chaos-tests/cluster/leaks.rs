@@ -13,7 +13,7 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use crate::user;
-use crate::workload::{DEVICE_VOLUME, NAMESPACE};
+use crate::workload::{DEVICE_VOLUME, NAMESPACE, SHARED_VOLUME};
 
 /// Seconds in which a namespace must be gone with all that belongs to it.
 const REMOVAL_TIMEOUT: f64 = 120.0;
@@ -95,7 +95,9 @@ pub fn check_removal(cluster: &LocalCluster, was_restored: bool, stop: &StopRequ
         let path = format!("/api/v1/persistentvolumes/{}", text(volume, "/metadata/name"));
         stop.retry(REMOVAL_TIMEOUT, || api.delete(&path))?;
     }
-    stop.retry(REMOVAL_TIMEOUT, || api.delete(NAMESPACE).and_then(|()| api.delete(DEVICE_VOLUME)))?;
+    stop.retry(REMOVAL_TIMEOUT, || {
+        [NAMESPACE, DEVICE_VOLUME, SHARED_VOLUME].into_iter().try_for_each(|path| api.delete(path))
+    })?;
     stop.retry(REMOVAL_TIMEOUT, || {
         for path in [
             "/api/v1/namespaces?fieldSelector=metadata.name%3Dchaos",

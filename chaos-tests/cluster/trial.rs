@@ -16,21 +16,18 @@ use crate::invariants::{self, History};
 use crate::lab::Lab;
 use crate::user::{Round, Setting};
 use crate::workload::Workload;
-use crate::{declarations, healing, kinds, leaks, records, user};
+use crate::{declarations, healing, kinds, leaks, pod_objects, records, user};
 
 /// Seconds for the applications to become ready, and for the cluster to heal. A Job may wait 160 s after five failed pods.
 const START_TIMEOUT: f64 = 180.0;
 const HEALING_TIMEOUT: f64 = 240.0;
-/// A debug build of release 0.3 needs half a minute of CPU time on each node to hash the gateway's image, unless the CPU has
-/// SHA instructions. On a busy machine, that takes many minutes.
-const PREVIOUS_START_TIMEOUT: f64 = 900.0;
 
 /// Settings of a run.
 pub struct Trial<'a> {
     pub program: &'a Path,
     /// Program with which the cluster starts.
     pub first_program: PathBuf,
-    /// The program is the previous release, which runs without a user and declares no pods.
+    /// The program is the previous release, which runs without a user.
     pub is_previous_release: bool,
     /// The user backs up and moves a volume.
     pub has_ledger: bool,
@@ -71,16 +68,17 @@ impl Trial<'_> {
         let until_healthy = |timeout, clock| {
             self.stop.retry(timeout, || {
                 self.stop.pause(1.0);
-                workload.keep_bare_pod(&cluster.api).and_then(|()| healing::check(&cluster, &shared, clock))
+                workload.keep_bare_pods(&cluster.api).and_then(|()| healing::check(&cluster, &shared, clock))
             })
         };
-        until_healthy(self.start_timeout(), Clock::start()).context("the applications do not start")?;
+        until_healthy(START_TIMEOUT, Clock::start()).context("the applications do not start")?;
 
         let journal = Journal::new("Cluster chaos test", self.seed, self.shows_progress);
         let clock = Clock::start();
         let _supervisor = cluster.supervise(&journal, clock);
         let changes = journal.follow_changes(cluster.connect()?, clock)?;
         let writer = Writer::start(cluster.connect()?, "chaos", clock)?;
+        let pod_ends = pod_objects::follow(cluster.connect()?, clock);
         let driver = workload.drive(cluster.connect()?);
         let setting = Setting {
             cluster: cluster.clone(),
@@ -121,6 +119,7 @@ impl Trial<'_> {
             runs: &runs,
             writes: &writes,
             changes: &changes,
+            pod_ends: &pod_ends.finish(),
             rounds: &rounds,
         };
         invariants::check(&history).into_iter().for_each(|problem| journal.problem(problem));
@@ -133,11 +132,6 @@ impl Trial<'_> {
         let calls = ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(&runs, name, 0.0)));
         let calls = calls.into_iter().chain([CallSummary::new(writer::NAME, &writes.calls)]).collect();
         Ok(Outcome { report: journal.finish(seconds, calls), required_share, rounds })
-    }
-
-    fn start_timeout(&self) -> f64 {
-        let starts_with_previous = self.is_previous_release || self.has_fault(kinds::UPGRADE);
-        if starts_with_previous { PREVIOUS_START_TIMEOUT } else { START_TIMEOUT }
     }
 
     fn has_fault(&self, kind: &str) -> bool {

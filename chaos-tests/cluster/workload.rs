@@ -7,8 +7,11 @@
 //! | `vault` | Deployment, with a NetworkPolicy | only `bare` may call it |
 //! | `bare` | pod without an owner | calls `vault` |
 //! | `db`, `disk` | StatefulSets | a volume of `local-path`; one on a block device |
-//! | `member` | StatefulSet | all defaults: fenced only in a cluster that the previous release has created |
-//! | `fast`, `unfenced` | StatefulSets | a short toleration, which asks for fencing; the same with an annotation that declines it |
+//! | `pinned`, `emptydir`, `recreate`, `shared` | Deployments | like `web` but for one trait, which rules out an extra replica. `vault` has a `hostPath` |
+//! | `operator` | pod without an owner | has a short toleration and the claim of `shared`, and is created again as soon as its name is free |
+//! | `member` | StatefulSet | all defaults |
+//! | `fast` | StatefulSet | a short toleration, and the annotation that asks for fencing |
+//! | `tolerant` | StatefulSet | only the toleration: fenced only in a cluster that the previous release has created |
 //! | `job`, `failing` | a new Job every few seconds | indexes that succeed; pods that fail |
 
 use std::path::Path;
@@ -23,10 +26,12 @@ pub const PODS: &str = "/api/v1/namespaces/chaos/pods";
 pub const JOBS: &str = "/apis/batch/v1/namespaces/chaos/jobs";
 pub const SERVICES: &str = "/api/v1/namespaces/chaos/services";
 pub const DEVICE_VOLUME: &str = "/api/v1/persistentvolumes/device";
+pub const SHARED_VOLUME: &str = "/api/v1/persistentvolumes/shared";
 const APPS: &str = "/apis/apps/v1/namespaces/chaos";
 const NETWORKING: &str = "/apis/networking.k8s.io/v1/namespaces/chaos";
 
-/// Toleration of `fast` and `unfenced` for a node that is not Ready, in seconds.
+/// Applications with a short toleration for a node that is not Ready, and its seconds.
+pub const SHORT_TOLERANT: [&str; 3] = ["fast", "tolerant", "operator"];
 pub const FAST_TOLERATION: f64 = 8.0;
 /// Number of pods that a Job `failing` may start: its `backoffLimit` and one.
 pub const FAILING_RUNS: usize = 2;
@@ -57,6 +62,7 @@ impl Workload {
             field("JOB", "metadata.labels['job-name']"),
             field("INDEX", "metadata.annotations['batch.kubernetes.io/job-completion-index']"),
             json!({"name": "TASK", "value": "$(JOB)/$(INDEX)"}),
+            json!({"name": "WITNESS", "value": "/witness"}),
         ];
         let mut container = json!({"name": "main", "image": "trireme/pause", "command": ["/witness/program"], "args": duties,
             "env": env, "volumeMounts": [{"name": "witness", "mountPath": "/witness"}]});
@@ -83,22 +89,61 @@ impl Workload {
         object(app, spec)
     }
 
+    /// Returns a Deployment without a `hostPath`, which would rule out an extra replica. Its pods reach the shared directory through
+    /// the root of this process.
+    fn stateless(&self, app: &str, duties: &[&str], spec: Value, extra: Value) -> Value {
+        let volumes = extra["volumes"].clone();
+        let mut deployment = self.controller(app, duties, spec, extra);
+        let shared = format!("/proc/{}/root{}", std::process::id(), self.shared);
+        let pod = &mut deployment["spec"]["template"]["spec"];
+        (pod["hostPID"], pod["volumes"]) = (true.into(), volumes);
+        let container = &mut pod["containers"][0];
+        container["securityContext"] = json!({"privileged": true, "runAsUser": 0, "runAsGroup": 0});
+        (container["command"], container["volumeMounts"]) =
+            (json!([format!("{shared}/program")]), Value::Null);
+        let mut env = container["env"].as_array_mut().into_iter().flatten();
+        env.find(|variable| variable["name"] == "WITNESS").expect("the variable")["value"] = shared.into();
+        deployment
+    }
+
+    fn deployments(&self) -> [Value; 6] {
+        let shape = |app, spec, extra| self.stateless(app, &[], spec, extra);
+        [
+            self.stateless("web", &["serve"], json!({"replicas": 3}), Value::Null),
+            self.controller("vault", &["serve"], json!({}), Value::Null),
+            shape("pinned", json!({}), json!({"nodeSelector": {"kubernetes.io/hostname": "node-1"}})),
+            shape("emptydir", json!({}), json!({"volumes": [{"name": "cache", "emptyDir": {}}]})),
+            shape("recreate", json!({"strategy": {"type": "Recreate"}}), Value::Null),
+            self.controller("shared", &[], json!({}), json!({"volumes": shared_claim()})),
+        ]
+    }
+
+    /// Returns the claim `shared`, and its volume: the shared directory.
+    fn shared_volume(&self) -> [(String, Value); 2] {
+        let size = json!({"storage": "1Mi"});
+        let volume = json!({"capacity": size, "accessModes": ["ReadWriteMany"], "storageClassName": "shared", "hostPath": {"path": self.shared}});
+        let claim = json!({"resources": {"requests": size}, "accessModes": ["ReadWriteMany"], "storageClassName": "shared"});
+        [
+            ("/api/v1/persistentvolumes".to_owned(), object("shared", volume)),
+            (format!("{NAMESPACE}/persistentvolumeclaims"), object("shared", claim)),
+        ]
+    }
+
     fn stateful_sets(&self) -> [Value; 5] {
         let set = |replicas: u32| json!({"replicas": replicas, "podManagementPolicy": "Parallel"});
-        let toleration = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": FAST_TOLERATION as u64});
-        let short = json!({"tolerations": (["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"].map(toleration))});
-        let mut unfenced = self.controller("unfenced", &["identity"], set(2), short.clone());
-        unfenced["spec"]["template"]["metadata"]["annotations"] = json!({"trireme.io/fencing": "false"});
+        let short = json!({"tolerations": short_tolerations()});
+        let mut fast = self.controller("fast", &["identity"], set(3), short.clone());
+        fast["spec"]["template"]["metadata"]["annotations"] = json!({"trireme.io/fencing": "true"});
         [
             self.controller("db", &["identity", "volume"], with_claim(2, "local-path"), Value::Null),
             self.controller("disk", &["identity", "volume"], with_claim(1, "device"), Value::Null),
             self.controller("member", &["identity"], set(2), Value::Null),
-            self.controller("fast", &["identity"], set(3), short),
-            unfenced,
+            fast,
+            self.controller("tolerant", &["identity"], set(2), short),
         ]
     }
 
-    /// Creates everything except the Jobs and the pod `bare`. `device` is a blank block device.
+    /// Creates everything except the Jobs and the pods without an owner. `device` is a blank block device.
     pub fn create(&self, api: &Api, device: &str) -> Result<()> {
         let selector = |app| json!({"matchLabels": {"app": app}});
         let affinity = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["node-1"]});
@@ -124,39 +169,37 @@ impl Workload {
                 SERVICES.to_owned(),
                 object("vault", json!({"selector": {"app": "vault"}, "clusterIP": "None"})),
             ),
-            (
-                format!("{APPS}/deployments"),
-                self.controller("web", &["serve"], json!({"replicas": 3}), Value::Null),
-            ),
-            (format!("{APPS}/deployments"), self.controller("vault", &["serve"], json!({}), Value::Null)),
             (format!("{APPS}/daemonsets"), self.controller("client", &calls, json!({}), Value::Null)),
         ];
         let sets = self.stateful_sets().map(|set| (format!("{APPS}/statefulsets"), set));
+        let deployments = self.deployments().map(|deployment| (format!("{APPS}/deployments"), deployment));
         let create = |(path, object): &(String, Value)| {
             api.create(path, object).with_context(|| format!("create {path}"))
         };
-        objects.iter().chain(&sets).try_for_each(create)
+        objects.iter().chain(&self.shared_volume()).chain(&deployments).chain(&sets).try_for_each(create)
     }
 
-    /// Creates the pod `bare` if it is missing, and deletes it if it has failed, as its user would.
-    pub fn keep_bare_pod(&self, api: &Api) -> Result<()> {
-        let path = format!("{PODS}/bare");
-        match api.get(&path) {
-            Ok(pod) if text(&pod, "/status/phase") == "Failed" => api.delete(&path),
-            Err(error) if status_code(&error) == Some(404) => {
-                let mut pod = self.template(
-                    "bare",
-                    &["call,allowed,vault.chaos.svc.cluster.local.:8080,1000"],
-                    Value::Null,
-                );
-                pod["metadata"]["name"] = "bare".into();
-                api.send("POST", PODS, &pod).map(drop)
+    /// Creates the pods `bare` and `operator` if they are missing, and deletes them if they have failed.
+    pub fn keep_bare_pods(&self, api: &Api) -> Result<()> {
+        let bare =
+            self.template("bare", &["call,allowed,vault.chaos.svc.cluster.local.:8080,1000"], Value::Null);
+        let operator = self.template(
+            "operator",
+            &[],
+            json!({"volumes": shared_claim(), "tolerations": short_tolerations()}),
+        );
+        [bare, operator].into_iter().try_for_each(|mut pod| {
+            pod["metadata"]["name"] = pod["metadata"]["labels"]["app"].clone();
+            let path = format!("{PODS}/{}", text(&pod, "/metadata/name"));
+            match api.get(&path) {
+                Ok(found) if text(&found, "/status/phase") == "Failed" => api.delete(&path),
+                Err(error) if status_code(&error) == Some(404) => api.send("POST", PODS, &pod).map(drop),
+                other => other.map(drop),
             }
-            other => other.map(drop),
-        }
+        })
     }
 
-    /// Creates Jobs, and keeps the pod `bare`.
+    /// Creates Jobs, and keeps the pods without an owner.
     pub fn drive(&self, api: Api) -> Background<()> {
         let workload = self.clone();
         Background::start(move |stop| {
@@ -174,13 +217,22 @@ impl Workload {
                 };
                 // Faults make requests fail.
                 drop(api.send("POST", JOBS, &object(&format!("job-{number}"), spec)));
-                drop(workload.keep_bare_pod(&api));
+                drop(workload.keep_bare_pods(&api));
                 if !stop.pause(JOB_INTERVAL) {
                     return;
                 }
             }
         })
     }
+}
+
+fn short_tolerations() -> Value {
+    let toleration = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": FAST_TOLERATION as u64});
+    json!((["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"].map(toleration)))
+}
+
+fn shared_claim() -> Value {
+    json!([{"name": "witness", "persistentVolumeClaim": {"claimName": "shared"}}])
 }
 
 fn object(name: &str, spec: Value) -> Value {

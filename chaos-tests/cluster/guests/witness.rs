@@ -1,4 +1,4 @@
-//! The application in all containers. It records what it observes in a directory that no fault affects: `records.rs` reads that.
+//! The application in all containers. It records what it observes in the directory `$WITNESS`, which no fault affects: `records.rs` reads that.
 //!
 //! | argument | duty |
 //! |---|---|
@@ -64,7 +64,7 @@ fn record(event: &str) {
 fn main() -> io::Result<()> {
     // SAFETY: the handler only stores a flag.
     unsafe { signal(SIGTERM, on_sigterm) };
-    let path = format!("/witness/records/{}-{:.4}", variable("UID"), now());
+    let path = format!("{}/records/{}-{:.4}", variable("WITNESS"), variable("UID"), now());
     let log = File::options().create_new(true).append(true).open(path)?;
     // The lock shows that this process runs.
     log.lock()?;
@@ -102,7 +102,7 @@ fn perform(duty: &[&str]) -> io::Result<()> {
         },
         ["token"] => loop {
             if let Ok(token) = std::fs::read("/var/run/secrets/kubernetes.io/serviceaccount/token") {
-                std::fs::write(format!("/witness/tokens/{}", variable("UID")), token)?;
+                std::fs::write(format!("{}/tokens/{}", variable("WITNESS"), variable("UID")), token)?;
             }
             park_timeout(TICK * 8);
         },
@@ -129,7 +129,7 @@ fn respond(mut stream: TcpStream) -> io::Result<()> {
 }
 
 fn hold_identity() -> io::Result<()> {
-    let file = File::create(format!("/witness/identities/{}", variable("POD")))?;
+    let file = File::create(format!("{}/identities/{}", variable("WITNESS"), variable("POD")))?;
     if file.try_lock().is_err() {
         record(r#""twice""#);
         file.lock()?;

@@ -9,6 +9,8 @@ mod jobs;
 mod nodes;
 mod policies;
 mod promises;
+mod removals;
+mod replacements;
 mod stops;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use faults::monitor::changes::Change;
 use faults::monitor::writer::Writes;
 
 use crate::bounds::Bounds;
+use crate::pod_objects::PodEnds;
 use crate::records::Run;
 use crate::user::Round;
 
@@ -32,6 +35,7 @@ pub struct History<'a> {
     pub writes: &'a Writes,
     /// Changes in the API, with the times at which they were seen.
     pub changes: &'a [(f64, Change)],
+    pub pod_ends: &'a PodEnds,
     pub rounds: &'a [Round],
 }
 
@@ -46,6 +50,8 @@ const INVARIANTS: &[(&str, Invariant)] = &[
     ("volume-backups", |history| user::check(history, "volume-backups")),
     ("one-identity", identities::check),
     ("no-needless-stop", stops::check),
+    ("no-early-removal", removals::check),
+    ("replacement-first", replacements::check),
     ("nodes-ready", nodes::check),
     ("policy", policies::check),
     ("job-runs", jobs::check),

@@ -1,6 +1,7 @@
 //! No container is stopped unless docs/operate/failures.md allows it.
 
 use faults::fault::Condition::*;
+use faults::fault::Injected;
 
 use super::{History, promises};
 use crate::bounds::{Bounds, RECOVERY, TOLERANCE, has};
@@ -8,19 +9,19 @@ use crate::kinds::UPGRADE;
 use crate::records::Run;
 use crate::times::Times;
 use crate::user;
-use crate::workload::FAST_TOLERATION;
+use crate::workload::{FAST_TOLERATION, SHORT_TOLERANT};
 
 /// Seconds without a heartbeat after which a node is unreachable: if its machine is silent, and if it answers.
 pub const SILENT_GRACE: f64 = 5.0;
 pub const GRACE: f64 = 50.0;
-/// Default toleration, and that of interchangeable pods on a single silent machine.
 const TOLERATION: f64 = 300.0;
-const SHORT_TOLERATION: f64 = 5.0;
+/// Seconds after its grace period at which the interchangeable pods of a single silent machine get an extra replica.
+const FAILOVER_DELAY: f64 = 5.0;
 /// Seconds in which a decision to stop a pod reaches its container.
-const DELIVERY: f64 = 15.0;
+pub const DELIVERY: f64 = 15.0;
 /// Age in seconds of the last promise that a guard knows when a fault begins.
 const PROMISE_AGE: f64 = 3.0;
-const STATEFUL_SETS: [&str; 5] = ["db", "disk", "member", "fast", "unfenced"];
+const STATEFUL_SETS: [&str; 5] = ["db", "disk", "member", "fast", "tolerant"];
 
 pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
     let violation = |run: &Run| {
@@ -39,13 +40,28 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
 
 /// Returns the times in which a container may be stopped.
 pub fn allowed(bounds: &Bounds<'_>, run: &Run) -> Times {
-    // An upgrade stops one daemon at a time and in order, which must stop no pod.
+    let faults = without_upgrade(bounds);
+    let replaced = match run.identity.app.as_str() {
+        "web" => failover(&Bounds { faults: &faults, ..*bounds }, &run.identity.node),
+        _ => Times::default(),
+    };
+    without_replacement(bounds, run) | replaced
+}
+
+/// An upgrade stops one daemon at a time and in order, which must stop no pod.
+fn without_upgrade(bounds: &Bounds<'_>) -> Vec<Injected> {
     let mut faults = bounds.faults.to_vec();
     faults.iter_mut().filter(|fault| fault.kind == UPGRADE).for_each(|upgrade| upgrade.causes = &[]);
+    faults
+}
+
+/// Returns the times in which a container may be stopped although it has no replacement.
+pub fn without_replacement(bounds: &Bounds<'_>, run: &Run) -> Times {
+    let faults = without_upgrade(bounds);
     let bounds = &Bounds { faults: &faults, ..*bounds };
     let node = &run.identity.node;
     let is_target = |pod: &Option<String>| pod.as_ref() == Some(&run.identity.uid);
-    let is_drained = !matches!(run.identity.app.as_str(), "client" | "bare");
+    let is_drained = !matches!(run.identity.app.as_str(), "client" | "bare" | "operator");
     let directly = bounds.when(|fault| has(fault, &[PodStopped]) && is_target(&fault.pod))
         | bounds.during(node, if is_drained { &[Drained, DiskFull] } else { &[NodeDeleted, DiskFull] })
         // The backup may lack the pod, or have it as one that is being deleted.
@@ -58,11 +74,14 @@ pub fn allowed(bounds: &Bounds<'_>, run: &Run) -> Times {
     let turned_off = bounds.during(node, &[Off]).touching(&Times::between(run.start, f64::MAX));
     // A container that starts exits if it cannot read its volume.
     let failed_start = bounds.during(node, &[DiskFailed]) & Times::between(run.start, run.start + TOLERANCE);
-    delivered(directly | fenced(bounds, run)) | by_servers | turned_off | failed_start
+    delivered(directly | fenced(bounds, run) | as_extra_replica(bounds, run))
+        | by_servers
+        | turned_off
+        | failed_start
 }
 
 fn toleration(run: &Run) -> f64 {
-    if matches!(run.identity.app.as_str(), "fast" | "unfenced") { FAST_TOLERATION } else { TOLERATION }
+    if SHORT_TOLERANT.contains(&run.identity.app.as_str()) { FAST_TOLERATION } else { TOLERATION }
 }
 
 /// Returns the times in which a node learns of no eviction, and has carried out all earlier ones.
@@ -78,30 +97,34 @@ fn fenced(bounds: &Bounds<'_>, run: &Run) -> Times {
     let stop_after = SILENT_GRACE + toleration(run);
     if bounds.is_fenced(app) {
         promises::missing(bounds, node).after(stop_after - PROMISE_AGE)
-    } else if bounds.is_previous_release && STATEFUL_SETS.contains(&app) {
-        // That release fences without a request, when the node is isolated.
-        let isolated = bounds.unanswering(node) | bounds.during(node, &[AllSilent]);
-        bounds.no_heartbeats(node).touching(&isolated).after(stop_after - TOLERANCE)
     } else {
         Times::default()
     }
 }
 
-/// Returns the times in which the servers may evict the pod. That includes a fenced one, whose node may have withdrawn.
+/// Returns the times in which Kubernetes may evict the pod. That includes a fenced one, whose node may have withdrawn.
 fn evicted(bounds: &Bounds<'_>, run: &Run) -> Times {
     let node = &run.identity.node;
-    let missing = bounds.no_heartbeats(node);
-    let silent = missing.touching(&bounds.unanswering(node));
-    let after = |times: &Times, seconds: f64| times.after(seconds - TOLERANCE);
-    let unready = (after(&missing, GRACE) | bounds.stalled_too_long(node)).after(toleration(run));
-    match run.identity.app.as_str() {
-        "client" => Times::default(),
-        "web" | "vault" => {
-            let alone =
-                after(&silent, SILENT_GRACE) & !bounds.other_nodes(node, |other| newly_silent(bounds, other));
-            alone.until_quiet(&silent, 0.0).after(SHORT_TOLERATION) | unready
-        }
-        _ => after(&silent, SILENT_GRACE + toleration(run)) | unready,
+    let unready = bounds.no_heartbeats(node).after(GRACE - TOLERANCE) | bounds.stalled_too_long(node);
+    if run.identity.app == "client" { Times::default() } else { unready.after(toleration(run)) }
+}
+
+/// Returns the times in which the interchangeable pods of a node may have extra replicas, or end because of them.
+fn failover(bounds: &Bounds<'_>, node: &str) -> Times {
+    let silent = bounds.no_heartbeats(node).touching(&bounds.unanswering(node));
+    let alone = silent.after(SILENT_GRACE - TOLERANCE)
+        & !bounds.other_nodes(node, |other| newly_silent(bounds, other));
+    let due = alone.until_quiet(&silent, 0.0).after(FAILOVER_DELAY);
+    due.until_quiet(&bounds.runtime_disturbed(node), DELIVERY)
+}
+
+/// Returns the times in which the servers may delete a pod that started during the failover of another node.
+fn as_extra_replica(bounds: &Bounds<'_>, run: &Run) -> Times {
+    let may_be_extra = |other: &str| failover(bounds, other).touching(&Times::between(run.start, run.start));
+    if run.identity.app == "web" {
+        bounds.other_nodes(&run.identity.node, may_be_extra)
+    } else {
+        Times::default()
     }
 }
 

@@ -5,11 +5,12 @@ use faults::monitor::calls::Call;
 use faults::monitor::changes::ChangeKind;
 
 use super::*;
+use crate::pod_objects::PodEnd;
 use crate::records::{Identity, Volume};
 use crate::user::{Edit, Observation};
 
 /// Kind, host, beginning and end.
-type Fault = (&'static str, &'static str, u32, u32);
+type Fault = (&'static str, &'static str, i32, i32);
 
 fn run(pod: &str, node: &str, start: f64, stop: Option<f64>) -> Run {
     let app = pod.split('-').next().unwrap().to_owned();
@@ -38,6 +39,17 @@ fn violated_with(
     changes: &[(f64, Change)],
     rounds: &[Round],
 ) -> Vec<&'static str> {
+    violated_with_ends(faults, runs, writes, changes, rounds, &PodEnds::new())
+}
+
+fn violated_with_ends(
+    faults: &[Fault],
+    runs: &[Run],
+    writes: &Writes,
+    changes: &[(f64, Change)],
+    rounds: &[Round],
+    pod_ends: &PodEnds,
+) -> Vec<&'static str> {
     let injected = |(kind, hosts, from, to): &Fault| {
         let causes = crate::kinds::all().iter().find(|known| known.name == *kind).unwrap().causes;
         let hosts = hosts.split(' ').map(str::to_owned).collect();
@@ -56,6 +68,7 @@ fn violated_with(
         runs,
         writes,
         changes,
+        pod_ends,
         rounds,
     };
     check(&history).into_iter().map(|problem| problem.rule).collect()
@@ -66,6 +79,10 @@ fn containers_are_stopped_only_after_the_documented_times() {
     let cases: &[(&[Fault], &str, u32, bool)] = &[
         (&[], "web-a", 30, false),
         (&[("unplug-node", "node-1", 10, 25)], "web-a", 26, true),
+        (&[("unplug-node", "node-1", 10, 25)], "pinned-a", 26, false),
+        (&[("unplug-node", "node-1", 10, 340)], "vault-a", 341, false),
+        (&[("unplug-node", "node-1", 10, 50)], "operator", 51, false),
+        (&[("unplug-node", "node-1", 10, 70)], "operator", 71, true),
         (&[("unplug-node", "node-1", 10, 13)], "web-a", 14, false),
         (&[("unplug-node", "node-2", 5, 40), ("unplug-node", "node-1", 10, 30)], "web-a", 31, false),
         (&[("drain-node", "node-1", 10, 25)], "web-a", 11, true),
@@ -79,7 +96,7 @@ fn containers_are_stopped_only_after_the_documented_times() {
         (&[("unplug-node", "node-1", 10, 70)], "fast-0", 23, true),
         (&[("unplug-all-nodes", "node-1 node-2 node-3", 10, 30)], "web-a", 31, false),
         (&[("kill-agent", "node-1", 10, 30)], "web-a", 31, false),
-        (&[("kill-agent", "node-1", 10, 30)], "unfenced-0", 31, false),
+        (&[("kill-agent", "node-1", 10, 30)], "tolerant-0", 31, false),
         (&[("kill-agent", "node-1", 10, 80)], "fast-0", 81, true),
         (&[("kill-agent", "node-1", 10, 30), ("close-agent-port", "node-1", 5, 30)], "web-a", 31, true),
         (&[("close-peer-port", "server-1", 10, 70)], "web-a", 40, false),
@@ -102,10 +119,11 @@ fn only_fenced_pods_stop_and_only_without_promises() {
         (&[("kill-agent", "node-1", 10, 30)], "fast-0", 16, false),
         (&[("kill-agent", "node-1", 10, 12)], "fast-0", 24, false),
         (&[("kill-agent", "node-2", 10, 70)], "fast-0", 30, false),
-        (&[unplugged], "unfenced-0", 70, false),
-        (&[unplugged], "unfenced-0", 441, true),
+        (&[unplugged], "tolerant-0", 70, false),
+        (&[unplugged], "tolerant-0", 441, true),
         (&[upgrade], "fast-0", 25, false),
-        (&[upgrade, unplugged], "member-0", 355, true),
+        (&[upgrade, unplugged], "tolerant-0", 70, true),
+        (&[upgrade, unplugged], "member-0", 355, false),
         (&[upgrade, unplugged], "db-0", 355, false),
         (&[firewall, outage], "fast-0", 70, false),
         (&[firewall, unplugged], "fast-0", 70, false),
@@ -115,6 +133,38 @@ fn only_fenced_pods_stop_and_only_without_promises() {
         (&[("stall-disk", "node-1", 10, 380)], "fast-0", 381, true),
         (&[("stall-disk", "node-1", 10, 380)], "web-a", 381, false),
     ]);
+}
+
+#[test]
+fn pods_end_after_their_replacements_start_and_before_their_objects_are_gone() {
+    let cut: &[Fault] = &[("unplug-node", "node-1", 10, 30)];
+    let deleted: &[Fault] = &[("delete-node", "node-1", -30, 30)];
+    // The container on node-1 stops at second 31, and its Pod object is deleted at second 22.
+    for (faults, pod, replaced_at, gone, expected) in [
+        (cut, "web-a", Some(21.0), 32.0, &[][..]),
+        (cut, "web-a", Some(23.0), 32.0, &["replacement-first"]),
+        (cut, "web-a", Some(-9.0), 32.0, &["replacement-first"]),
+        (cut, "pinned-a", None, 32.0, &["no-needless-stop", "replacement-first"]),
+        (cut, "web-a", Some(21.0), 22.0, &["no-early-removal"]),
+        (deleted, "web-a", None, 22.0, &[]),
+    ] {
+        let old = run(pod, "node-1", -9.0, Some(31.0));
+        let ends =
+            PodEnds::from([(old.identity.uid.clone(), PodEnd { deleted: Some(22.0), gone: Some(gone) })]);
+        let runs =
+            Vec::from_iter([old].into_iter().chain(replaced_at.map(|at| run("web-b", "node-2", at, None))));
+        let found = violated_with_ends(faults, &runs, &Writes::default(), &[], &[], &ends);
+        assert_eq!(found, expected, "{faults:?} {pod} {replaced_at:?} {gone}");
+    }
+}
+
+#[test]
+fn an_extra_replica_may_stop_when_the_silent_node_returns() {
+    for (start, stop, is_allowed) in [(21.0, 31.0, true), (-9.0, 31.0, false), (21.0, 90.0, false)] {
+        let runs = [run("web-b", "node-2", start, Some(stop))];
+        let found = violated(&[("unplug-node", "node-1", 10, 30)], &runs, &Writes::default());
+        assert_eq!(found.is_empty(), is_allowed, "{start} {stop}");
+    }
 }
 
 /// Each case has faults, a pod on node-1, the time of its stop, and whether that is allowed.

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use faults::api::{items, text};
-use faults::inject::operator::{note_failure, without_api};
+use faults::api::text;
+use faults::inject::operator::note_failure;
 use faults::inject::process::stop_and_wait;
 use faults::monitor::health;
 use faults::programs::output;
@@ -113,33 +113,12 @@ pub fn replace_stolen_keys(injection: &Injection) -> Result<()> {
 /// Restarts the servers, then the agents, with the program under test, as docs/operate/upgrade.md says.
 pub fn upgrade(injection: &Injection) -> Result<()> {
     let cluster = &injection.cluster;
-    raise_tolerations(cluster)?;
     cluster.program.lock().path = std::fs::read_link(lab::beside(cluster, "program"))?;
     for host in cluster.hosts.all() {
         stop_and_wait(cluster, std::slice::from_ref(&host), Signal::TERM)?;
         cluster.start(&host)?;
         injection.pause(3.0);
         until_healthy(cluster).with_context(|| format!("after the upgrade of {host}"))?;
-    }
-    raise_tolerations(cluster)
-}
-
-/// The previous release gave pods tolerations of 5 s.
-fn raise_tolerations(cluster: &LocalCluster) -> Result<()> {
-    for pod in cluster.api.list("/api/v1/pods").map_err(without_api)? {
-        let mut tolerations = items(&pod, "/spec/tolerations").to_vec();
-        let short = tolerations.iter_mut().filter(|toleration| toleration["tolerationSeconds"] == 5);
-        if short.map(|toleration| toleration["tolerationSeconds"] = 300.into()).count() > 0 {
-            let path = format!(
-                "/api/v1/namespaces/{}/pods/{}",
-                text(&pod, "/metadata/namespace"),
-                text(&pod, "/metadata/name")
-            );
-            match cluster.api.send("PATCH", &path, &json!({"spec": {"tolerations": tolerations}})) {
-                Err(error) if faults::api::status_code(&error) != Some(404) => return Err(error),
-                _ => {}
-            }
-        }
     }
     Ok(())
 }

@@ -11,9 +11,7 @@ use crate::{
 };
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
-use kube::{
-    api::{ObjectMeta, PostParams},
-};
+use kube::api::{ObjectMeta, PostParams};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Label with the controller that manages the Endpoints; with it they are not mirrored to EndpointSlices.

@@ -3,8 +3,10 @@
 //! A new or imported cluster gets them with the behaviour of Kubernetes. A cluster of an earlier release lacks them, and keeps its
 //! behaviour. So the loss of one would change a running cluster, and it cannot be removed.
 
+use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::json::Value;
 use api::{FieldError, Status};
+use jiff::tz::TimeZone;
 
 use super::Attributes;
 
@@ -21,6 +23,7 @@ struct Setting {
 const SETTINGS: &[Setting] = &[
     Setting { key: "trireme.io/fence-by-default", of_new_cluster: "false", validate: boolean },
     Setting { key: "trireme.io/fence-by-toleration", of_new_cluster: "false", validate: boolean },
+    Setting { key: CRON_TIME_ZONE, of_new_cluster: LOCAL_TIME_ZONE, validate: time_zone },
 ];
 
 /// Adds the settings of a new cluster to its namespace `kube-system`, unless that has valid ones.
@@ -75,4 +78,10 @@ impl Setting {
 fn boolean(field: String, value: &str) -> Option<FieldError> {
     let values = ["false", "true"];
     (!values.contains(&value)).then(|| FieldError::not_supported(field, value, values))
+}
+
+fn time_zone(field: String, value: &str) -> Option<FieldError> {
+    let is_known = TimeZone::get(value).is_ok_and(|zone| zone.iana_name() == Some(value));
+    let detail = format!("must be {LOCAL_TIME_ZONE}, or a time zone such as UTC or Europe/Berlin");
+    (value != LOCAL_TIME_ZONE && !is_known).then(|| FieldError::invalid(field, value, detail))
 }

@@ -318,17 +318,6 @@ const PLUGINS: &[Plugin] = &[
         Step::Validate(|_, a, namespace, _| cluster_settings::check(a, namespace)),
     ),
     always(
-        cron_time_zone::is_target,
-        Step::Mutate(|_, a, namespace| {
-            cron_time_zone::keep(a, namespace);
-            Ok(())
-        }),
-    ),
-    always(
-        cron_time_zone::is_target,
-        Step::Validate(|_, a, namespace, _| cron_time_zone::check(a, namespace)),
-    ),
-    always(
         dns_config::is_target,
         Step::Validate(|_, a, config_map, _| {
             dns_config::warn(a, config_map);

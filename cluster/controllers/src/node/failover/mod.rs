@@ -132,7 +132,7 @@ impl FailoverController {
         let api = api_in::<Pod>(&self.context.client, namespace(&pod.metadata));
         if let Some(deleted) = ignore_not_found(api.delete(name(&pod.metadata), &params).await)? {
             self.starter.recorder.event_for(pod, EventType::Normal, reason, message);
-            if let Some(deleted) = deleted.left().filter(is_deleting) {
+            if let Some(deleted) = deleted.filter(is_deleting) {
                 self.context.caches.pods.record_write(deleted);
             }
         }

@@ -4,8 +4,9 @@
 
 use super::snapshot::Ownership;
 use crate::objects::api_in;
+use client::Api;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolume};
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use rules::{
     volume_backups::{GRANT, NAMESPACE, VolumeRecord, record_name},
     volume_transfer::{Source, Transfer},

@@ -1,6 +1,6 @@
 //! Fencing that is missing, and pods that stay on an unreachable node.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -11,7 +11,7 @@ use rules::fencing_conditions::{FENCED, REQUESTED, declared};
 
 use super::answer::Answer;
 use super::claim;
-use super::objects::{CLAIM, Lookup, Object, Objects, items, text};
+use super::objects::{CLAIM, Lookup, NODE, Object, Objects, items, text};
 use crate::unfenced::missing_fencing;
 
 /// Returns the answer for a pod that asks for fencing and lacks it.
@@ -56,6 +56,22 @@ pub fn on_unreachable_node(objects: &Objects, pod: &Object, node: &Object) -> Re
         None => return Ok(None),
     };
     Ok(Some(Answer::held_up(node, format!("its agent does not report to the servers; {pod} {state}"), help)))
+}
+
+/// Returns the answer for the first terminating pod whose node cannot confirm its end.
+pub fn first_unconfirmed(objects: &Objects, pods: &[Object]) -> Result<Option<Answer>> {
+    let mut seen = HashSet::new();
+    for pod in pods.iter().filter(|pod| pod.is_deleting()) {
+        let name = text(&pod["spec"]["nodeName"]);
+        if !name.is_empty()
+            && seen.insert(name)
+            && let Lookup::Found(node) = objects.get(NODE, "", name)?
+            && let Some(answer) = on_unreachable_node(objects, pod, &node)?
+        {
+            return Ok(Some(answer.via(pod)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the answer for a fenced pod whose failover is blocked, without reading its node.

@@ -1,11 +1,13 @@
 //! Namespaces whose deletion does not end.
 
 use anyhow::Result;
+use kube::api::ListParams;
 
 use super::answer::Answer;
-use super::objects::{Object, Objects, text};
+use super::failover;
+use super::objects::{Object, Objects, POD, text};
 
-pub fn examine(_: &Objects, namespace: &Object) -> Result<Answer> {
+pub fn examine(objects: &Objects, namespace: &Object) -> Result<Answer> {
     if !namespace.is_deleting() {
         return Ok(Answer::fine(namespace, "is active"));
     }
@@ -17,6 +19,12 @@ pub fn examine(_: &Objects, namespace: &Object) -> Result<Answer> {
             format!("its deletion cannot list all kinds: {failure}"),
             help,
         ));
+    }
+    if message("NamespaceContentRemaining").is_some_and(|remaining| remaining.contains(" pods. has")) {
+        let pods = objects.list(POD, namespace.name(), &ListParams::default())?;
+        if let Some(answer) = failover::first_unconfirmed(objects, &pods)? {
+            return Ok(answer.via(namespace));
+        }
     }
     let kinds =
         ["NamespaceDeletionContentFailure", "NamespaceContentRemaining", "NamespaceFinalizersRemaining"];

@@ -110,6 +110,41 @@ fn an_unfinished_rollout_and_a_waiting_roll_are_named() {
 }
 
 #[test]
+fn a_terminating_pod_on_an_unreachable_node_is_named_by_all_that_waits_for_it() {
+    const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/shop/deployments/a";
+    let deleted = |finalizers: Value| json!({"name": "a", "namespace": "shop", "deletionTimestamp": FAILED_AT, "finalizers": finalizers});
+    let pods =
+        json!({"items": [{"metadata": deleted(json!([])), "spec": {"nodeName": "a", "containers": []}}]});
+    let selector = json!({"matchLabels": {"app": "a"}});
+    let remaining = json!({"type": "NamespaceContentRemaining", "status": "True",
+        "message": "Some resources are remaining: pods. has 1 resource instances"});
+    let recreated = json!({"replicas": 1, "selector": selector, "strategy": {"type": "Recreate"}});
+    for (kind, path, object) in [
+        (
+            "namespace",
+            "/api/v1/namespaces/a",
+            json!({"metadata": deleted(json!([])), "status": {"conditions": [remaining]}}),
+        ),
+        (
+            "deployment",
+            DEPLOYMENT,
+            json!({"metadata": deleted(json!(["foregroundDeletion"])), "spec": {"selector": selector}}),
+        ),
+        (
+            "deployment",
+            DEPLOYMENT,
+            json!({"metadata": {"name": "a", "namespace": "shop"}, "spec": recreated}),
+        ),
+    ] {
+        let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+        let objects = json!({path: object, "/api/v1/nodes/a": node,
+            "/api/v1/namespaces/a/pods": pods, "/api/v1/namespaces/shop/pods": pods});
+        let found = describe(kind, objects);
+        assert!(found.contains("may still run there") && found.contains("out-of-service"), "{found}");
+    }
+}
+
+#[test]
 fn sizes_of_local_volumes_are_explained() {
     const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/a";
     let metadata = json!({"name": "a", "namespace": "shop", "uid": "u"});

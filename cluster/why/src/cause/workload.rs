@@ -4,7 +4,7 @@ use anyhow::Result;
 use kube::api::ListParams;
 
 use super::answer::Answer;
-use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, text};
+use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, items, text};
 use super::{failover, node, pod, rollout};
 use crate::plural::counted;
 
@@ -16,6 +16,9 @@ pub fn examine(objects: &Objects, workload: &Object) -> Result<Answer> {
 }
 
 fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
+    if let Some(answer) = awaited_pod(objects, workload)? {
+        return Ok(answer.via(workload));
+    }
     if let Some(answer) = Answer::for_finalizers(workload).or_else(|| paused(workload)) {
         return Ok(answer);
     }
@@ -46,6 +49,19 @@ fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
         }
         None => Answer::fine(workload, state),
     })
+}
+
+/// Returns the answer for a terminating pod on an unreachable node, if a foreground deletion or a rollout waits for its end.
+fn awaited_pod(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
+    let is_in_foreground =
+        items(&workload["metadata"]["finalizers"]).any(|name| name == "foregroundDeletion");
+    let has_no_new_pod = workload["status"]["updatedReplicas"].as_i64().unwrap_or(0) == 0;
+    let is_recreating =
+        workload["spec"]["strategy"]["type"] == "Recreate" && has_no_new_pod && counts(workload).0 > 0;
+    if !is_in_foreground && !is_recreating {
+        return Ok(None);
+    }
+    failover::first_unconfirmed(objects, &selected(objects, POD, workload)?)
 }
 
 /// Returns the answer for the first of the pods that is held up.
@@ -101,9 +117,13 @@ fn counts(workload: &Object) -> (i64, i64) {
     (desired.as_i64().unwrap_or(0), ready.as_i64().unwrap_or(0))
 }
 
-fn owned(objects: &Objects, kind: Kind, owner: &Object) -> Result<Vec<Object>> {
+fn selected(objects: &Objects, kind: Kind, owner: &Object) -> Result<Vec<Object>> {
     let params = ListParams::default().labels(&api::selector::format_value(&owner["spec"]["selector"]));
-    let mut found = objects.list(kind, owner.namespace(), &params)?;
+    objects.list(kind, owner.namespace(), &params)
+}
+
+fn owned(objects: &Objects, kind: Kind, owner: &Object) -> Result<Vec<Object>> {
+    let mut found = selected(objects, kind, owner)?;
     found.retain(|object| object.is_owned_by(owner));
     Ok(found)
 }

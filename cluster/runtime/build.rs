@@ -17,10 +17,12 @@ fn main() {
         "opt-level=z",
         "panic=abort",
         "strip=symbols",
-        "lto=fat",
-        "codegen-units=1",
     ] {
         command.args(["-C", option]);
+    }
+    // This takes most of the time, so a debug build has a larger program.
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+        command.args(["-Clto=fat", "-Ccodegen-units=1"]);
     }
     // Set when cross-compiling.
     if let Ok(linker) = env::var("RUSTC_LINKER") {

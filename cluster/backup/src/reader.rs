@@ -65,7 +65,7 @@ impl Reader {
         if is_plain && key.is_some() {
             return Err(ReadError::NotEncrypted);
         }
-        if reader.ready.starts_with(encryption::MAGIC) {
+        if reader.ready.starts_with(encryption::MAGIC.as_bytes()) {
             let start = futures::stream::iter([Ok(std::mem::take(&mut reader.ready).into())]);
             let key = key.ok_or(ReadError::KeyRequired)?;
             reader.content = encryption::decrypt(start.chain(reader.content).boxed(), &key).await?;

@@ -57,12 +57,12 @@ async fn copy(
     while let Some(bytes) = next.transpose()? {
         match &mut encryptor {
             None => upload.write(&bytes).await?,
-            Some(encryptor) => upload.write(&encryptor.push(&bytes).map_err(WriteError::Encrypt)?).await?,
+            Some(encryptor) => upload.write(&encryptor.push(&bytes)).await?,
         }
         next = snapshot.next().await;
     }
     if let Some(encryptor) = encryptor {
-        upload.write(&encryptor.finish().map_err(WriteError::Encrypt)?).await?;
+        upload.write(&encryptor.finish()).await?;
     }
     Ok(())
 }

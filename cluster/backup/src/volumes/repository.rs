@@ -48,7 +48,7 @@ pub(super) async fn write_password(
         return Ok(repository.put(PLAIN_PASSWORD, password.as_bytes(), state_bytes).await?);
     };
     let mut encryptor = Encryptor::new(key)?;
-    let encrypted = [encryptor.push(password.as_bytes())?, encryptor.finish()?].concat();
+    let encrypted = [encryptor.push(password.as_bytes()), encryptor.finish()].concat();
     repository.put("password.age", &encrypted, state_bytes).await?;
     if repository.size(PLAIN_PASSWORD).await?.is_some() {
         repository.delete(PLAIN_PASSWORD).await?;

@@ -86,7 +86,7 @@ pub fn run(options: &Options) -> Result<bool> {
         .with_context(|| format!("create {}", options.report_dir.display()))?;
     let program = match &options.program {
         Some(path) => path.canonicalize().with_context(|| format!("open {}", path.display()))?,
-        None if options.previous_release => releases::PREVIOUS.program(),
+        None if options.previous_release => releases::previous(),
         None => test_support::program(),
     };
     let batch = Batch { options, program, stop: StopRequest::on_signals()? };
@@ -144,7 +144,7 @@ impl Options {
 impl Batch<'_> {
     fn trial(&self, seed: u64, schedule: &[Fault], logs: &Path) -> Result<Outcome> {
         let upgrades = schedule.iter().any(|fault| fault.kind == UPGRADE);
-        let first_program = if upgrades { releases::PREVIOUS.program() } else { self.program.clone() };
+        let first_program = if upgrades { releases::previous() } else { self.program.clone() };
         let seed = self.options.schedule.is_none().then_some(seed);
         let shows_progress = self.options.seeds == 1;
         Trial {

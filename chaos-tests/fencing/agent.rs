@@ -7,9 +7,6 @@ use crate::state::{Agent, Declaration, PodCopy, RelativeFence, State, Steps, Tas
 
 pub fn steps(protocol: &Protocol, steps: &mut Steps) {
     let state = steps.from;
-    if state.agent.is_old {
-        return;
-    }
     arrivals(protocol, steps);
     match state.agent.task {
         Task::Untracked if state.guarded_fence().is_some() => {
@@ -28,12 +25,6 @@ pub fn steps(protocol: &Protocol, steps: &mut Steps) {
                 reconcile(protocol, fence, steps);
             }
         }
-    }
-    if state.agent.is_checked {
-        steps.add("the agent removes the annotation", |next| {
-            next.api.is_annotated = false;
-            next.agent.is_checked = false;
-        });
     }
 }
 
@@ -84,7 +75,7 @@ fn track(agent: &mut Agent, is_inherited: bool) {
     }
 }
 
-/// Like `Declarer::reconcile`, but it may want any terms or a withdrawal at any time.
+/// Like `Declarer::reconcile`, but it may want any terms or a withdrawal at any time. A write that it skips is like a lost one.
 fn reconcile(protocol: &Protocol, fence: RelativeFence, steps: &mut Steps) {
     let api = steps.from.api;
     steps.add("the agent gives up waiting", |next| next.agent.write = Write::Idle);
@@ -97,11 +88,11 @@ fn reconcile(protocol: &Protocol, fence: RelativeFence, steps: &mut Steps) {
         Write::Prepared(pod, _) if had_passed(fence, 0) && protocol.scope.keeps(Rule::DeliveredInTime) => {
             steps.add("the agent withdraws instead", |next| send(next, pod, None));
         }
-        Write::Prepared(pod, terms) => steps.add("the agent delivers, and writes if it must", |next| {
+        Write::Prepared(pod, terms) => steps.add("the agent delivers and writes", |next| {
             if protocol.scope.keeps(Rule::GuardBeforeWrite) {
                 deliver(next);
             }
-            if may_skip_write(protocol, fence, pod) { finish(next) } else { send(next, pod, Some(terms)) }
+            send(next, pod, Some(terms));
         }),
         Write::Stored(written) => steps.add("the agent confirms", |next| {
             next.agent.task = Task::Running(protocol.confirm(fence, written));
@@ -116,9 +107,6 @@ fn reconcile(protocol: &Protocol, fence: RelativeFence, steps: &mut Steps) {
 
 fn choose(protocol: &Protocol, fence: RelativeFence, pod: PodCopy, steps: &mut Steps) {
     steps.add("the agent sends a withdrawal", |next| send(next, pod, None));
-    if may_skip_write(protocol, fence, pod) {
-        steps.add("the agent sees no need to write", finish);
-    }
     if !steps.from.has_marker && protocol.scope.keeps(Rule::MarkerBeforeWrite) {
         return steps.add("the agent sets the marker", |next| next.has_marker = true);
     }
@@ -132,11 +120,6 @@ fn choose(protocol: &Protocol, fence: RelativeFence, pod: PodCopy, steps: &mut S
     }
 }
 
-/// Returns whether the pod counts as checked without a write. Any other skipped write is like a lost one.
-fn may_skip_write(protocol: &Protocol, fence: RelativeFence, pod: PodCopy) -> bool {
-    !protocol.scope.keeps(Rule::WriteBeforeUpgrade) && protocol.is_settled(fence, pod.declared)
-}
-
 fn send(state: &mut State, pod: PodCopy, declaration: Declaration) {
     state.agent.write = if pod.is_current { Write::Sent(declaration) } else { Write::Idle };
     if pod.is_current {
@@ -146,5 +129,4 @@ fn send(state: &mut State, pod: PodCopy, declaration: Declaration) {
 
 fn finish(state: &mut State) {
     state.agent.write = Write::Idle;
-    state.agent.is_checked = state.api.is_annotated;
 }

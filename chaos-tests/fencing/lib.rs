@@ -7,7 +7,7 @@
 //! Map
 //! - `scope.rs` what one check combines, and the rules that it can break; `state.rs` the state of the cluster
 //! - `protocol.rs` calls of the crate `fencing`; `memo.rs` their cache
-//! - `machine.rs` sandbox, guard, restarts and rollbacks; `agent.rs` deadline and declaration; `servers.rs` the release
+//! - `machine.rs` sandbox, guard and restarts; `agent.rs` deadline and declaration; `servers.rs` the release
 //! - `model.rs` time, promises and properties; `tests.rs` the checks
 
 mod agent;

@@ -1,8 +1,8 @@
-//! The pod's machine: its sandbox (`runtime/src/handle/guards.rs`, `shim/guard.rs`), its restarts, and an agent of release 0.3.
+//! The pod's machine: its sandbox (`runtime/src/handle/guards.rs`, `shim/guard.rs`) and its restarts.
 
 use crate::protocol::{Protocol, had_passed};
 use crate::scope::{Fault, Rule};
-use crate::state::{Agent, RelativeFence, Round, Sandbox, State, Steps};
+use crate::state::{Agent, RelativeFence, Sandbox, State, Steps};
 
 pub fn steps(protocol: &Protocol, steps: &mut Steps) {
     let agent = steps.from.agent;
@@ -24,9 +24,6 @@ pub fn steps(protocol: &Protocol, steps: &mut Steps) {
         });
     }
     restarts(protocol, steps);
-    if agent.is_old {
-        old_agent(protocol, steps);
-    }
 }
 
 /// Like `Guards::deliver` and `Guard::handle_request`.
@@ -49,36 +46,12 @@ fn start(protocol: &Protocol, state: &mut State) {
 
 /// A reboot with the disk is the end of the sandbox and a restart of the agent.
 fn restarts(protocol: &Protocol, steps: &mut Steps) {
-    let scope = &protocol.scope;
-    if scope.has(Fault::NodeRestart) || scope.has(Fault::Rollback) {
+    if protocol.scope.has(Fault::NodeRestart) {
         steps.add("a new agent starts", |next| next.agent = Agent::default());
-    }
-    if scope.has(Fault::NodeRestart) {
         steps.add("the machine boots with an empty or older disk", |next| {
             next.agent = Agent::default();
             next.sandbox = None;
             next.has_marker = false;
         });
     }
-    if scope.has(Fault::Rollback) {
-        steps.add("an agent of 0.3 starts", |next| {
-            let waits_for_list = next.has_marker || next.sandbox.is_none();
-            next.agent = Agent { is_old: true, has_worker: true, waits_for_list, ..Agent::default() };
-        });
-    }
-}
-
-fn old_agent(protocol: &Protocol, steps: &mut Steps) {
-    let scope = &protocol.scope;
-    steps.add("0.3 sets the marker", |next| next.has_marker = true);
-    let is_node_read =
-        steps.from.attempt.is_some_and(|attempt| matches!(attempt.round, Round::Second | Round::Deleting));
-    if steps.from.api.is_released || (is_node_read && scope.keeps(Rule::OldAgentMissesRelease)) {
-        return;
-    }
-    steps.add("0.3 reaches a server", |next| {
-        next.api.is_annotated |= scope.keeps(Rule::OldAgentAnnotates);
-        next.has_marker = false;
-        next.agent.waits_for_list = false;
-    });
 }

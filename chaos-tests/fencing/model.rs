@@ -99,14 +99,6 @@ impl Model for Cluster {
                 runs_fenced(state) && !state.agent.has_worker
             }));
         }
-        if scope.has(Fault::Rollback) {
-            all.push(sometimes("a declared pod runs without a guard", |_, state| {
-                state.is_running() && state.api.declared.is_some() && state.guarded_fence().is_none()
-            }));
-            all.push(sometimes("an upgrade can finish", |_, state| {
-                state.agent.is_checked && runs_fenced(state)
-            }));
-        }
         all
     }
 }

@@ -30,7 +30,6 @@ pub struct Protocol {
     terms: Vec<Terms>,
     extended: Memo<(RelativeFence, Option<TermsId>, Ages), Fences>,
     confirmed: Memo<(RelativeFence, Declaration), RelativeFence>,
-    settled: Memo<(RelativeFence, Declaration), bool>,
     startable: Memo<RelativeFence, bool>,
     ledgers: Memo<Grantor, LedgerFacts>,
     releases: Memo<(TermsId, AllAnswers), bool>,
@@ -67,7 +66,6 @@ impl Protocol {
             terms,
             extended: Memo::default(),
             confirmed: Memo::default(),
-            settled: Memo::default(),
             startable: Memo::default(),
             ledgers: Memo::default(),
             releases: Memo::default(),
@@ -118,12 +116,6 @@ impl Protocol {
             let mut fence = self.absolute(fence);
             fence.confirm(written.map(|id| self.terms(id)));
             self.relative(&fence)
-        })
-    }
-
-    pub fn is_settled(&self, fence: RelativeFence, declared: Declaration) -> bool {
-        self.settled.get((fence, declared), || {
-            self.absolute(fence).is_settled(declared.map(|id| self.terms(id)), NOW)
         })
     }
 

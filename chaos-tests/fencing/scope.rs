@@ -31,8 +31,6 @@ pub enum Fault {
     /// The agent restarts, or its machine, which may lose the marker.
     NodeRestart,
     WitnessRestart,
-    /// The pod's node goes back to release 0.3, and forward again.
-    Rollback,
 }
 
 /// Something outside of the crate `fencing` on which the invariant depends.
@@ -49,16 +47,8 @@ pub enum Rule {
     StartGateChecks,
     /// A pod that has waited for the first list is inherited if that list shows a request.
     ListedPodIsInherited,
-    /// No pod is released from a Node with the annotation of release 0.3.
-    AnnotationBlocksRelease,
-    /// An agent removes that annotation only after a write of its own to the pod.
-    WriteBeforeUpgrade,
     /// Assumption: a guard lives as long as its sandbox.
     GuardSurvives,
-    /// Assumption: an agent of 0.3 that gets a list of its pods also annotates its Node.
-    OldAgentAnnotates,
-    /// Assumption: that does not happen between the servers' read of the Node and their deletion of the pod.
-    OldAgentMissesRelease,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -69,7 +69,7 @@ fn begin(protocol: &Protocol, terms: TermsId, steps: &mut Steps) {
     }
 }
 
-/// Like `Releases::release_due`. A witness of release 0.3 is one whose steps never happen.
+/// Like `Releases::release_due`.
 fn proceed(protocol: &Protocol, attempt: Attempt, steps: &mut Steps) {
     let state = steps.from;
     let witnesses = protocol.scope.terms[usize::from(attempt.terms)].1.iter().copied();
@@ -88,8 +88,7 @@ fn proceed(protocol: &Protocol, attempt: Attempt, steps: &mut Steps) {
             }
         }
         Round::LeaseRead => {
-            let is_binding = !state.api.is_annotated || !protocol.scope.keeps(Rule::AnnotationBlocksRelease);
-            let read = is_binding.then_some(Attempt { round: Round::Second, ..attempt });
+            let read = Some(Attempt { round: Round::Second, ..attempt });
             steps.add("the servers read the Node", |next| next.attempt = read);
         }
         Round::Second => {

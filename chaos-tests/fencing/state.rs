@@ -36,8 +36,6 @@ pub struct Api {
     /// The writes that can still be stored, as a set of [`write_bit`].
     pub writes: u8,
     pub is_released: bool,
-    /// The Node has the annotation of release 0.3.
-    pub is_annotated: bool,
 }
 
 pub fn write_bit(declaration: Declaration) -> u8 {
@@ -92,15 +90,11 @@ pub struct Sandbox {
 /// The memory of the agent. The default is an agent that has just started, or none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Agent {
-    /// It is of release 0.3.
-    pub is_old: bool,
     pub has_worker: bool,
     pub waits_for_list: bool,
     pub waits_for_fence: bool,
     pub task: Task,
     pub write: Write,
-    /// It may remove the annotation of release 0.3.
-    pub is_checked: bool,
 }
 
 /// The fencer's task for the pod.

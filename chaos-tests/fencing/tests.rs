@@ -3,7 +3,7 @@
 use fencing::sabotage::{SABOTAGES, Sabotage};
 
 use crate::check;
-use crate::scope::Fault::{NodeRestart, Rollback, WitnessRestart};
+use crate::scope::Fault::{NodeRestart, WitnessRestart};
 use crate::scope::{Clocks, ONE_TICK, Rule, Scope, THREE_TICKS, TWO_TICKS};
 
 const BASE: Scope = Scope {
@@ -38,7 +38,6 @@ const NEW_LIMITS: Scope = Scope {
     faults: &[NodeRestart],
     ..BASE
 };
-const ROLLBACK: Scope = Scope { name: "rollback", faults: &[NodeRestart, WitnessRestart, Rollback], ..BASE };
 
 fn assert_safe(scope: Scope) {
     let outcome = check(scope, None);
@@ -55,9 +54,7 @@ fn assert_unsafe(name: &str, scope: Scope, sabotage: Option<Sabotage>) {
 
 #[test]
 fn no_container_of_a_released_pod_runs() {
-    for scope in
-        [BASE, SLOW_NODE, FAST_NODE, LONG_GRACE, RESTARTS, MAJORITY, NEW_WITNESSES, NEW_LIMITS, ROLLBACK]
-    {
+    for scope in [BASE, SLOW_NODE, FAST_NODE, LONG_GRACE, RESTARTS, MAJORITY, NEW_WITNESSES, NEW_LIMITS] {
         assert_safe(scope);
     }
 }
@@ -68,7 +65,7 @@ fn four_nodes_with_all_faults_are_safe() {
     assert_safe(Scope {
         name: "all faults",
         terms: &[(ONE_TICK, &[1, 2, 3]), (ONE_TICK, &[1, 2])],
-        ..ROLLBACK
+        ..RESTARTS
     });
 }
 
@@ -99,11 +96,7 @@ fn every_rule_and_assumption_is_needed() {
         (Rule::StartGateDelivers, BASE),
         (Rule::StartGateChecks, BASE),
         (Rule::ListedPodIsInherited, RESTARTS),
-        (Rule::AnnotationBlocksRelease, ROLLBACK),
-        (Rule::WriteBeforeUpgrade, ROLLBACK),
         (Rule::GuardSurvives, BASE),
-        (Rule::OldAgentAnnotates, ROLLBACK),
-        (Rule::OldAgentMissesRelease, ROLLBACK),
     ] {
         assert_unsafe(&format!("{rule:?}"), Scope { broken: Some(rule), ..scope }, None);
     }

@@ -1,5 +1,4 @@
-//! History and delete protection across a rollback: releases from 0.3 on continue both. Release 0.2 ignores their keys in the
-//! store, and damages none.
+//! History and delete protection across a rollback: the previous release continues both.
 //!
 //! | namespace | content |
 //! |---|---|
@@ -8,19 +7,16 @@
 //! | `emptied` | a protected ConfigMap that the previous release deletes |
 //! | `deleted` | a Secret; the namespace is deleted before the rollback |
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use store::Version;
 use test_support::wait;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::connection::{ApiConnection, ApiRequest, ApiResult};
 use super::workload::ClusterEndpoints;
 
-/// The first release with the history of objects and delete protection.
-const FIRST_WITH_HISTORY: Version = Version { major: 0, minor: 3 };
 /// A user of its own: the other clients exceed the rate at which the history records one user.
 const USER: &str = "jane";
 const NAMESPACES: &str = "/api/v1/namespaces";
@@ -41,31 +37,17 @@ pub enum Stage {
 }
 
 /// Performs the requests of a stage, and checks that no server has stored a Secret's value in plain text.
-///
-/// `earlier`: the release to go back to. `program`: the release under test.
-pub fn check(
-    stage: Stage,
-    program: &Path,
-    earlier: Version,
-    cluster: &LiveCluster,
-    endpoints: &ClusterEndpoints,
-) -> Result<(), String> {
-    let has_history = earlier >= FIRST_WITH_HISTORY;
+pub fn check(stage: Stage, cluster: &LiveCluster, endpoints: &ClusterEndpoints) -> Result<(), String> {
     endpoints.run(move |endpoints| async move {
         let server = *endpoints.servers.last().expect("a server");
         let mut client = Client(ApiConnection::new(&endpoints.credentials, server));
         client.0.user = Some(USER);
         match stage {
             Stage::Upgraded => prepare(&mut client).await,
-            Stage::Back => use_previous_release(&mut client, has_history).await,
-            Stage::UpgradedAgain => {
-                check_protection(&mut client).await.and(check_undo(&mut client, has_history).await)
-            }
+            Stage::Back => use_previous_release(&mut client).await,
+            Stage::UpgradedAgain => check_protection(&mut client).await.and(check_undo(&mut client).await),
         }
     })??;
-    if earlier == FIRST_WITH_HISTORY && matches!(stage, Stage::Back) {
-        check_refusal(program, cluster)?;
-    }
     let disks: Vec<PathBuf> = (1..=SERVERS).map(|server| cluster.disk(server)).collect();
     let files_with = |value: &str| {
         let found = Command::new("grep")
@@ -79,16 +61,6 @@ pub fn check(
     };
     expect("the search finds the value of a ConfigMap", !files_with(OPEN)?.is_empty(), true)?;
     expect("files with a Secret in plain text", files_with(OLD)? + &files_with(NEW)?, "")
-}
-
-/// Checks that the command does not undo through a server of release 0.3, which cannot report gaps or kept data.
-fn check_refusal(program: &Path, cluster: &LiveCluster) -> Result<(), String> {
-    let mut command = Command::new(program);
-    command.args(["undo", "namespace/deleted", "--yes", "--kubeconfig"]).arg(cluster.kubeconfig());
-    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
-    let is_refused =
-        output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains("older than 0.4");
-    expect(&format!("the undo is refused ({output:?})"), is_refused, true)
 }
 
 fn expect(what: &str, found: impl Into<Value>, expected: impl Into<Value>) -> Result<(), String> {
@@ -126,7 +98,7 @@ async fn prepare(client: &mut Client) -> Result<(), String> {
     Ok(())
 }
 
-async fn use_previous_release(client: &mut Client, has_history: bool) -> Result<(), String> {
+async fn use_previous_release(client: &mut Client) -> Result<(), String> {
     let groups = client.get("/apis").await?;
     let versions = items(&groups["groups"])
         .map(|group| format!("/apis/{}", text(&group["preferredVersion"]["groupVersion"])));
@@ -141,10 +113,8 @@ async fn use_previous_release(client: &mut Client, has_history: bool) -> Result<
     expect("the Secret", client.get(SECRET).await?["data"]["word"].take(), NEW)?;
     client.patch(SECRET, json!({"data": {"added": ""}})).await?;
     client.patch(&ledger("annotated"), protection()).await?;
-    if has_history {
-        client.delete(&ledger("emptied"), 403).await?;
-        client.patch(&ledger("emptied"), json!({"metadata": {"annotations": null}})).await?;
-    }
+    client.delete(&ledger("emptied"), 403).await?;
+    client.patch(&ledger("emptied"), json!({"metadata": {"annotations": null}})).await?;
     client.delete(&ledger("emptied"), 200).await?;
     // After a rotation, the storage migration visits all keys of the store. Entries must stay readable.
     let before = client.get(ENCRYPTION).await?;
@@ -168,34 +138,21 @@ async fn check_protection(client: &mut Client) -> Result<(), String> {
     client.delete(&format!("{NAMESPACES}/emptied"), 200).await
 }
 
-async fn check_undo(client: &mut Client, has_history: bool) -> Result<(), String> {
+async fn check_undo(client: &mut Client) -> Result<(), String> {
     let history = client.get(&format!("{SECRET_VIEWS}/history")).await?;
     let entries =
         items(&history["items"]).map(|entry| json!([entry["verb"], entry["user"], entry["before"]["data"]]));
-    let mut expected = vec![json!(["update", USER, {"word": OLD}]), json!(["create", USER, null])];
-    if has_history {
-        // The earlier release has recorded the added key. An entry shows only the values that changed.
-        expected.insert(0, json!(["update", USER, {}]));
-    }
-    expect("the history", Vec::from_iter(entries), expected.clone())?;
-    let first_update = &history["items"][expected.len() - 2];
+    // The previous release has recorded the added key. An entry shows only the values that changed.
+    let expected = json!([["update", USER, {}], ["update", USER, {"word": OLD}], ["create", USER, null]]);
+    expect("the history", Vec::from_iter(entries), expected)?;
+    let first_update = &history["items"][1];
     let request = json!({"revision": first_update["revision"]});
-    // Release 0.2 has not recorded the added key, and undo refuses to step over that gap.
-    expect("a gap follows the change", first_update["gapAfter"].is_string(), !has_history)?;
-    let code = if has_history { 200 } else { 400 };
-    client.send("POST", &format!("{SECRET_VIEWS}/undo"), Some(request), &[code]).await?;
-    expect(
-        "the Secret after the undo",
-        client.get(SECRET).await?["data"].take(),
-        // The undo also takes back the later change.
-        if has_history { json!({"word": OLD}) } else { json!({"word": NEW, "added": ""}) },
-    )?;
+    expect("a gap follows the change", first_update["gapAfter"].is_string(), false)?;
+    client.send("POST", &format!("{SECRET_VIEWS}/undo"), Some(request), &[200]).await?;
+    // The undo also takes back the later change.
+    expect("the Secret after the undo", client.get(SECRET).await?["data"].take(), json!({"word": OLD}))?;
     let history = client.get(&format!("{SECRET_VIEWS}/history")).await?;
-    expect(
-        "entries after the undo",
-        items(&history["items"]).count(),
-        expected.len() + usize::from(has_history),
-    )?;
+    expect("entries after the undo", items(&history["items"]).count(), 4)?;
     let mut outcome =
         client.send("POST", "/trireme/v1/namespaces/deleted/undo", Some(json!({})), &[200]).await?;
     for list in ["failed", "blocked", "needs"] {

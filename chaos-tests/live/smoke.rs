@@ -5,8 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use chaos::live::plan::Fault;
 use chaos::live::run::{self, Options};
-use test_support::releases::{self, Release};
-use test_support::{debian, program};
+use test_support::{debian, program, releases};
 
 /// Held while a cluster runs: the tests would compete for the machine.
 static CLUSTER: Mutex<()> = Mutex::new(());
@@ -19,22 +18,6 @@ const SECONDS: u64 = 10;
 #[test]
 #[ignore = "ci: builds the previous release from the git history"]
 fn servers_are_upgraded_one_after_the_other() {
-    upgrade(releases::PREVIOUS);
-}
-
-#[test]
-#[ignore = "release: builds another release from the git history"]
-fn servers_of_the_oldest_release_are_upgraded() {
-    upgrade(releases::OLDEST);
-}
-
-#[test]
-#[ignore = "release: builds another release from the git history"]
-fn servers_of_release_0_3_are_upgraded() {
-    upgrade(releases::V0_3);
-}
-
-fn upgrade(from: Release) {
     let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     debian::installed("ip", "iproute2");
     let options = Options {
@@ -42,7 +25,7 @@ fn upgrade(from: Release) {
         faults: Vec::new(),
         seed: 1,
         program: program(),
-        upgrade_from: Some(from.program()),
+        upgrade_from: Some(releases::previous()),
         disks: false,
         history: None,
     };

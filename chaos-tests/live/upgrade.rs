@@ -2,13 +2,11 @@
 //! release, and upgrades again.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use store::Version;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::recovery::wait_until_ready;
@@ -41,9 +39,6 @@ pub fn replace_programs(
     previous: &Path,
     program: &Path,
 ) -> Result<(), String> {
-    let version = test_support::run(Command::new(previous).arg("--version"));
-    let earlier =
-        version.split_whitespace().find_map(Version::parse).expect("the program prints its release");
     let rounds = [
         ("upgrade", program, rollback::Stage::Upgraded),
         ("back", previous, rollback::Stage::Back),
@@ -63,8 +58,7 @@ pub fn replace_programs(
             // Clients and watchers work with this combination of releases.
             stop.wait(DOWN);
         }
-        rollback::check(stage, program, earlier, cluster, endpoints)
-            .map_err(|error| format!("after {round}: {error}"))?;
+        rollback::check(stage, cluster, endpoints).map_err(|error| format!("after {round}: {error}"))?;
     }
     Ok(())
 }

@@ -22,6 +22,10 @@ use super::observe;
 use super::process::{RunningMember, SimProcess};
 use super::world::{EPOCH_MS, World};
 
+/// Two releases with different cluster versions.
+pub(super) const OLD_RELEASE: &str = "0.1.0";
+pub(super) const NEW_RELEASE: &str = "0.2.0";
+
 /// Store directory on each disk.
 pub const DATA_DIR: &str = "/data";
 /// Changes that a member retains whatever their age.
@@ -135,7 +139,7 @@ impl SimCluster {
             return release;
         }
         let upgraded_at = Duration::from_secs(10 + 5 * member);
-        if self.world.elapsed() < upgraded_at { "0.1.0" } else { env!("CARGO_PKG_VERSION") }
+        if self.world.elapsed() < upgraded_at { OLD_RELEASE } else { NEW_RELEASE }
     }
 
     fn config_of(&self, member: MemberId) -> StoreConfig {

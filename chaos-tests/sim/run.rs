@@ -8,13 +8,13 @@ use store::{Consistency, Limits, MemberId, WatchError, WatchItem, WatchRequest};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::clients::SimClient;
-use super::cluster::SimCluster;
+use super::cluster::{NEW_RELEASE, SimCluster};
 use super::nemesis::Nemesis;
 use super::net::addr_of;
 use super::observe::{record_item, token_of};
 use super::process::RunningMember;
 use super::rng::SimRng;
-use super::scenario::{NEW_RELEASE, Scenario};
+use super::scenario::Scenario;
 use super::watchers::SimWatcher;
 use super::world::World;
 use crate::history::{Record, Seen, What};

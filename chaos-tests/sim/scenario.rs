@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use store::{Consistency, Limits, MemberId, Rejection, Sabotage, Version, WriteError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{Crash, SimCluster};
+use super::cluster::{Crash, NEW_RELEASE, OLD_RELEASE, SimCluster};
 use super::disk::{DiskConditions, SimDisk};
 use super::expect::{disk, expect, start};
 use super::net::{NetworkConditions, addr_of};
@@ -20,9 +20,6 @@ use super::rng::SimRng;
 const RETAINED_LOG_BYTES: u64 = 256 << 10;
 /// Disk space that a leader may use beside a slow follower, in bytes. Clients write about 15 MB in an hour.
 const MAX_DISK_BYTES: u64 = 2 << 20;
-/// Two releases with different cluster versions.
-const OLD_RELEASE: &str = "0.1.0";
-pub(super) const NEW_RELEASE: &str = "0.2.0";
 
 /// Faults of a simulated run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

@@ -1,69 +1,54 @@
-//! The programs of earlier releases, for tests of upgrades. They are built from the repository's history.
+//! The program of the previous release, for tests of upgrades. It is built from the repository's history.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::{root, run};
 
-/// An earlier release.
-#[derive(Clone, Copy)]
-pub struct Release {
-    commit: &'static str,
+/// Release 0.4.
+const COMMIT: &str = "f1791b0bcd71493a2243545782893b2f3afc6911";
+
+/// Returns the path of the program, which is built once for each machine.
+pub fn previous() -> PathBuf {
+    let cached = crate::cache_dir().join(format!("trireme-{COMMIT}"));
+    let _lock = crate::lock_cache("releases");
+    if !cached.exists() {
+        let dir = crate::profile_dir().join("previous-release");
+        let unfinished = cached.with_extension("new");
+        extract(&dir);
+        std::fs::copy(build(&dir), &unfinished).expect("a writable cache directory");
+        std::fs::rename(unfinished, &cached).expect("a writable cache directory");
+    }
+    cached
 }
 
-/// Release 0.4.
-pub const PREVIOUS: Release = Release { commit: "f1791b0bcd71493a2243545782893b2f3afc6911" };
-/// Release 0.3.
-pub const V0_3: Release = Release { commit: "410e18ecfb34de5906b360e0876ff463e51dbb60" };
-/// Release 0.2, the oldest that a cluster can go back to.
-pub const OLDEST: Release = Release { commit: "2d08c4f434c77bed03d98e22b704e4396945d5c9" };
+fn extract(dir: &Path) {
+    let found = Command::new("git").current_dir(root()).args(["cat-file", "-e", COMMIT]).status();
+    assert!(
+        found.is_ok_and(|status| status.success()),
+        "this test needs the previous release, commit {COMMIT}: use a git clone, and run `git fetch --unshallow` in it"
+    );
+    let script = r#"rm -rf "$2" && mkdir -p "$2" && git archive "$1" | tar -x -C "$2""#;
+    run(Command::new("sh").current_dir(root()).args(["-c", script, "sh", COMMIT]).arg(dir));
+}
 
-impl Release {
-    /// Returns the path of its program, which is built once for each machine.
-    pub fn program(self) -> PathBuf {
-        let cached = crate::cache_dir().join(format!("trireme-{}", self.commit));
-        let _lock = crate::lock_cache("releases");
-        if !cached.exists() {
-            let dir = crate::profile_dir().join("earlier-release");
-            let unfinished = cached.with_extension("new");
-            self.extract(&dir);
-            std::fs::copy(self.build(&dir), &unfinished).expect("a writable cache directory");
-            std::fs::rename(unfinished, &cached).expect("a writable cache directory");
-        }
-        cached
-    }
-
-    fn extract(self, dir: &Path) {
-        let commit = self.commit;
-        let found = Command::new("git").current_dir(root()).args(["cat-file", "-e", commit]).status();
-        assert!(
-            found.is_ok_and(|status| status.success()),
-            "this test needs an earlier release, commit {commit}: use a git clone, and run `git fetch --unshallow` in it"
-        );
-        let script = r#"rm -rf "$2" && mkdir -p "$2" && git archive "$1" | tar -x -C "$2""#;
-        run(Command::new("sh").current_dir(root()).args(["-c", script, "sh", commit]).arg(dir));
-    }
-
-    /// Builds the source in `dir` with its own lock file. With today's profile and build directory, cargo reuses the
-    /// dependencies that have not changed since.
-    fn build(self, dir: &Path) -> PathBuf {
-        let read = |dir: &Path| std::fs::read_to_string(dir.join("Cargo.toml")).expect("a manifest");
-        let profile = |manifest: &str| {
-            manifest.find("[profile.dev]").expect("a profile")
-                ..manifest.find("[profile.release]").expect("a profile")
-        };
-        let mut manifest = read(dir);
-        let current = read(root());
-        manifest.replace_range(profile(&manifest), &current[profile(&current)]);
-        std::fs::write(dir.join("Cargo.toml"), manifest).expect("a writable build directory");
-        let mut cargo = crate::cargo();
-        cargo.current_dir(dir).env("CARGO_TARGET_DIR", dir.join("target")).env("CARGO_INCREMENTAL", "0");
-        cargo
-            .env("CARGO_BUILD_BUILD_DIR", crate::profile_dir().join(".."))
-            .env("TRIREME_COMMIT", &self.commit[..7]);
-        // The program runs for minutes only, so optimising its store would not pay.
-        cargo.args(["build", "--locked", "--config=profile.dev.package.trireme-store.opt-level=0"]);
-        run(cargo.args(["--package", "trireme"]));
-        dir.join("target/debug/trireme")
-    }
+/// Builds the source in `dir` with its own lock file. With today's profile and build directory, cargo reuses the
+/// dependencies that have not changed since.
+fn build(dir: &Path) -> PathBuf {
+    let read = |dir: &Path| std::fs::read_to_string(dir.join("Cargo.toml")).expect("a manifest");
+    let profile = |manifest: &str| {
+        manifest.find("[profile.dev]").expect("a profile")
+            ..manifest.find("[profile.release]").expect("a profile")
+    };
+    let mut manifest = read(dir);
+    let current = read(root());
+    manifest.replace_range(profile(&manifest), &current[profile(&current)]);
+    std::fs::write(dir.join("Cargo.toml"), manifest).expect("a writable build directory");
+    let mut cargo = crate::cargo();
+    cargo.current_dir(dir).env("CARGO_TARGET_DIR", dir.join("target")).env("CARGO_INCREMENTAL", "0");
+    cargo.env("CARGO_BUILD_BUILD_DIR", crate::profile_dir().join("..")).env("TRIREME_COMMIT", &COMMIT[..7]);
+    // The program runs for minutes only, so optimising its store would not pay.
+    cargo.args(["build", "--locked", "--config=profile.dev.package.trireme-store.opt-level=0"]);
+    run(cargo.args(["--package", "trireme"]));
+    dir.join("target/debug/trireme")
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::process::Process;
+use crate::support::release::RELEASE;
 
 const FILE: &str = "process.json";
 
@@ -15,6 +16,9 @@ pub struct ProcessRecord {
     pub name: String,
     /// URLs of the known API servers (`https://HOST:PORT`). A server lists its own.
     pub urls: Vec<String>,
+    /// Release of the program; empty up to 0.4.
+    #[serde(default)]
+    pub release: String,
     #[serde(flatten)]
     process: Process,
 }
@@ -23,7 +27,12 @@ impl ProcessRecord {
     /// Records this process in `data_dir`. Errors are only logged, since only other commands need the record.
     pub fn write(data_dir: &Path, name: &str, urls: Vec<String>) {
         let write = || {
-            let record = ProcessRecord { name: name.to_owned(), urls, process: Process::own()? };
+            let record = ProcessRecord {
+                name: name.to_owned(),
+                urls,
+                release: RELEASE.to_owned(),
+                process: Process::own()?,
+            };
             crate::support::private_files::write(&Self::path(data_dir), &serde_json::to_vec(&record)?)
         };
         if let Err(error) = write() {

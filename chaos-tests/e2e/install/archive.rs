@@ -8,7 +8,7 @@ const ADMIN: &str = "trireme admin";
 const DATA: &str = "--data-dir /var/lib/trireme/server";
 
 pub fn run() {
-    let previous = test_support::releases::PREVIOUS.program();
+    let previous = test_support::releases::previous();
     let workstation = &Machine::workstation();
     let machines: Vec<Machine> = (1..=3).map(|number| workstation.add(number)).collect();
     workstation.sh("mkdir release && tar -xzf dist/trireme-*-$(dpkg --print-architecture).tar.gz -C release --strip-components=1");

@@ -26,14 +26,7 @@ pub fn prepare_dirs(cfg: &mut AgentConfig) -> Result<Layout, AgentError> {
     cfg.container_id_prefix.get_or_insert(prefix);
     layout::create_private_dir(&cfg.log_dir)
         .map_err(|source| AgentError::File { path: cfg.log_dir.clone(), source })?;
-    // Release 0.3 keeps this file. After a rollback, it would take its age for a time of isolation.
-    let path = cfg.data_dir.join("last-contact");
-    match std::fs::remove_file(&path) {
-        Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-            Err(AgentError::File { path, source })
-        }
-        _ => Ok(layout),
-    }
+    Ok(layout)
 }
 
 /// Returns the default prefix of container IDs. An upgraded node keeps that of its earlier release, which would not

@@ -136,6 +136,5 @@ pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
 pub use trial::{TrialConfig, try_container, try_network};
 pub use volume_data::tree::{Treatment, copy_selected};
-pub use volume_jobs::source::transfer_sources;
 pub use volumes::iscsi::IscsiHost;
 pub use volumes::{Layout, VOLUME_RETENTION};

@@ -232,7 +232,7 @@ impl Agent {
         let archived_until = &self.metrics.archived_until;
         let manager = self.pod_manager(static_pods, fencer.clone());
         tokio::select! {
-            () = self.node_reporter(deleted_tx, fencer.clone()).run() => ended(shutdown, "node status"),
+            () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
             error = self.heartbeat(is_deleted).run() => Err(error.into()),
             () = self.stall_monitor(&manager).run() => ended(shutdown, "stall monitor"),
             () = self.trial_monitor().run() => ended(shutdown, "trials"),
@@ -353,7 +353,7 @@ impl Agent {
         }
     }
 
-    fn node_reporter(&self, is_deleted: watch::Sender<bool>, fencer: Arc<Fencer>) -> NodeReporter {
+    fn node_reporter(&self, is_deleted: watch::Sender<bool>) -> NodeReporter {
         let object = NodeObject {
             name: self.cfg.node_name.clone(),
             ips: self.cfg.node_ips(),
@@ -382,7 +382,6 @@ impl Agent {
             is_deleted,
             events: self.events.clone(),
             record: self.record.clone(),
-            fencer,
             status_refresh: self.cfg.timings.status_refresh,
             neighbours: self.cfg.neighbours.clone(),
             monitor_grace: self.cfg.timings.monitor_grace,

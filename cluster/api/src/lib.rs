@@ -112,7 +112,7 @@ pub mod value;
 pub use context::Ctx;
 pub use field::{FieldError, FieldErrorKind};
 pub use registry::Registry;
-pub use release::kubernetes_version;
+pub use release::{kubernetes_version, trireme_version};
 pub use resource::Resource;
 pub use status::Status;
 pub use user::User;

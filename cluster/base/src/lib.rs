@@ -9,6 +9,7 @@
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
+//! - [`Version`]: the releases that may run in one cluster
 //! - [`lease_heartbeats`]: the interface between electors and the heartbeats of their server
 
 pub mod atomic_file;
@@ -22,8 +23,10 @@ mod log_limit;
 pub mod panics;
 mod secret;
 pub mod system_file;
+mod version;
 
 pub use backoff::Backoff;
 pub use compact_bytes::{CompactBytes, WholeBytes};
 pub use log_limit::LogLimit;
 pub use secret::Secret;
+pub use version::{SkippedRelease, Version};

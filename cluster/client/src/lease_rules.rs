@@ -13,8 +13,6 @@ use tokio::time::Instant;
 const STALE_DURATIONS: i32 = 5;
 /// Duration of a lease while the store is quiescent or heartbeats renew it.
 pub(crate) const QUIESCENT_LEASE: Duration = Duration::from_secs(15);
-/// Duration of a lease during quiescence in release 0.2.
-const EARLIER_QUIESCENT_LEASE: Duration = Duration::from_secs(6);
 
 /// Next action, given the current lease.
 #[derive(Debug, PartialEq)]
@@ -44,8 +42,7 @@ pub(crate) fn step(
     let mut free_at = seen + api::duration::seconds(seconds.into());
     // Slow servers, and other holders such as a kube-scheduler, keep the duration that they wrote.
     let is_server = holder.rsplit_once('_').is_some_and(|(_, member)| member.parse::<u64>().is_ok());
-    let is_extended =
-        [QUIESCENT_LEASE, EARLIER_QUIESCENT_LEASE].contains(&Duration::from_secs(seconds as u64));
+    let is_extended = Duration::from_secs(seconds as u64) == QUIESCENT_LEASE;
     if let Some((since, usual)) = awake.filter(|_| is_server && is_extended) {
         free_at = free_at.min(seen.max(since) + usual);
     }
@@ -145,12 +142,12 @@ mod tests {
         let after = |seconds| start + Duration::from_secs(seconds);
         // Holder, duration, when its lease was seen, when quiescence ended, and when the lease is free.
         for (holder, seconds, seen, awake, free) in [
-            ("server-1_77", 6, 0, None, 6),
-            ("server-1_77", 6, 0, Some(3), 5),
-            ("server-1_77", 6, 4, Some(3), 6),
-            ("server-1_77", 6, 0, Some(5), 6),
+            ("server-1_77", 15, 0, None, 15),
+            ("server-1_77", 15, 0, Some(3), 5),
+            ("server-1_77", 15, 4, Some(3), 6),
+            ("server-1_77", 15, 0, Some(14), 15),
             ("server-1_77", 8, 0, Some(3), 8),
-            ("host_0b6f1c52-7e0e-4a51-9c1e-3f0d2a6b8c11", 6, 0, Some(3), 6),
+            ("host_0b6f1c52-7e0e-4a51-9c1e-3f0d2a6b8c11", 15, 0, Some(3), 15),
         ] {
             let mut lease = lease(holder, "2026-01-01T00:00:04Z");
             lease.spec.get_or_insert_default().lease_duration_seconds = Some(seconds);

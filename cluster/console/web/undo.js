@@ -130,8 +130,6 @@ class Preview {
     this.#isLoading = false;
     if (options !== this.options) this.#loadSoon();
     else if (outcome instanceof Error) fill(this.result, h('p.error', {role: 'alert'}, outcome.message));
-    // A server of release 0.3 returns no plan, and would ignore the options.
-    else if (outcome.plan === undefined && Object.values(options).some(Boolean)) fill(this.result, h('p.error', {role: 'alert'}, 'This server is too old for these options.'));
     else {
       this.planned = outcome;
       outcome.needs?.forEach(name => this.offer(name));

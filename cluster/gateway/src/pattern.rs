@@ -65,8 +65,6 @@ pub struct Meter {
 enum Syntax {
     Re2,
     Pcre,
-    /// That of the crate `regex`. Such expressions are only checked.
-    Rust,
 }
 
 type Compiled = HashMap<(Syntax, String), Result<Arc<Matcher>, String>>;
@@ -97,9 +95,6 @@ fn cached(text: &str, syntax: Syntax) -> Result<Arc<Matcher>, String> {
         let compiled = match syntax {
             Syntax::Re2 => re2(text),
             Syntax::Pcre => location(text),
-            Syntax::Rust => api::pattern::compile::<regex::Regex>(text, api::pattern::Dialect::Corefile)
-                .map(|_| Matcher::Literal(Vec::new()))
-                .map_err(|error| last_line(&error)),
         };
         compiled
             .map(Arc::new)
@@ -233,11 +228,6 @@ impl Parse for Pcre {
 }
 
 impl Pattern {
-    /// Returns whether proxies of release 0.2 can compile it. They refuse a table with one that they cannot.
-    pub fn suits_old_proxies(&self) -> bool {
-        cached(self.text(), Syntax::Rust).is_ok()
-    }
-
     /// Returns a pattern that must match all of its input.
     pub fn whole(text: &str) -> Result<Self, String> {
         let whole = Self::new(&format!("^(?:{text})$"))?;

@@ -19,7 +19,7 @@ pub async fn send_confirmations(client: kube::Client, mut applied: watch::Receiv
             let revision = *applied.borrow_and_update();
             match timeout(TIMEOUT, confirm(&client, revision)).await {
                 Ok(Ok(())) => break,
-                // Servers of release 0.2 do not have the path.
+                // A server of Kubernetes does not have the path.
                 Ok(Err(kube::Error::Api(status))) if matches!(status.code, 403 | 404) => break,
                 Ok(Err(error)) => tracing::debug!(%error, revision, "cannot confirm endpoints, retrying"),
                 Err(_) => tracing::debug!(revision, "confirmation of endpoints timed out, retrying"),

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::Version;
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint,
 };
@@ -20,10 +21,6 @@ pub const FENCING: &str = "trireme.io/fencing";
 pub const FENCE_BY_DEFAULT: &str = "trireme.io/fence-by-default";
 /// Annotation of the namespace `kube-system`: a pod's own toleration asks for fencing. Clusters from before release 0.5 lack it.
 pub const FENCE_BY_TOLERATION: &str = "trireme.io/fence-by-toleration";
-/// Annotation of a Node, for agents of release 0.3: grace period of the servers, if it is longer than the default.
-pub const GRACE_PERIOD: &str = "trireme.io/node-monitor-grace-period";
-/// Annotation that an agent of release 0.3 sets on its Node. Servers of that release then replace its pods without a declaration.
-pub const FENCES: &str = "trireme.io/fences";
 /// Time that containers get after a preStop hook or other containers have used up the grace period.
 const GRACE_EXTENSION: Duration = Duration::from_secs(2);
 /// Access modes of volumes that only one node, or one pod, may use at a time.
@@ -56,16 +53,12 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
         || claims_of(pod).any(|name| claim(&name).is_none_or(exclusive))
 }
 
-/// Returns whether the declarations of the node's pods are binding. After a rollback, an agent of release 0.3 leaves them
-/// in place, but does not keep them.
+/// Returns whether the declarations of the node's pods are binding: it has an agent that this release runs beside.
 pub fn keeps_declarations(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let runtime = info.map_or("", |info| &info.container_runtime_version);
-    let is_earlier =
-        ["trireme://0.1.", "trireme://0.2.", "trireme://0.3."].iter().any(|old| runtime.starts_with(old));
-    // The next agent removes the annotation when it has replaced all declarations.
-    let was_earlier = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCES));
-    has_agent(node) && !is_earlier && !was_earlier
+    let release = runtime.strip_prefix("trireme://").and_then(Version::parse);
+    has_agent(node) && release.is_none_or(|release| Version::current().check_beside(release).is_ok())
 }
 
 /// Returns whether a cluster fences pods that do not choose, if its servers set no option.
@@ -186,18 +179,16 @@ mod tests {
 
     #[test]
     fn only_current_agents_keep_declarations() {
-        for (runtime, annotations, expected) in [
-            ("trireme://0.4.0", json!({}), true),
-            ("trireme://0.3.0", json!({ FENCES: "true" }), false),
-            ("trireme://0.4.0", json!({ FENCES: "true" }), false),
-            ("trireme://0.3.0", json!({}), false),
-            ("trireme://0.2.0", json!({}), false),
-            ("containerd://1.6.20", json!({}), false),
+        for (runtime, expected) in [
+            (concat!("trireme://", env!("CARGO_PKG_VERSION")), true),
+            ("trireme://0.4.0", true),
+            ("trireme://0.3.0", false),
+            ("containerd://1.6.20", false),
         ] {
-            let mut node: Node = from_json(json!({ "metadata": { "annotations": annotations } }));
+            let mut node = Node::default();
             let info = node.status.get_or_insert_default().node_info.get_or_insert_default();
             info.container_runtime_version = runtime.to_owned();
-            assert_eq!(keeps_declarations(&node), expected, "{runtime} {annotations}");
+            assert_eq!(keeps_declarations(&node), expected, "{runtime}");
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The agent sends [`BEAT`], and waits for one [`Answer`] before it sends the next. No answer is a promise for fencing.
 
-/// Content type of the request and the response. Servers of earlier releases refuse it.
+/// Content type of the request and the response.
 pub const MEDIA_TYPE: &str = "application/vnd.trireme.heartbeats";
 pub const BEAT: &[u8] = &[1];
 
@@ -14,7 +14,8 @@ pub enum Answer {
     /// Like `Renewed`, and the servers have set the time of the Lease back. The agent must write the status of its Node: until
     /// then, Kubernetes' node controller ignores renewals with an earlier time.
     Lowered(u64),
-    /// All servers get the heartbeat. One runs release 0.3, so the agent must also write its Lease regularly.
+    /// All servers get the heartbeat, but the agent must also write its Lease regularly. A server of release 0.4 answers so
+    /// until it knows the releases of the others.
     Relayed(u64),
     /// The Lease is missing, or the heartbeat was not passed on. The agent must repeat it as a patch.
     Refused,

@@ -12,7 +12,7 @@ pub const KUBELET_LABEL: &str = "trireme.io/kubelet";
 const AGENT_PORT: u16 = 10250;
 /// Number of nodes from which agents send fewer pings, and standby schedulers keep their state current.
 pub const LARGE_CLUSTER_NODES: usize = 100;
-/// Interval at which a node's Lease is renewed, as by a kubelet. An agent writes it that often while a server runs an earlier release.
+/// Interval at which a node's Lease is renewed, as by a kubelet. An agent writes it that often while its heartbeats do not renew it.
 pub const LEASE_INTERVAL: Duration = Duration::from_secs(10);
 /// Reason of the condition Ready while the node's disk, agent or runtime does not work. The status is True at first.
 pub const STALLED: &str = "Stalled";

@@ -182,7 +182,7 @@ fn remedy(reason: Reason) -> &'static str {
             "Add a node in another domain, or make the term preferred"
         }
         Reason::Devices(DeviceProblem::TimedOut) => "Simplify the selectors and constraints of the claim",
-        Reason::Features | Reason::Devices(DeviceProblem::Unsupported) => "Upgrade the node",
+        Reason::Features => "Upgrade the node",
         Reason::Devices(_) => "Check kubectl get resourceslices,resourceclaims for free devices",
         Reason::Extender { .. } => "See the log of the scheduler extender",
     }

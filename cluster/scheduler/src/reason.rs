@@ -51,8 +51,6 @@ pub(crate) enum DeviceProblem {
     Inaccessible,
     Unavailable,
     TimedOut,
-    /// The agent would start the pod without its devices.
-    Unsupported,
 }
 
 impl Reason {
@@ -130,9 +128,7 @@ impl Reason {
             Self::Devices(DeviceProblem::Inaccessible) => "resourceclaim not available on the node",
             Self::Devices(DeviceProblem::Unavailable) => "cannot allocate all claims",
             Self::Devices(DeviceProblem::TimedOut) => "timed out trying to allocate devices",
-            Self::Features | Self::Devices(DeviceProblem::Unsupported) => {
-                "node(s) didn't match Pod's required features"
-            }
+            Self::Features => "node(s) didn't match Pod's required features",
         };
         vec![text]
     }

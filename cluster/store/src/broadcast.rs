@@ -27,24 +27,6 @@ impl Broadcasts {
         Self { peers, local: broadcast::Sender::new(CAPACITY) }
     }
 
-    /// Returns whether all members have reported a release that receives broadcasts. The last report of a member that is
-    /// down counts, also after a restart of this one.
-    #[must_use]
-    pub fn are_supported(&self) -> bool {
-        self.peers.others().into_iter().all(|id| self.peers.address_book().accepted_broadcasts(id))
-    }
-
-    /// Like [`Self::are_supported`], for release 0.4 or later, whose servers take heartbeats for renewals of Leases.
-    #[must_use]
-    pub fn are_renewals_supported(&self) -> bool {
-        self.peers.others().into_iter().all(|id| self.peers.address_book().accepted_renewals(id))
-    }
-
-    /// A stored report is not enough to send: an earlier release closes the connection on an unknown request.
-    fn accepts(&self, member: MemberId) -> bool {
-        self.peers.address_book().introduction(member).is_some_and(|own| own.accepts_broadcasts)
-    }
-
     /// Sends a message to the receivers of all members, this one included. Returns whether each has confirmed it in time.
     pub async fn send(&self, message: Bytes) -> bool {
         self.send_to(message, self.peers.others()).await
@@ -69,9 +51,6 @@ impl Broadcasts {
     }
 
     async fn call(self, member: MemberId, message: Bytes) -> Result<(), ()> {
-        if !self.accepts(member) {
-            return Err(());
-        }
         self.peers.call::<_, ()>(member, Kind::Broadcast, &Raw(&message), TIMEOUT).await.map_err(drop)
     }
 

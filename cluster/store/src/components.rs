@@ -351,7 +351,7 @@ impl Components {
             raft: self.raft.clone(),
             wal: self.wal.clone(),
             hub: self.hub.clone(),
-            lost_log: self.peers.address_book().lost_log(),
+            peers: self.peers.clone(),
             disk,
             layout: Layout { root: self.cfg.data_dir.clone() },
             blocking: self.blocking.clone(),

@@ -238,6 +238,12 @@ pub enum UnknownReason {
         /// Description of the fault.
         problem: String,
     },
+    /// This member stopped, because it has no quorum without members whose release is too old.
+    #[error("{problem}")]
+    SkippedRelease {
+        /// The other member, and the way to upgrade.
+        problem: String,
+    },
 }
 
 /// Error of a read.

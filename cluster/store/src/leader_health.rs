@@ -226,13 +226,12 @@ impl LeaderHealth {
             None if leads => {
                 let disks = self.limiting_disks();
                 let is_quiescent = self.quiescence.is_quiescent() && self.peers.can_quiesce(from);
-                let low_space = disks.first().map(|(_, space)| *space);
-                if low_space.is_some() && self.peers.address_book().accepts_disks(from) {
+                if !disks.is_empty() {
                     HealthCheckResponse::LeaderWithoutSpace { disks, is_quiescent }
                 } else if is_quiescent {
-                    HealthCheckResponse::QuiescentLeader { low_space }
+                    HealthCheckResponse::QuiescentLeader { low_space: None }
                 } else {
-                    HealthCheckResponse::Leader { low_space }
+                    HealthCheckResponse::Leader { low_space: None }
                 }
             }
             None => HealthCheckResponse::NotLeader,
@@ -291,7 +290,7 @@ impl LeaderHealth {
                     on_time = self.wait_heartbeat() => self.record_missed(on_time),
                 }
             };
-            // An earlier release reports one disk, usually its own.
+            // Release 0.4 reports one disk, usually its own, until it has the introduction of this member.
             let own = |low_space: Option<DiskSpace>| Vec::from_iter(low_space.map(|space| (leader, space)));
             let (disks, is_quiescent) = match response {
                 Ok(HealthCheckResponse::Leader { low_space }) => (Some(own(low_space)), false),

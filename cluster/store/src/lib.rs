@@ -46,7 +46,8 @@
 //!   with another version is refused, and both sides log the two versions.
 //! - **Releases**: the cluster version ([`Version`]) is the lowest release of all members. New formats are used only when it
 //!   has reached their release; until then, members can go back to the earlier one. A write that the leader cannot decode is
-//!   rejected, and never enters the log.
+//!   rejected, and never enters the log. A member refuses peers that are older than the previous release, and stops if the
+//!   others are no quorum.
 //! - **Leadership**: a leader that cannot exchange messages with a quorum in both directions is replaced after the
 //!   minimum election timeout, and stops acting as leader after the maximum. If responses arrive late, or an
 //!   unresponsive leader was just replaced, the leader gets more time, up to ten heartbeats; time in which a

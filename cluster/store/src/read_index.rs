@@ -146,9 +146,6 @@ impl Round {
     /// Asks members for their last votes; returns whether these confirm the commit.
     async fn confirm_by_votes(&self, commit: &Commit) -> bool {
         let others = || commit.membership.voter_ids().filter(|id| *id != self.peers.me());
-        if !others().all(|id| self.peers.address_book().reports_vote(id)) {
-            return false;
-        }
         let fastest = self.fastest.lock().take().filter(|(_, since)| since.elapsed() < RACE_INTERVAL);
         let (members, since) = fastest.unwrap_or_else(|| (others().collect(), Instant::now()));
         let ask = async |id| (id, self.peers.call(id, Kind::LastVote, &(), RESPONSE_TIMEOUT).await);

@@ -108,7 +108,6 @@ async fn print_deleted(cluster: &Cluster, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Prints nothing for a server of release 0.3, which reports no reach.
 fn print_reach(list: &Value) {
     if let Some(since) = list["reach"]["since"].as_str() {
         let reason = if flag(list, "reach.trimmed") {

@@ -47,7 +47,7 @@ impl Selection {
 /// Returns the error for a refused request.
 pub(super) fn error(status: Status) -> anyhow::Error {
     match status.message == Status::no_such_path().message {
-        true => anyhow!("the server has no history for this kind, or its release is older than 0.3"),
+        true => anyhow!("the server has no history for this kind"),
         false => anyhow!("{}", super::diff::printable(&status.message)),
     }
 }

@@ -107,13 +107,6 @@ impl<'a> Destination<'a> {
             return Ok(());
         }
         let mut responses = send_all(self.target, &Request::Load { names }).await?;
-        if responses.iter().any(|(_, response)| response.as_ref().is_err_and(is_unknown_request)) {
-            eprintln!(
-                "Nodes of an earlier release need imagePullPolicy IfNotPresent for this image: run `trireme local down`, \
-                 then `up` again."
-            );
-            responses = send_all(self.target, &import).await?;
-        }
         for (node, _) in responses.extract_if(.., |(_, response)| response.as_ref().is_err_and(is_stopped)) {
             println!("{node}: stopped; it gets the image when it starts");
         }
@@ -144,10 +137,6 @@ fn image_name(source: &Path) -> Option<&str> {
     let is_file =
         name.starts_with('.') || [".tar", ".tgz", ".gz", ".zst"].iter().any(|end| name.ends_with(end));
     (!is_file && runtime::image::normalize(name).is_ok()).then_some(name)
-}
-
-fn is_unknown_request(error: &anyhow::Error) -> bool {
-    error.to_string().contains("unknown variant `Load`")
 }
 
 fn is_stopped(error: &anyhow::Error) -> bool {

@@ -1,4 +1,4 @@
-//! Health of a server or node, from requests that every release answers.
+//! Health of a server or node, and the releases in its cluster, from requests that the previous release answers, too.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ pub use faults::monitor::health::{MAX_SILENCE_MS, Members};
 use faults::monitor::health::{MEMBERS, check_members};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
-use rules::volume_transfer::Transfer;
 use serde_json::Value;
 
+use super::releases::{self, Running};
 use crate::commands::admin::connect;
 use crate::daemons::installation::Installation;
 use crate::daemons::{agent, server};
@@ -60,30 +60,20 @@ pub fn check_quorum(machine: &Installation) -> Result<()> {
     }
 }
 
-/// Returns an error while volumes are being moved or restored. A node knows only of those that it is the source of.
-pub fn check_transfers(machine: &Installation) -> Result<()> {
-    let mut names = Vec::new();
-    if let Some(agent) = &machine.agent {
-        names = ::agent::transfer_sources(&agent.data_dir).context("read the local volumes")?;
-    }
-    // Going back may be the only way to repair a server that is not ready.
-    if let Some(server) = machine.server.as_ref().filter(|_| names.is_empty() && is_serving(machine)) {
-        names = block_on(unfinished_transfers(server)).context("list the volumes")?;
-    }
-    ensure!(
-        names.is_empty(),
-        "releases before 0.4 cannot finish the move or restore of {}. Wait until `trireme volume list -A` shows its end, \
-         or use `trireme volume cancel`",
-        names.join(", ")
-    );
-    Ok(())
-}
-
-async fn unfinished_transfers(settings: &server::Settings) -> Result<Vec<String>> {
-    let api = Api::<PersistentVolume>::all(server_client(settings)?);
-    let volumes = api.list(&ListParams::default()).await.map_err(api_error)?;
-    let transfers = volumes.items.iter().filter_map(Transfer::read);
-    Ok(transfers.filter(|transfer| !transfer.has_ended()).map(|transfer| transfer.volume).collect())
+/// Returns the releases that this machine can see: a server those of all servers and nodes, a node that of one server.
+pub fn releases(machine: &Installation) -> Result<Vec<Running>> {
+    block_on(async {
+        if let Some(server) = &machine.server {
+            let members = releases::of_members(&server_members(server).await?);
+            let nodes = Api::<Node>::all(server_client(server)?).list(&ListParams::default()).await;
+            return Ok([members, releases::of_nodes(&nodes.map_err(api_error)?.items)].concat());
+        }
+        let Some(agent) = &machine.agent else { return Ok(Vec::new()) };
+        let server = agent_client(agent)?.apiserver_version().await.map_err(api_error)?;
+        Ok(Vec::from_iter(
+            api::trireme_version(&server.git_version).map(|release| ("a server".to_owned(), release)),
+        ))
+    })
 }
 
 fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
@@ -94,6 +84,12 @@ fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
 fn server_client(settings: &server::Settings) -> Result<kube::Client> {
     let endpoints = connect::server_endpoints(&settings.data_dir)?;
     Ok(client::connect(client::Endpoints { urls: settings.urls(), ..endpoints })?)
+}
+
+fn agent_client(settings: &agent::Settings) -> Result<kube::Client> {
+    let urls =
+        ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
+    agent::node_client(&settings.data_dir, urls)
 }
 
 /// Returns the members of the store if the server is ready.
@@ -108,9 +104,7 @@ async fn server_members(settings: &server::Settings) -> Result<Value> {
 }
 
 async fn check_node(settings: &agent::Settings, since: Timestamp, was_restarted: bool) -> Result<()> {
-    let urls =
-        ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
-    let client = agent::node_client(&settings.data_dir, urls)?;
+    let client = agent_client(settings)?;
     let name = &settings.name;
     if settings.add_ons.is_network_only {
         // The heartbeats are the kubelet's.

@@ -1,21 +1,21 @@
 //! `trireme upgrade`: replaces the program of this machine's services with the program that runs the command.
 //!
-//! The new program does the work, so every earlier release can be upgraded, and a program that does not run on this
-//! machine changes nothing.
+//! The new program does the work, so a program that does not run on this machine changes nothing.
 //!
 //! - `service`: a running unit with its settings; `health`: decides whether a server or node works
+//! - `releases`: refuses an upgrade that skips a release
 
 mod health;
+mod releases;
 mod service;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use base::Version;
 use base::atomic_file::{Durability, FileMode, StagedFile};
-use store::Version;
 
 use crate::host::privilege;
 use crate::host::services::{Unit, has_manager};
@@ -87,12 +87,6 @@ fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> 
     }
     if !options.force {
         services.iter().try_for_each(|service| health::check_quorum(&service.settings)).context(UNHEALTHY)?;
-        if !finishes_transfers(&previous(program)) {
-            services
-                .iter()
-                .try_for_each(|service| health::check_transfers(&service.settings))
-                .context("nothing was changed (--force continues anyway)")?;
-        }
     }
     if options.dry_run {
         println!("{DRY_RUN}");
@@ -103,15 +97,21 @@ fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> 
     Ok(())
 }
 
-/// Returns whether a program is known to be of a release that moves and restores volumes.
-fn finishes_transfers(program: &Path) -> bool {
-    Command::new(program).arg("--version").output().is_ok_and(|output| {
-        let release = String::from_utf8_lossy(&output.stdout).split_whitespace().find_map(Version::parse);
-        release >= Some(Version { major: 0, minor: 4 })
-    })
+/// Refuses to skip a release, also with `--force`. That option only lets the upgrade go on without a response of the API.
+fn check_releases(service: &Service, is_forced: bool) -> Result<()> {
+    if let Some(program) = service.running_program() {
+        let release = releases::of_program(&program).context("read the release of the running program")?;
+        releases::check(Version::current(), &[("the program of this machine".to_owned(), release)])?;
+    }
+    match health::releases(&service.settings) {
+        Ok(running) => releases::check(Version::current(), &running),
+        Err(_) if is_forced => Ok(()),
+        Err(error) => Err(error.context("read the releases of the cluster").context(UNHEALTHY)),
+    }
 }
 
 fn upgrade(mut services: Vec<Service>, program: &Path, new: &Path, options: &Options) -> Result<()> {
+    services.iter().try_for_each(|service| check_releases(service, options.force))?;
     if !options.force {
         progress::step("health", || services.iter().try_for_each(Service::check)).context(UNHEALTHY)?;
     }

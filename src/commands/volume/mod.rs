@@ -144,18 +144,13 @@ impl Scope {
     ) -> Result<(kube::Client, Inventory)> {
         let (client, inventory) = self.read(claim, wants_all).await?;
         let version = client.apiserver_version().await.map_err(api_error)?.git_version;
+        let release = api::trireme_version(&version);
         ensure!(
-            serves_requests(&version),
-            "the server runs {version:?}: this command needs servers of Trireme 0.4 or later"
+            release.is_some_and(|release| base::Version::current().check_beside(release).is_ok()),
+            "the server runs {version:?}: this command needs servers of this or the previous release of Trireme"
         );
         Ok((client, inventory))
     }
-}
-
-fn serves_requests(version: &str) -> bool {
-    version
-        .split_once("+trireme.")
-        .is_some_and(|(_, release)| !["0.1.", "0.2.", "0.3."].iter().any(|old| release.starts_with(old)))
 }
 
 /// Runs the command.

@@ -137,16 +137,3 @@ fn a_restore_has_exactly_one_mode() {
         assert!(!is_valid(rest), "{rest}");
     }
 }
-
-#[test]
-fn earlier_servers_get_no_requests() {
-    for (suffix, expected) in [
-        ("", false),
-        ("+trireme", false),
-        ("+trireme.0.3.1-3f2c1a9", false),
-        ("+trireme.0.4.0", true),
-        ("+trireme.0.30.0", true),
-    ] {
-        assert_eq!(super::serves_requests(&format!("v1.36.2{suffix}")), expected, "{suffix}");
-    }
-}

@@ -5,9 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use agent::credentials::{self, Credentials};
 use anyhow::{Context, Result, bail};
+use base::Version;
 use pki::{self, JoinToken};
 
 use super::options::Settings;
+use crate::host::process_record::ProcessRecord;
 
 /// Time for which a restarted agent waits for a server to check its CA. The deadlines of fenced pods are running meanwhile.
 const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,6 +48,21 @@ pub fn node_client(data_dir: &Path, urls: Vec<String>) -> Result<kube::Client> {
         token: None,
         ..Default::default()
     })?)
+}
+
+/// Refuses the first start of this release if it is two or more ahead of the servers. Without a response, the agent starts.
+pub async fn check_release_of_servers(settings: &Settings) -> Result<()> {
+    let last = ProcessRecord::read(&settings.data_dir);
+    if last.as_ref().is_some_and(|last| Version::parse(&last.release) == Some(Version::current())) {
+        return Ok(());
+    }
+    let client =
+        node_client(&settings.data_dir, last.map_or_else(|| settings.join.clone(), |last| last.urls))?;
+    let Ok(Ok(server)) = tokio::time::timeout(RESTART_CHECK_TIMEOUT, client.apiserver_version()).await else {
+        return Ok(());
+    };
+    let Some(release) = api::trireme_version(&server.git_version) else { return Ok(()) };
+    Version::current().check_beside(release).context("the servers are too old")
 }
 
 /// Loads the node's credentials, or requests new ones with the join token.
@@ -107,8 +124,6 @@ async fn is_refused(settings: &Settings) -> bool {
         match client.apiserver_version().await {
             Ok(_) => return false,
             Err(kube::Error::Api(status)) if status.code < 500 => return status.code == 401,
-            // Servers of release 0.3 end the handshake with this alert.
-            Err(error) if error.to_string().contains("CertificateExpired") => return true,
             Err(_) => tokio::time::sleep(EXPIRY_CHECK_PAUSE).await,
         }
     }

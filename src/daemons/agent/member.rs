@@ -29,13 +29,14 @@ pub struct Member {
 }
 
 impl Member {
-    /// Joins the cluster if the node has no credentials. Otherwise it waits for no server.
+    /// Joins the cluster if the node has no credentials. Otherwise it waits for no server, except briefly after an upgrade.
     pub async fn connect(
         settings: &Settings,
         has_running_pods: bool,
         stop: &CancellationToken,
     ) -> Result<Member> {
         let credentials = join::load_or_join(settings, has_running_pods).await?;
+        join::check_release_of_servers(settings).await?;
         let (endpoints, follow) = watch::channel(client::Endpoints {
             urls: settings.join.clone(),
             ca_pem: credentials.ca_pem.clone(),

@@ -131,10 +131,7 @@ impl Simulation {
                 && lease.owner_references().iter().any(|owner| Some(&owner.uid) == node.metadata.uid.as_ref())
                 && lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref()) == Some(&name)
         });
-        if is_stored
-            && self.broadcasts.are_renewals_supported()
-            && self.broadcasts.send(name.clone().into()).await
-        {
+        if is_stored && self.broadcasts.send(name.clone().into()).await {
             return Ok(());
         }
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid()});

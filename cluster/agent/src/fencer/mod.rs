@@ -18,7 +18,7 @@ mod witnesses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -66,8 +66,6 @@ pub struct Fencer {
     /// By uid.
     pods: Mutex<BTreeMap<String, TrackedPod>>,
     has_new_pod: Notify,
-    /// All pods of a server's list are tracked.
-    is_listed: AtomicBool,
     /// Cancelled when the agent stops.
     withdrawal: CancellationToken,
 }
@@ -106,7 +104,6 @@ impl Fencer {
             witnesses: Arc::new(witnesses),
             pods: Mutex::default(),
             has_new_pod: Notify::new(),
-            is_listed: AtomicBool::new(false),
             withdrawal: CancellationToken::new(),
             config,
         })
@@ -157,14 +154,6 @@ impl Fencer {
         let tracked: Vec<String> = self.pods.lock().keys().cloned().collect();
         tracked.iter().filter(|uid| self.config.workers.get(uid).is_none()).for_each(|uid| self.remove(uid));
         self.holds.release_all(Hold::List);
-        self.is_listed.store(true, Ordering::SeqCst);
-    }
-
-    /// Returns whether the API has no declaration of this node's pods that this agent does not keep.
-    pub fn keeps_all_declarations(&self) -> bool {
-        let is_checked =
-            |pod: &TrackedPod| pod.progress.as_ref().is_some_and(|now| *now.borrow() != Progress::Unchecked);
-        self.is_listed.load(Ordering::SeqCst) && self.pods.lock().values().all(is_checked)
     }
 
     pub fn has_pods(&self) -> bool {

@@ -23,9 +23,7 @@ use std::time::Duration;
 use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
-use kube::ResourceExt;
 use kube::api::{Patch, PatchParams, PostParams};
-use rules::fencing::FENCES;
 use rules::nodes::status_interval;
 use serde_json::json;
 use tokio::sync::watch;
@@ -34,7 +32,6 @@ use tokio::time::Instant;
 use crate::contact::ContactRecord;
 use crate::contact::neighbours::Neighbours;
 use crate::events::EventRecorder;
-use crate::fencer::Fencer;
 pub use claim::{NameClaim, NameConflict};
 pub use cloud::CloudProvider;
 pub use heartbeat::{Heartbeat, HeartbeatError, WriteSchedule};
@@ -61,7 +58,6 @@ pub struct NodeReporter {
     pub is_deleted: watch::Sender<bool>,
     pub events: EventRecorder,
     pub record: Arc<ContactRecord>,
-    pub fencer: Arc<Fencer>,
     /// Longest interval between two writes of the status, changed or not. By default it depends on the number of agents.
     pub status_refresh: Option<Duration>,
     pub neighbours: Arc<Neighbours>,
@@ -92,7 +88,6 @@ impl NodeReporter {
             if self.follow(&api, &own, &mut node, &mut watched).await {
                 written_at = None;
             }
-            let is_upgraded = self.finish_upgrade(&api, &mut node).await;
             self.node.send_replace(Some(node.clone()));
             let known = node.status.clone().unwrap_or_default();
             self.check_addresses(&known, &mut address_warning);
@@ -119,7 +114,7 @@ impl NodeReporter {
             self.node.send_replace(Some(node.clone()));
             self.object.volumes_in_use.set_reported(volumes_version);
             tokio::select! {
-                () = tokio::time::sleep(if is_upgraded { CHECK_INTERVAL } else { RETRY }) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 _ = changes.next() => {}
                 () = own.reached(watched + RESTORE_GAP) => {}
                 Ok(()) = devices.changed() => {}
@@ -223,18 +218,6 @@ impl NodeReporter {
         let mut changes = own.changes();
         while changes.next().await.is_some_and(|change| change.new.is_none()) {}
         self.is_deleted.send_replace(false);
-    }
-
-    /// Removes the annotation of release 0.3, which makes the declarations of this node's pods binding. Returns whether it is gone.
-    async fn finish_upgrade(&self, api: &Api<Node>, node: &mut Arc<Node>) -> bool {
-        if node.annotations().contains_key(FENCES) && self.fencer.keeps_all_declarations() {
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {FENCES: null}}}));
-            match api.patch(&self.object.name, &PatchParams::default(), &patch).await {
-                Ok(patched) => *node = Arc::new(patched),
-                Err(error) => self.log_failed_write(&error),
-            }
-        }
-        !node.annotations().contains_key(FENCES)
     }
 
     /// Reports addresses from a cloud controller that make this node unreachable, unless `last` is the same warning.

@@ -87,7 +87,7 @@ impl ProxyWaiter {
             let request = request.body(body.to_string().into_bytes()).expect("constant path and header");
             match self.client.request(request).await {
                 Ok(response) => return response,
-                // The pod is gone, or the server has release 0.2.
+                // The pod is gone.
                 Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
                     tracing::info!(pod = %spec::display(pod), reason = status.message, "cannot wait for proxies");
                     return Response::default();

@@ -4,7 +4,6 @@
 
 use std::cell::Cell;
 use std::io;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rules::volume_jobs::{DirectoryList, SourceRequest, SourceStatus};
@@ -23,18 +22,6 @@ pub fn list(layout: &Layout) -> io::Result<DirectoryList> {
         directories.iter().filter_map(|name| Some((name.clone(), seals::sealed_by(layout, name)?))).collect();
     let used = directories.iter().filter(|name| seals::was_used(layout, name)).cloned().collect();
     Ok(DirectoryList { directories, sealed_by, used })
-}
-
-/// Returns the directories of the agent in `data_dir` that are being moved or restored. It needs no running agent.
-pub fn transfer_sources(data_dir: &Path) -> io::Result<Vec<String>> {
-    let layout = Layout::new(data_dir);
-    let mut sources = Vec::new();
-    for name in scratch::volume_names(&layout.local_volumes())? {
-        if seals::is_source(&layout, &name)? {
-            sources.push(name);
-        }
-    }
-    Ok(sources)
 }
 
 /// Records a transfer of a volume.
@@ -105,7 +92,7 @@ impl AdmittedPass {
 #[cfg(test)]
 mod tests {
     use std::io::ErrorKind::{PermissionDenied, ResourceBusy};
-    use std::path::PathBuf;
+    use std::path::{Path, PathBuf};
 
     use super::*;
 
@@ -155,16 +142,6 @@ mod tests {
         local::link(&layout, "pod", "data", &dir).unwrap();
         layout.remove_volumes("pod").unwrap();
         assert_eq!(list(&layout).unwrap().used, ["w--1"]);
-    }
-
-    #[test]
-    fn a_directory_is_a_source_until_its_transfer_ends() {
-        let root = tempfile::tempdir().unwrap();
-        assert!(transfer_sources(root.path()).unwrap().is_empty());
-        let (layout, _) = opened(root.path());
-        assert_eq!(transfer_sources(root.path()).unwrap(), ["v"]);
-        end(&layout, "v", "t").unwrap();
-        assert!(transfer_sources(root.path()).unwrap().is_empty());
     }
 
     #[test]

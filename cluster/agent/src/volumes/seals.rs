@@ -99,11 +99,6 @@ pub fn sealed_by(layout: &Layout, volume: &str) -> Option<SourceRequest> {
     Some(SourceRequest { transfer, reader: source.reader, seal: true })
 }
 
-/// Returns whether the volume is the source of a transfer.
-pub fn is_source(layout: &Layout, volume: &str) -> io::Result<bool> {
-    Ok(!read(layout, volume)?.open.is_empty())
-}
-
 /// Fails with `PermissionDenied` unless `node` is the target of this transfer.
 pub fn check_reader(layout: &Layout, volume: &str, transfer: &str, node: &str) -> io::Result<()> {
     if read(layout, volume)?.open.get(transfer).is_some_and(|source| source.reader.as_deref() == Some(node)) {

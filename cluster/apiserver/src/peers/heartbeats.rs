@@ -7,7 +7,7 @@
 //! |---|---|
 //! | all that are active and running respond | a broadcast with the names of the nodes, one on each line |
 //! | one of these does not respond | the same names in one log entry |
-//! | one runs release 0.2, or that entry fails three times | the agent's patch of its Lease |
+//! | that entry fails three times | the agent's patch of its Lease |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl HeartbeatRelay {
             self.has_arrived.notified().await;
             let (names, callers): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut *self.waiting.lock()).into_iter().unzip();
-            if names.is_empty() || !store.broadcasts().are_supported() {
+            if names.is_empty() {
                 continue;
             }
             if send_batch(&mut sender, store, &names.join("\n")).await {
@@ -112,13 +112,13 @@ async fn record_renewals(store: &Store) {
     loop {
         match messages.recv().await {
             Ok(other) if matches!(other.first(), Some(b'{' | b'\n')) => {}
-            Ok(names) if store.broadcasts().are_renewals_supported() => {
+            Ok(names) => {
                 for node in String::from_utf8_lossy(&names).lines() {
                     store.renewals().heard("kube-node-lease", node, node);
                 }
             }
             // The next heartbeats make up for missed ones.
-            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return,
         }
     }

@@ -27,10 +27,6 @@ const READ_TIMEOUT: Duration = Duration::from_millis(200);
 /// runs the controllers. If it takes these over later, it restarts all grace periods. A server that is cut off from this one alone
 /// stays registered. A server that is passive or not registered removes no registration.
 pub(super) async fn broadcast_heartbeats(store: &Store, message: Bytes) -> bool {
-    // The fencing of release 0.3 also counts heartbeats from before a server's term.
-    if !store.broadcasts().are_renewals_supported() {
-        return store.broadcasts().send(message).await;
-    }
     let mut absent = absent_members(store, store.local_view().await.ok());
     if !absent.is_empty() {
         absent =

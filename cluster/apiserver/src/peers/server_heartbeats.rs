@@ -59,7 +59,6 @@ impl ServerHeartbeats {
 
     /// Sends a heartbeat. Returns false if the caller must write the object.
     pub(crate) async fn renew(&self, renewed: Renewed) -> bool {
-        let broadcasts = self.store.broadcasts();
         let message = match renewed {
             Renewed::Registration { key } => {
                 serde_json::to_vec(&WithClock::Registration { key, clock: Timestamp::now() })
@@ -69,7 +68,7 @@ impl ServerHeartbeats {
         let message = message.expect("the fields are text");
         let send =
             async { self.store_works().await && broadcast_heartbeats(&self.store, message.into()).await };
-        broadcasts.are_renewals_supported() && tokio::time::timeout(TIMEOUT, send).await.unwrap_or(false)
+        tokio::time::timeout(TIMEOUT, send).await.unwrap_or(false)
     }
 
     /// Does not return while entries wait for stalled disks, which a read alone would not show.

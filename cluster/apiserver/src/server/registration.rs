@@ -137,9 +137,7 @@ async fn remove_silent(store: &Store, heartbeats: &ServerHeartbeats) {
     loop {
         timer.tick(SILENCE_CHECK_INTERVAL).await;
         let mut earlier = std::mem::take(&mut silences);
-        // Earlier releases renew rarely during quiescence, which shows that all servers run.
-        let are_rare = *store.quiescent().borrow() && !store.broadcasts().are_renewals_supported();
-        if are_rare || store.check_contact().is_err() {
+        if store.check_contact().is_err() {
             continue;
         }
         let Ok(view) = store.local_view().await else { continue };

@@ -75,8 +75,7 @@ impl HeartbeatStream {
                 self.lowered_at = lowered_at;
                 Answer::Lowered(version)
             }
-            Some(version) if self.store.broadcasts().are_renewals_supported() => Answer::Renewed(version),
-            Some(version) => Answer::Relayed(version),
+            Some(version) => Answer::Renewed(version),
             None => Answer::Refused,
         };
         Some((Ok(Bytes::copy_from_slice(&answer.to_bytes())), self))

@@ -29,8 +29,8 @@ pub(super) fn is_requested(call: &Call) -> bool {
         && Selection::from_request(call).is_ok_and(|selection| selection.matches_all())
 }
 
-/// Lets deleted pods wait for the node that watches the EndpointSlices in this form. Agents of release 0.2 and kube-proxy do
-/// not, and never confirm.
+/// Lets deleted pods wait for the node that watches the EndpointSlices in this form. kube-proxy does not, and
+/// never confirms.
 pub(super) fn register_node(call: &Call, proxy_waits: &ProxyWaits, from: Revision) -> Option<NodeWatch> {
     let has_all_slices =
         call.resource.plural == "endpointslices" && call.namespace().is_empty() && is_requested(call);

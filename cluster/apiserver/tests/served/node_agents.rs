@@ -177,10 +177,6 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_a_registered_one_i
     // On a busy machine the registration can have expired.
     assert!(logged().await > before || view.get(&key).is_none());
     receives(&mut received[1], "n2").await;
-    assert!(
-        servers[0].store.broadcasts().are_renewals_supported(),
-        "the last report of a dead server counts"
-    );
 
     // If this fails, the registration expires a little later.
     let _ = servers[0]

@@ -202,13 +202,6 @@ impl Heartbeats {
         self.state.lock().latest.iter().filter(|name| *name != node).take(LATEST - 1).cloned().collect()
     }
 
-    /// Returns whether the node has just sent a heartbeat, in this term.
-    pub fn is_connected(&self, node: &str, now: Instant) -> bool {
-        let state = self.state.lock();
-        let last = state.nodes.get(node).map(|known| known.last);
-        last.is_some_and(|last| now - last < LATE) && last > state.resumed
-    }
-
     /// Restarts the grace period of every node, as Kubernetes does. A new term may follow an outage of unknown length.
     pub fn begin_term(&self, now: Instant) {
         let mut state = self.state.lock();

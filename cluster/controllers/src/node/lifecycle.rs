@@ -2,7 +2,6 @@
 //! taints them for eviction at a limited rate.
 
 use super::{
-    grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
     heartbeats::Heartbeats,
     is_ready as is_node_ready, is_unreachable,
@@ -159,7 +158,6 @@ impl Controller for NodeLifecycleController {
             }
         }
         self.update_node(&node, &plan).await?;
-        self.announce_grace_period(&node).await?;
         let pods = if plan.unready_pods {
             self.context.caches.pods.by_index(BY_NODE, &key.name)
         } else {
@@ -170,9 +168,7 @@ impl Controller for NodeLifecycleController {
             pods.iter().filter(|pod| is_ready(pod)).map(|pod| self.mark_not_ready(pod)).collect();
         futures::stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<()>().await?;
         let next = plan.again_after.into_iter().chain(next_probe).min();
-        let is_settled = is_node_ready(&node)
-            && plan.taints.is_none()
-            && grace_period_patch(&node, &self.options).is_none();
+        let is_settled = is_node_ready(&node) && plan.taints.is_none();
         if is_settled && since_heartbeat < NEEDS_TIMER && next == next_probe {
             self.heartbeats.report_when_late(&key.name, now);
             return Ok(None);
@@ -233,21 +229,6 @@ impl NodeLifecycleController {
         if let Some(taints) = plan.taints.as_ref().filter(|_| !keeps_taints) {
             let patch = serde_json::json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
             nodes.record_write(api.patch(node_name, &params, &Patch::Merge(patch)).await?);
-        }
-        Ok(())
-    }
-
-    /// Announces the grace period to a connected agent.
-    async fn announce_grace_period(&self, node: &Node) -> Result<(), kube::Error> {
-        let node_name = name(&node.metadata);
-        // An isolated node would not receive the change, and would stop its pods too late.
-        let is_connected = is_node_ready(node) && self.heartbeats.is_connected(node_name, Instant::now());
-        let patch = grace_period_patch(node, &self.options).filter(|_| is_connected);
-        let Some(patch) = patch else { return Ok(()) };
-        let api: Api<Node> = Api::all(self.context.client.clone());
-        let patched = api.patch(node_name, &PatchParams::default(), &Patch::Merge(patch)).await;
-        if let Some(patched) = ignore_not_found(patched)? {
-            self.context.caches.nodes.record_write(patched);
         }
         Ok(())
     }

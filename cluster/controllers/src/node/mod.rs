@@ -4,7 +4,6 @@
 //!   answers
 //! - `lifecycle`: the node lifecycle controller. It applies the decisions of `health` (conditions of one node),
 //!   `taints` (its taints), and `zones` (eviction rates), with the settings of `options`.
-//!   `grace_period` sends the grace period to agents of release 0.3
 //! - `late_agents`: limits the writes of `lifecycle` when many agents are late together
 //! - `failover`: extra replicas for the pods of a silent machine
 //! - `fencing_requests`: which pods are fenced; `release`: their deletion when their promises have run out
@@ -15,7 +14,6 @@
 pub(crate) mod eviction;
 pub(crate) mod failover;
 pub(crate) mod fencing_requests;
-mod grace_period;
 mod health;
 pub(crate) mod heartbeats;
 pub(crate) mod ipam;

@@ -45,8 +45,6 @@ pub struct Table {
     /// Of the proxy's Secrets.
     metadata: ObjectMeta,
     by_service: HashMap<ObjectKey, Upstreams>,
-    /// Proxies of release 0.2 get endpoints only with a table.
-    is_downgraded: bool,
 }
 
 pub struct Endpoints {
@@ -65,7 +63,7 @@ struct Proxy {
 }
 
 impl Table {
-    pub fn new(file: &[u8], metadata: ObjectMeta, upstreams: &[Upstream], is_downgraded: bool) -> Arc<Self> {
+    pub fn new(file: &[u8], metadata: ObjectMeta, upstreams: &[Upstream]) -> Arc<Self> {
         let mut by_service = HashMap::<_, Upstreams>::new();
         for upstream in upstreams {
             let Some((namespace, name)) = upstream.service() else { continue };
@@ -74,7 +72,7 @@ impl Table {
                 .or_default()
                 .insert(upstream.name.clone(), upstream.endpoints.clone());
         }
-        Arc::new(Self { digest: files::digest(file), metadata, by_service, is_downgraded })
+        Arc::new(Self { digest: files::digest(file), metadata, by_service })
     }
 
     /// Updates the differences for these Services. Returns whether a new table should be planned.
@@ -101,14 +99,13 @@ impl Table {
             };
         }
         let count = changes.len();
-        let limit = if self.is_downgraded { 0 } else { ENDPOINTS };
         let mut sizes: Vec<_> =
             changes.iter().map(|(name, endpoints)| (endpoints.len() + 8, name.clone())).collect();
         sizes.sort();
         let mut total = 0;
         for (size, name) in sizes {
             total += size;
-            _ = (total > limit).then(|| changes.remove(&name));
+            _ = (total > ENDPOINTS).then(|| changes.remove(&name));
         }
         count >= UPSTREAMS || changes.len() < count
     }
@@ -148,9 +145,7 @@ impl Endpoints {
             (proxy, AbortOnDropHandle::new(tokio::spawn(task)))
         });
         let mut pending = proxy.pending.lock();
-        if (&pending.0.digest, &pending.0.metadata, pending.0.is_downgraded)
-            != (&table.digest, &table.metadata, table.is_downgraded)
-        {
+        if (&pending.0.digest, &pending.0.metadata) != (&table.digest, &table.metadata) {
             *pending = (table, None);
             proxy.changed.notify_one();
         }

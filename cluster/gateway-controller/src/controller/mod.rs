@@ -17,7 +17,7 @@ pub use lookup::SharedCaches;
 
 use crate::plan::{
     self, Owners, Plan, ingress,
-    secrets::{FORMAT, ROUTES_KEY, data},
+    secrets::{ROUTES_KEY, data},
     workload,
 };
 use acme::Orders;
@@ -206,12 +206,7 @@ impl Controller {
 fn with_tables(plan: Plan) -> Planned {
     let tables = plan.workloads.iter().zip(&plan.files).map(|(workload, files)| {
         let files = files.as_ref().ok()?;
-        Some(Table::new(
-            &files.routes,
-            workload.secret_metadata(),
-            &workload.config.upstreams,
-            files.is_downgraded,
-        ))
+        Some(Table::new(&files.routes, workload.secret_metadata(), &workload.config.upstreams))
     });
     let tables = tables.collect();
     (plan, tables)
@@ -232,6 +227,6 @@ fn read_table(
         .ok()?;
     let ObjectMeta { namespace, labels, owner_references, .. } = secret.metadata.clone();
     let metadata = ObjectMeta { namespace, labels, owner_references, ..ObjectMeta::default() };
-    let table = Table::new(file, metadata, &stored.upstreams, !secret.annotations().contains_key(FORMAT));
+    let table = Table::new(file, metadata, &stored.upstreams);
     Some((name, stored.owners, table))
 }

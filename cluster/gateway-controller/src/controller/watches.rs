@@ -2,7 +2,7 @@
 //! ConfigMaps while there is something to serve.
 
 use super::lookup::{CacheLookup, Certificates, Dependency, SharedCaches};
-use crate::plan::{self, GROUP, Kind, Snapshot, secrets::is_old_release, trim_config_map, workload};
+use crate::plan::{self, GROUP, Kind, Snapshot, trim_config_map, workload};
 use client::{Api, Cache, Cacheable, Change};
 use futures::{
     FutureExt, StreamExt,
@@ -108,13 +108,6 @@ impl Watches {
                 ingress_classes: self.classes.list(),
                 ingresses: self.ingresses.list(),
                 custom: self.custom.iter().map(|(kind, (_, cache))| (*kind, cache.list())).collect(),
-                has_old_nodes: self
-                    .shared
-                    .nodes
-                    .list()
-                    .iter()
-                    .filter_map(|node| release(node))
-                    .any(is_old_release),
                 now: Timestamp::now(),
                 ..Snapshot::default()
             };

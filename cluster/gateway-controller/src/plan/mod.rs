@@ -38,20 +38,7 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup) -> Plan {
     let mut plan = Plan::default();
     ingress::plan(snapshot, lookup, &mut plan);
     gateways::plan(snapshot, lookup, &mut plan);
-    for workload in &mut plan.workloads {
-        let encoded = secrets::encode(workload, snapshot.has_old_nodes, lookup).map(|(files, refused)| {
-            plan.warnings.extend(refused.first().map(|route| Warning {
-                object: workload.owner_reference(),
-                reason: "RequestsRefused",
-                message: format!(
-                    "Until all nodes have been upgraded, {route} gets 503 (routes affected: {})",
-                    refused.len()
-                ),
-            }));
-            files
-        });
-        plan.files.push(encoded);
-    }
+    plan.files = plan.workloads.iter().map(|workload| secrets::encode(workload, lookup)).collect();
     gateway::pattern::forget_unused();
     plan
 }

@@ -71,8 +71,6 @@ pub struct Snapshot {
     pub failures: BTreeMap<(String, String), String>,
     pub owners: Owners,
     pub cluster: Cluster,
-    /// True if a node runs proxies of release 0.2.
-    pub has_old_nodes: bool,
     pub now: Timestamp,
 }
 

@@ -4,19 +4,19 @@
 //! and those of the previous table stay until the next plan, so that the stored table is complete at any time.
 
 use super::{
-    objects::{Lookup, annotation},
-    workload::{PART_SECRETS, RELEASE, Workload, has_parts_volume, is_managed, part_secret},
+    objects::Lookup,
+    workload::{PART_SECRETS, Workload, has_parts_volume, is_managed, part_secret},
 };
 use gateway::config::{
     self,
     files::{self, Manifest},
 };
-use k8s_openapi::{ByteString, api::apps::v1::Deployment, api::core::v1::Secret};
+use k8s_openapi::{ByteString, api::core::v1::Secret};
 use std::collections::{BTreeMap, HashSet};
 
 /// Key of the table's file in the Secret.
 pub const ROUTES_KEY: &str = "routes.json.gz";
-/// Annotation of the Secret. It is missing while the table is for proxies of release 0.2.
+/// Annotation of the Secret. Without it, servers of release 0.4 would write a table for much older proxies.
 pub const FORMAT: &str = "trireme.io/table-format";
 /// The API's limit for the data of a Secret.
 const SECRET_BYTES: usize = 1 << 20;
@@ -31,33 +31,18 @@ pub struct Files {
     /// New contents of Secrets with parts, by name. Empty ones are deleted.
     pub parts: Vec<(String, Data)>,
     pub needs_parts_volume: bool,
-    /// True if proxies of release 0.2 may read it.
-    pub is_downgraded: bool,
 }
 
-/// Returns whether a node's version is that of a release whose proxies need [`config::downgrade`].
-pub fn is_old_release(version: &str) -> bool {
-    ["+trireme.0.1.", "+trireme.0.2."].iter().any(|release| version.contains(release))
-}
-
-/// Encodes the table of a workload. Also returns the routes that old proxies have to refuse.
-pub fn encode(
-    workload: &mut Workload,
-    has_old_nodes: bool,
-    lookup: &dyn Lookup,
-) -> Result<(Files, Vec<String>), String> {
+/// Encodes the table of a workload.
+pub fn encode(workload: &Workload, lookup: &dyn Lookup) -> Result<Files, String> {
     let namespace = &workload.namespace;
     let name = &workload.name;
     let secret = lookup.secret(namespace, name).filter(|secret| is_managed(&secret.metadata));
     let deployment = lookup.deployment(namespace, name).filter(|deployment| is_managed(&deployment.metadata));
-    let was_downgraded = secret.as_ref().is_some_and(|secret| annotation(&secret.metadata, FORMAT).is_none());
-    let is_downgraded =
-        has_old_nodes || (was_downgraded && deployment.as_deref().is_some_and(may_have_old_pods));
-    let refused = if is_downgraded { config::downgrade(&mut workload.config) } else { Vec::new() };
     let json = files::to_json(&workload.config)?;
     let has_volume = deployment.as_deref().is_some_and(has_parts_volume);
     let needs_parts_volume = has_volume || json.len() > WHOLE_BYTES / 2;
-    let is_whole = is_downgraded || json.len() <= WHOLE_BYTES;
+    let is_whole = json.len() <= WHOLE_BYTES;
     let parts = Vec::from_iter(
         files::split(if is_whole { &[] } else { &json }).map(|part| (files::digest(part), part)),
     );
@@ -69,8 +54,7 @@ pub fn encode(
     };
     if routes.len() > SECRET_BYTES {
         return Err(format!(
-            "the routing table has {} bytes, and the limit is {SECRET_BYTES} until all nodes have been upgraded. The \
-             previous one stays in use",
+            "the routing table has {} bytes, and the limit is {SECRET_BYTES}. The previous one stays in use",
             routes.len()
         ));
     }
@@ -87,7 +71,7 @@ pub fn encode(
         lookup.service(namespace, name).as_deref().map(rules::published::ports).unwrap_or_default();
     let host_ports =
         published.iter().filter(|port| !port.is_udp).map(|port| (port.port, port.host.port())).collect();
-    Ok((Files { routes, host_ports, parts, needs_parts_volume, is_downgraded }, refused))
+    Ok(Files { routes, host_ports, parts, needs_parts_volume })
 }
 
 pub fn data(secret: Option<&Secret>) -> &Data {
@@ -96,15 +80,6 @@ pub fn data(secret: Option<&Secret>) -> &Data {
         .filter(|secret| is_managed(&secret.metadata))
         .and_then(|secret| secret.data.as_ref())
         .unwrap_or(&NONE)
-}
-
-fn may_have_old_pods(deployment: &Deployment) -> bool {
-    let template = deployment.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
-    let is_rolled_out = deployment.status.as_ref().is_some_and(|status| {
-        status.observed_generation >= deployment.metadata.generation
-            && status.replicas == status.updated_replicas
-    });
-    !is_rolled_out || template.and_then(|metadata| annotation(metadata, RELEASE)).is_some_and(is_old_release)
 }
 
 /// Returns the Secrets that change when they get all `wanted` parts, and keep only those and the ones `in_use`.

@@ -6,10 +6,7 @@ use super::{
 };
 use gateway::config::{ADMIN_PORT, Config, DRAIN_SECONDS};
 use k8s_openapi::{
-    api::{
-        apps::v1::Deployment,
-        core::v1::{ObjectReference, Service},
-    },
+    api::{apps::v1::Deployment, core::v1::Service},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use kube::api::ObjectMeta;
@@ -116,14 +113,6 @@ impl Workload {
         }
     }
 
-    /// Returns the IngressClass or Gateway, for events.
-    pub fn owner_reference(&self) -> ObjectReference {
-        let OwnerReference { api_version, kind, name, uid, .. } = self.owner.clone();
-        let namespace = (kind == "Gateway").then(|| self.namespace.clone());
-        let [api_version, kind, name, uid] = [api_version, kind, name, uid].map(Some);
-        ObjectReference { api_version, kind, name, uid, namespace, ..ObjectReference::default() }
-    }
-
     pub fn service(&self) -> Value {
         let port = |(number, is_udp): &(u16, bool)| {
             let (name, protocol) = if *is_udp { ("udp", "UDP") } else { ("tcp", "TCP") };
@@ -170,7 +159,6 @@ impl Workload {
                 ("secret", json!({"secretName": endpoints_secret(&self.name), "optional": true})),
             ),
         ];
-        // Variables instead of options: the program of release 0.2 would refuse those.
         let mut variables =
             vec![json!({"name": "TRIREME_ENDPOINTS", "value": format!("{}/{ENDPOINTS_KEY}", volumes[1].1)})];
         if has_parts {
@@ -195,7 +183,7 @@ impl Workload {
             },
             "volumes": volumes.iter().map(|(name, _, source)| json!({"name": name, source.0: source.1})).collect::<Vec<_>>(),
             "containers": [{
-                // Agents make the image themselves. Those of earlier releases must not ask a registry for it.
+                // Agents make the image themselves.
                 "name": "proxy", "image": "trireme/gateway", "imagePullPolicy": "Never",
                 "args": ["--routes=/etc/gateway/routes.json.gz"], "env": variables,
                 "ports": [{"name": "metrics", "containerPort": ADMIN_PORT, "protocol": "TCP"}],

@@ -5,7 +5,7 @@ use super::{
     objects::{Objects, ingress, site, with},
 };
 use crate::backends::Backends;
-use crate::plan::{Lookup, Snapshot, plan, secrets::Files};
+use crate::plan::{Lookup, secrets::Files};
 use gateway::config::{
     ADMIN_PORT, Address,
     files::{self, EndpointChanges, Manifest},
@@ -175,28 +175,6 @@ fn the_backends_of_a_proxy_are_known_once_its_secrets_have_the_current_endpoints
     }
 }
 
-#[test]
-fn tables_are_downgraded_until_the_last_old_pod_is_gone() {
-    for (release, updated, has_format, expected) in [
-        ("0.2.0", 4, false, true),
-        ("0.3.0", 2, false, true),
-        ("0.3.0", 4, false, false),
-        ("0.3.0", 2, true, false),
-    ] {
-        let mut objects = Objects::new(&format!(
-            "{{kind: Deployment, namespace: kube-system, name: {PROXY}, labels: {{trireme.io/gateway: {PROXY}}},
-              spec: {{selector: {{}}, template: {{metadata: {{annotations: {{trireme.io/release: v1.36.2+trireme.{release}}}}}}}}},
-              status: {{replicas: 4, updatedReplicas: {updated}}}}}"
-        ))
-        .and([site("shop", &[])]);
-        write_secret(&mut objects, PROXY, json!({}));
-        if !has_format {
-            objects.0.last_mut().unwrap()["metadata"]["annotations"] = json!({});
-        }
-        assert_eq!(files_of(&objects).is_downgraded, expected, "{release} {updated} {has_format}");
-    }
-}
-
 struct Running(Child);
 
 impl Drop for Running {
@@ -205,7 +183,7 @@ impl Drop for Running {
     }
 }
 
-fn with_old_and_new_features() -> Objects {
+fn with_many_features() -> Objects {
     let ranges = (
         "whitelist-source-range",
         "10.0.0.0/8,192.0.2.0/24,198.51.100.0/24,203.0.113.0/24,172.16.0.0/12,2001:db8::/32",
@@ -244,43 +222,27 @@ fn with_old_and_new_features() -> Objects {
 
 #[tokio::test]
 #[ignore = "ci: builds the previous release from the git history"]
-async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
-    serves_a_downgraded_table(test_support::releases::PREVIOUS).await;
-}
-
-#[tokio::test]
-#[ignore = "release: builds another release from the git history"]
-async fn proxies_of_the_oldest_release_serve_a_downgraded_table() {
-    serves_a_downgraded_table(test_support::releases::OLDEST).await;
-}
-
-async fn serves_a_downgraded_table(release: test_support::releases::Release) {
-    let (objects, _a, _b) = with_backends(with_old_and_new_features()).await;
-    let mut plan = plan(&Snapshot { has_old_nodes: true, ..objects.snapshot() }, &objects.lookup());
-    assert!(
-        plan.warnings
-            .iter()
-            .any(|warning| warning.message.contains("Ingress/app/header gets 503 (routes affected: 2)"))
-    );
-    let file = table_file(plan.workloads.remove(0).config);
+async fn proxies_of_the_previous_release_serve_the_table() {
+    let (objects, _a, _b) = with_backends(with_many_features()).await;
+    let file = table_file(objects.plan().workloads.remove(0).config);
     let address = own_address();
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("routes"), &file).unwrap();
-    let mut command = Command::new(release.program());
+    let mut command = Command::new(test_support::releases::previous());
     command.args(["gateway", "--routes=routes", "--access-log=false", &format!("--bind-address={address}")]);
     let _old = Running(command.current_dir(&directory).spawn().unwrap());
     let mut new = Proxy::start(&objects).await;
     new.load_file(&file).await;
     for address in [address, new.address] {
         for (request, part) in [
-            ("GET shop.test/", "a HTTP"),
+            ("GET alias.test/", "a HTTP"),
             ("GET shop.test/|x-new: always", "b HTTP"),
             ("GET office.test/", "403"),
             ("GET login.test/|status-b: 401", "https://login.test/start?rd=http://login.test%2F"),
-            ("GET basic.test/", "503"),
-            ("GET header.test/", "503"),
+            ("GET basic.test/", "401"),
+            ("GET header.test/", "a HTTP"),
             ("GET regex.test/App/x", "GET /x\n"),
-            ("GET regex.test/app/secret", "503"),
+            ("GET regex.test/app/secret", "403"),
         ] {
             let connect = async || {
                 tokio::net::TcpStream::connect((address, 80 + PORT_OFFSET))

@@ -1,22 +1,21 @@
 //! The routing table of a proxy: the only thing that the controller and the proxies share.
 //!
 //! Its parts refer to each other by index. Proxies of the previous release read it during an upgrade, and refuse
-//! unknown fields, which may be restrictions: omit a new field while it has its default value, and reset it in `downgrade`.
+//! unknown fields, which may be restrictions: omit a new field while it has its default value, and refuse
+//! the requests that need it until all nodes are upgraded.
 //!
 //! - `table`: listeners, rules and upstreams; `filters`: what rules do to requests; `files`: both as files
 
-mod downgrade;
 pub mod files;
 mod filters;
 mod table;
 
-pub use downgrade::downgrade;
 pub use filters::*;
 pub use table::*;
 
 /// Ports on the host of a local cluster, by the TCP ports of listeners.
 pub type HostPorts = std::collections::BTreeMap<u16, u16>;
-/// File with the [`HostPorts`], beside that of the table. It is separate, so that proxies of release 0.3 can read the table.
+/// File with the [`HostPorts`], beside that of the table.
 pub const HOST_PORTS_FILE: &str = "host-ports.json";
 
 /// Port of `/healthz` and `/metrics`. Listeners cannot use it.

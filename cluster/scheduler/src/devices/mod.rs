@@ -36,9 +36,6 @@ use std::{
     sync::Arc,
 };
 
-/// `kubeletVersion` of release 0.1, whose agents start pods without preparing their claims.
-const VERSION_WITHOUT_CLAIMS: &str = "v1.36.2+trireme";
-
 /// ResourceClaims of a pod.
 pub(crate) struct PodDevices<'a> {
     objects: &'a DeviceObjects,
@@ -122,12 +119,6 @@ impl<'a> PodDevices<'a> {
         let variant = variant
             .filter(|variant| variant.claims.iter().all(|claim| is_accessible(claim, node)))
             .ok_or(DeviceProblem::Inaccessible)?;
-        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-        if !variant.claims.is_empty()
-            && info.is_some_and(|info| info.kubelet_version == VERSION_WITHOUT_CLAIMS)
-        {
-            return Err(DeviceProblem::Unsupported);
-        }
         if variant.requests.is_empty() {
             return Ok(NodeDevices { variant, chosen: Vec::new() });
         }

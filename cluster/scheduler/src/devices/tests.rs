@@ -302,19 +302,6 @@ fn a_foreign_claim_with_the_name_of_the_pods_own_is_not_used() {
 }
 
 #[test]
-fn no_claim_is_allocated_for_an_agent_that_would_ignore_it() {
-    for (version, expected) in [
-        ("v1.36.2+trireme", "1 node(s) didn't match Pod's required features"),
-        ("v1.36.2+trireme.0.2.0", "claim a on n1"),
-    ] {
-        let mut cluster = with_extended_resource();
-        set_node_status(&mut cluster, "n1", "nodeInfo", "kubeletVersion", version);
-        let result = step(&mut cluster, &pod_requesting("p", json!({ GPU: "1" })));
-        assert!(result.contains(expected), "{version}: {result}");
-    }
-}
-
-#[test]
 fn the_newest_class_provides_a_resource() {
     let mut cluster = ClusterState::default();
     for (name, year, expected) in [("b", 2025, "b"), ("d", 2026, "d"), ("c", 2026, "c"), ("a", 2024, "c")] {

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
+use base::{SkippedRelease, Version};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -38,8 +39,10 @@ pub(crate) struct AddressBook {
     removal_index: watch::Sender<Option<u64>>,
     /// +1 with every change of the information about a peer or its connections.
     changes: watch::Sender<u64>,
-    /// Notified when a member joins with support for broadcasts, gains it or loses it.
-    broadcast_support_changed: Notify,
+    /// Notified when a member joins, or introduces itself for the first time.
+    new_peer: Notify,
+    /// Notified when a peer reports a release that is too old.
+    found_too_old: Notify,
 }
 
 #[derive(Default)]
@@ -53,10 +56,10 @@ struct PeerInfo {
     /// Log entries that its earlier starts acknowledged to this member.
     acknowledged: Option<AcknowledgedLog>,
     introduction: Option<Introduction>,
-    /// Support for broadcasts in its last introduction, which an earlier start of this member may have received.
-    accepted_broadcasts: bool,
-    /// The same for renewals of Leases by heartbeats.
-    accepted_renewals: bool,
+    /// This or an earlier start of this member has received an introduction.
+    was_introduced: bool,
+    /// Set while its newest start runs a release that is too old.
+    too_old: Option<SkippedRelease>,
     /// Start that was refused last.
     refused: Option<Incarnation>,
     /// The peer has announced that it is about to stop.
@@ -102,8 +105,8 @@ impl AddressBook {
         let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
         peer.joined_directory = directory_id;
-        if peer.introduction.as_ref().is_some_and(|own| own.accepts_broadcasts) {
-            self.broadcast_support_changed.notify_one();
+        if peer.introduction.is_some() {
+            self.new_peer.notify_one();
         }
     }
 
@@ -125,6 +128,12 @@ impl AddressBook {
                  cluster, empty its data directory and join it again"
             );
             return peer.refuse(start, problem);
+        }
+        match peer.too_old {
+            Some(skipped) if start.boot <= newest => {
+                return peer.refuse(start, format!("refusing member {id}: {skipped}"));
+            }
+            _ => peer.too_old = None,
         }
         if newest == 0 {
             peer.acknowledged = None;
@@ -157,16 +166,7 @@ impl AddressBook {
         let known = |id: MemberId, peer: &mut PeerInfo| {
             let Incarnation { directory_id, boot } = peer.last_seen?;
             peer.acknowledged = peer.acknowledged.max(self.acknowledged_by(id, boot));
-            Some((
-                id,
-                KnownPeer {
-                    directory_id,
-                    boot,
-                    acknowledged: peer.acknowledged,
-                    accepted_broadcasts: peer.accepted_broadcasts,
-                    accepted_renewals: peer.accepted_renewals,
-                },
-            ))
+            Some((id, KnownPeer { directory_id, boot, acknowledged: peer.acknowledged }))
         };
         let mut peers = self.peers.lock();
         peers
@@ -178,14 +178,11 @@ impl AddressBook {
     /// Adds the known peers that an earlier start of this member stored.
     pub(crate) fn add_known_peers(&self, known: &KnownPeers) {
         let mut peers = self.peers.lock();
-        for (id, KnownPeer { directory_id, boot, acknowledged, accepted_broadcasts, accepted_renewals }) in
-            known
-        {
+        for (id, KnownPeer { directory_id, boot, acknowledged }) in known {
             let peer = peers.entry(*id).or_default();
             peer.last_seen = Some(Incarnation { directory_id: *directory_id, boot: *boot });
             peer.acknowledged = *acknowledged;
-            peer.accepted_broadcasts = *accepted_broadcasts;
-            peer.accepted_renewals = *accepted_renewals;
+            peer.was_introduced = true;
         }
     }
 
@@ -197,9 +194,23 @@ impl AddressBook {
 
     /// Records the introduction of a peer. Returns whether it has lost log entries that it had acknowledged to this
     /// member: then its data directory was restored to an older state while it ran or after it had stopped.
-    pub(crate) fn record_introduction(&self, id: MemberId, introduction: Introduction) -> bool {
+    ///
+    /// # Errors
+    /// The release `own` of this member does not run beside that of the peer, which is then refused until it restarts.
+    pub(crate) fn record_introduction(
+        &self,
+        id: MemberId,
+        introduction: Introduction,
+        own: Version,
+    ) -> Result<bool, SkippedRelease> {
         let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
+        if let Err(skipped) = own.check_beside(introduction.version()) {
+            peer.too_old = Some(skipped);
+            peer.introduction = Some(introduction);
+            self.found_too_old.notify_one();
+            return Err(skipped);
+        }
         let boot = peer.last_seen.map_or(0, |seen| seen.boot);
         // Entries acknowledged since the peer's last start are not in `log_at_start`.
         let acknowledged = peer.acknowledged.filter(|acknowledged| acknowledged.boot < boot);
@@ -216,15 +227,11 @@ impl AddressBook {
                  state. It stops; remove it from the cluster, empty its data directory and join it again"
             );
         }
-        if peer.accepted_broadcasts != introduction.accepts_broadcasts
-            || peer.accepted_renewals != introduction.accepts_renewals
-        {
-            peer.accepted_broadcasts = introduction.accepts_broadcasts;
-            peer.accepted_renewals = introduction.accepts_renewals;
-            self.broadcast_support_changed.notify_one();
+        if !std::mem::replace(&mut peer.was_introduced, true) {
+            self.new_peer.notify_one();
         }
         peer.introduction = Some(introduction);
-        lost && !sabotage::is(Sabotage::LostLogAccepted)
+        Ok(lost && !sabotage::is(Sabotage::LostLogAccepted))
     }
 
     /// Returns the introduction of a peer.
@@ -232,30 +239,20 @@ impl AddressBook {
         self.peers.lock().get(&id)?.introduction.clone()
     }
 
-    /// Returns whether the release of a peer reports its last vote on request.
-    pub(crate) fn reports_vote(&self, id: MemberId) -> bool {
-        let peers = self.peers.lock();
-        peers.get(&id).and_then(|peer| peer.introduction.as_ref()).is_some_and(|own| own.reports_vote)
+    /// Returns when there may be a new member since the last call.
+    pub(crate) async fn new_peer(&self) {
+        self.new_peer.notified().await;
     }
 
-    /// Returns whether the release of a peer decodes the list of nearly full disks.
-    pub(crate) fn accepts_disks(&self, id: MemberId) -> bool {
-        self.introduction(id).is_some_and(|own| own.accepts_disks)
+    /// Returns whether a peer runs a release that is too old.
+    pub(crate) fn is_too_old(&self, id: MemberId) -> bool {
+        self.peers.lock().get(&id).is_some_and(|peer| peer.too_old.is_some())
     }
 
-    /// Returns whether the release that a peer reported last, also to an earlier start of this member, receives broadcasts.
-    pub(crate) fn accepted_broadcasts(&self, id: MemberId) -> bool {
-        self.peers.lock().get(&id).is_some_and(|peer| peer.accepted_broadcasts)
-    }
-
-    /// Like [`Self::accepted_broadcasts`], for renewals of Leases by heartbeats.
-    pub(crate) fn accepted_renewals(&self, id: MemberId) -> bool {
-        self.peers.lock().get(&id).is_some_and(|peer| peer.accepted_renewals)
-    }
-
-    /// Returns when the members that receive broadcasts may have changed since the last call.
-    pub(crate) async fn broadcast_support_changed(&self) {
-        self.broadcast_support_changed.notified().await;
+    /// Waits until a peer reports a release that is too old, and returns one that runs such a release.
+    pub(crate) async fn found_too_old(&self) -> Option<(MemberId, SkippedRelease)> {
+        self.found_too_old.notified().await;
+        self.peers.lock().iter().find_map(|(id, peer)| Some((*id, peer.too_old?)))
     }
 
     /// Returns the smallest size of all objects that a member accepts, in bytes; `None` if no peer reports one.
@@ -341,27 +338,6 @@ mod tests {
     }
 
     #[test]
-    fn the_last_reported_support_for_broadcasts_survives_a_restart() {
-        let mut book = AddressBook::default();
-        assert!(!book.accepted_broadcasts(2));
-        // The peer is upgraded, and then goes back.
-        for (accepts_broadcasts, accepts_renewals) in
-            [(false, false), (true, false), (true, true), (true, false), (false, false)]
-        {
-            book.set_joined_directory(2, Some(7));
-            book.record_handshake(2, Incarnation { directory_id: 7, boot: 1 }).expect("accepted");
-            book.record_introduction(
-                2,
-                Introduction { accepts_broadcasts, accepts_renewals, ..Introduction::default() },
-            );
-            let stored = std::mem::take(&mut book).known_peers();
-            book.add_known_peers(&stored);
-            assert_eq!(book.accepted_broadcasts(2), accepts_broadcasts);
-            assert_eq!(book.accepted_renewals(2), accepts_renewals);
-        }
-    }
-
-    #[test]
     fn only_earlier_starts_prove_a_lost_log() {
         // Start and log of a peer that acknowledged entry 100 in term 5, with start 3.
         for (name, boot, term, last_index, expected) in [
@@ -375,18 +351,12 @@ mod tests {
             let acknowledged = Some(AcknowledgedLog { term: 5, last_index: 100, boot: 3 });
             book.add_known_peers(&KnownPeers::from([(
                 2,
-                KnownPeer {
-                    directory_id: 7,
-                    boot: 3,
-                    acknowledged,
-                    accepted_broadcasts: false,
-                    accepted_renewals: false,
-                },
+                KnownPeer { directory_id: 7, boot: 3, acknowledged },
             )]));
             book.record_handshake(2, Incarnation { directory_id: 7, boot }).expect("accepted");
             let log_at_start = Some(LogAtStart { term, last_index });
-            let lost = book.record_introduction(2, Introduction { log_at_start, ..Introduction::default() });
-            assert_eq!(lost, expected, "{name}");
+            let introduction = Introduction { log_at_start, ..Introduction::default() };
+            assert_eq!(book.record_introduction(2, introduction, Version::FIRST), Ok(expected), "{name}");
         }
     }
 }

@@ -44,11 +44,9 @@ pub(crate) enum Kind {
     LeaderFailure = 18,
     HealthCheck = 19,
     Stopping = 23,
-    /// Only for members whose introduction has `reports_vote`.
     LastVote = 24,
     /// Ends quiescence. Only for members whose introduction has `allows_quiescence`.
     Wake = 25,
-    /// Only for members whose introduction has `accepts_broadcasts`.
     Broadcast = 26,
     SnapshotStart = 20,
     SnapshotPart = 21,

@@ -19,17 +19,14 @@ pub(crate) struct Introduction {
     /// Last checksum of all objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateChecksum>,
-    /// It responds to [`Kind::LastVote`](crate::peer::Kind::LastVote).
+    /// Always true, like the three fields `accepts_...`. Release 0.4 uses these features only with members that report them.
     pub reports_vote: bool,
     /// Support for [quiescence](crate::quiescence), by its release and its configuration.
     pub allows_quiescence: bool,
-    /// It decodes [`LeaderWithoutSpace`](crate::peer::HealthCheckResponse::LeaderWithoutSpace).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_disks: bool,
-    /// It accepts [`Kind::Broadcast`](crate::peer::Kind::Broadcast).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_broadcasts: bool,
-    /// Its server takes heartbeats for renewals of Leases.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_renewals: bool,
     /// It is [passive](crate::StoreConfig::is_passive).

@@ -1,6 +1,5 @@
 //! File of known peers: data directory and acknowledged log entries of each. With it, a restarted member still
-//! detects that the data directory of a peer was restored to an older state. It also knows whether a peer that is down
-//! receives broadcasts.
+//! detects that the data directory of a peer was restored to an older state.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +18,6 @@ pub(crate) struct KnownPeer {
     pub boot: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<AcknowledgedLog>,
-    /// The release that it reported last receives broadcasts.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accepted_broadcasts: bool,
-    /// That release takes heartbeats for renewals of Leases.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accepted_renewals: bool,
 }
 
 /// Log entries acknowledged by a member to its leader.
@@ -66,21 +59,12 @@ mod tests {
     #[test]
     fn stored_bytes_stay_what_they_are() {
         let acknowledged = Some(AcknowledgedLog { term: 5, last_index: 1000, boot: 1 });
-        let peer = KnownPeer {
-            directory_id: 300,
-            boot: 2,
-            acknowledged,
-            accepted_broadcasts: false,
-            accepted_renewals: false,
-        };
+        let peer = KnownPeer { directory_id: 300, boot: 2, acknowledged };
         let peers = KnownPeers::from([(7, peer)]);
         let stored =
             r#"{"7":{"directoryId":300,"boot":2,"acknowledged":{"term":5,"lastIndex":1000,"boot":1}}}"#;
         assert_eq!(serde_json::to_string(&peers).expect("encoded"), stored);
         let newer = stored.replace(r#""boot""#, r#""added":1,"boot""#);
         assert_eq!(serde_json::from_str::<KnownPeers>(&newer).expect("new fields are ignored"), peers);
-        let peer = KnownPeer { acknowledged: None, accepted_broadcasts: true, ..peer };
-        let stored = r#"{"directoryId":300,"boot":2,"acceptedBroadcasts":true}"#;
-        assert_eq!(serde_json::to_string(&peer).expect("encoded"), stored);
     }
 }

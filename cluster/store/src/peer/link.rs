@@ -363,8 +363,8 @@ impl Runner {
         if introduction.recipient_lost_log {
             address_book.record_lost_log();
         }
-        address_book.record_introduction(self.config.peer, introduction);
-        Ok(())
+        let recorded = address_book.record_introduction(self.config.peer, introduction, own.version());
+        recorded.map(drop).map_err(|skipped| io::Error::new(io::ErrorKind::Unsupported, skipped))
     }
 
     /// Serves requests until the connection breaks.

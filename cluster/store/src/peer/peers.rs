@@ -163,6 +163,19 @@ impl Peers {
         Some(if release.is_empty() { Version::FIRST.to_string() } else { release })
     }
 
+    /// Returns the problem when the voters that this release can run beside are no quorum.
+    pub(crate) async fn wait_for_skipped_release(&self) -> String {
+        loop {
+            let Some((id, skipped)) = self.address_book.found_too_old().await else { continue };
+            let voters: Vec<MemberId> = self.published.root().membership.voter_ids().collect();
+            let accepted = voters.iter().filter(|voter| !self.address_book.is_too_old(**voter)).count();
+            if accepted * 2 <= voters.len() {
+                let address = self.address_book.address(id).unwrap_or_else(|| id.to_string());
+                return format!("the server at {address} is too old: {skipped}");
+            }
+        }
+    }
+
     /// Returns whether a member was passive in its last introduction.
     pub(crate) fn is_passive(&self, member: MemberId) -> bool {
         if member == self.me() {

@@ -166,7 +166,6 @@ pub(crate) enum HealthCheckResponse {
     Removed { membership_index: u64 },
     /// Like `Leader`, and the cluster is quiescent. Only members that allow quiescence receive it.
     QuiescentLeader { low_space: Option<DiskSpace> },
-    /// Like `Leader`, with all disks because of which the store must not grow. Only members whose introduction has
-    /// `accepts_disks` receive it.
+    /// Like `Leader`, with all disks because of which the store must not grow.
     LeaderWithoutSpace { disks: Vec<(MemberId, DiskSpace)>, is_quiescent: bool },
 }

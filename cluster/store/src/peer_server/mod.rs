@@ -177,6 +177,9 @@ impl Session {
         let mut reader = BufReader::with_capacity(64 << 10, reader);
         while let Some(frame) = frame::read(&mut reader).await? {
             self.server.metrics.peer_received.inc_by(frame.body.len() as u64);
+            if self.server.peers.address_book().is_too_old(self.from) {
+                return Err(io::Error::other("the release of the peer is too old"));
+            }
             match frame.kind {
                 Kind::AppendStream => self.append(frame).await?,
                 Kind::SnapshotStart => self.snapshot_start(&frame).await?,
@@ -387,8 +390,10 @@ impl PeerServer {
     /// Records the introduction of a peer and returns that of this member.
     fn introduce(&self, from: MemberId, report: &[u8]) -> Vec<u8> {
         let report = Introduction::from_bytes(report);
-        let recipient_lost_log = self.peers.address_book().record_introduction(from, report);
-        Introduction { recipient_lost_log, ..self.peers.own_introduction() }.to_bytes()
+        let own = self.peers.own_introduction();
+        // A peer that is too old also gets a response, so that it can show this release. Its next request is refused.
+        let recorded = self.peers.address_book().record_introduction(from, report, own.version());
+        Introduction { recipient_lost_log: recorded == Ok(true), ..own }.to_bytes()
     }
 }
 

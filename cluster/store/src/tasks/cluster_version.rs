@@ -60,7 +60,7 @@ impl ClusterVersionRaiser {
     }
 
     fn required_by(&self, member: MemberId) -> Option<Version> {
-        self.peers.version_of(member).map(Version::required)
+        self.peers.version_of(member).map(crate::version::required_by)
     }
 
     /// Returns the lowest version of all members; `None` if one of them is not connected.

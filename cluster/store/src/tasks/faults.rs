@@ -1,4 +1,4 @@
-//! Stops this member if its log or Raft fails, or if it has lost acknowledged log entries.
+//! Stops this member if its log or Raft fails, if it has lost acknowledged log entries, or if its upgrade has skipped a release.
 
 use std::io;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use crate::blocking::BlockingExecutor;
 use crate::consensus::Raft;
 use crate::disk::{self, Disk, Layout};
 use crate::error::{OpenError, UnknownReason};
+use crate::peer::Peers;
 use crate::wal::Wal;
 use crate::watch::Hub;
 
@@ -19,8 +20,7 @@ pub(crate) struct FaultMonitor {
     pub raft: Raft,
     pub wal: Wal,
     pub hub: Arc<Hub>,
-    /// True when a peer reports that this member has lost log entries that it had acknowledged.
-    pub lost_log: watch::Receiver<bool>,
+    pub peers: Arc<Peers>,
     pub disk: Arc<dyn Disk>,
     pub layout: Layout,
     pub blocking: BlockingExecutor,
@@ -33,16 +33,20 @@ pub(crate) struct FaultMonitor {
 impl FaultMonitor {
     pub(crate) async fn run(self) {
         let mut log = self.wal.fault();
-        let problem = tokio::select! {
-            Ok(fault) = log.wait_for(Option::is_some) => fault.clone().unwrap_or_default(),
-            problem = self.wait_for_lost_log() => problem,
-            problem = wait_for_raft_end(&self.raft) => problem,
+        let fault = |problem| UnknownReason::Fault { problem };
+        let reason = tokio::select! {
+            Ok(problem) = log.wait_for(Option::is_some) => fault(problem.clone().unwrap_or_default()),
+            problem = self.wait_for_lost_log() => fault(problem),
+            problem = self.peers.wait_for_skipped_release() => UnknownReason::SkippedRelease { problem },
+            problem = wait_for_raft_end(&self.raft) => fault(problem),
         };
         if self.stop.borrow().is_some() {
             return;
         }
-        tracing::error!(problem, "the store failed");
-        self.stop.send_replace(Some(UnknownReason::Fault { problem }));
+        if let UnknownReason::Fault { problem } = &reason {
+            tracing::error!(problem, "the store failed");
+        }
+        self.stop.send_replace(Some(reason));
         self.hub.close();
         // Closes the connections, so that the other members notice at once.
         self.cancel.cancel();
@@ -53,7 +57,7 @@ impl FaultMonitor {
     /// Returns the problem when a peer reports that this member has lost acknowledged log entries. Marks the data
     /// directory, so that it cannot be opened again.
     async fn wait_for_lost_log(&self) -> String {
-        if self.lost_log.clone().wait_for(|lost| *lost).await.is_err() {
+        if self.peers.address_book().lost_log().wait_for(|lost| *lost).await.is_err() {
             std::future::pending::<()>().await;
         }
         let disk = self.disk.clone();

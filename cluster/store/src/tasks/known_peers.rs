@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Delay of the write after a change, in which the handshakes of a starting peer end.
 const CHANGE_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes the file of known peers regularly, when their support for broadcasts changes, and when the store stops.
+/// Writes the file of known peers regularly, when there is a new one, and when the store stops.
 pub(crate) struct KnownPeersWriter {
     pub peers: Arc<Peers>,
     pub disk: Arc<dyn Disk>,
@@ -28,7 +28,7 @@ impl KnownPeersWriter {
         let mut written = KnownPeers::new();
         loop {
             let changed = async {
-                self.peers.address_book().broadcast_support_changed().await;
+                self.peers.address_book().new_peer().await;
                 tokio::time::sleep(CHANGE_DELAY).await;
             };
             let is_last =

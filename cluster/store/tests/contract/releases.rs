@@ -1,6 +1,6 @@
 //! Members of several releases.
 
-use store::{OpenError, Store, Version};
+use store::{OpenError, Store, UnknownReason, Version};
 
 use crate::common::{Cluster, apply, create, linearizable, until};
 
@@ -44,20 +44,51 @@ async fn the_cluster_version_is_the_lowest_release_of_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn broadcasts_stay_supported_after_a_restart_while_a_member_is_down() {
-    let mut cluster = Cluster::of(3).await;
-    until("the support of both peers is stored", async || {
-        let stored = std::fs::read_to_string(cluster.data_dir(0).join("peers.json")).ok()?;
-        (stored.matches("acceptedBroadcasts").count() == 2).then_some(())
+async fn a_member_that_skips_a_release_stops_and_can_go_back() {
+    let mut cluster = Cluster::empty();
+    cluster.releases = vec!["7.1.0"; 3];
+    let mut cluster = cluster.grown(3).await;
+    cluster.kill(0).await;
+    cluster.releases[0] = "7.3.0";
+    cluster.open(0).await;
+    let reason = cluster.store(0).stopped().await;
+    assert!(
+        matches!(reason, UnknownReason::SkippedRelease { .. }),
+        "a server would retry after a fault: {reason}"
+    );
+    assert!(reason.to_string().contains("Upgrade all servers and nodes to 7.2 first"), "{reason}");
+    cluster.kill(0).await;
+    let leader = cluster.leader().await;
+    apply(cluster.store(leader), create("/a", "v")).await.expect("the others go on");
+    cluster.releases[0] = "7.1.0";
+    cluster.open(0).await;
+    assert_eq!(linearizable(cluster.store(0)).await.count("/"), 1);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_cluster_may_skip_a_release_and_refuses_a_member_that_was_left_out() {
+    let mut cluster = Cluster::empty();
+    cluster.releases = vec!["7.1.0"; 3];
+    let mut cluster = cluster.grown(3).await;
+    for index in 0..3 {
+        cluster.kill(index).await;
+    }
+    cluster.releases = vec!["7.3.0", "7.3.0", "7.1.0"];
+    cluster.open(0).await;
+    cluster.open(1).await;
+    let leader = cluster.leader().await;
+    cluster.open(2).await;
+    until("the leader has found the old member", async || {
+        cluster.store(leader).status().releases.values().any(|release| release == "7.1.0").then_some(())
     })
     .await;
+    apply(cluster.store(leader), create("/a", "v")).await.expect("the upgraded members go on");
+    assert!(!cluster.store(leader).broadcasts().send("m".into()).await, "the old member is refused");
     cluster.kill(2).await;
-    cluster.kill(0).await;
-    cluster.open(0).await;
-    cluster.leader().await;
-    linearizable(cluster.store(0)).await;
-    assert!(cluster.store(0).broadcasts().are_supported());
-    assert!(!cluster.store(0).broadcasts().send("m".into()).await, "a member is down");
+    cluster.releases[2] = "7.3.0";
+    cluster.open(2).await;
+    assert_eq!(linearizable(cluster.store(2)).await.count("/"), 1);
     cluster.shutdown().await;
 }
 
@@ -106,11 +137,9 @@ async fn a_cluster_of_this_release_can_go_back_to_the_previous_one() {
         (cluster.store(0).status().cluster_version > Version::FIRST).then_some(())
     })
     .await;
-    for release in ["0.4.0", "0.3.0", "0.2.0"] {
-        cluster.kill(0).await;
-        cluster.releases = vec![release];
-        cluster.open(0).await;
-        apply(cluster.store(0), create(&format!("/{release}"), "v")).await.expect("written");
-    }
+    cluster.kill(0).await;
+    cluster.releases = vec!["0.4.0"];
+    cluster.open(0).await;
+    apply(cluster.store(0), create("/a", "v")).await.expect("written");
     cluster.shutdown().await;
 }

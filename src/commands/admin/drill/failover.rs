@@ -39,7 +39,7 @@ fn withdrawal(pod: &Pod) -> Option<String> {
         return None;
     }
     let cause = condition.and_then(|found| found.message.as_deref());
-    let cause = cause.unwrap_or("Its node has declared nothing. The agent needs release 0.4.");
+    let cause = cause.unwrap_or("Its node has declared nothing.");
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     Some(format!("pod {namespace}/{name} asks for fencing, but is not fenced. {cause}"))

@@ -270,9 +270,8 @@ impl Drill<'_> {
                 Ok(data)
             })
         };
-        let response = data_after(request::REQUESTED, RESPONSE_TIMEOUT).with_context(|| {
-            format!("{name} does not respond to the request to restart, which needs release 0.3")
-        })?;
+        let response = data_after(request::REQUESTED, RESPONSE_TIMEOUT)
+            .with_context(|| format!("{name} does not respond to the request to restart"))?;
         if response[request::STATE] == request::REFUSED {
             bail!("{name} refuses to restart: {}", response[request::REASON].as_str().unwrap_or_default());
         }

@@ -2,8 +2,6 @@
 //!
 //! Each run of a container has its own line, and repeats it. If the lines of two runs alternate, the pod has run twice.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use test_support::wait;
 
@@ -18,8 +16,6 @@ while :; do echo "$NODE $run" >>"$0"; ./busybox sleep 0.2; done"#;
 const SPARE_NODE: &str = "node-3";
 /// Number of new lines after which a second copy would have written one, too.
 const OBSERVED_LINES: usize = 3;
-/// Release 0.3 releases no pod until the other nodes have been ready for 10 s.
-const SETTLING_OF_0_3: Duration = Duration::from_secs(12);
 
 pub struct Application<'a> {
     lab: &'a Lab,
@@ -105,16 +101,10 @@ impl<'a> Application<'a> {
             .clone()
     }
 
-    /// Waits for a binding declaration with all other nodes as witnesses. Release 0.3 has one declaration for a whole node.
+    /// Waits for a declaration with all other nodes as witnesses.
     pub fn wait_until_declared(&self) {
-        let is_of_0_3 = self.lab.release(self.node).starts_with("trireme://0.3.");
         wait::until(&format!("{} is declared as fenced", self.name), || {
-            let node = self.lab.get(&format!("nodes/{}", self.node));
-            let is_node_declared = node["metadata"]["annotations"]["trireme.io/fences"] == "true";
-            wait::check(self.pod(), |pod| match is_of_0_3 {
-                true => is_node_declared && self.lab.started.elapsed() > SETTLING_OF_0_3,
-                false => !is_node_declared && declared_terms(pod)["witnesses"][2].is_object(),
-            })
+            wait::check(self.pod(), |pod| declared_terms(pod)["witnesses"][2].is_object())
         });
     }
 

@@ -21,7 +21,6 @@ pub struct Lab {
     pub shared: PathBuf,
     /// Toleration of all pods for an unreachable node. It is also the cluster's default, in place of 300 s.
     pub toleration_s: u64,
-    pub started: Instant,
     machines: ClusterWithDisks,
 }
 
@@ -40,7 +39,7 @@ impl Lab {
         std::fs::copy(tools::busybox(), shared.join("busybox")).expect("a copy of busybox");
         let program = Program { path: program, environment: Vec::new() };
         let daemons = LocalCluster::open(&cluster.host_dir(""), program).expect("a running cluster");
-        let lab = Lab { daemons, shared, toleration_s, started: Instant::now(), machines };
+        let lab = Lab { daemons, shared, toleration_s, machines };
         lab.wait_for_nodes();
         lab
     }

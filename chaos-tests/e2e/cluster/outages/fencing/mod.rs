@@ -40,11 +40,6 @@ pub fn tests() -> Vec<Trial> {
         })
     });
     let failed_disk = group.end("failed_disk", |lab| isolation::failed_disk(&lab));
-    let upgrade = steps::test("faults::fencing::upgrade_and_rollback", || {
-        upgrade::run(test_support::releases::PREVIOUS)
-    });
-    let from_0_3 = steps::test("faults::fencing::upgrade_and_rollback_0_3", || {
-        upgrade::run(test_support::releases::V0_3)
-    });
-    repairable.chain([failed_disk, upgrade, from_0_3]).collect()
+    let upgrade = steps::test("faults::fencing::upgrade_and_rollback", upgrade::run);
+    repairable.chain([failed_disk, upgrade]).collect()
 }

@@ -1,6 +1,5 @@
-//! An upgrade from an earlier release and its rollback, one machine at a time, each while a node with a fenced pod is isolated.
+//! An upgrade from the previous release and its rollback, one machine at a time, each while a node with a fenced pod is isolated.
 
-use test_support::releases::Release;
 use test_support::wait;
 
 use super::application::Application;
@@ -17,13 +16,10 @@ const LONG_TOLERATION_S: u64 = 20;
 /// Time for which `trireme upgrade` watches a healthy daemon.
 const HEALTHY_S: f64 = 3.0;
 
-pub fn run(from: Release) {
-    let previous = from.program();
+pub fn run() {
+    let previous = test_support::releases::previous();
     let lab = &Lab::start(previous.clone(), TOLERATION_S, &[]);
-    // Release 0.3 ignores this annotation. Its clusters fence by default, and keep that in the upgrade.
-    if !lab.release("node-1").starts_with("trireme://0.3.") {
-        lab.cluster().k("annotate namespace kube-system trireme.io/fence-by-default=true --overwrite");
-    }
+    lab.cluster().k("annotate namespace kube-system trireme.io/fence-by-default=true --overwrite");
     let in_upgrade = Application::fenced(lab, "in-upgrade", "node-4").start();
     let in_rollback =
         Application::new(lab, "in-rollback", "node-2").with_toleration(LONG_TOLERATION_S).start();

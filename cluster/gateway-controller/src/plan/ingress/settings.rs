@@ -209,7 +209,7 @@ fn headers(a: &mut Annotations<'_>, class: &Class) -> Option<Filter> {
     (all.request.len() + all.response.len() + all.added_to_response.len() > 0).then_some(Filter::Headers(all))
 }
 
-/// Returns the filter that sets a header of requests. Proxies of release 0.2 have only the one without variables.
+/// Returns the filter that sets a header of requests.
 fn request_header(name: &str, text: &str) -> Result<Filter, String> {
     let name = Name::new(name)?;
     Ok(match text.contains('$') {

@@ -1,10 +1,12 @@
 # shellcheck shell=bash
-# Functions of .ci/run and .ci/release. When a script exits, it prints the time of each step.
+# Functions of .ci/run and .ci/release. When a script exits, it prints the wall and CPU time of each `step`.
 
 export CARGO_TERM_COLOR=never
+# A test that lacks root or a program fails. Otherwise `cargo test` would leave it out.
+export TRIREME_TEST_STRICT=1
 work=$(mktemp -d)
 touch "$work/times"
-trap 'jobs -p | xargs -r -I{} kill -- -{} 2>/dev/null || true; cat "$work/times"; report total 0; rm -r "$work"' EXIT
+trap 'jobs -p | xargs -r -I{} kill -- -{} 2>/dev/null || true; print_times; rm -r "$work"' EXIT
 
 fail() {
     echo "$0: $*" >&2
@@ -18,23 +20,35 @@ require_root() {
     fi
 }
 
-# Usage: report NAME START
-report() {
-    printf '%3d min %02d s  %s\n' $(((SECONDS - $2) / 60)) $(((SECONDS - $2) % 60)) "$1"
+# Usage: measure COMMAND...
+# Sets `status`, and `wall` and `cpu` in seconds. The command stops at its first error, and the script continues.
+measure() {
+    local TIMEFORMAT='%0R %0U %0S' file user system
+    file=$(mktemp -p "$work")
+    set +e
+    # The outer subshell keeps background jobs out of the times. Without the braces, an error would suppress them.
+    (time { (set -e; "$@" 2>&3 3>&-); }) 3>&2 2>"$file"
+    status=$?
+    set -e
+    read -r wall user system < <(tail -1 "$file")
+    cpu=$((user + system))
 }
 
 # Usage: step NAME COMMAND...
-# The command stops at its first error. The script continues, and `all_steps_passed` then fails.
+# If the command fails, `all_steps_passed` fails later.
 step() {
-    local name=$1 start=$SECONDS status
+    local name=$1
     shift
     echo "+ $*"
-    set +e
-    (set -e; "$@")
-    status=$?
-    set -e
+    measure "$@"
     [ "$status" -eq 0 ] || name="$name: FAILED"
-    report "$name" "$start" | tee -a "$work/times"
+    printf '%5d s %5d s  %s\n' "$wall" "$cpu" "$name" | tee -a "$work/times"
+}
+
+print_times() {
+    [ -s "$work/times" ] || return 0
+    printf '\n%7s %7s\n' wall CPU
+    awk -v wall="$SECONDS" '{ print; cpu += $3 } END { printf "%5d s %5d s  in all\n", wall, cpu }' "$work/times"
 }
 
 all_steps_passed() {
@@ -50,10 +64,15 @@ readme_command() {
     echo "$command"
 }
 
-# Usage: filters STEP|all
-# Prints the filters that .ci/tiers has for a step, or all of them.
-filters() {
-    awk -v step="$1" '!/^#/ && (step == "all" || $1 == step) { print $2 }' .ci/tiers
+# Usage: ignored_tests STEP CARGO_OPTION...
+# Runs the tests that .ci/tiers has for a step. Fails if a filter selects none.
+ignored_tests() {
+    local filter filters
+    mapfile -t filters < <(awk -v step="$1" '$1 == step { print $2 }' .ci/tiers)
+    for filter in "${filters[@]}"; do
+        cargo test --locked --no-fail-fast "${@:2}" -- --ignored "$filter" | tee "$work/output"
+        grep -q '^test result: ok. [1-9]' "$work/output" || fail "no test matches $filter"
+    done
 }
 
 has_wireguard() {

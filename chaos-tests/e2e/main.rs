@@ -41,7 +41,7 @@ test_support::sandbox!(
 );
 
 fn main() -> std::process::ExitCode {
-    // One at a time and in order, because steps share a cluster.
+    // One at a time and in order, because steps share a cluster. `cargo test` runs each group in a process of its own.
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     let mut tests = cluster::tests();
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));

@@ -1,7 +1,6 @@
 //! A short run of each simulator.
 //!
-//! The tests build the simulators themselves. As default members of the workspace, these would be part of every
-//! `cargo build --release`.
+//! The tests build the simulators themselves. Only CI compiles the tests of their packages, with optimisations.
 
 use std::process::Command;
 

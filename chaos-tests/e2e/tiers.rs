@@ -1,6 +1,7 @@
 //! Marks the tests of higher tiers as ignored. `.ci/run` runs all ignored tests that `.ci/tiers` does not name.
 
 use libtest_mimic::{Arguments, Trial};
+use test_support::tiers;
 
 /// Beginnings of the names of the tests that `cargo test` leaves to `.ci/run`.
 const CI: &[&str] = &[
@@ -26,15 +27,11 @@ const CI: &[&str] = &[
     "foreground::",
     "names::",
     "passive::",
+    "sandbox::",
+    "saved::",
     "undo::",
     "volume_data::",
 ];
-
-/// Returns the filters of `.ci/tiers`, whose tests `.ci/run` does not run either.
-fn release_filters() -> impl Iterator<Item = &'static str> {
-    let rows = include_str!("../../.ci/tiers").lines().filter(|line| !line.starts_with('#'));
-    rows.filter_map(|row| row.split_whitespace().nth(1))
-}
 
 /// A filter that begins with the name of a group, such as `faults::`, also runs the group's tests of CI.
 pub fn assign(tests: Vec<Trial>, arguments: &Arguments) -> Vec<Trial> {
@@ -49,8 +46,11 @@ pub fn assign(tests: Vec<Trial>, arguments: &Arguments) -> Vec<Trial> {
     }
     let mark = |test: Trial| {
         let is_of_ci = CI.iter().any(|prefix| test.name().starts_with(prefix));
-        let is_of_release = release_filters().any(|filter| test.name().contains(filter));
+        let is_of_release = tiers::rows().any(|(_, filter)| test.name().contains(filter));
         test.with_ignored_flag(is_of_release || (is_of_ci && !names_group))
     };
-    tests.into_iter().map(mark).collect()
+    let group = std::env::var(tiers::GROUP).ok();
+    let is_selected =
+        |test: &Trial| group.as_deref().is_none_or(|group| group == tiers::group_of(test.name()));
+    tests.into_iter().filter(is_selected).map(mark).collect()
 }

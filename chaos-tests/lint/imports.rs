@@ -10,6 +10,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-store", &[]),
     ("trireme-volume-data", &[]),
     ("trireme-test-support", &[]),
+    ("trireme-test-runner", &["trireme-test-support"]),
     ("trireme-fake-api", &["trireme-rules", "trireme-api", "trireme-client"]),
     ("trireme-features", &[]),
     ("trireme-base", &[]),

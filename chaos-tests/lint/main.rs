@@ -10,6 +10,7 @@ mod features;
 mod imports;
 mod links;
 mod names;
+mod release;
 mod sizes;
 mod statements;
 mod string_errors;

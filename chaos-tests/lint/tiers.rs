@@ -1,27 +1,16 @@
 //! Every test has a tier: `cargo test`, `.ci/run` or `.ci/release` runs it.
 //!
-//! `.ci/run` runs all tests of the packages that are not default members, and all ignored tests that `.ci/tiers` does
+//! `.ci/run` runs all tests of the simulators and benchmarks, and all ignored tests that `.ci/tiers` does
 //! not name. The end-to-end tests read that file themselves.
 
 use std::path::Path;
 
 use regex::Regex;
 use test_support::root;
-
-/// The step in `.ci/tiers` of functions that are no tests.
-const NO_STEP: &str = "none";
+use test_support::tiers::{NO_STEP, rows};
 
 fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(root().join(path)).unwrap()
-}
-
-/// Returns the step and the filter of each row of `.ci/tiers`.
-fn rows(table: &str) -> Vec<(&str, &str)> {
-    let lines = table.lines().filter(|line| !line.starts_with('#'));
-    lines
-        .map(|line| line.split_once(' ').expect("two columns"))
-        .map(|(step, filter)| (step, filter.trim()))
-        .collect()
 }
 
 /// Returns the ignored tests of a source file whose reason does not begin with the tier that runs them.
@@ -48,11 +37,11 @@ fn misplaced(path: &str, source: &str, rows: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn every_ignored_test_names_the_tier_that_runs_it() {
-    let table = read(".ci/tiers");
+    let rows = Vec::from_iter(rows());
     let mut wrong = Vec::new();
     for file in super::sources() {
         let path = file.strip_prefix(root()).unwrap().to_str().unwrap();
-        wrong.extend(misplaced(path, &read(path), &rows(&table)));
+        wrong.extend(misplaced(path, &read(path), &rows));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
@@ -79,29 +68,19 @@ fn a_missing_or_wrong_tier_is_found() {
 fn the_release_script_runs_every_step_of_the_table() {
     let script = read(".ci/release");
     let steps = script.lines().find_map(|line| line.strip_prefix("steps=(")).expect("a list of steps");
-    for (step, _) in rows(&read(".ci/tiers")).into_iter().filter(|(step, _)| *step != NO_STEP) {
+    for (step, _) in rows().filter(|(step, _)| *step != NO_STEP) {
         assert!(steps.split([' ', ')']).any(|known| known == step), ".ci/release has no step {step}");
         assert!(script.contains(&format!("ignored_tests {step} ")), "the step {step} runs no tests");
     }
 }
 
 #[test]
-fn every_package_has_a_tier_and_the_product_has_the_first() {
-    let metadata = super::imports::metadata();
-    let script = read(".ci/run");
-    let of_ci =
-        script.lines().find_map(|line| line.strip_prefix("other_packages=(")).expect("a list of packages");
-    for package in metadata["packages"].as_array().unwrap() {
-        let is_in = |list: &str| metadata[list].as_array().unwrap().contains(&package["id"]);
-        if is_in("workspace_members") && !is_in("workspace_default_members") {
-            let name = package["name"].as_str().unwrap();
-            let manifest = Path::new(package["manifest_path"].as_str().unwrap());
-            assert!(!manifest.starts_with(root().join("cluster")), "add {name} to default-members");
-            assert!(
-                of_ci.split([' ', ')']).any(|known| known == name),
-                "add {name} to other_packages in .ci/run"
-            );
-        }
+fn cargo_test_runs_the_tests_of_every_product_crate() {
+    for package in super::imports::metadata()["packages"].as_array().unwrap() {
+        let name = package["name"].as_str().unwrap();
+        let is_of_product =
+            Path::new(package["manifest_path"].as_str().unwrap()).starts_with(root().join("cluster"));
+        assert!(!is_of_product || !test_runner::PACKAGES_OF_CI.contains(&name), "only CI tests {name}");
     }
 }
 

@@ -17,6 +17,13 @@ use crate::{cache_dir, lock_cache, run};
 /// user, and a thread cannot return to the machine's network.
 const UNPACKER: &str = "TRIREME_TEST_UNPACKER";
 
+/// Beginning of the panic of a test whose package cannot be downloaded. `cargo test` reports such a test as left out.
+pub const UNAVAILABLE: &str = "needs a Debian mirror, for the package ";
+/// Variable with the path of a file that `unpack.sh` creates if it reaches no mirror. Later attempts then fail at once.
+pub const NO_MIRROR: &str = "TRIREME_TEST_NO_MIRROR";
+/// Last line of `unpack.sh` if the download fails.
+const NOT_DOWNLOADED: &str = "The package was not downloaded.";
+
 static MAY_INSTALL: AtomicBool = AtomicBool::new(true);
 
 /// Returns the machine's `program`, or else that of the unpacked `package`. In the sandbox, it is then also on the PATH.
@@ -100,8 +107,12 @@ fn unpack(package: &str) -> PathBuf {
         if !is_complete() {
             let output = match std::env::var_os(UNPACKER) {
                 Some(socket) => request(Path::new(&socket), package).expect("the supervisor answers"),
-                None => run(&mut unpack_command(package)),
+                None => {
+                    let output = unpack_command(package).output().expect("a shell");
+                    String::from_utf8_lossy(&output.stderr).into_owned()
+                }
             };
+            assert!(!output.contains(NOT_DOWNLOADED), "{UNAVAILABLE}{package}\n{output}");
             assert!(is_complete(), "cannot unpack {package}: {output}");
         }
     }

@@ -1,5 +1,5 @@
-//! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, earlier releases,
-//! and the sandbox in which test programs run.
+//! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, the previous release,
+//! tiers, and the sandbox in which test programs run.
 
 pub mod debian;
 pub mod openssl;
@@ -7,6 +7,7 @@ pub mod ports;
 pub mod releases;
 pub mod sandbox;
 pub mod termination;
+pub mod tiers;
 pub mod traces;
 pub mod wait;
 
@@ -86,16 +87,21 @@ pub fn program() -> PathBuf {
 
 /// Builds the program of a package, which has the name of the package. Returns its path.
 pub fn build(package: &str) -> PathBuf {
-    let release = (!cfg!(debug_assertions)).then_some("--release");
-    let mut cargo = cargo();
-    // The cargo that runs the tests may have been given `--target-dir`.
-    cargo.env("CARGO_TARGET_DIR", profile_dir().parent().expect("a target directory"));
-    run(cargo.args(["build", "--package", package, "--bin", package]).args(release));
+    run(cargo_of_this_build("build").args(["--package", package, "--bin", package]));
     profile_dir().join(package)
 }
 
+/// Returns a subcommand of cargo with the profile and the target directory of the running program.
+pub fn cargo_of_this_build(subcommand: &str) -> Command {
+    let mut cargo = cargo();
+    // The cargo that runs the tests may have been given `--target-dir`.
+    cargo.env("CARGO_TARGET_DIR", profile_dir().parent().expect("a target directory"));
+    cargo.arg(subcommand).args((!cfg!(debug_assertions)).then_some("--release"));
+    cargo
+}
+
 /// Returns the directory of the running program's profile, such as `target/debug`.
-fn profile_dir() -> PathBuf {
+pub fn profile_dir() -> PathBuf {
     let program = std::env::current_exe().expect("the path of this program");
     program
         .ancestors()

@@ -9,10 +9,16 @@ package=$2
 apt=$cache/apt
 root=$cache/packages/$package
 
+not_downloaded() {
+    echo "The package was not downloaded." >&2
+    exit 1
+}
+
+[ ! -e "${TRIREME_TEST_NO_MIRROR:-}" ] || not_downloaded
 command -v apt-get >/dev/null || {
     echo "The tests need the programs of Debian's package $package, and this machine has no apt-get to download it." >&2
     echo "Install them with the machine's package manager." >&2
-    exit 1
+    not_downloaded
 }
 rm -rf "$apt/archives" "$root"
 mkdir -p "$apt/lists/partial" "$apt/archives/partial" "$root" "$cache/bin"
@@ -40,8 +46,11 @@ download() {
 # The first attempt fails if the lists of packages are missing or outdated.
 if ! download 2>/dev/null || ! ls "$apt/archives/${package}_"*.deb >/dev/null 2>&1; then
     # An unreachable source matters only if it has the package, and then the download reports it.
-    apt-get -c "$apt/apt.conf" -qq update || true
-    download
+    apt-get -c "$apt/apt.conf" -qq --error-on=any update || is_unreachable=1
+    if ! download || ! ls "$apt/archives/${package}_"*.deb >/dev/null; then
+        [ -z "${is_unreachable:-}" ] || [ -z "${TRIREME_TEST_NO_MIRROR:-}" ] || touch "$TRIREME_TEST_NO_MIRROR"
+        not_downloaded
+    fi
 fi
 for archive in "$apt"/archives/*.deb; do
     dpkg-deb --extract "$archive" "$root"

@@ -5,11 +5,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use test_support::{sandbox, wait};
+use test_support::{sandbox, tiers, wait};
 
 use crate::cluster::local::{cluster_id, traces};
+use crate::cluster::tools;
 
 pub fn leaves_no_trace() {
+    // The interrupted program could not report that these are missing.
+    tools::kubectl();
+    tools::busybox();
     for signal in [Signal::INT, Signal::KILL] {
         let dir = tempfile::tempdir().expect("a directory");
         // The shell stands for cargo, which leads the process group that a terminal signals.
@@ -17,7 +21,8 @@ pub fn leaves_no_trace() {
         // A background job inherits that SIGINT is ignored.
         command.args(["--default-signal=INT", "sh", "-c", r#""$0" --exact cluster::kill_leader; exit"#]);
         command.arg(std::env::current_exe().expect("this program")).stdout(Stdio::null());
-        command.env_remove(sandbox::INSIDE).env_remove(sandbox::KEEP).env("TMPDIR", dir.path());
+        command.env_remove(sandbox::INSIDE).env_remove(sandbox::KEEP).env_remove(tiers::GROUP);
+        command.env("TMPDIR", dir.path());
         let mut shell = command.process_group(0).spawn().expect("a shell");
         let data_dir = wait::until("a container has started", || cluster_with_container(dir.path()));
         let id = cluster_id(&data_dir);

@@ -114,8 +114,11 @@ const STEPS: &[(&str, Step)] = &[
 
 /// Starts a cluster with what all steps may use: the example application, the image [`images::BUSYBOX`], the namespace `box`.
 fn start(options: &[&str]) -> Cluster {
+    // Without these, each step would start a cluster in vain.
+    let image = oci::busybox();
+    tools::kubectl();
     let cluster = Cluster::up_with(options);
-    images::import(&cluster, &oci::busybox());
+    images::import(&cluster, &image);
     cluster.k("create namespace box");
     hello::deploy(&cluster);
     cluster
@@ -136,7 +139,9 @@ pub fn tests() -> Vec<Trial> {
     tests.push(steps::test("saved::reset_clone_and_copy", saved::reset_clone_and_copy));
     tests.push(steps::test("foreground::restarts_processes_and_stops_at_a_signal", foreground::all));
     // In a thread of its own, which enters another network namespace.
-    let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");
+    let dual_stack = || {
+        std::thread::spawn(dual_stack::all).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    };
     tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", dual_stack));
     tests.extend(observability::tests());
     tests.extend(kubelet::tests());

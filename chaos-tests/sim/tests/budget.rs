@@ -50,7 +50,7 @@ fn long_simulation_of_seeds_violates_no_invariant() {
 }
 
 #[test]
-#[ignore = "release: simulates hours"]
+#[ignore = "ci: simulates hours"]
 fn long_simulation_of_scenarios_violates_no_invariant() {
     for scenario in
         Scenario::value_variants().iter().copied().filter(|scenario| *scenario != Scenario::Random)
@@ -79,7 +79,7 @@ fn members_compare_their_objects() {
 }
 
 #[test]
-#[ignore = "release: simulates hours"]
+#[ignore = "ci: simulates hours"]
 fn long_simulation_detects_every_sabotage_of_the_store() {
     let mut missed = Vec::new();
     for (name, fault) in store::SABOTAGES {

@@ -355,6 +355,7 @@ async fn the_builtin_images_work() {
 
 /// The agent may run in a chroot: repeats the tests above with a root that is not a mount point.
 #[test]
+#[ignore = "ci: repeats the other tests"]
 fn all_tests_pass_inside_a_chroot() {
     // Packages cannot be unpacked within the chroot.
     debian::busybox();

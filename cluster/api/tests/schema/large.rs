@@ -37,6 +37,7 @@ fn writer(manager: &str) -> Writer<'_> {
 }
 
 #[test]
+#[ignore = "ci: measures the CPU time of large objects"]
 fn owners_of_list_items() {
     let schema = schema::builtin("", "v1", "ConfigMap").unwrap();
     let lists = [
@@ -81,6 +82,7 @@ fn the_number_of_managers_is_limited() {
 }
 
 #[test]
+#[ignore = "ci: measures the CPU time of large objects"]
 fn lists_of_custom_resources() {
     let schema = schema::from_crd(&json!({"type": "object", "properties": {
         "set": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}},
@@ -95,6 +97,7 @@ fn lists_of_custom_resources() {
 }
 
 #[test]
+#[ignore = "ci: measures the CPU time of large objects"]
 fn patches_of_long_lists() {
     let pods = resource("", "v1", "pods");
     let names = |prefix: &str| list(|i| format!("{prefix}{i}").into());
@@ -137,6 +140,7 @@ fn patches_of_long_lists() {
 }
 
 #[test]
+#[ignore = "ci: measures the CPU time of large objects"]
 fn validation_of_long_lists() {
     let container = |field: &str, list: Value| json!({"spec": {"containers": [{"name": "c", "image": "i", field: list}]}});
     let spec = |field: &str, list: Value| json!({"spec": {field: list}});

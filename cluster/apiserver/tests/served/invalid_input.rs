@@ -349,6 +349,7 @@ async fn clients_can_shorten_the_request_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "ci: takes ten seconds of CPU time"]
 async fn ten_thousand_watches_receive_an_event() {
     const WATCHES: usize = 10_000;
     let cluster = Cluster::start().await;

@@ -1,0 +1,46 @@
+//! `.ci/release` continues where it has stopped.
+
+use std::path::Path;
+use std::process::Command;
+
+use test_support::{root, run};
+
+/// Three steps that print their names. While files ask for it, the first edits the checkout, the second fails, and the third ends the script.
+const SCRIPT: &str = r#"set -euo pipefail
+. "$0/.ci/steps.sh"
+. "$0/.ci/results.sh"
+step_one() { echo one >>../ran; [ ! -e ../edit ] || touch file; }
+step_two() { echo two >>../ran; [ ! -e ../fail ]; true; }
+step_the_last() { echo last >>../ran; [ ! -e ../stop ] || kill -9 $$; }
+for name in $(remaining_steps one two the-last); do run_and_record "$name"; done
+print_results one two the-last"#;
+
+fn shell(dir: &Path, script: &str) -> Command {
+    let mut command = Command::new("bash");
+    command.args(["-c", script]).arg(root()).current_dir(dir.join("repository"));
+    command.env("XDG_STATE_HOME", dir).env("TMPDIR", dir).env_remove("TRIREME_DIST");
+    command
+}
+
+#[test]
+fn only_steps_that_have_passed_on_the_same_commit_are_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join("repository")).unwrap();
+    let commit = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit -q --allow-empty -m test";
+    for (change, ran, table) in [
+        (&*format!("git init -q && {commit} && touch ../fail ../stop"), "one two last", ""),
+        ("rm ../stop", "last two", "2 of 3 steps have passed"),
+        ("rm ../fail", "two", "3 of 3 steps have passed"),
+        ("true", "", "3 of 3 steps have passed"),
+        (commit, "one two last", "3 of 3 steps have passed"),
+        (&format!("{commit} && touch ../edit"), "one two last", "0 of 3 steps have passed"),
+        ("true", "one two last", "0 of 3 steps have passed"),
+        ("true", "one two last", "0 of 3 steps have passed"),
+    ] {
+        run(&mut shell(dir.path(), &format!(": >../ran && {change}")));
+        let output = shell(dir.path(), SCRIPT).output().unwrap();
+        let steps = std::fs::read_to_string(dir.path().join("ran")).unwrap();
+        assert_eq!(steps.trim().replace('\n', " "), ran, "{change}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(table), "{change}: {output:?}");
+    }
+}

@@ -1,16 +1,25 @@
 //! Fenced writes: a write under a lease's epoch is applied only while the lease has this epoch.
 
-use super::facts::Facts;
-use crate::history::{Call, Guard, Op, Outcome};
+use std::collections::BTreeMap;
+
+use super::facts::{Change, Facts};
+use crate::history::{Call, Guard, Op, Outcome, Token};
 
 pub fn check(facts: &Facts) -> Vec<String> {
+    // A history of two hours is too long to search for each operation.
+    let by_key: BTreeMap<(&str, u64), &Change> =
+        facts.changes.iter().map(|((revision, key), change)| ((*key, *revision), change)).collect();
+    let mut puts = BTreeMap::new();
+    for ((revision, key), change) in facts.changes.iter().filter(|(_, change)| !change.delete) {
+        puts.entry((*key, change.token)).or_insert(*revision);
+    }
     let mut broken = Vec::new();
     for operation in &facts.operations {
         let Call::Txn { guards, ops } = operation.call else { continue };
-        let Some(revision) = revision_of(facts, operation.outcome, ops) else { continue };
+        let Some(revision) = revision_of(&puts, operation.outcome, ops) else { continue };
         for guard in guards {
             let Guard::Lease { key, epoch } = guard else { continue };
-            let before = facts.changes.range(..(revision, "")).rev().find(|((_, k), _)| k == key);
+            let before = by_key.range((key.as_str(), 0)..(key.as_str(), revision)).next_back();
             let held =
                 before.filter(|(_, change)| !change.delete).and_then(|(_, c)| facts.epochs.get(&c.token));
             if held.is_none_or(|held| held != epoch) {
@@ -25,13 +34,10 @@ pub fn check(facts: &Facts) -> Vec<String> {
 }
 
 /// Revision at which a transaction was applied; `None` if it was not or if that is unknown.
-fn revision_of(facts: &Facts, outcome: Option<&Outcome>, ops: &[Op]) -> Option<u64> {
+fn revision_of(puts: &BTreeMap<(&str, Token), u64>, outcome: Option<&Outcome>, ops: &[Op]) -> Option<u64> {
     if let Some(Outcome::Applied { revision }) = outcome {
         return Some(*revision);
     }
     let Some(Op::Put { key, token, .. }) = ops.first() else { return None };
-    let applied = |((_, k), change): &(&(u64, &str), &super::facts::Change)| {
-        k == key && !change.delete && change.token == *token
-    };
-    facts.changes.iter().find(applied).map(|((revision, _), _)| *revision)
+    puts.get(&(key.as_str(), *token)).copied()
 }

@@ -41,6 +41,8 @@ test_support::sandbox!(
 );
 
 fn main() -> std::process::ExitCode {
+    // SAFETY: there is no other thread yet.
+    unsafe { std::env::set_var(cluster::tools::USE_WEBSOCKETS, "false") };
     // One at a time and in order, because steps share a cluster. `cargo test` runs each group in a process of its own.
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     let mut tests = cluster::tests();

@@ -51,6 +51,7 @@ impl Cluster {
 
     pub fn try_k_with_input(&self, line: &str, input: &str) -> Output {
         let mut command = self.kubectl(&words(line));
+        command.env_remove(tools::USE_WEBSOCKETS);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("kubectl runs");
         child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("kubectl reads");

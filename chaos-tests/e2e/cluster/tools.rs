@@ -7,6 +7,10 @@ use test_support::debian;
 
 pub use debian::busybox;
 
+/// Variable that selects the protocol of `kubectl exec`. Some versions, such as 1.32, read a WebSocket before they have created
+/// their streams. On a busy machine they then discard early output, and succeed. So only commands that wait for input use one.
+pub const USE_WEBSOCKETS: &str = "KUBECTL_REMOTE_COMMAND_WEBSOCKETS";
+
 /// kubectl: `$KUBECTL`, the one on the PATH, or Debian's.
 pub fn kubectl() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();

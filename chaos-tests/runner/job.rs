@@ -1,7 +1,7 @@
 //! One run of a test program. The end-to-end tests have one for each of their groups.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -92,13 +92,17 @@ impl Job {
 
     fn run_with_log(&self, log: &Path) -> io::Result<(Times, std::process::ExitStatus, String)> {
         let file = File::create(log)?;
+        // Another `cargo test` may remove the file meanwhile.
+        let mut reader = File::open(log)?;
         let mut command = self.command();
         command
             .stdout(file.try_clone()?)
             .stderr(file)
             .env(debian::NO_MIRROR, log.with_file_name("no-mirror"));
         let (times, status) = Process::start(&mut command, self.lane() == Lane::Background)?.wait()?;
-        Ok((times, status, String::from_utf8_lossy(&std::fs::read(log)?).into_owned()))
+        let mut output = Vec::new();
+        reader.read_to_end(&mut output)?;
+        Ok((times, status, String::from_utf8_lossy(&output).into_owned()))
     }
 
     fn command(&self) -> Command {

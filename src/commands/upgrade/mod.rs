@@ -97,12 +97,14 @@ fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> 
     Ok(())
 }
 
+fn check_running_release(service: &Service) -> Result<()> {
+    let Some(program) = service.running_program() else { return Ok(()) };
+    let release = releases::of_program(&program).context("read the release of the running program")?;
+    releases::check(Version::current(), &[("the program of this machine".to_owned(), release)])
+}
+
 /// Refuses to skip a release, also with `--force`. That option only lets the upgrade go on without a response of the API.
-fn check_releases(service: &Service, is_forced: bool) -> Result<()> {
-    if let Some(program) = service.running_program() {
-        let release = releases::of_program(&program).context("read the release of the running program")?;
-        releases::check(Version::current(), &[("the program of this machine".to_owned(), release)])?;
-    }
+fn check_cluster_releases(service: &Service, is_forced: bool) -> Result<()> {
     match health::releases(&service.settings) {
         Ok(running) => releases::check(Version::current(), &running),
         Err(_) if is_forced => Ok(()),
@@ -111,10 +113,11 @@ fn check_releases(service: &Service, is_forced: bool) -> Result<()> {
 }
 
 fn upgrade(mut services: Vec<Service>, program: &Path, new: &Path, options: &Options) -> Result<()> {
-    services.iter().try_for_each(|service| check_releases(service, options.force))?;
+    services.iter().try_for_each(check_running_release)?;
     if !options.force {
         progress::step("health", || services.iter().try_for_each(Service::check)).context(UNHEALTHY)?;
     }
+    services.iter().try_for_each(|service| check_cluster_releases(service, options.force))?;
     services.retain(|service| !service.runs(new));
     let Some(first) = services.first() else {
         println!("Nothing to do: release {RELEASE} is running.");

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use crate::binaries::Binaries;
 use crate::job::{Finished, Job};
 use crate::output::Results;
 use crate::process::{Process, Times};
@@ -87,11 +88,15 @@ impl Build {
     }
 
     fn compile(&mut self, on_job: impl Fn(Job)) -> io::Result<(Times, std::process::ExitStatus)> {
+        let metadata =
+            test_support::cargo().args(["metadata", "--no-deps", "--format-version=1"]).output()?;
+        let mut binaries = Binaries::new(&serde_json::from_slice(&metadata.stdout)?);
         let mut process = Process::start(self.command.stdout(Stdio::piped()), true)?;
         for line in BufReader::new(process.child.stdout.take().expect("a pipe")).lines() {
-            if let Some(job) = serde_json::from_str(&line?).ok().and_then(|message| self.job(&message)) {
-                job.split().into_iter().for_each(&on_job);
-            }
+            // A program of `cargo run` prints other lines, too.
+            let Ok(message) = serde_json::from_str(&line?) else { continue };
+            let ready = binaries.record(&message, self.job(&message));
+            ready.into_iter().flat_map(Job::split).for_each(&on_job);
         }
         process.wait()
     }

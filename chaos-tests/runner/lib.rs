@@ -3,9 +3,11 @@
 //! Cargo alone compiles all programs first, and then runs one after the other, although most of them wait for processes and timers.
 //! So `cargo test` starts only `all.rs`. Its arguments go to every program, except `--ci`, which selects the second tier.
 //!
-//! - `builds.rs`: the cargo commands of each tier; `job.rs`: one run of a test program; `queue.rs`: the job to start next
+//! - `builds.rs`: the cargo commands of each tier; `binaries.rs`: the tests that wait for a binary
+//! - `job.rs`: one run of a test program; `queue.rs`: the job to start next
 //! - `process.rs`: wall and CPU time; `output.rs`: the results in a program's output; `summary.rs`: the last lines
 
+mod binaries;
 mod builds;
 mod job;
 mod output;

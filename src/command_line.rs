@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{
-    admin, check, config, console, envtest, history, image, logs, node, reset, status, upgrade, volume, why,
+    admin, check, config, console, envtest, history, image, logs, node, reset, status, upgrade, why,
 };
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::local_cluster::user_namespace::members;
@@ -72,7 +72,7 @@ enum Command {
     Undo(history::undo::Options),
     /// List, back up, restore and move local volumes.
     #[command(subcommand)]
-    Volume(volume::Action),
+    Volume(volumes::command::Action<admin::connect::Target>),
     /// Search the logs of all pods, also of deleted ones.
     Logs(logs::Options),
     /// Administer a cluster: members, backups, certificates, tokens, encryption keys, drills, recovery, support bundles.
@@ -193,7 +193,7 @@ impl Arguments {
             Command::Why(options) => why::run(&options),
             Command::History(options) => history::list::run(&options),
             Command::Undo(options) => history::undo::run(&options),
-            Command::Volume(action) => volume::run(action),
+            Command::Volume(action) => volumes::command::run(action),
             Command::Logs(options) => logs::run(options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),

@@ -56,8 +56,8 @@ fn run() -> Result<()> {
         return program();
     }
     let words: Vec<_> = std::env::args_os().collect();
-    if words.get(1).is_some_and(|word| word == backup::volumes::WORKER_COMMAND) {
-        backup::volumes::run_worker();
+    if words.get(1).is_some_and(|word| word == volumes::WORKER_COMMAND) {
+        volumes::run_worker();
     }
     let arguments = Arguments::from_words(&words).unwrap_or_else(|error| error.exit());
     if arguments.is_daemon() {

@@ -60,10 +60,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "trireme-observe",
         ],
     ),
-    (
-        "trireme-backup",
-        &["trireme-api", "trireme-client", "trireme-store", "trireme-rules", "trireme-volume-data"],
-    ),
+    ("trireme-backup", &["trireme-api", "trireme-client", "trireme-store"]),
+    ("trireme-terminal", &["trireme-api"]),
     // Signs certificates and rotates keys.
     (
         "trireme-controllers",
@@ -88,6 +86,25 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "trireme-volume-data",
             "trireme-grpc",
             "trireme-observe",
+        ],
+    ),
+    // A feature imports the crates in which it registers. None of them imports it.
+    (
+        "trireme-volumes",
+        &[
+            "trireme-agent",
+            "trireme-api",
+            "trireme-apiserver",
+            "trireme-backup",
+            "trireme-client",
+            "trireme-controllers",
+            "trireme-registry",
+            "trireme-rules",
+            "trireme-runtime",
+            "trireme-store",
+            "trireme-terminal",
+            "trireme-volume-data",
+            "trireme-why",
         ],
     ),
 ];

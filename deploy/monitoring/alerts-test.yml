@@ -76,6 +76,14 @@ tests:
         exp_samples: [{labels: 'ALERTS{alertname="TriremeVolumeBackupFailing",alertstate="firing",persistentvolumeclaim="bad",severity="warning"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'trireme_volume_backups_damaged{persistentvolumeclaim="bad"}', values: 2x60}
+      - {series: 'trireme_volume_backups_damaged{persistentvolumeclaim="good"}', values: 0x60}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 1h
+        exp_samples: [{labels: 'ALERTS{alertname="TriremeVolumeBackupDamaged",alertstate="firing",persistentvolumeclaim="bad",severity="warning"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'trireme_backup_failures_total{instance="bad"}', values: 0+1x120}
       - {series: 'trireme_backup_failures_total{instance="good"}', values: 5x120}
     promql_expr_test:

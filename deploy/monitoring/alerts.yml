@@ -56,6 +56,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backups of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} fail. Its Events have the reason."
+      - alert: TriremeVolumeBackupDamaged
+        expr: max by (namespace, persistentvolumeclaim) (trireme_volume_backups_damaged) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Backups of claim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} lack data. Check the disk of the backup target."
       - alert: TriremeCertificateNotRenewed
         expr: trireme_certificate_expiration_timestamp_seconds - time() < 30 * 86400
         for: 10m

@@ -12,5 +12,4 @@ pub mod node;
 pub mod reset;
 pub mod status;
 pub mod upgrade;
-pub mod volume;
 pub mod why;

@@ -2,17 +2,13 @@
 
 pub mod allocator;
 pub mod config;
-pub mod confirm;
 pub mod data_dir;
-pub mod duration;
-pub mod errors;
 pub mod families;
 pub mod http_server;
 pub mod image_api;
 pub mod kubeconfig;
 pub mod log_archive;
 pub mod logging;
-pub mod output;
 pub mod private_files;
 pub mod progress;
 pub mod release;
@@ -21,3 +17,5 @@ pub mod requests;
 pub mod restart_request;
 pub mod signals;
 pub mod tips;
+
+pub use terminal::{confirm, duration, errors, output};

@@ -7,6 +7,7 @@ use http::Request;
 use jiff::Timestamp;
 use pki::{JoinToken, TokenOptions};
 use serde_json::Value;
+pub use terminal::errors::api_error;
 
 /// Path of the Secrets that hold join tokens.
 pub const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
@@ -19,19 +20,6 @@ pub fn request(method: &str, path: &str, body: Option<&serde_json::Value>) -> Re
     let bytes = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
     let built = Request::builder().method(method).uri(path).header("content-type", "application/json");
     Ok(built.body(bytes)?)
-}
-
-/// Converts an API error to its message, with a hint on how to fix it.
-pub fn api_error(error: kube::Error) -> anyhow::Error {
-    let kube::Error::Api(status) = error else { return error.into() };
-    let hint = match status.code {
-        403 => ": this command requires the kubeconfig of an administrator (group system:masters)",
-        503 if status.message.contains("no quorum") => {
-            ". Start the stopped servers. If most servers are lost permanently, use `trireme admin recover`"
-        }
-        _ => "",
-    };
-    anyhow::anyhow!("{}{hint}", status.message)
 }
 
 /// Returns the time of a server's clock, in whole seconds. The client needs no credentials.

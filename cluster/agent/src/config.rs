@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
 use crate::credentials::ServingIdentity;
+use crate::extension::Extension;
 use crate::images::{ImageSettings, ImagesError};
 use crate::node::{CloudProvider, HeartbeatError, Reserved, ShutdownGrace, Systemd};
 use crate::pod::container_id::IdPrefix;
@@ -97,6 +98,7 @@ pub struct AgentConfig {
     /// Image pull credential verification, credential providers and garbage collection.
     pub images: ImageSettings,
     pub timings: Timings,
+    pub extensions: Vec<Extension>,
     pub registry: prometheus::Registry,
 }
 

@@ -19,9 +19,9 @@
 //! | `run`, `stop_pods` | builds and runs the parts of the agent; stops the pods of a node without an agent |
 //! | `network_only`, `cri` | the agent beside a kubelet; the read-only CRI socket |
 //! | `server`, [`spdy`] | HTTPS server: logs, exec, attach, port-forward, metrics |
-//! | `volume_jobs` | backups, restores and moves of local volumes |
 //! | `directories` | preparation and cleanup of the data and log directories |
 //! | `config`, `caches` | configuration and errors; caches of pods and Services |
+//! | [`extension`] | the handles that features in other crates get |
 //! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
 //! | `node`, `admission` | the Node object, its heartbeats, graceful node shutdown; admission of new pods |
@@ -61,6 +61,7 @@ mod downward_text;
 mod env;
 mod env_files;
 mod events;
+pub mod extension;
 pub mod fencer;
 mod hooks;
 mod images;
@@ -94,7 +95,6 @@ mod static_pods;
 mod status_writer;
 mod stop_pods;
 mod trial;
-mod volume_jobs;
 mod volumes;
 
 #[cfg(test)]
@@ -133,6 +133,7 @@ pub use pressure::{Eviction, EvictionOptions, Signal, Threshold};
 pub use rootless::LIMITS_ADVICE;
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
+pub use server::handlers;
 pub use stop_pods::stop_pods;
 pub use trial::{TrialConfig, try_container, try_network};
 pub use volume_data::tree::{Treatment, copy_selected};

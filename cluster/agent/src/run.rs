@@ -21,6 +21,7 @@ use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::directories::{prepare_dirs, prepare_logs};
 use crate::disk_usage::DiskUsageProvider;
 use crate::events::EventRecorder;
+use crate::extension::{Handles, Started};
 use crate::fencer::{Fencer, FencerConfig, LocalHost, WitnessService};
 use crate::images::{self, ImageManager, PodImages};
 use crate::logs::{LogHistory, LogLinks};
@@ -41,7 +42,6 @@ use crate::sources::Sources;
 use crate::stall::{StallMonitor, StallState};
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::trial::{TrialConfig, TrialMonitor, TrialReport};
-use crate::volume_jobs::{RelayClient, VolumeJobs};
 use crate::volumes::csi::Csi;
 use crate::volumes::iscsi::Iscsi;
 use crate::volumes::stats::VolumeStatsProvider;
@@ -215,10 +215,9 @@ impl Agent {
     ) -> Result<(), AgentError> {
         let cfg = &self.cfg;
         let shutdown = &self.shutdown;
-        let volume_jobs = self.volume_jobs();
+        let Started { routes, work: extensions } = self.start_extensions();
         let serving =
-            server::start(self.server(volume_jobs.clone()), cfg.listen, cfg.tls.clone(), shutdown.clone())
-                .await?;
+            server::start(self.server(routes), cfg.listen, cfg.tls.clone(), shutdown.clone()).await?;
         let (deleted_tx, is_deleted) = watch::channel(false);
         let (static_pods_tx, static_pods) = watch::channel(None);
         let static_pod_dir = cfg.static_pod_dir.clone();
@@ -242,7 +241,7 @@ impl Agent {
             () = self.eviction_manager().run() => ended(shutdown, "pressure"),
             () = images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes) => ended(shutdown, "image GC"),
             () = self.kept_volumes.run() => ended(shutdown, "kept volumes"),
-            () = volume_jobs.run() => ended(shutdown, "volume jobs"),
+            () = extensions => ended(shutdown, "extensions"),
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
             () = manager.run() => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
@@ -305,18 +304,27 @@ impl Agent {
         }
     }
 
-    fn volume_jobs(&self) -> Arc<VolumeJobs> {
-        VolumeJobs::new(
-            self.kept_volumes.clone(),
-            self.workers.clone(),
-            self.runtime.clone(),
-            self.events.clone(),
-            RelayClient { client: self.client.clone(), servers: self.cfg.servers.clone() },
-            self.cfg.neighbours.clone(),
-        )
+    /// Starts all extensions, and combines them into one.
+    fn start_extensions(&self) -> Started {
+        let handles = Handles {
+            node_name: self.cfg.node_name.clone(),
+            client: self.client.clone(),
+            servers: self.cfg.servers.clone(),
+            volumes: self.kept_volumes.clone(),
+            workers: self.workers.clone(),
+            runtime: self.runtime.clone(),
+            events: self.events.clone(),
+            neighbours: self.cfg.neighbours.clone(),
+        };
+        let none = Started { routes: axum::Router::new(), work: Box::pin(std::future::pending()) };
+        let started = self.cfg.extensions.iter().map(|extension| (extension.start)(handles.clone()));
+        started.fold(none, |all, one| Started {
+            routes: all.routes.merge(one.routes),
+            work: Box::pin(async move { _ = futures::future::select(all.work, one.work).await }),
+        })
     }
 
-    fn server(&self, volume_jobs: Arc<VolumeJobs>) -> Server {
+    fn server(&self, added_routes: axum::Router) -> Server {
         let volumes = VolumeStatsProvider::new(self.csi.clone(), self.layout.clone());
         Server {
             workers: self.workers.clone(),
@@ -335,7 +343,7 @@ impl Agent {
             metrics: self.metrics.clone(),
             registry: self.cfg.registry.clone(),
             kept_volumes: self.kept_volumes.clone(),
-            volume_jobs,
+            added_routes,
             log_dir: self.cfg.log_dir.clone(),
             log_search: LogSearch::new(self.log_history.clone()),
             relay: Relay {
@@ -348,7 +356,7 @@ impl Agent {
                 base::clock::raw_time,
             )),
             configz: server::kubelet_config(&self.cfg, &self.network.dns()),
-            auth: Auth::new(self.client.clone(), &self.cfg.node_name),
+            auth: Auth::new(self.client.clone(), &self.cfg.node_name, &self.cfg.extensions),
             limits: Arc::default(),
         }
     }

@@ -13,6 +13,7 @@ use ipnet::IpNet;
 use observe::logs::archive::Archive;
 
 use crate::audit::AuditConfig;
+use crate::extension::Extension;
 use crate::in_process::ApiService;
 use pki::Pki;
 use registry::admission::AdmissionConfig;
@@ -107,8 +108,8 @@ pub struct Config {
     pub history: HistoryLimits,
     /// Undoes a change or a deletion.
     pub undo: Option<Undo>,
-    /// Relays the files of volume backups between nodes and the backup target.
-    pub volume_backups: Option<VolumeBackups>,
+    /// Kinds, roles and routes of features in other crates.
+    pub extensions: Vec<Extension>,
     /// Keys and certificates of the cluster.
     pub pki: Pki,
     /// Refuses kubelets that have signed their own serving certificate.
@@ -141,11 +142,6 @@ pub(crate) type Explain =
 /// Returns the response.
 pub(crate) type Undo =
     fn(ApiService, [String; 4], Bytes) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
-
-pub(crate) type ByteStream = futures::stream::BoxStream<'static, std::io::Result<Bytes>>;
-type RelayResponse = BoxFuture<'static, Result<http::Response<ByteStream>, api::Status>>;
-/// Gets the name of an authenticated node, and its request.
-pub(crate) type VolumeBackups = Arc<dyn Fn(String, http::Request<ByteStream>) -> RelayResponse + Send + Sync>;
 
 /// Configuration of the token authentication webhook.
 #[derive(Clone, Debug)]
@@ -232,7 +228,7 @@ impl Config {
             explain: None,
             history: HistoryLimits::default(),
             undo: None,
-            volume_backups: None,
+            extensions: Vec::new(),
             verifies_kubelets: false,
             renews_expired_node_certificates: true,
             replaces_before_eviction: false,

@@ -16,7 +16,7 @@
 //! - A write's transaction is guarded by everything that its decision was based on, so a slightly old view is safe.
 //!
 //! Map, in the order in which a request passes the modules:
-//! - `config`: configuration of a server; `in_process`: the API without a socket
+//! - `config`: configuration of a server; `extension`: additions of features; `in_process`: the API without a socket
 //! - `server`: builds the parts of a server, each with the handles that it uses; start and stop, accept loop, stages of a
 //!   request, background tasks
 //! - `request`: path, query, body, content negotiation; `reply`: responses
@@ -42,6 +42,7 @@ mod authz;
 mod bootstrap;
 mod config;
 mod connect;
+mod extension;
 mod fairness;
 mod health;
 mod in_process;
@@ -66,6 +67,7 @@ pub use audit::{
 pub use authn::AuthenticationError;
 pub use authz::AuthorizationError;
 pub use config::{Config, NodeRuntimes, TokenReviewVersion, TokenWebhookConfig};
+pub use extension::{ByteStream, Extension, Handler, Route};
 pub use in_process::ApiService;
 pub use meta::console::serve as serve_console;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};

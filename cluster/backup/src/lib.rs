@@ -19,7 +19,6 @@
 //! - `reader.rs`, `writer.rs`: streams from and to a target
 //! - `record.rs`: the public record and requests; `metrics.rs`
 //! - `runner.rs`: makes the backups
-//! - `volumes/`: backups of local volumes, in the same target
 
 mod contents;
 mod encryption;
@@ -30,16 +29,15 @@ pub mod record;
 mod runner;
 mod schedule;
 mod storage;
-pub mod volumes;
 mod writer;
 
 pub use contents::Header;
-pub use encryption::{InvalidKey, PrivateKey, PublicKey};
-pub use name::BackupName;
+pub use encryption::{Encryptor, InvalidKey, PrivateKey, PublicKey, decrypt};
+pub use name::{BackupName, CLUSTER_LENGTH};
 pub use reader::{ReadError, Reader};
-pub use runner::{Options, run};
-pub use schedule::{InvalidSchedule, Schedule};
-pub use storage::{InvalidTarget, Storage, StorageError, StoredFile, Target};
+pub use runner::{Options, cluster_namespace, run};
+pub use schedule::{Facts, InvalidSchedule, Schedule, next_backup};
+pub use storage::{Content, InvalidTarget, Storage, StorageError, StoredFile, Target, Upload};
 
 /// Returns true if backups in `target` must be encrypted: those outside of the server's data directory.
 #[must_use]

@@ -9,7 +9,8 @@ const PLAIN: &str = ".backup";
 const ENCRYPTED: &str = ".backup.age";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const TIME_LENGTH: usize = "20260304T060000Z".len();
-pub(crate) const CLUSTER_LENGTH: usize = 8;
+/// Number of characters of the cluster's UID in names.
+pub const CLUSTER_LENGTH: usize = 8;
 
 /// Name of a backup: `trireme-CLUSTER-TIME-SERVER.backup`, with `.age` at the end if it is encrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -87,7 +87,7 @@ pub fn run(
 }
 
 /// Returns the namespace `kube-system`, whose UID identifies the cluster.
-pub(crate) async fn cluster_namespace(client: &kube::Client) -> Namespace {
+pub async fn cluster_namespace(client: &kube::Client) -> Namespace {
     loop {
         match Api::<Namespace>::all(client.clone()).get(record::NAMESPACE).await {
             Ok(namespace) => return namespace,

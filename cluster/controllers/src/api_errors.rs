@@ -1,7 +1,7 @@
 //! Errors of API requests.
 
 /// Returns the API's error message without the client's additions.
-pub(crate) fn error_message(error: &kube::Error) -> String {
+pub fn error_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         other => other.to_string(),
@@ -9,12 +9,12 @@ pub(crate) fn error_message(error: &kube::Error) -> String {
 }
 
 /// Returns whether the API responded with this HTTP status.
-pub(crate) fn has_status_code(error: &kube::Error, code: u16) -> bool {
+pub fn has_status_code(error: &kube::Error, code: u16) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == code)
 }
 
 /// Treats "not found" as success: a deleted object needs no further deletion or change.
-pub(crate) fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
+pub fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<Option<T>, kube::Error> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if has_status_code(&error, 404) => Ok(None),

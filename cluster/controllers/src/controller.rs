@@ -15,14 +15,14 @@ use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// Stream of keys to reconcile.
-pub(crate) type Keys = BoxStream<'static, ObjectKey>;
+pub type Keys = BoxStream<'static, ObjectKey>;
 
 /// Number of keys of one controller that are reconciled concurrently.
 pub(crate) const WORKERS: usize = 5;
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Controller that reconciles one object at a time.
-pub(crate) trait Controller: Send + Sync + 'static {
+pub trait Controller: Send + Sync + 'static {
     /// Returns the name of its queue in the metrics.
     fn name(&self) -> &'static str;
 
@@ -58,7 +58,7 @@ impl<C: Controller> AnyController for C {
 }
 
 /// Returns the keys that `keys` maps each change of `cache` to, starting with all its objects.
-pub(crate) fn mapped_keys<K, I>(cache: &Cache<K>, keys: impl FnMut(&Change<K>) -> I + Send + 'static) -> Keys
+pub fn mapped_keys<K, I>(cache: &Cache<K>, keys: impl FnMut(&Change<K>) -> I + Send + 'static) -> Keys
 where
     K: Cacheable,
     I: IntoIterator<Item = ObjectKey>,
@@ -76,7 +76,7 @@ where
 }
 
 /// Returns the keys that `keys` maps each of the changes to.
-pub(crate) fn keys_of_changes<K, I>(
+pub fn keys_of_changes<K, I>(
     changes: Changes<K>,
     mut keys: impl FnMut(&Change<K>) -> I + Send + 'static,
 ) -> Keys
@@ -105,7 +105,7 @@ fn steps<K: Cacheable>(change: Change<K>) -> Vec<Change<K>> {
 }
 
 /// Returns the keys of the changed objects of `cache`.
-pub(crate) fn changed_keys<K: Cacheable>(cache: &Cache<K>) -> Keys {
+pub fn changed_keys<K: Cacheable>(cache: &Cache<K>) -> Keys {
     cache.changes().map(|change| change.key).boxed()
 }
 

@@ -36,7 +36,7 @@
 //! - API: `custom_resources`, `admission_policies` (type checks), `flow_control`
 
 mod admission_policies;
-mod api_errors;
+pub mod api_errors;
 mod autoscaler;
 mod backends;
 mod batch;
@@ -71,7 +71,7 @@ mod node;
 mod objects;
 mod pod_certificate_cleaner;
 mod pod_gc;
-mod pods;
+pub mod pods;
 mod replicas;
 mod resource_claims;
 mod resource_quota;
@@ -102,6 +102,7 @@ use caches::Caches;
 pub use caches::SharedCaches;
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
 use context::ControllerContext;
+pub use controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys};
 pub use external::{ExternalController, Term};
 use futures::future::{BoxFuture, OptionFuture};
 pub use load_balancer::AddressRange;
@@ -119,6 +120,8 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
+pub use volumes::keep_data::keeps_data;
+pub use volumes::local::unfilled_volume;
 
 /// Settings and dependencies of the controllers.
 #[derive(Clone)]
@@ -248,7 +251,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("storage-version-migrator", |context, _| Box::pin(storage_version_migrator::run(context))),
     ("attach-detach", |context, _| Box::pin(volumes::attach::run(context))),
     ("volume-binder", |context, _| Box::pin(volumes::binder::run(context))),
-    ("local-volumes", |context, _| Box::pin(volumes::run_local(context))),
+    ("local-volumes", |context, _| Box::pin(volumes::local::run(context))),
     ("ephemeral-volumes", |context, _| Box::pin(volumes::ephemeral::run(context))),
     ("volume-protection", |context, inputs| {
         Box::pin(volumes::protection::run(context, inputs.options.selection.clone()))

@@ -17,7 +17,7 @@ pub(crate) fn phase(pod: &Pod) -> &str {
 }
 
 /// Returns whether all containers have terminated permanently.
-pub(crate) fn is_terminal(pod: &Pod) -> bool {
+pub fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
@@ -43,12 +43,12 @@ pub(crate) fn replacement_backoff(pod: &Pod, now: Timestamp) -> Option<Duration>
     }
 }
 
-pub(crate) fn is_deleting(pod: &Pod) -> bool {
+pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
 /// Returns whether the pod counts as a replica: neither terminated nor being deleted.
-pub(crate) fn is_active(pod: &Pod) -> bool {
+pub fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && !is_deleting(pod)
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn next_available<'a>(
     pods.filter_map(|pod| crate::objects::remaining(ready_since(pod)?, needed, now)).min()
 }
 
-pub(crate) fn node_name(pod: &Pod) -> Option<&str> {
+pub fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty())
 }
 

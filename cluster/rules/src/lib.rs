@@ -5,8 +5,6 @@
 //! Map
 //! - `placement.rs` node selectors, node affinity, taints and tolerations
 //! - `volumes.rs` binding of claims to persistent volumes; `keep_data.rs` the data of deleted local volumes
-//! - `volume_jobs.rs` requests to agents for backups, restores and copies of local volumes
-//! - `volume_backups.rs` selection, records and relay of the backups of local volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `volume_space.rs` space of nodes for local volumes; `volume_usage.rs` usage of these volumes
 //! - `eviction/` disruption budgets, and replacements and moves before an eviction
@@ -29,8 +27,6 @@ pub mod published;
 pub mod resource_claims;
 pub mod rolls;
 pub mod trials;
-pub mod volume_backups;
-pub mod volume_jobs;
 pub mod volume_space;
 pub mod volume_transfer;
 pub mod volume_usage;

@@ -40,7 +40,7 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Transfer {
-    /// Unique among the transfers of the volume.
+    /// A hexadecimal number that grows with each transfer of the volume: usually the microseconds since the Unix epoch.
     pub id: String,
     /// Name of the volume. The record does not apply to a copy of the object with another name.
     pub volume: String,
@@ -75,6 +75,12 @@ pub struct Transfer {
     pub pods_return: bool,
     /// Remaining work of this and earlier transfers, which waits for its node.
     pub cleanups: Vec<Cleanup>,
+    /// UID of the object that has requested the transfer, if there is one.
+    pub request: String,
+    /// A restore leaves out what is damaged, instead of failing.
+    pub is_partial: bool,
+    /// An administrator has chosen the directory of [`Source::Found`], and has confirmed that an unreachable machine is off.
+    pub is_confirmed: bool,
 }
 
 /// Origin of the data.
@@ -87,6 +93,8 @@ pub enum Source {
     Backup(BackupRef),
     /// The new directory exists, or the old one is sealed: the store was restored to a time before its transfer.
     Found,
+    /// A directory that a restore has replaced, and that its node still keeps.
+    Kept(Place),
 }
 
 /// Phase of a transfer. It only grows.
@@ -127,6 +135,19 @@ pub enum Cleanup {
     Retire(Place),
 }
 
+/// Declares a directory the source of a transfer. The node's record of it survives a power cut. A late request for a transfer
+/// that has ended is refused, and one without `seal` lifts no seal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SourceRequest {
+    /// Unique ID of the transfer.
+    pub transfer: String,
+    /// The only node that may read the directory. A restore in place has none.
+    pub reader: Option<String>,
+    /// No further pod can start on the directory.
+    pub seal: bool,
+}
+
 /// One backup of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRef {
@@ -155,14 +176,18 @@ pub enum TransferError {
 impl Transfer {
     /// Returns a transfer in its first phase.
     pub fn new(volume: &PersistentVolume, source: Source, now: Timestamp) -> Self {
+        let last = Self::read(volume).unwrap_or_default();
+        let own = place_of(volume).map_or(0, |place| generation(&place.directory));
+        // The order of the directories must not depend on a clock.
+        let least = id_number(&last.id).max(own).saturating_add(1);
         Self {
-            id: format!("{:x}", now.as_microsecond()),
+            id: format!("{:x}", now.as_microsecond().unsigned_abs().max(least)),
             volume: volume.name_any(),
             source,
             from: place_of(volume),
             message: "waiting for the scheduler".to_owned(),
             since_s: now.as_second(),
-            cleanups: Self::read(volume).map(|last| last.cleanups).unwrap_or_default(),
+            cleanups: last.cleanups,
             ..Self::default()
         }
     }
@@ -298,6 +323,24 @@ pub fn parse_directory(directory: &str) -> Option<(&str, &str)> {
 /// Returns the name of the volume that a directory was created for.
 pub fn volume_of_directory(directory: &str) -> &str {
     parse_directory(directory).map_or(directory, |(volume, _)| volume)
+}
+
+/// Returns the number in the ID of a transfer, or 0.
+pub fn id_number(id: &str) -> u64 {
+    u64::from_str_radix(id, 16).unwrap_or(0)
+}
+
+/// Returns the number of the transfer that has created a directory. The first directory of a volume has 0.
+pub fn generation(directory: &str) -> u64 {
+    parse_directory(directory).map_or(0, |(_, id)| id_number(id))
+}
+
+/// Returns whether a claim gets its volume from a backup, and not from the provisioner.
+pub fn asks_for_backup(claim: &PersistentVolumeClaim) -> bool {
+    let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
+    source.is_some_and(|own| {
+        own.api_group.as_deref() == Some(BACKUP_GROUP) && own.kind == BACKUP_KIND && own.namespace.is_none()
+    })
 }
 
 /// Returns whether a node can take part in a transfer.

@@ -261,6 +261,13 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{digits}")
 }
 
+/// Returns whether two UIDs are of one claim, or of claims that undo has restored from it. `restored`: the volume's annotation
+/// [`api::annotations::RESTORED_CLAIMS`].
+pub fn is_same_claim(restored: &str, one: &str, other: &str) -> bool {
+    let is_listed = |uid: &str| restored.split_whitespace().any(|listed| listed == uid);
+    one == other || (is_listed(one) && is_listed(other))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

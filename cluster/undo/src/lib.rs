@@ -132,6 +132,43 @@ fn changed() -> Status {
     Status::failure(409, "Conflict", "the cluster has changed since the plan was shown: repeat the undo")
 }
 
+/// Refuses the last deletion as a default while nodes keep other data of an earlier one. The last one may be that of an empty
+/// successor, which a controller has created.
+async fn require_one_with_data(
+    cluster: &Cluster,
+    last: &Deleted,
+    entries: &[Value],
+    at: usize,
+) -> Result<(), Status> {
+    let has_claims = last.objects.iter().any(|one| one.name.is_claim() || one.name.is_namespace());
+    let others = Vec::from_iter(select::other_deletion_entries(entries, at).filter(|_| has_claims));
+    if others.is_empty() {
+        return Ok(());
+    }
+    let describe = |entry: &Value, kept: &[(String, String)]| {
+        let sizes = Vec::from_iter(kept.iter().map(|(_, size)| size.as_str())).join(", ");
+        let sizes = if sizes.is_empty() { "none" } else { &sizes };
+        format!("--revision {} (deleted at {}, kept data: {sizes})", revision(entry), text(entry, "time"))
+    };
+    let own = restore::kept_data(cluster, last).await?;
+    let mut choices = vec![describe(&entries[at], &own)];
+    for entry in others.into_iter().filter(|entry| !entry["before"].is_null()) {
+        let kept =
+            restore::kept_data(cluster, &Deleted::read(cluster, &last.root().name, entry).await?).await?;
+        if kept.iter().any(|(volume, size)| size != "empty" && own.iter().all(|(other, _)| other != volume)) {
+            choices.push(describe(entry, &kept));
+        }
+    }
+    match choices.len() {
+        1 => Ok(()),
+        _ => Err(Status::bad_request(format!(
+            "{} was deleted several times, and nodes keep the data of an earlier deletion. Choose {}",
+            last.root().name,
+            choices.join(" or ")
+        ))),
+    }
+}
+
 async fn from_history(
     cluster: &Cluster,
     object: &ObjectName,
@@ -165,6 +202,9 @@ async fn from_history(
         None => {
             outcome.warnings.extend(select::other_deletions(entries, at));
             let mut deleted = Deleted::read(cluster, object, &entries[at]).await?;
+            if request.revision.is_none() {
+                require_one_with_data(cluster, &deleted, entries, at).await?;
+            }
             outcome.warnings.extend(deleted.add_endpoints(cluster, revision(&entries[at])).await?);
             deleted
         }

@@ -53,7 +53,7 @@ pub async fn request(target: &connect::Target) -> Result<()> {
             eprintln!("Cannot save the volume of claim {claim}: {reason}");
         }
     };
-    match backup::volumes::back_up_all(&client, &id, report).await {
+    match volumes::command::back_up_all(&client, &id, report).await {
         // A backup of the cluster needs access only to its ConfigMap.
         Err(kube::Error::Api(status)) if status.code == 403 => {
             eprintln!("Warning: the cluster was saved without its volumes: {}", status.message);

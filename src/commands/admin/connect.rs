@@ -174,6 +174,25 @@ impl Target {
     }
 }
 
+impl terminal::connection::Connection for Target {
+    fn client(&self) -> Result<kube::Client> {
+        Target::client(self)
+    }
+
+    fn namespace<'a>(&'a self, flag: Option<&'a str>) -> Result<&'a str> {
+        Target::namespace(self, flag)
+    }
+
+    fn list_namespace<'a>(
+        &'a self,
+        flag: Option<&'a str>,
+        wants_all: bool,
+        omitted: &str,
+    ) -> Result<Option<&'a str>> {
+        Target::list_namespace(self, flag, wants_all, omitted)
+    }
+}
+
 /// Returns the kubeconfig of the cluster on this machine that a command without options means.
 fn implied_kubeconfig(of_user: &Path) -> Option<PathBuf> {
     match context::current() {

@@ -25,6 +25,8 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     }
     findings.push(super::selinux::check());
     findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
+    findings
+        .extend(ptrace(&std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default()));
     findings.push(module("overlayfs", "overlay", requirements::check_overlayfs()));
     match network::requirements::try_kernel(agent.stacks[0].cluster_cidr).await {
         Ok(trials) => findings
@@ -36,6 +38,17 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
         )),
     }
     findings
+}
+
+/// `scope` is that of Yama, or empty without that module.
+fn ptrace(scope: &str) -> Option<Finding> {
+    (scope.trim() == "3").then(|| {
+        Finding::warning(
+            "ptrace",
+            "Yama forbids it, so no pod can be paused for a backup of its volume",
+            "Boot with kernel.yama.ptrace_scope=2, or annotate claims with trireme.io/backup=live",
+        )
+    })
 }
 
 fn kernel(release: &str) -> Finding {
@@ -149,6 +162,11 @@ fn clock() -> Finding {
 mod tests {
     use super::super::finding::Status;
     use super::*;
+
+    #[test]
+    fn only_the_strictest_scope_of_yama_gets_a_warning() {
+        assert_eq!(["", "2\n", "3\n"].map(|scope| ptrace(scope).is_some()), [false, false, true]);
+    }
 
     #[test]
     fn kernels_are_compared_by_their_numbers() {

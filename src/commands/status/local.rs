@@ -8,7 +8,7 @@ use client::Api;
 use client::kube::api::ListParams;
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Member, Report, State, backups, row, unfenced, urls, volumes, with_timeout};
+use super::{Member, Report, State, backups, row, unfenced, urls, volume_lines, with_timeout};
 use crate::local::local_cluster::layout::{Cluster, Files, Host, Role};
 use crate::local::local_cluster::{self, is_running};
 use crate::support::data_dir;
@@ -53,7 +53,7 @@ pub(super) fn report(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<Re
     } else if let Some(error) = error {
         messages.push(format!("The API does not respond: {error}. Repair the cluster with {up}."));
     } else {
-        messages.extend(volumes::lines(runtime, || local_cluster::connect(&files, &cluster)));
+        messages.extend(volume_lines(runtime, || local_cluster::connect(&files, &cluster)));
         messages.extend(unfenced::lines(runtime, None, || local_cluster::connect(&files, &cluster)));
     }
     Ok(Report {

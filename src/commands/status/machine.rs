@@ -6,7 +6,7 @@ use anyhow::Result;
 use client::Api;
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Report, State, backups, row, unfenced, volumes, with_timeout};
+use super::{Report, State, backups, row, unfenced, volume_lines, with_timeout};
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
 use crate::support::data_dir::{KUBECONFIG_FILE, Kind};
@@ -40,7 +40,7 @@ pub(super) fn report(dir: &Path, kind: Kind, runtime: &tokio::runtime::Runtime) 
     let mut messages = backups.clone().unwrap_or_default();
     if is_running && state.is_ok() && backups.is_ok() {
         if kind == Kind::Server {
-            messages.extend(volumes::lines(runtime, || server_client(dir)));
+            messages.extend(volume_lines(runtime, || server_client(dir)));
         }
         messages.extend(match kind {
             Kind::Agent => unfenced::lines(runtime, Some(record.name.as_str()), || {

@@ -2,7 +2,7 @@
 //!
 //! `local`: the servers and nodes of a local cluster; `machine`: this machine's server and agent of a real cluster;
 //! `rootless`: the limits of nodes without root;
-//! `backups`: the cluster's last backup; `volumes`: those of local volumes; `unfenced`: pods that lack the fencing that they ask for;
+//! `backups`: the cluster's last backup; `unfenced`: pods that lack the fencing that they ask for;
 //! `urls`: the applications of a local cluster; `by_kubeconfig`: the same without its directory.
 
 mod backups;
@@ -12,7 +12,6 @@ mod machine;
 mod rootless;
 mod unfenced;
 mod urls;
-mod volumes;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -263,6 +262,15 @@ fn with_timeout<T>(
         Ok(result) => result.map_err(|error| errors::with_causes(&error)),
         Err(_) => Err(format!("no response within {} s", API_TIMEOUT.as_secs())),
     }
+}
+
+/// Returns the lines about local volumes. Calls `connect` inside the runtime.
+fn volume_lines(
+    runtime: &tokio::runtime::Runtime,
+    connect: impl FnOnce() -> Result<kube::Client>,
+) -> Vec<String> {
+    with_timeout(runtime, async { volumes::command::status_lines(&connect()?).await })
+        .unwrap_or_else(|error| vec![format!("The backups of volumes were not checked: {error}.")])
 }
 
 /// Returns a table row; `record` is the file that identifies the process.

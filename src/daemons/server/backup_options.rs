@@ -5,9 +5,10 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use backup::{PublicKey, Schedule, Target};
 use serde::{Deserialize, Serialize};
+use volumes::Retention;
 
 const DEFAULT_SCHEDULE: &str = "0 */6 * * *";
-const DEFAULT_RETENTION: usize = 12;
+pub(super) const DEFAULT_RETENTION: usize = 12;
 /// Directory of the backups in a server's data directory.
 const DEFAULT_DIR: &str = "backups";
 
@@ -19,7 +20,7 @@ pub struct BackupOptions {
     /// When to back up the cluster: a cron expression in UTC, an interval such as 12h, or off [default: 0 */6 * * *].
     #[arg(long, value_name = "SCHEDULE")]
     backup_schedule: Option<String>,
-    /// Number of backups to keep [default: 12].
+    /// Number of backups to keep: of the cluster, and as the rule `last` of each volume [default: 12].
     #[arg(long, value_name = "N")]
     backup_retention: Option<usize>,
     /// Directory for backups, or s3://BUCKET/PREFIX [default: backups in the data directory].
@@ -29,23 +30,32 @@ pub struct BackupOptions {
     /// create-key` creates it [default: not encrypted].
     #[arg(long, value_name = "KEY")]
     backup_public_key: Option<String>,
+    /// Backups of each volume to keep, by the rules last, hourly, daily, weekly and monthly. It is stored in the target
+    /// [default: the stored one, else last=12,hourly=24,daily=31].
+    #[arg(long, value_name = "RULES")]
+    volume_backup_retention: Option<String>,
+    /// When to try a restore of each volume's last backup, which reads all of it. Like --backup-schedule [default: off].
+    #[arg(long, value_name = "SCHEDULE")]
+    volume_verify_schedule: Option<String>,
 }
 
 /// Resolved options, with defaults.
 #[derive(Clone, Debug)]
 pub struct BackupSettings {
     pub schedule: Schedule,
-    pub retention: usize,
+    pub retention: Option<usize>,
     pub target: Target,
     pub public_key: Option<PublicKey>,
+    pub volume_retention: Option<Retention>,
+    pub trials: Schedule,
 }
 
 impl BackupOptions {
     /// Merges the options, validates them and fills in the defaults. Flags override the file.
     pub fn resolve(&self, file: &Self, data_dir: &Path) -> Result<BackupSettings> {
         let schedule = self.backup_schedule.as_ref().or(file.backup_schedule.as_ref());
-        let retention = self.backup_retention.or(file.backup_retention).unwrap_or(DEFAULT_RETENTION);
-        if retention == 0 {
+        let retention = self.backup_retention.or(file.backup_retention);
+        if retention == Some(0) {
             bail!(
                 "invalid --backup-retention 0: must be at least 1. `--backup-schedule off` disables backups"
             );
@@ -62,7 +72,14 @@ impl BackupOptions {
                  be encrypted outside of the data directory. `trireme admin snapshot create-key FILE` creates a key"
             );
         }
+        let rules = self.volume_backup_retention.as_ref().or(file.volume_backup_retention.as_ref());
+        let trials = self.volume_verify_schedule.as_ref().or(file.volume_verify_schedule.as_ref());
         Ok(BackupSettings {
+            volume_retention: rules
+                .map(|rules| rules.parse())
+                .transpose()
+                .context("--volume-backup-retention")?,
+            trials: trials.map_or("off", String::as_str).parse().context("--volume-verify-schedule")?,
             schedule: schedule
                 .map_or(DEFAULT_SCHEDULE, String::as_str)
                 .parse()
@@ -82,9 +99,9 @@ mod tests {
         let given = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
         BackupOptions {
             backup_schedule: given(schedule),
-            backup_retention: None,
             backup_target: given(target),
             backup_public_key: given(key),
+            ..BackupOptions::default()
         }
     }
 

@@ -13,7 +13,7 @@ pub fn controller(shared: &SharedCaches, settings: &Settings, service_cidrs: &[I
     let cluster =
         gateway_controller::controller::Cluster { networks, domain: settings.cluster_domain.clone() };
     let shared = shared.clone();
-    Arc::new(move |Term { client, stop, deployments, slices, slices_by_service, definitions }| {
+    Arc::new(move |Term { client, stop, deployments, slices, slices_by_service, definitions, .. }| {
         let caches = gateway_controller::controller::SharedCaches {
             nodes: shared.nodes.clone(),
             namespaces: shared.namespaces.clone(),

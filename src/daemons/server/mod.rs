@@ -336,8 +336,8 @@ async fn start_api(
     let mut config = api_config::build(settings, service_cidrs, pki)?;
     config.node_runtimes = Some(nodes.clone());
     config.registry = registry.clone();
-    let relay = backups.relay.clone();
-    config.volume_backups = Some(Arc::new(move |node, request| relay.serve(node, request)));
+    config.admission.extensions.push(volumes::ADMISSION);
+    config.extensions.extend(settings.standalone.is_none().then(|| backups.volumes.api_extension()));
     settings.observability.apply(&settings.name, &mut config)?;
     Ok(apiserver::start(config, store.clone()).await?)
 }
@@ -405,6 +405,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
     });
     let backups = (!is_standalone).then(|| serving.backups.tasks(api, store, &shared, stop));
     let gateway = selection.has("gateway").then(|| gateways::controller(&shared, settings, service_cidrs));
+    let has_volumes = !is_standalone && selection.has("default-storage-class");
     let options = controllers::Options {
         identity,
         cluster_cidrs: settings.cluster_cidrs.clone(),
@@ -421,7 +422,10 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         quiescent: Some(store.quiescent()),
         heartbeats: Some(Arc::new(store.broadcasts().subscribe())),
         cron_time_zone: if is_standalone { ::api::annotations::LOCAL_TIME_ZONE } else { "UTC" },
-        external: Vec::from_iter(gateway),
+        external: gateway
+            .into_iter()
+            .chain(has_volumes.then(|| serving.backups.volumes.controller()))
+            .collect(),
         selection: selection.clone(),
         shared,
         node_monitoring: controllers::NodeMonitoring {

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rules::volume_backups::VolumeBackup;
 use test_support::{debian, run};
+use volumes::kinds::Backup;
 
 use crate::cluster::local::program;
 
 pub struct Target {
-    dir: PathBuf,
+    pub dir: PathBuf,
     pub key_file: PathBuf,
     public_key: String,
 }
@@ -41,7 +41,7 @@ impl Target {
     }
 
     /// Checks the repository and restores a backup, with Debian's restic and age.
-    pub fn restore_with_restic(&self, backup: &VolumeBackup, into: &Path) {
+    pub fn restore_with_restic(&self, backup: &Backup, into: &Path) {
         let repository = self.repository();
         assert!(!repository.join("password").exists(), "the target has the plain password");
         let mut age = Command::new(debian::program("age", "age"));
@@ -56,7 +56,7 @@ impl Target {
         run(restic().args(["restore", &backup.id, "--target"]).arg(into));
     }
 
-    /// Flips a bit in the largest pack, which has the content of files. A second call repairs it.
+    /// Flips a bit in the largest pack, which has the content of files.
     pub fn flip_bit(&self) {
         let packs = children(&self.repository().join("data")).into_iter().flat_map(|dir| children(&dir));
         let pack = packs.max_by_key(|pack| pack.metadata().expect("a pack").len()).expect("a pack");

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use faults::LocalCluster;
 use faults::local_cluster::Program;
-use rules::volume_backups::VolumeBackup;
 use serde_json::{Value, json};
 use test_support::{run, wait};
+use volumes::kinds::Backup;
 
 use super::application::Application;
 use super::backups::Target;
@@ -24,7 +24,7 @@ pub type Rows = BTreeSet<String>;
 
 /// The rows around the moment of a backup.
 pub struct Saved {
-    pub backup: VolumeBackup,
+    pub backup: Backup,
     /// Acknowledged before its start.
     pub before: Rows,
     /// Written after its end.
@@ -74,10 +74,10 @@ impl Lab {
         Saved { backup: self.newest_backup(), before, after: &self.await_writes() - &possible }
     }
 
-    pub fn newest_backup(&self) -> VolumeBackup {
+    pub fn newest_backup(&self) -> Backup {
         wait::until("the claim has a backup", || {
             let listed = run(&mut self.admin.command("volume backups -n shop -o json"));
-            serde_json::from_str::<Vec<VolumeBackup>>(&listed).expect("backups").into_iter().next()
+            serde_json::from_str::<Vec<Backup>>(&listed).expect("backups").into_iter().next()
         })
     }
 

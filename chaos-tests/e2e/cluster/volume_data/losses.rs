@@ -1,10 +1,12 @@
 //! PostgreSQL returns with every row that was committed before its backup, after the loss of a node, its namespace or the cluster.
 
 use std::fs;
+use std::process::Command;
 
 use faults::api::is_ready;
 use faults::inject::machine;
 use rules::volume_transfer::{Phase, Transfer};
+use serde_json::Value;
 use test_support::{run, wait};
 
 use super::application::POSTGRES;
@@ -12,7 +14,7 @@ use super::backups::children;
 use super::lab::{CLAIM, Lab, SHOP, administrator, assert_includes, start_cluster};
 use super::transfers::Volume;
 use crate::cluster::admin::succeeded;
-use crate::cluster::local::{program, text};
+use crate::cluster::local::{Cluster, program, text};
 use crate::cluster::undo::lab::assert_contains;
 use crate::cluster::{images, tools};
 
@@ -101,10 +103,34 @@ pub fn cluster() {
     assert_ne!(lab.back_up("volume backup -n shop").backup.id, saved.backup.id);
 }
 
-/// A restore in place fails by itself, and leaves the database running on its data.
+/// A new cluster with other keys gets the namespace from the backups of the lost one, and leaves those as they are.
+pub fn another_cluster() {
+    let mut lab = Lab::start(1, POSTGRES);
+    let saved = lab.back_up("admin snapshot save");
+    succeeded(&lab.cluster.trireme(&["down", "--purge", "--grace-period=0"]));
+    let files = || run(Command::new("find").arg(&lab.target.dir).args(["-printf", "%p %T@\n"]));
+    let before = files();
+    lab.cluster = Cluster::up_with(&["--servers=1", "--nodes=2"]);
+    lab.admin = administrator(&lab.cluster);
+    images::import(&lab.cluster, &(lab.application.image)());
+
+    let mut undo = lab.admin.command("undo namespace/shop --yes --from-backup");
+    undo.arg(lab.target.cluster_backup()).arg("--key-file").arg(&lab.target.key_file);
+    let refused = undo.output().expect("the program runs");
+    assert_contains(&text(&refused), &["trireme volume attach"]);
+    assert!(!refused.status.success() && lab.admin.send("GET", SHOP, &Value::Null, &[404]).is_null());
+    run(lab.admin.command("volume attach").arg(&lab.target.dir).arg("--key-file").arg(&lab.target.key_file));
+    lab.admin.succeeds("volume verify -A");
+    run(&mut undo);
+    lab.assert_restored(&saved);
+    lab.admin.succeeds("volume backup -n shop");
+    assert_eq!(files(), before);
+}
+
+/// A restore in place fails by itself, and leaves the database running on its data. The next backup is intact.
 pub fn damaged_backup() {
     let lab = Lab::start(3, POSTGRES);
-    let saved = lab.back_up("volume backup -n shop");
+    lab.back_up("volume backup -n shop");
     let restore = "volume restore -n shop data-db-0 --in-place --yes";
     lab.target.flip_bit();
     let output = lab.admin.run(restore);
@@ -115,7 +141,7 @@ pub fn damaged_backup() {
     );
     lab.assert_nothing_lost();
     assert!(lab.restarts().is_empty(), "the failed restore has stopped the pod");
-    lab.target.flip_bit();
+    let saved = lab.back_up("volume backup -n shop");
     lab.admin.succeeds(restore);
     lab.assert_restored(&saved);
 }

@@ -1,6 +1,6 @@
 //! The data of local volumes survives backups, restores and moves, while an application writes to it.
 //!
-//! - `tour.rs`: each feature once, with a small writer
+//! - `tour.rs`: each feature once, with a small writer; `objects.rs`: its steps with the kinds of `trireme.io`
 //! - `losses.rs`, `moves.rs`: PostgreSQL on three servers, for `.ci/release volumes`. Each test has a cluster of its own
 //! - `lab.rs`: the cluster and its checks; `application.rs`, `postgres.sh`: the writers and their images
 //! - `backups.rs`: the backup target; `transfers.rs`: observes a transfer, and holds it in a phase
@@ -10,6 +10,7 @@ mod backups;
 mod lab;
 mod losses;
 mod moves;
+mod objects;
 mod tour;
 mod transfers;
 
@@ -24,6 +25,7 @@ pub fn tests() -> Vec<Trial> {
         test("volume_data::postgres::lost_node", losses::node),
         test("volume_data::postgres::lost_namespace", losses::namespace),
         test("volume_data::postgres::lost_cluster", losses::cluster),
+        test("volume_data::postgres::another_cluster", losses::another_cluster),
         test("volume_data::postgres::damaged_backup", losses::damaged_backup),
         test("volume_data::postgres::drains_with_a_killed_source", || moves::run(Victim::Source)),
         test("volume_data::postgres::drains_with_a_killed_target", || moves::run(Victim::Target)),

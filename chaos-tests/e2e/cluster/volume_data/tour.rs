@@ -1,15 +1,15 @@
 //! Each feature once, on one server and with a small writer.
 
-use rules::volume_backups::relay_path;
 use rules::volume_transfer::{Phase, Transfer};
 use rules::volume_usage::used_bytes;
 use serde_json::Value;
 use test_support::wait;
+use volumes::protocol::relay_path;
 
 use super::application::SMALL;
 use super::lab::{CLAIM, Lab, SHOP, Saved};
-use super::moves;
 use super::transfers::Volume;
+use super::{moves, objects};
 use crate::cluster::kubectl::Follow;
 use crate::cluster::local::text;
 use crate::cluster::undo::lab::{User, assert_contains};
@@ -29,7 +29,9 @@ pub fn run() {
 
     restore_in_place(&lab, &saved);
     failed_restore_starts_no_pod(&lab, &saved);
+    objects::restore_as_tenant(&lab);
     a_user_saves_only_the_cluster(&lab);
+    objects::choose_modes(&lab);
     // This is last, because a measurement can take half a minute to appear.
     wait::until("the claim shows its own usage", || {
         let claim = lab.admin.get(&format!("{SHOP}/persistentvolumeclaims/{CLAIM}"));
@@ -45,7 +47,11 @@ fn back_up(lab: &Lab) -> Saved {
     let first = lab.back_up("volume backup -n shop").backup;
     let second = lab.back_up("volume backup -n shop data-db-0");
     assert!(first.sent_bytes >= 2 * MIB && second.backup.sent_bytes < MIB, "{first:?} {:?}", second.backup);
-    assert_contains(&status(), &["oldest first: shop/data-db-0"]);
+    lab.admin.succeeds("volume verify -n shop");
+    assert_contains(
+        &status(),
+        &["backups, oldest first: shop/data-db-0", "trial restores, oldest first: shop/data-db-0", " ago"],
+    );
     lab.cluster.k_until("get --raw /metrics", |shown| {
         shown.contains("trireme_volume_backup_last_success_timestamp_seconds{")
             && shown.contains("trireme_volume_backup_failing{")
@@ -88,6 +94,7 @@ fn restore_in_place(lab: &Lab, saved: &Saved) {
         assert!(is_refused(node, "PUT", &snapshot) && is_refused(node, "DELETE", &snapshot));
         assert!(is_refused(node, "GET", "/api/v1/namespaces/kube-system/secrets/trireme-volume-backups"));
     }
+    objects::a_node_has_only_its_own_jobs(lab, lab.nodes()[0], &other);
     volume.release();
     volume.assert_has_left(&old);
     lab.assert_restored(saved);
@@ -99,16 +106,25 @@ fn failed_restore_starts_no_pod(lab: &Lab, saved: &Saved) {
     lab.create_reader("damaged");
     let command = Follow::start(lab.admin.command("volume restore -n shop data-db-0 --to damaged"));
     let volume = Volume::of_claim(lab, "damaged");
-    volume.await_transfer("an attempt ends", |transfer| transfer.failures > 0 || transfer.has_ended());
-    // This saves the time of the other attempts. It fails if they are over.
-    lab.admin.run("volume cancel -n shop damaged");
     assert_eq!(volume.await_transfer("the restore ends", Transfer::has_ended).phase, Phase::Failed);
     command.wait_for(|line| line.contains("not completed: shop/damaged"));
     assert_eq!(lab.cluster.field("pvc/damaged -n shop", ".status.phase"), "Pending");
     assert_eq!(lab.pod("damaged")["spec"]["nodeName"], Value::Null);
 
-    // Only the data kept the pod from starting.
-    lab.target.flip_bit();
+    lab.cluster.k_until("get volumerepositories -o yaml", |shown| {
+        shown.contains("Confirmed") && !shown.contains("Suspected")
+    });
+    assert_contains(&text(&lab.cluster.trireme(&["status"])), &["Damaged volume backups: shop/data-db-0"]);
+    assert!(!lab.admin.run("volume verify -n shop data-db-0").status.success());
+    assert_contains(
+        &text(&lab.admin.run("volume restore -n shop data-db-0 --to partial")),
+        &["is damaged", "--partial"],
+    );
+    lab.admin.succeeds("volume restore -n shop data-db-0 --to partial --partial");
+    assert!(Volume::of_claim(lab, "partial").directory().join("trireme-damaged-files.txt").exists());
+
+    // The volume still has the damaged data, so its next backup heals the earlier ones.
+    lab.admin.succeeds("volume backup -n shop data-db-0");
     lab.admin.succeeds("volume restore -n shop damaged --in-place --yes");
     lab.assert_has_backup("damaged", saved);
 }

@@ -122,7 +122,7 @@ impl Neighbours {
     }
 
     /// Sends a request to the agent of another node, over a new connection. The caller limits the time.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         node: &str,
         request: http::request::Builder,

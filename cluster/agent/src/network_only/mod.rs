@@ -71,7 +71,7 @@ impl NetworkOnly {
             let listener = grpc::listen(&socket).map_err(failed(socket.clone()))?;
             let plugin =
                 Plugin::new(self.network.clone(), pods.clone(), self.data_dir.join("network/sandboxes"));
-            let auth = Auth::new(self.client.clone(), &self.node_name);
+            let auth = Auth::new(self.client.clone(), &self.node_name, &[]);
             let kept = KeptVolumes::new(&layout, self.volume_retention, &self.registry)?;
             let server =
                 NetworkServer { auth, pods, kept_volumes: kept.clone(), registry: self.registry.clone() };

@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::response::{Body, text};
+use crate::extension::Extension;
 
 /// User and group of the API server. It has authorized a request before it forwards it.
 const API_SERVER: (&str, &str) = ("kube-apiserver-kubelet-client", "kubeadm:cluster-admins");
@@ -32,8 +33,7 @@ const DENIED_TTL: Duration = Duration::from_secs(30);
 const MAX_ENTRIES: usize = 1000;
 
 /// Routes that every node of the cluster may use, even while no API server is available for authorization.
-/// `volumeData` itself checks that the node is the target of the transfer.
-const FOR_NODES: [&str; 4] = ["contact", "promise", "relay", "volumeData"];
+const FOR_NODES: [&str; 3] = ["contact", "promise", "relay"];
 
 /// Identity of the client, as far as the connection reveals it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,6 +144,8 @@ struct Permission {
 pub struct Auth {
     client: kube::Client,
     node: Arc<str>,
+    /// [`FOR_NODES`], and those of extensions.
+    for_nodes: Arc<[&'static str]>,
     /// By SHA-256 digest of the token.
     tokens: Arc<ExpiringCache<[u8; 32], UserInfo>>,
     permissions: Arc<ExpiringCache<Permission, bool>>,
@@ -153,13 +155,15 @@ type ErrorResponse = Response<Body>;
 
 impl Auth {
     /// Authorizes requests to `node`.
-    pub fn new(client: kube::Client, node: &str) -> Self {
-        Auth { client, node: node.into(), tokens: Arc::default(), permissions: Arc::default() }
+    pub fn new(client: kube::Client, node: &str, extensions: &[Extension]) -> Self {
+        let added = extensions.iter().flat_map(|extension| extension.paths_for_nodes);
+        let for_nodes = FOR_NODES.iter().chain(added).copied().collect();
+        Auth { client, node: node.into(), for_nodes, tokens: Arc::default(), permissions: Arc::default() }
     }
 
     /// Checks whether the request is allowed. The error is the response to send instead.
     pub async fn check(&self, request: &Parts, caller: Caller) -> Result<(), ErrorResponse> {
-        if caller.node_name().is_some() && FOR_NODES.contains(&first(request.uri.path())) {
+        if caller.node_name().is_some() && self.for_nodes.contains(&first(request.uri.path())) {
             return Ok(());
         }
         let user = match caller {

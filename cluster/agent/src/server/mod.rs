@@ -5,7 +5,7 @@
 //! - `container_logs`; `log_search`; `exec`: exec and attach; `remote_command`: their data, independent of the transport; `ws` and
 //!   `spdy`: the two transports; `port_forward` and `dial`: ports of pods
 //! - `relay`: connections of other nodes to the API servers; `promises`: this node as their witness
-//! - `local_volumes`: directories for the cluster's provisioner; `volume_jobs`: their backups, restores and moves
+//! - `local_volumes`: directories for the cluster's provisioner; `handlers`: the parts for extensions
 //! - `info`: pods and metrics of the agent; `configz`: its settings; `stats`: resource usage of pods
 
 mod auth;
@@ -14,6 +14,7 @@ mod connections;
 mod container_logs;
 mod dial;
 mod exec;
+pub mod handlers;
 mod info;
 mod limits;
 mod local_volumes;
@@ -28,7 +29,6 @@ mod routes;
 mod spdy;
 mod stats;
 mod tls;
-mod volume_jobs;
 mod ws;
 
 use std::net::SocketAddr;
@@ -45,7 +45,6 @@ use crate::credentials::ServingIdentity;
 use crate::fencer::WitnessService;
 use crate::metrics::Metrics;
 use crate::pod::workers::PodWorkers;
-use crate::volume_jobs::VolumeJobs;
 use crate::volumes::KeptVolumes;
 pub use auth::Auth;
 pub use configz::kubelet_config;
@@ -64,7 +63,8 @@ pub struct Server {
     pub metrics: Metrics,
     pub registry: prometheus::Registry,
     pub kept_volumes: KeptVolumes,
-    pub volume_jobs: Arc<VolumeJobs>,
+    /// Routes of extensions.
+    pub added_routes: axum::Router,
     /// Directory of all container logs.
     pub log_dir: PathBuf,
     pub log_search: LogSearch,

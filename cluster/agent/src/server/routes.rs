@@ -12,9 +12,7 @@ use http::{StatusCode, Uri};
 use super::limits::SessionGuard;
 use super::response::{ContainerPath, Query, json, metrics, text};
 use super::tls::ClientCertificate;
-use super::{
-    Server, container_logs, dial, exec, info, local_volumes, port_forward, promises, stats, volume_jobs,
-};
+use super::{Server, container_logs, dial, exec, info, local_volumes, port_forward, promises, stats};
 use crate::pod::spec;
 use crate::pod::workers::PodView;
 
@@ -49,7 +47,7 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/portForward/{namespace}/{pod}/{uid}", session(Session::PortForward))
         .route("/dial/{ip}/{port}", get(dial))
         .nest("/localVolumes", local_volumes::router(server.kept_volumes.clone()))
-        .merge(volume_jobs::router(server.volume_jobs.clone()))
+        .merge(server.added_routes.clone().with_state(()))
         .route("/contact", get(async |server: Agent| server.relay.contact()))
         .route(
             "/machineProbes/{node}",

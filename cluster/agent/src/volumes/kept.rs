@@ -12,9 +12,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prometheus::{IntGauge, Registry};
+use rules::volume_usage::format_bytes;
 use runtime::remove_tree;
 use serde::Serialize;
 use tokio::sync::{Mutex, Notify};
+use volume_data::tree::Walk;
 
 use super::kept_age::Ages;
 use super::kept_entry::{self, Directory, Entry, Location, State};
@@ -30,6 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Free share of a disk to which the agent's eviction thresholds do not apply. A kubelet starts to free space at 15 %.
 const FREE_PERCENT: u64 = 20;
 
+/// Number of files that a report measures, so that it takes little time.
+const MAX_MEASURED_FILES: usize = 5000;
+
 /// Maps the bytes and inodes of a disk to the free bytes and inodes below which kept data is evicted.
 pub type DiskReserve = Arc<dyn Fn(u64, u64) -> (u64, u64) + Send + Sync>;
 
@@ -43,6 +48,8 @@ pub struct DataReport {
     path: PathBuf,
     /// The node keeps the data of deleted volumes at all.
     keeps_data: bool,
+    /// Space that the files take, such as `empty`, `3Gi` or `more than 40Mi`.
+    size: Option<String>,
 }
 
 /// Outcome of a purge.
@@ -145,8 +152,17 @@ impl KeptVolumes {
     /// Returns the state of a volume's data.
     pub async fn report(&self, volume: &str) -> io::Result<DataReport> {
         self.on_volume(volume, |kept, volume| {
-            let _guard = kept.layout.local.lock();
-            let (state, reason, expires) = match kept.locate(volume)? {
+            let path = local::volume_dir(&kept.layout, volume)?;
+            let location = {
+                let _guard = kept.layout.local.lock();
+                kept.locate(volume)?
+            };
+            let size = match &location {
+                Location::Kept(entry) => describe_size(&kept.path(entry)),
+                Location::InPlace => describe_size(&path),
+                Location::Missing(_) => None,
+            };
+            let (state, reason, expires) = match location {
                 Location::Kept(entry) => (
                     "kept",
                     None,
@@ -155,8 +171,7 @@ impl KeptVolumes {
                 Location::InPlace => ("inPlace", None, None),
                 Location::Missing(reason) => ("missing", Some(reason), None),
             };
-            let path = local::volume_dir(&kept.layout, volume)?;
-            Ok(DataReport { state, reason, expires, path, keeps_data: !kept.retention.is_zero() })
+            Ok(DataReport { state, reason, expires, path, size, keeps_data: !kept.retention.is_zero() })
         })
         .await
     }
@@ -401,6 +416,20 @@ impl KeptVolumes {
         let pause = |entry: &Entry| if entry.is_kept() { self.time_left(entry) } else { CHECK_INTERVAL };
         Ok(entries.iter().filter(|entry| entry.has_data).map(|entry| pause(entry).min(CHECK_INTERVAL)).min())
     }
+}
+
+/// Returns the size of a tree in words; `None` if it cannot be read, or is being removed.
+fn describe_size(dir: &Path) -> Option<String> {
+    let mut walk = Walk::new(dir).ok()?;
+    let mut bytes = 0;
+    let mut is_empty = true;
+    for visit in walk.by_ref().take(MAX_MEASURED_FILES) {
+        let metadata = &visit.ok()?.inode.metadata;
+        bytes += metadata.len().min(metadata.blocks() * 512) * u64::from(metadata.is_file());
+        is_empty = false;
+    }
+    let bound = if walk.next().is_some() { "more than " } else { "" };
+    Some(if is_empty { "empty".to_owned() } else { format!("{bound}{}", format_bytes(bytes)) })
 }
 
 pub(super) fn now_ms() -> u64 {

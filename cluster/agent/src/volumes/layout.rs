@@ -28,8 +28,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Clone, Debug)]
 pub struct Layout {
     data_dir: PathBuf,
-    /// The volume that a backup has paused, and the time until which further pods wait for it.
-    pub paused: Arc<Mutex<Option<(PathBuf, std::time::Instant)>>>,
+    /// The volumes whose pods are paused, and the times until which further pods wait for them.
+    pub paused: Arc<Mutex<Vec<(PathBuf, std::time::Instant)>>>,
     /// Held while pods start to use local volumes, and while one is removed. Contains the directories of the running
     /// copy, until it is interrupted.
     pub local: Arc<Mutex<Vec<PathBuf>>>,

@@ -82,7 +82,7 @@ pub fn link(layout: &Layout, uid: &str, name: &str, path: &Path) -> io::Result<(
 fn lock_unpaused<'l>(layout: &'l Layout, path: &Path) -> MutexGuard<'l, Vec<PathBuf>> {
     let applies = |(dir, until): &(PathBuf, Instant)| path.starts_with(dir) && Instant::now() < *until;
     let mut guard = layout.local.lock();
-    while layout.paused.lock().as_ref().is_some_and(applies) {
+    while layout.paused.lock().iter().any(applies) {
         MutexGuard::unlocked(&mut guard, || std::thread::sleep(PAUSE_INTERVAL));
     }
     guard

@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
-use rules::volume_jobs::SourceRequest;
-use rules::volume_transfer::parse_directory;
+use rules::volume_transfer::{SourceRequest, parse_directory};
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use rules::volume_jobs::{AFTER_HOOK, BEFORE_HOOK, MAX_PAUSE};
+use ::volumes::settings::{AFTER_HOOK, BEFORE_HOOK, MAX_PAUSE};
 use serde_json::{Value, json};
 use test_support::wait::{check, until_async};
 
@@ -59,8 +59,7 @@ async fn a_copy_appears_only_after_the_last_pod_has_left() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_after_hook_runs_after_each_kind_of_failure() {
     let (mut node, dir, pod) = start("hooks").await;
-    node.api
-        .intercept(|request| request.path.starts_with(rules::volume_backups::RELAY).then(|| Ok(json!([]))));
+    node.api.intercept(|request| request.path.starts_with(::volumes::protocol::RELAY).then(|| Ok(json!([]))));
     let backup = json!({"backup": {"repository": {"server": "s", "name": "v"}}});
     for (key, value, reason) in [(BEFORE_HOOK, "exit 7", "exit code 7"), (MAX_PAUSE, "1ns", MAX_PAUSE)] {
         node.api.edit(&pod, |pod| {

@@ -3,9 +3,7 @@
 //! - `join`: gives the cluster's keys to a joining server
 //! - `members`: members and snapshots of the store
 //! - `encryption`: keys of encryption at rest, and storage migration
-//! - `volume_backups`: entry to the relay of volume backups
 
 pub(crate) mod encryption;
 pub(crate) mod join;
 pub(crate) mod members;
-pub(crate) mod volume_backups;

@@ -1105,14 +1105,6 @@ pub(super) const ROLES: &[Role] = &[
         aggregates: "",
         rules: &[Rule::urls("post", "/trireme/v1/proxies/confirm /trireme/v1/proxies/wait")],
     },
-    // The relay restricts each node to the repositories of its running backups and restores.
-    Role {
-        namespace: "",
-        name: "trireme:volume-backups",
-        aggregate_to: "",
-        aggregates: "",
-        rules: &[Rule::urls("get put", "/trireme/v1/volume-backups/*")],
-    },
     // Nodes enforce NetworkPolicies.
     Role {
         namespace: "",
@@ -1678,13 +1670,6 @@ pub(super) const BINDINGS: &[Binding] = &[
         name: "trireme:proxy-wait",
         role_kind: "ClusterRole",
         role: "trireme:proxy-wait",
-        subjects: "group:system:nodes",
-    },
-    Binding {
-        namespace: "",
-        name: "trireme:volume-backups",
-        role_kind: "ClusterRole",
-        role: "trireme:volume-backups",
         subjects: "group:system:nodes",
     },
     // The API servers' identity when they connect to agents. Same binding as kubeadm.

@@ -57,6 +57,8 @@ pub(crate) struct Authorizers {
     path: Option<PathBuf>,
     chain: ArcSwap<Vec<ChainEntry>>,
     metrics: Metrics,
+    /// See [`crate::Extension::node_resources`].
+    node_resources: Vec<(&'static str, &'static str)>,
     /// Configuration text at start.
     text: String,
     /// Authorizer types that a reload must not remove.
@@ -82,6 +84,7 @@ impl Authorizers {
     pub(crate) fn new(
         store: Arc<Store>,
         path: Option<&Path>,
+        node_resources: Vec<(&'static str, &'static str)>,
         registry: &prometheus::Registry,
     ) -> Result<Self, AuthorizationError> {
         let metrics = Metrics::new(registry)?;
@@ -98,6 +101,7 @@ impl Authorizers {
             store,
             rbac: RwLock::default(),
             graph: RwLock::default(),
+            node_resources,
             path: path.map(Path::to_owned),
             chain: ArcSwap::from_pointee(chain),
             metrics,
@@ -200,6 +204,9 @@ impl Authorizers {
                 ChainAuthorizer::AlwaysAllow => Decision::allow(""),
                 ChainAuthorizer::AlwaysDeny => Decision::no_opinion("Everything is forbidden."),
                 ChainAuthorizer::Node if user.node().is_none() => continue,
+                ChainAuthorizer::Node if node::is_own_work(&self.node_resources, user, attributes) => {
+                    Decision::allow("")
+                }
                 ChainAuthorizer::Node => {
                     let is_rbac_next = chain
                         .get(index + 1)

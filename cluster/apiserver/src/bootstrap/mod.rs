@@ -12,6 +12,7 @@ use std::time::Duration;
 use api::Status;
 use api::json::Value;
 use api::kinds::flow_control::bootstrap::{mandatory, suggested};
+use api::value::text;
 use futures::future::try_join_all;
 use store::AlignedTimer;
 
@@ -69,6 +70,10 @@ pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Res
     startup.finish(Step::RequiredObjects);
     ensure_all(writer, &objects::optional(cfg)).await?;
     ensure_all(writer, &roles_and_bindings(cfg)).await?;
+    // A feature must not keep the server from starting. `repair` tries again.
+    if let Err(status) = ensure_all(writer, &of_extensions(cfg)).await {
+        tracing::warn!("cannot create the kinds and roles of an extension: {status}");
+    }
     startup.finish(Step::DefaultRoles);
     // Suggested objects before mandatory ones, as in Kubernetes: a priority level must exist before the flow schemas that
     // refer to it.
@@ -80,6 +85,10 @@ pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Res
         ensure_all(writer, &kubeadm::config_maps(cfg)).await?;
     }
     Ok(())
+}
+
+fn of_extensions(cfg: &Config) -> Vec<(&'static str, Value)> {
+    cfg.extensions.iter().flat_map(|extension| extension.objects.clone()).collect()
 }
 
 /// Returns the RBAC objects. A standalone server has only those of kube-apiserver.
@@ -94,14 +103,23 @@ fn roles_and_bindings(cfg: &Config) -> Vec<(&'static str, Value)> {
     all
 }
 
-/// Creates the system namespaces and the required objects again when they are missing. A controller does that for
+/// Creates the system namespaces, the required objects and those of extensions again when they are missing. A controller does that for
 /// priority and fairness. Never returns.
 pub(crate) async fn repair(cfg: &Config, writer: &Writer) {
     let timer = AlignedTimer::from_host_clock();
     let all = [objects::namespaces(cfg), objects::required(cfg), kubeadm::config_maps(cfg)].concat();
+    let added = of_extensions(cfg);
     loop {
         timer.tick(REPAIR_INTERVAL).await;
-        for (plural, object) in &all {
+        // Servers of two releases must not keep revising each other's definitions.
+        let view = writer.store.local_view().await.ok();
+        let missing = Vec::from_iter(added.iter().filter(|(plural, object)| {
+            let group = text(object, "apiVersion").split('/').next().unwrap_or_default();
+            let key = format!("/{group}/{plural}/{}", text(object, "metadata.name"));
+            view.as_ref().is_some_and(|view| view.get(&key).is_none())
+        }));
+        drop(view);
+        for (plural, object) in all.iter().chain(missing) {
             if let Err(status) = ensure(writer, plural, object).await {
                 let name = object["metadata"]["name"].as_str();
                 tracing::warn!(resource = plural, name, "cannot create a missing system object: {status}");

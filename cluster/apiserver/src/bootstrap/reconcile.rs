@@ -1,6 +1,6 @@
 //! Reconciles bootstrap objects that exist already: adds missing rules, labels and selectors to roles and missing
 //! subjects to bindings, unless the annotation `autoupdate` is `false` (as Kubernetes does). For FlowSchemas and
-//! PriorityLevelConfigurations see `api::kinds::flow_control::maintain`.
+//! PriorityLevelConfigurations see `api::kinds::flow_control::maintain`. A definition gets the spec of this release.
 
 use api::Status;
 use api::delete::DeleteOptions;
@@ -25,6 +25,11 @@ pub(super) async fn reconcile_existing(
     let revise: fn(&str, &Value, &Value) -> Option<Value> = match write.storage.group.as_str() {
         "rbac.authorization.k8s.io" => |_, old, wanted| add_missing(old, wanted),
         "flowcontrol.apiserver.k8s.io" => revised,
+        "apiextensions.k8s.io" => |_, old, wanted| {
+            let mut next = old.clone();
+            next["spec"] = wanted["spec"].clone();
+            (next != *old).then_some(next)
+        },
         _ => return Ok(()),
     };
     let stored = Stored::read(&writer.store.local_view().await?, &write.key(name))?;

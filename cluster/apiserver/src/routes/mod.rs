@@ -1,7 +1,8 @@
 //! Finds the handler of an authorized request, and passes it the handles that it uses.
 //!
-//! - `resource`: verbs and subresources; `non_resource`: all other paths
+//! - `resource`: verbs and subresources; `non_resource`: all other paths; `extensions`: those of features
 
+mod extensions;
 mod non_resource;
 mod resource;
 
@@ -36,6 +37,13 @@ pub(crate) struct Routes {
     pub non_resource: NonResourceRoutes,
     pub writer: Arc<Writer>,
     pub metrics: Arc<Metrics>,
+}
+
+impl Routes {
+    /// Returns whether a path is that of an extension's route.
+    pub(crate) fn is_extension(&self, path: &str) -> bool {
+        crate::extension::route(&self.non_resource.cfg.extensions, path).is_some()
+    }
 }
 
 /// Dispatches an authorized request to its handler.

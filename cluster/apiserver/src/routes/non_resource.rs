@@ -14,7 +14,7 @@ use registry::pipeline::Writer;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::admin::{encryption, join, members, volume_backups};
+use crate::admin::{encryption, join, members};
 use crate::aggregate::Aggregation;
 use crate::authz::AuthorizedRequest;
 use crate::config::Config;
@@ -92,7 +92,6 @@ const ROUTES: &[(&str, &str, Handler)] = &[
     ("post", "/trireme/v1/proxies/confirm", |r, p| Box::pin(r.proxy_waits.confirm(p))),
     ("post", "/trireme/v1/proxies/wait", |r, p| Box::pin(r.proxy_waits.wait(p, &r.stop))),
     ("get", "/trireme/v1/snapshot", |r, p| Box::pin(members::snapshot(&r.writer.store, p))),
-    ("*", "/trireme/v1/volume-backups/{*rest}", |r, p| Box::pin(volume_backups::relay(&r.cfg, p))),
     ("get", "/trireme/v1/servers", |r, p| Box::pin(members::servers(&r.writer.store, p))),
     ("post", "/trireme/v1/storage/migrate", |r, p| Box::pin(encryption::migrate(&r.keys, &r.stop, p))),
     ("get", "/trireme/v1/encryption", |r, p| Box::pin(encryption::status(&r.keys, p))),
@@ -139,6 +138,9 @@ pub(super) async fn serve(
     permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let request = &permitted.request;
+    if let Some(route) = crate::extension::route(&routes.cfg.extensions, &request.info.path) {
+        return super::extensions::serve(route, permitted).await;
+    }
     let handler = find(&request.method, &request.info.path).await?;
     handler(routes, permitted).await
 }

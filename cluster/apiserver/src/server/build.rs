@@ -117,7 +117,8 @@ impl Builder<'_> {
 
     fn authorizers(&mut self, store: &Arc<Store>) -> Result<Arc<Authorizers>, StartError> {
         let file = self.cfg.authorization_config.as_deref();
-        let chain = Arc::new(Authorizers::new(store.clone(), file, &self.cfg.registry)?);
+        let of_nodes = self.cfg.extensions.iter().flat_map(|own| own.node_resources.clone()).collect();
+        let chain = Arc::new(Authorizers::new(store.clone(), file, of_nodes, &self.cfg.registry)?);
         let on_load = self.startup.finisher(Step::Roles);
         self.tasks.add_for(&chain, |chain| async move { chain.follow_roles(on_load).await });
         let on_load = self.startup.finisher(Step::Pods);

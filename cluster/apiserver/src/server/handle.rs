@@ -255,8 +255,7 @@ async fn run_stages(
     // Thousands of heartbeats a second wait for their batches, which takes no work.
     let seat = seat.filter(|_| !heartbeats::may_relay(&permitted.request, &permitted.user));
     let seat = seat.filter(|_| !crate::proxy_wait::is_wait(&permitted.request));
-    // A slow backup target must not take the seats of nodes. The relay has limits of its own.
-    let seat = seat.filter(|_| !permitted.request.info.path.starts_with(rules::volume_backups::RELAY));
+    let seat = seat.filter(|_| !stages.routes.is_extension(&permitted.request.info.path));
     let is_watch = permitted.request.info.verb == "watch";
     let open = count_long_running(&stages.open_requests, &permitted)?;
     // Boxed, so that the verbs' state does not enlarge the futures around it.

@@ -1,7 +1,7 @@
 //! Permissions for the annotations that run commands in a pod.
 
-use rules::volume_jobs::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE};
 use serde_json::json;
+use volumes::settings::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE};
 
 use crate::support::Cluster;
 

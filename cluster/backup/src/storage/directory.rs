@@ -34,11 +34,13 @@ pub fn reserve(disk_bytes: u64, state_bytes: u64) -> u64 {
 #[derive(Clone)]
 pub struct Directory {
     path: PathBuf,
+    /// [`RESERVE_PERCENT`] of the disk stay free.
+    pub(super) has_reserve: bool,
 }
 
 impl Directory {
     pub(super) fn new(path: PathBuf) -> Directory {
-        Directory { path }
+        Directory { path, has_reserve: !cfg!(test) }
     }
 
     /// Runs an operation on another thread: a network file system that hangs must not block the server.
@@ -85,7 +87,7 @@ impl Directory {
     }
 
     pub(super) fn below(&self, path: &str) -> Directory {
-        Directory::new(self.path.join(path))
+        Directory { path: self.path.join(path), ..*self }
     }
 
     /// Returns the files at all depths, and the directories, each before its children.
@@ -157,7 +159,7 @@ impl Directory {
         let created = builder.recursive(true).mode(0o700).create(&self.path);
         created.map_err(StorageError::file("create", &self.path))?;
         self.delete_unfinished(name)?;
-        check_space(&self.path, expected_bytes, state_bytes)?;
+        check_space(self, expected_bytes, state_bytes)?;
         let temporary = self.path.join(temporary_name(name));
         let path = self.path.join(name);
         let failed = || StorageError::file("create", &temporary);
@@ -211,11 +213,11 @@ async fn read(path: &Path) -> Result<Content, StorageError> {
 }
 
 /// Checks that `bytes` more leave enough free space.
-fn check_space(dir: &Path, bytes: u64, state_bytes: u64) -> Result<(), StorageError> {
+fn check_space(directory: &Directory, bytes: u64, state_bytes: u64) -> Result<(), StorageError> {
+    let dir = &directory.path;
     let space = rustix::fs::statvfs(dir).map_err(|error| StorageError::file("read", dir)(error.into()))?;
     let free = space.f_bavail * space.f_frsize;
-    // Tests must pass on a developer's disk, however large and full it is.
-    let total = if cfg!(test) { 0 } else { space.f_blocks * space.f_frsize };
+    let total = if directory.has_reserve { space.f_blocks * space.f_frsize } else { 0 };
     let reserve = reserve(total, state_bytes);
     if free < reserve + bytes {
         let free_mb = free / 1_000_000;
@@ -242,7 +244,7 @@ impl NewFile {
         self.unchecked_bytes += bytes.len() as u64;
         if self.unchecked_bytes >= CHECK_BYTES {
             let state_bytes = self.state_bytes;
-            self.directory.run(move |directory| check_space(&directory.path, 0, state_bytes)).await?;
+            self.directory.run(move |directory| check_space(directory, 0, state_bytes)).await?;
             self.unchecked_bytes = 0;
         }
         self.file.write_all(bytes).await.map_err(StorageError::file("write", self.staged.temporary_path()))
@@ -285,7 +287,7 @@ mod tests {
     #[test]
     fn a_refusal_names_more_space_than_is_free() {
         let dir = tempfile::tempdir().unwrap();
-        let error = check_space(dir.path(), u64::MAX / 2, 0).unwrap_err();
+        let error = check_space(&Directory::new(dir.path().to_owned()), u64::MAX / 2, 0).unwrap_err();
         assert!(matches!(error, StorageError::DiskSpace { free_mb, needed_mb, .. } if needed_mb > free_mb));
     }
 

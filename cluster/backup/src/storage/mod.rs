@@ -102,9 +102,18 @@ impl Target {
     /// # Errors
     /// There are no credentials, or a file with CA certificates cannot be used.
     pub fn open(&self) -> Result<Storage, StorageError> {
+        self.open_with(s3::FEW_RETRIES)
+    }
+
+    /// Like [`Target::open`], for work of many requests, which a bad minute of the S3 service must not end.
+    pub fn open_with_patience(&self) -> Result<Storage, StorageError> {
+        self.open_with(s3::MANY_RETRIES)
+    }
+
+    fn open_with(&self, retries: usize) -> Result<Storage, StorageError> {
         Ok(match self {
             Target::Directory(path) => Storage::Directory(Directory::new(path.clone())),
-            Target::S3(url) => Storage::S3(Box::new(Bucket::open(url)?)),
+            Target::S3(url) => Storage::S3(Box::new(Bucket::open(url, retries)?)),
         })
     }
 }

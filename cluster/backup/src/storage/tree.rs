@@ -1,4 +1,4 @@
-//! Trees of files in a target, as the backups of volumes need them. Paths are relative, and callers validate them.
+//! Trees of files in a target. Paths are relative, and callers validate them.
 
 use std::ops::Range;
 
@@ -9,22 +9,39 @@ use super::{Content, Storage, StorageError, StoredFile};
 
 impl StoredFile {
     /// Returns whether the file still has its temporary name.
-    pub(crate) fn is_unfinished(&self) -> bool {
+    pub fn is_unfinished(&self) -> bool {
         self.name.rsplit('/').next().is_some_and(|name| name.starts_with('.') && name.ends_with(TEMPORARY))
     }
 }
 
 impl Storage {
     /// Returns a directory in this storage.
-    pub(crate) fn below(&self, path: &str) -> Storage {
+    pub fn below(&self, path: &str) -> Storage {
         match self {
             Storage::Directory(directory) => Storage::Directory(directory.below(path)),
             Storage::S3(bucket) => Storage::S3(Box::new(bucket.below(path))),
         }
     }
 
+    /// Returns whether the directory exists. In a bucket, it does while it has a file.
+    pub async fn exists(&self) -> Result<bool, StorageError> {
+        match self {
+            Storage::Directory(directory) => Ok(directory.size(".").await?.is_some()),
+            Storage::S3(bucket) => bucket.has_objects().await,
+        }
+    }
+
+    /// Lets files take the share of a disk that otherwise stays free. Tests must pass however large and full a disk is.
+    #[must_use]
+    pub fn without_reserve(mut self) -> Storage {
+        if let Storage::Directory(directory) = &mut self {
+            directory.has_reserve = false;
+        }
+        self
+    }
+
     /// Lists the files at all depths. An unreadable entry is an error, because deletions depend on the result.
-    pub(crate) async fn walk(&self) -> Result<Vec<StoredFile>, StorageError> {
+    pub async fn walk(&self) -> Result<Vec<StoredFile>, StorageError> {
         match self {
             Storage::Directory(directory) => directory.run(|directory| Ok(directory.walk()?.0)).await,
             Storage::S3(bucket) => bucket.walk().await,
@@ -32,24 +49,20 @@ impl Storage {
     }
 
     /// Removes the directories of a tree without files.
-    pub(crate) async fn remove_empty_directories(&self) -> Result<(), StorageError> {
+    pub async fn remove_empty_directories(&self) -> Result<(), StorageError> {
         let Storage::Directory(directory) = self else { return Ok(()) };
         directory.run(Directory::remove_empty).await
     }
 
     /// Returns the size of a file, or `None` if it does not exist.
-    pub(crate) async fn size(&self, path: &str) -> Result<Option<u64>, StorageError> {
+    pub async fn size(&self, path: &str) -> Result<Option<u64>, StorageError> {
         match self {
             Storage::Directory(directory) => directory.size(path).await,
             Storage::S3(bucket) => bucket.size(path).await,
         }
     }
 
-    pub(crate) async fn read_part(
-        &self,
-        path: &str,
-        range: Option<Range<u64>>,
-    ) -> Result<Content, StorageError> {
+    pub async fn read_part(&self, path: &str, range: Option<Range<u64>>) -> Result<Content, StorageError> {
         match (self, range) {
             (_, None) => self.read(path).await,
             (Storage::Directory(directory), Some(range)) => directory.read_range(path, range).await,
@@ -58,7 +71,7 @@ impl Storage {
     }
 
     /// Reads a file, or a part of it, into memory.
-    pub(crate) async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, StorageError> {
+    pub async fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, StorageError> {
         let mut content = self.read_part(path, range).await?;
         let mut bytes = Vec::new();
         while let Some(piece) = content.try_next().await.map_err(StorageError::file("read", path.as_ref()))? {
@@ -68,7 +81,7 @@ impl Storage {
     }
 
     /// Creates the directory of a new file durably. Returns it, and the name of the file.
-    pub(crate) async fn prepare<'p>(&self, path: &'p str) -> Result<(Storage, &'p str), StorageError> {
+    pub async fn prepare<'p>(&self, path: &'p str) -> Result<(Storage, &'p str), StorageError> {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.below(parent);
         if let Storage::Directory(directory) = &parent {
@@ -78,7 +91,7 @@ impl Storage {
     }
 
     /// Writes and verifies a file. The disk keeps enough space for a store of `state_bytes`.
-    pub(crate) async fn put(&self, path: &str, bytes: &[u8], state_bytes: u64) -> Result<(), StorageError> {
+    pub async fn put(&self, path: &str, bytes: &[u8], state_bytes: u64) -> Result<(), StorageError> {
         let (directory, name) = self.prepare(path).await?;
         let mut upload = directory.create(name, bytes.len() as u64, state_bytes).await?;
         if let Err(error) = upload.write(bytes).await {

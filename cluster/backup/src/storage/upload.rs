@@ -72,6 +72,19 @@ impl<'a> Upload<'a> {
         Ok(self.bytes)
     }
 
+    /// Like [`Upload::finish`], but compares only the size of an object in S3. The service has checked its `Content-MD5`, and may
+    /// charge for each download.
+    pub async fn finish_without_download(self, name: &str) -> Result<u64, StorageError> {
+        let Out::Object(object) = self.out else { return self.finish(name).await };
+        let bucket = object.bucket();
+        object.finish().await?;
+        if bucket.size(name).await? != Some(self.bytes) {
+            bucket.delete(name).await?;
+            return Err(StorageError::Damaged { name: name.to_owned() });
+        }
+        Ok(self.bytes)
+    }
+
     /// Removes the incomplete backup.
     pub async fn abort(self) {
         // A file is removed when it is dropped.

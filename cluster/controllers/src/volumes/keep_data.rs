@@ -12,7 +12,7 @@ use kube::api::{ObjectMeta, PostParams};
 use rules::volumes::{PROVISIONED_BY, annotate, class_of_volume, is_bound, is_reserved_for, volume_name};
 
 /// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.
-pub(super) fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
+pub fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
     let of_class = class.and_then(|class| annotation(&class.metadata, KEEP_DATA));
     rules::keep_data::is_kept(annotation(&volume.metadata, KEEP_DATA), of_class)
 }

@@ -2,7 +2,6 @@
 //!
 //! - `binder`: binds claims to volumes, and reclaims volumes whose claim was deleted; `plan` has the decisions
 //! - `local`: the built-in provisioner, whose volumes are directories on the node of a claim's first pod
-//! - `transfer`: moves local volumes to other nodes, and restores them from backups
 //! - `keep_data`: the annotation that has the data of a deleted local volume erased
 //! - `ephemeral`: claims of generic ephemeral volumes
 //! - `attach`: attaches CSI volumes to nodes
@@ -12,20 +11,14 @@ pub(crate) mod attach;
 pub(crate) mod binder;
 pub(crate) mod class_protection;
 pub(crate) mod ephemeral;
-mod keep_data;
+pub(crate) mod keep_data;
 pub(crate) mod local;
 mod plan;
 pub(crate) mod protection;
-mod transfer;
 
 use client::EventType;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use rules::volumes::LOCAL_PROVISIONER;
-
-/// Runs the provisioner of local volumes, and their transfers.
-pub(crate) async fn run_local(context: crate::context::ControllerContext) {
-    tokio::join!(local::run(context.clone()), transfer::run(context));
-}
 
 /// Event about an object.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -226,7 +226,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// Returns group, plural and subresource of the request.
-    pub(super) fn target(&self) -> (&'a str, &'a str, &'a str) {
+    pub fn target(&self) -> (&'a str, &'a str, &'a str) {
         let storage = self.write.storage;
         (storage.group.as_str(), storage.plural.as_str(), self.subresource())
     }
@@ -236,7 +236,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// Returns a 403 status in the format of admission errors.
-    pub(super) fn forbid(&self, why: impl AsRef<str>) -> Status {
+    pub fn forbid(&self, why: impl AsRef<str>) -> Status {
         let resource = self.write.resource;
         Status::forbidden(&resource.group, &resource.plural, self.name, why)
     }

@@ -6,7 +6,7 @@ use api::pod_security;
 use api::quota::LimitedResource;
 
 use super::enabled::{EnabledPlugins, Plugin};
-use super::{ClusterTolerations, DefaultTolerations, EventLimits, ImagePolicy};
+use super::{AdmissionExtension, ClusterTolerations, DefaultTolerations, EventLimits, ImagePolicy};
 use crate::webhook::WebhookCredentials;
 
 /// Enabled plugins and their configuration.
@@ -33,6 +33,7 @@ pub struct AdmissionConfig {
     pub default_tolerations: DefaultTolerations,
     /// Creates namespaces without the ServiceAccount `default`, because its controller is disabled.
     pub omits_default_account: bool,
+    pub extensions: Vec<AdmissionExtension>,
 }
 
 impl AdmissionConfig {

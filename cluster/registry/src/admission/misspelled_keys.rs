@@ -5,18 +5,13 @@ use api::value::{get, items, members};
 use base::config_file::closest;
 
 use super::Attributes;
+use super::extension::AdmissionExtension;
 
 const DOMAIN: &str = "trireme.io";
 /// Keys that users set, without the domain.
 const SETTINGS: &[&str] = &[
     "acme",
-    "after-backup",
     "allow-external-name-from",
-    "backup",
-    "backup-hook-container",
-    "backup-hook-timeout",
-    "backup-max-pause",
-    "before-backup",
     "cron-time-zone",
     "delete-protection",
     "fence-by-default",
@@ -33,7 +28,7 @@ const SETTINGS: &[&str] = &[
 /// Key that nodes set, and that resembles `volume-size`.
 const VOLUME_SPACE: &str = "volume-space";
 /// Paths of the metadata of an object and of its templates.
-pub(super) const METADATA: [&str; 4] = [
+pub const METADATA: [&str; 4] = [
     "metadata",
     "spec.template.metadata",
     "spec.jobTemplate.metadata",
@@ -41,11 +36,11 @@ pub(super) const METADATA: [&str; 4] = [
 ];
 
 /// Adds a `Warning` header for each misspelled key that the object has and `old` did not.
-pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
+pub(super) fn warn(extensions: &[AdmissionExtension], attributes: &Attributes<'_>, object: &Value) {
     let Some(notes) = attributes.notes().filter(|_| attributes.subresource().is_empty()) else { return };
     // The limit bounds the work for an object with very many such keys.
     for key in keys(object).filter(|key| key.starts_with("trireme")).take(64) {
-        if let Some(name) = intended(key)
+        if let Some(name) = intended(extensions, key)
             && attributes.old.is_none_or(|old| keys(old).all(|own| own != key))
         {
             notes.warn(format!("{key}: no effect: did you mean {DOMAIN}/{name}?"));
@@ -61,12 +56,13 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
 }
 
 /// Returns the setting of which `key` is a misspelling.
-fn intended(key: &str) -> Option<&'static str> {
+fn intended(extensions: &[AdmissionExtension], key: &str) -> Option<&'static str> {
     let (domain, name) = key.split_once('/')?;
-    if domain == DOMAIN && (SETTINGS.contains(&name) || name == VOLUME_SPACE) {
+    let settings = || SETTINGS.iter().chain(extensions.iter().flat_map(|own| own.settings)).copied();
+    if domain == DOMAIN && (settings().any(|own| own == name) || name == VOLUME_SPACE) {
         return None;
     }
-    closest(domain, [DOMAIN]).and_then(|_| closest(name, SETTINGS.iter().copied()))
+    closest(domain, [DOMAIN]).and_then(|_| closest(name, settings()))
 }
 
 #[cfg(test)]
@@ -76,15 +72,15 @@ mod tests {
     #[test]
     fn only_keys_that_resemble_a_setting_are_reported() {
         for (key, expected) in [
-            ("trireme.io/backups", Some("backup")),
+            ("trireme.io/keep-date", Some("keep-data")),
             ("trireme.io/moveOnDrain", Some("move-on-drain")),
             ("trireme.com/fencing", Some("fencing")),
-            ("trireme.io/backup", None),
+            ("trireme.io/keep-data", None),
             ("trireme.io/fences", None),
             ("trireme.io/volume-space", None),
             ("trireme.example.org/backup", None),
         ] {
-            assert_eq!(intended(key), expected, "{key}");
+            assert_eq!(intended(&[], key), expected, "{key}");
         }
     }
 }

@@ -10,11 +10,11 @@
 //! - `dynamic`: calls webhooks and policies; `configured`: their current configuration; `matching`: their rules and
 //!   selectors; `webhooks`, `policy`: their implementation; `expressions`: variables of their CEL expressions
 //! - `expected_namespace`: the options `namespaceUID` and `assumedNamespace`; `unreadable`: objects that cannot be read
+//! - `extension`: checks of features in other crates
 //! - `misspelled_keys`: warnings about annotations and labels; `metrics`
 
 mod admin_access;
 mod attributes;
-mod backup_hooks;
 mod certificates;
 mod claim_status;
 mod classes;
@@ -30,6 +30,7 @@ mod escalation;
 mod event_limits;
 mod expected_namespace;
 mod expressions;
+mod extension;
 mod handles;
 mod ignored_fields;
 mod images;
@@ -63,9 +64,11 @@ pub use config::AdmissionConfig;
 pub use configured::{CONFIGURATIONS, ConfiguredCell};
 pub use event_limits::EventLimits;
 pub(crate) use expected_namespace::with_expected_namespace;
+pub use extension::AdmissionExtension;
 pub use handles::Handles;
 pub use images::ImagePolicy;
 pub use metrics::{PolicyMetrics, WebhookMetrics};
+pub use misspelled_keys::METADATA;
 pub use optional::ClusterTolerations;
 pub(crate) use protection::is_protected;
 pub use tolerations::DefaultTolerations;
@@ -91,6 +94,7 @@ use plugins::PluginState;
 pub struct Admission {
     handles: Handles,
     plugins: PluginState,
+    extensions: Vec<AdmissionExtension>,
     /// Configured webhooks and policies.
     configured: ConfiguredCell,
 }
@@ -109,7 +113,12 @@ impl Admission {
             cluster_tolerations: config.cluster_tolerations.clone(),
             omits_default_account: config.omits_default_account,
         };
-        Ok(Self { handles, plugins, configured: ConfiguredCell::default() })
+        Ok(Self {
+            handles,
+            plugins,
+            extensions: config.extensions.clone(),
+            configured: ConfiguredCell::default(),
+        })
     }
 
     /// Returns the configured webhooks and policies.
@@ -202,14 +211,15 @@ impl Admission {
     ) -> Result<(), Status> {
         let start = Instant::now();
         plugins::validate(&self.plugins, attributes, object, additions).await?;
+        extension::check(&self.extensions, attributes, object).await?;
         self.handles.stages.observe("check_plugins", start);
         let configured = self.configured_for(attributes)?;
         dynamic::check(&configured, attributes, Some(object)).await?;
         quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
         unserved::warn(attributes, object);
         ignored_fields::warn(attributes, object);
-        misspelled_keys::warn(attributes, object);
-        backup_hooks::warn(attributes, object);
+        misspelled_keys::warn(&self.extensions, attributes, object);
+        self.extensions.iter().for_each(|extension| (extension.warn)(attributes, object));
         Ok(())
     }
 
@@ -263,6 +273,7 @@ impl Admission {
             &Attributes { handles, write, view: &view, operation, name, old: None, delete: None };
         if operation == Operation::Create {
             plugins::mutate(&self.plugins, attributes, object).await?;
+            extension::check(&self.extensions, attributes, object).await?;
         }
         let configured = self.configured_for(attributes)?;
         dynamic::mutate(&configured, &self.plugins, attributes, object).await?;

@@ -14,9 +14,9 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    admin_access, backup_hooks, certificates, claim_status, classes, cluster_policies, cluster_settings,
-    dns_config, escalation, event_limits, images, limit_range, namespace, node_restriction, nodes, optional,
-    policy, priority, protection, reserved_claims, runtime_class, service_account, service_addresses,
+    admin_access, certificates, claim_status, classes, cluster_policies, cluster_settings, dns_config,
+    escalation, event_limits, images, limit_range, namespace, node_restriction, nodes, optional, policy,
+    priority, protection, reserved_claims, runtime_class, service_account, service_addresses,
     service_families, unreadable,
 };
 use crate::write::{Operation, TxnAdditions};
@@ -284,14 +284,6 @@ const PLUGINS: &[Plugin] = &[
             protection::mark(a, object, additions);
             Ok(())
         }),
-    ),
-    always(
-        |a| matches!(a.target(), ("", "pods", _)) && !creates(a),
-        Step::Check(|_, a, pod| Box::pin(backup_hooks::check(a, pod))),
-    ),
-    always(
-        |a| matches!(a.target(), ("", "pods", "binding") | ("", "bindings", "")),
-        Step::CheckSent(|_, a, binding| Box::pin(backup_hooks::check(a, binding))),
     ),
     // Kubernetes does these checks outside of its plugins.
     always(

@@ -15,6 +15,9 @@ pub(super) const RESTORE_CLIENT: &str = "trireme-restore";
 /// Field manager with which undo deletes the objects of a failed restore.
 pub(super) const ROLLBACK_CLIENT: &str = "trireme-rollback";
 
+/// The kinds of this group are reports, or requests that would run again if undo created them.
+const OWN_GROUP: &str = "trireme.io";
+
 /// Resources that report state, and that their writers create again: (group, plural).
 const REPORTS: [(&str, &str); 10] = [
     ("", "events"),
@@ -31,7 +34,8 @@ const REPORTS: [(&str, &str); 10] = [
 
 /// Returns whether an object has a history. The others are reports, or belong to a controller that replaces them.
 pub fn has_history(group: &str, resource: &str, object: &Value) -> bool {
-    replaceable_test(group, resource).map_or(!REPORTS.contains(&(group, resource)), |test| !test(object))
+    let is_report = group == OWN_GROUP || REPORTS.contains(&(group, resource));
+    replaceable_test(group, resource).map_or(!is_report, |test| !test(object))
 }
 
 /// Returns whether the cluster creates the object again by itself, so that its deletion needs no entry.

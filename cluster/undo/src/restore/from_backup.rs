@@ -2,75 +2,85 @@
 //!
 //! Invariant: the claim names that volume from its creation and stays after a failure, so no pod starts on an empty one.
 
+use api::Status;
 use api::annotations::{COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::{Value, from_value, json};
 use api::value::{set, text};
-use api::{Status, meta};
 use jiff::Timestamp;
-use rules::volume_backups::{
-    BACKUP_REQUEST, NAMESPACE, RECORD_KEY, VolumeRecord, is_same_claim, record_name,
-};
 use rules::volume_transfer::{BackupRef, NO_DIRECTORY, Source, TRANSFER, Transfer, set_node};
 
 use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
 use super::step::VolumeStep;
-use super::volume::{is_local, is_of_successor};
+use super::volume::{Problem, is_local, is_of_successor};
 use crate::cluster::Cluster;
-use crate::object::{ObjectName, annotation, uid};
+use crate::object::ObjectName;
 
-/// Reads the backups of a volume whose data is lost, or cannot be copied because it is in use.
-pub(super) async fn observe(cluster: &Cluster, volume: &mut Volume, is_copied: bool) -> Result<(), Status> {
+/// The route that chooses among the backups of a volume.
+const PLAN: &str = "/trireme/v1/volumes/plan";
+/// Annotations that are about the backups and restores of one volume.
+const OF_OLD_VOLUME: [&str; 3] =
+    ["trireme.io/backup-request", "trireme.io/backup-cancel", "trireme.io/restored-from"];
+
+/// Has a server choose a backup of a volume whose data is lost, or cannot be copied because it is in use: the one that is closest
+/// to `saved_at`, or else the newest.
+pub(super) async fn observe(
+    cluster: &Cluster,
+    volume: &mut Volume,
+    is_copied: bool,
+    saved_at: Option<Timestamp>,
+) -> Result<(), Status> {
     let is_needed = if volume.has_claim { is_copied } else { text(&volume.data, "state") == "missing" };
     if !is_needed || !is_local(&volume.object) {
         return Ok(());
     }
-    let name = ObjectName::core("configmaps", NAMESPACE, &record_name(meta::name(&volume.object)));
-    match cluster.find(&name).await {
-        Ok(None) => {}
-        Ok(Some(map)) => {
-            let record =
-                serde_json::from_str::<VolumeRecord>(map["data"][RECORD_KEY].as_str().unwrap_or_default());
-            volume.backups =
-                record.map_err(|error| Status::internal(format!("{name} is damaged: {error}")))?.backups;
+    let goal = saved_at.map_or(json!("backup"), |time| json!({"closestTo": time}));
+    let question = json!({"subjects": [{"volume": volume.object}], "goal": goal});
+    let advice = match cluster.send("POST", PLAN, Some(&question)).await {
+        Ok(plan) => {
+            volume.verdict = plan["verdicts"][0].clone();
+            "This cluster has no backup of it. `trireme volume attach` adds those of another cluster"
         }
-        Err(status) if status.code == 403 => {
-            let reason = format!("{}. An administrator can look for a backup", text(&volume.data, "reason"));
-            set(&mut volume.data, "reason", reason);
-        }
+        Err(status) if status.code == 403 => "An administrator can look for a backup",
+        Err(status) if status.code == 404 => "This server cannot look for a backup",
         Err(status) => return Err(status),
-    }
+    };
+    let reason = format!("{}. {advice}", text(&volume.data, "reason"));
+    set(&mut volume.data, "reason", reason);
     Ok(())
 }
 
-/// Returns the step for the claim's backup that is closest to `saved_at`, or else for its newest one, and a description.
+/// Returns the step for the chosen backup, and a description. `problem`: the reason why the node cannot supply the data.
 pub(super) fn plan(
     claim: &Value,
     volume: &Volume,
-    saved_at: Option<Timestamp>,
-) -> Option<(VolumeStep, String)> {
+    problem: Problem,
+) -> Result<(VolumeStep, String), Problem> {
+    let verdict = &volume.verdict;
+    let (chosen, summary) = (&verdict["action"]["restore"], verdict["text"].as_str().unwrap_or_default());
     if !is_of_successor(&volume.object, claim) {
-        return None;
+        return Err(problem);
+    } else if text(verdict, "action") == "refuse" && matches!(problem, Problem::Lost(_)) {
+        return Err(Problem::Blocked(format!(
+            "its data is only in backups, so use `trireme volume restore --to`: {summary}"
+        )));
+    } else if chosen.is_null() {
+        return Err(problem);
     }
-    let restored = annotation(&volume.object, RESTORED_CLAIMS);
-    let own = || {
-        volume
-            .backups
-            .iter()
-            .filter(|one| one.namespace == meta::namespace(claim) && one.claim == meta::name(claim))
-            .filter(|one| one.claim_uid.is_empty() || is_same_claim(restored, &one.claim_uid, uid(claim)))
-    };
-    let chosen = own().min_by_key(|one| saved_at.map(|time| one.at.duration_since(time).abs()))?;
     let name = ObjectName::volume(text(claim, "spec.volumeName"));
     let (mut object, _) = creatable(&name, &volume.object);
-    let dropped = [BACKUP_REQUEST, COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, TRANSFER, VOLUME_NODE];
-    drop_keys(&mut object, "metadata.annotations", &dropped);
+    drop_keys(
+        &mut object,
+        "metadata.annotations",
+        &[COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, TRANSFER, VOLUME_NODE],
+    );
+    drop_keys(&mut object, "metadata.annotations", &OF_OLD_VOLUME);
     set(&mut object, "spec.local.path", NO_DIRECTORY);
-    let remark = if own().next() == Some(chosen) { "" } else { ", which is not the newest one" };
-    let description = format!("the volume backup of {}{remark}", chosen.at.strftime("%F %T UTC"));
-    let backup =
-        BackupRef { server: chosen.server.clone(), repository: name.name, snapshot: chosen.id.clone() };
-    Some((VolumeStep::FromBackup { object, backup }, description))
+    let warning = verdict["warning"].as_str().map(|warning| format!(", but {warning}")).unwrap_or_default();
+    let [server, repository, snapshot] =
+        ["server", "volume", "id"].map(|field| text(chosen, field).to_owned());
+    let step = VolumeStep::FromBackup { object, backup: BackupRef { server, repository, snapshot } };
+    Ok((step, format!("the volume {summary}{warning}")))
 }
 
 /// Returns a named volume with the request for its data. It fits no node until the transfer commits.

@@ -25,6 +25,7 @@ mod volume;
 mod write;
 
 pub(crate) use execute::execute;
+pub(crate) use observe::kept_data;
 pub(crate) use step::Step;
 
 use api::Status;

@@ -56,10 +56,13 @@ pub(super) async fn observe(
     }
     let polling = &Polling::new(DELETION_WAIT);
     let reads = volumes.into_iter().map(|name| async move {
-        (
-            name.to_owned(),
-            read_volume(cluster, name, &deleted.volumes, destination.is_beside(), polling).await,
-        )
+        let read = async {
+            let mut volume =
+                read_volume(cluster, name, &deleted.volumes, destination.is_beside(), polling).await?;
+            from_backup::observe(cluster, &mut volume, destination.is_beside(), deleted.saved_at).await?;
+            Ok(volume)
+        };
+        (name.to_owned(), read.await)
     });
     let reads = concurrently(reads.collect());
     snapshot.volumes = reads.await.into_iter().collect();
@@ -68,6 +71,22 @@ pub(super) async fn observe(
     }
     read_owners(cluster, deleted, &mut snapshot).await?;
     Ok(snapshot)
+}
+
+/// Returns the volumes of a deletion whose nodes keep their data, with its size.
+pub(crate) async fn kept_data(cluster: &Cluster, deleted: &Deleted) -> Result<Vec<(String, String)>, Status> {
+    let polling = Polling::new(DELETION_WAIT);
+    let mut kept = Vec::new();
+    for name in deleted.objects.iter().filter_map(|one| name_for(&one.name, &one.old)) {
+        match read_volume(cluster, name, &[], false, &polling).await {
+            Ok(Volume { data, .. }) if text(&data, "state") == "kept" => {
+                kept.push((name.to_owned(), data["size"].as_str().unwrap_or("unknown size").to_owned()));
+            }
+            Err(status) if status.code != 403 => return Err(status),
+            _ => {}
+        }
+    }
+    Ok(kept)
 }
 
 /// Returns the history of an object, which is empty if the servers keep none.
@@ -136,7 +155,6 @@ async fn read_volume(
             )
             .await?;
     }
-    from_backup::observe(cluster, &mut volume, is_copied).await?;
     Ok(volume)
 }
 

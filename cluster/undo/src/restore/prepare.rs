@@ -46,6 +46,7 @@ pub(super) fn reason_to_skip(name: &ObjectName, old: &Value) -> Option<&'static 
     match (name.group.as_str(), name.resource.as_str()) {
         ("", "pods") if matches!(text(old, "status.phase"), "Succeeded" | "Failed") => Some(FINISHED),
         ("batch", "jobs") if is_finished(old) => Some(FINISHED),
+        ("trireme.io", _) => Some("it was a request, which would run again"),
         ("", "persistentvolumeclaims") if controller(old).is_some_and(is_ephemeral) => {
             Some("it was an ephemeral volume of a pod")
         }

@@ -5,7 +5,6 @@ use std::collections::{HashMap, HashSet};
 use api::Status;
 use api::json::Value;
 use api::value::{items, text};
-use rules::volume_backups::VolumeBackup;
 
 use crate::managers::restoring;
 use crate::object::ObjectName;
@@ -44,8 +43,8 @@ pub(super) struct Volume {
     pub reused_by: Option<String>,
     /// For a local volume, the answer of its node.
     pub data: Value,
-    /// Its backups, newest first, if its node cannot supply the data.
-    pub backups: Vec<VolumeBackup>,
+    /// A server's choice among its backups, if its node cannot supply the data.
+    pub verdict: Value,
 }
 
 impl Namespace {

@@ -2,7 +2,6 @@
 
 use api::json::{Value, json};
 use api::value::{set, text};
-use rules::volume_backups::VolumeBackup;
 
 use super::beside::Destination;
 use super::snapshot::{Namespace, Snapshot, Volume};
@@ -236,41 +235,30 @@ fn a_copy_of_a_namespace_does_not_refer_to_the_original() {
 }
 
 #[test]
-fn lost_data_comes_from_the_closest_backup_of_the_same_claim() {
-    let time = |second| jiff::Timestamp::from_second(second).unwrap();
-    let backups = [
-        ("foreign", "bank", "", 300),
-        ("late", "shop", "old", 200),
-        ("early", "shop", "", 100),
-        ("of an earlier namespace", "shop", "other", 99),
-    ]
-    .map(|(id, namespace, claim_uid, second)| VolumeBackup {
-        claim_uid: claim_uid.into(),
-        id: id.into(),
-        namespace: namespace.into(),
-        claim: "data".into(),
-        at: time(second),
-        ..VolumeBackup::default()
-    });
-    for (last_claim, state, saved_at, expected) in [
-        ("old", "missing", None, "late"),
-        ("old", "missing", Some(time(99)), "early"),
-        ("old", "kept", None, ""),
-        ("other", "missing", None, ""),
+fn lost_data_comes_from_the_chosen_backup_or_blocks_the_undo() {
+    let chosen = json!({"action": {"restore": {"server": "s", "volume": "full", "id": "1"}}});
+    for (last_claim, state, verdict, expected) in [
+        ("old", "missing", chosen.clone(), "backup"),
+        ("old", "kept", chosen.clone(), "kept"),
+        ("other", "missing", chosen, "empty volume"),
+        ("old", "missing", json!({"action": "noData"}), "empty volume"),
+        ("old", "missing", json!({"action": "refuse", "text": "damaged"}), "damaged"),
     ] {
-        let mut found = Volume { backups: backups.to_vec(), ..local_volume(last_claim, state) };
+        let mut found = Volume { verdict, ..local_volume(last_claim, state) };
         annotate(&mut found.object, api::annotations::VOLUME_NODE, "lost");
-        let volumes = [("full".to_owned(), Ok(found))].into();
-        let snapshot = Snapshot { volumes, ..Snapshot::default() };
-        let (steps, _) =
-            plan(&Deleted { saved_at, ..shop([claim("old", "full")]) }, &snapshot, &Request::default());
-        let Some(VolumeStep::FromBackup { mut object, backup }) = steps[1].volume.clone() else {
-            assert_eq!(expected, "");
-            continue;
-        };
-        assert_eq!(backup.snapshot, expected);
-        set(&mut object, "metadata.name", "copy");
-        let written = super::from_backup::with_transfer(object, &backup).unwrap();
-        assert!(rules::volume_transfer::awaits_first_data(&api::json::from_value(written).unwrap()));
+        let snapshot = Snapshot { volumes: [("full".to_owned(), Ok(found))].into(), ..Snapshot::default() };
+        let (steps, outcome) = plan(&shop([claim("old", "full")]), &snapshot, &Request::default());
+        match steps[1].volume.clone() {
+            Some(VolumeStep::FromBackup { mut object, backup }) => {
+                assert_eq!((expected, backup.snapshot.as_str()), ("backup", "1"));
+                set(&mut object, "metadata.name", "copy");
+                let written = super::from_backup::with_transfer(object, &backup).unwrap();
+                assert!(rules::volume_transfer::awaits_first_data(&api::json::from_value(written).unwrap()));
+            }
+            Some(_) => assert_eq!(expected, "kept"),
+            None => {
+                assert!(outcome.require_unblocked().unwrap_err().message.contains(expected), "{outcome:?}")
+            }
+        }
     }
 }

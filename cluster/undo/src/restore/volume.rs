@@ -4,8 +4,7 @@ use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, RE
 use api::json::Value;
 use api::meta;
 use api::value::{flag, get, has, set, text};
-use rules::volume_backups::is_same_claim;
-use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
+use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY, is_same_claim};
 
 use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
@@ -147,8 +146,9 @@ pub(super) fn describe(name: &ObjectName, volume: &Volume) -> Result<String, Pro
         )));
     }
     let node = annotation(object, VOLUME_NODE);
+    let size = data["size"].as_str().map(|size| format!(" ({size})")).unwrap_or_default();
     match text(data, "state") {
-        "kept" => Ok(format!("the data of {name}, kept on {node} until {}", text(data, "expires"))),
+        "kept" => Ok(format!("the data of {name}, kept on {node} until {}{size}", text(data, "expires"))),
         "missing" => Err(Problem::Lost(format!("{name}: {}", text(data, "reason")))),
         "unreachable" => Err(Problem::Blocked(format!(
             "{name} is on {node}, which does not answer: {}",

@@ -1,14 +1,14 @@
-//! Writes chunks into files, in parallel. Neighbours in a pack share a request.
+//! Reads chunks in parallel, and writes them into files. Neighbours in a pack share a request.
 
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, LazyLock};
+use std::path::Path;
+use std::sync::Arc;
 use std::{io, thread};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use rustic_core::Id;
 use rustic_core::repofile::BlobType;
 
-use super::node::CHUNK_BYTES;
 use super::session::{MAX_CPUS, checksum};
 use super::stored::{Chunk, Stored};
 use crate::tree::{Inode, invalid};
@@ -19,21 +19,21 @@ const MAX_GAP_BYTES: u64 = 128 << 10;
 /// Size of the smallest hole.
 const BLOCK_BYTES: usize = 4096;
 
-static ZEROS: LazyLock<Id> = LazyLock::new(|| checksum(&vec![0; CHUNK_BYTES]));
+/// Receives the content of a chunk, or the reason why it cannot be read.
+type Consumer<'a, T> = &'a (dyn Fn(&T, io::Result<Bytes>) -> io::Result<()> + Sync);
 
-/// A chunk with its place in a file, which has its final size.
+/// The place of a chunk in a file, which has its final size.
 pub(super) struct Piece {
     pub file: Arc<Inode>,
+    /// Path of the file in the snapshot.
+    pub path: Arc<Path>,
     pub offset: u64,
-    pub chunk: Chunk,
 }
 
 impl Piece {
-    pub fn is_present(&self) -> io::Result<bool> {
-        if self.is_new() {
-            return Ok(self.chunk.bytes == CHUNK_BYTES as u64 && self.chunk.id == *ZEROS);
-        }
-        Ok(checksum(&self.present()?) == self.chunk.id)
+    /// Returns `true` if an earlier attempt has written the chunk.
+    pub fn has(&self, chunk: &Chunk) -> io::Result<bool> {
+        Ok(!self.is_new() && checksum(&self.present(chunk.bytes as usize)?) == chunk.id)
     }
 
     /// Returns `true` if the file ended before this piece when it was opened.
@@ -41,8 +41,8 @@ impl Piece {
         self.offset >= self.file.metadata.len()
     }
 
-    fn present(&self) -> io::Result<Vec<u8>> {
-        let mut content = vec![0; self.chunk.bytes as usize];
+    fn present(&self, bytes: usize) -> io::Result<Vec<u8>> {
+        let mut content = vec![0; bytes];
         if !self.is_new() {
             self.file.reader()?.read_exact_at(&mut content, self.offset)?;
         }
@@ -50,11 +50,8 @@ impl Piece {
     }
 
     /// Writes the blocks that differ, so that zeros remain holes.
-    fn write(&self, content: &[u8]) -> io::Result<()> {
-        let (file, present) = (self.file.writer()?, self.present()?);
-        if content.len() != present.len() {
-            return Err(invalid("a chunk of the backup has the wrong size"));
-        }
+    pub fn write(&self, content: &[u8]) -> io::Result<()> {
+        let (file, present) = (self.file.writer()?, self.present(content.len())?);
         let (mut start, mut end) = (0, 0);
         for (block, old) in content.chunks(BLOCK_BYTES).zip(present.chunks(BLOCK_BYTES)) {
             if block == old {
@@ -67,15 +64,18 @@ impl Piece {
     }
 }
 
-pub(super) fn run(stored: &Stored, mut pieces: Vec<Piece>) -> io::Result<()> {
-    pieces.sort_unstable_by_key(|piece| (piece.chunk.pack, piece.chunk.range.start));
-    let requests: Vec<&[Piece]> =
-        pieces.chunk_by(|first, next| share_request(&first.chunk, &next.chunk)).collect();
+pub(super) fn run<T: Sync>(
+    stored: &Stored,
+    mut chunks: Vec<(Chunk, T)>,
+    consume: Consumer<'_, T>,
+) -> io::Result<()> {
+    chunks.sort_unstable_by_key(|(chunk, _)| (chunk.pack, chunk.range.start));
+    let requests = Vec::from_iter(chunks.chunk_by(|first, next| share_request(&first.0, &next.0)));
     let threads = requests.len().min(MAX_CPUS);
     let requests = Mutex::new(requests);
     let work = || {
         let mut taken = std::iter::from_fn(|| requests.lock().pop());
-        taken.all(|request| stored.session.step(|| fetch(stored, request)).is_ok())
+        taken.all(|request| stored.session.step(|| fetch(stored, request, consume)).is_ok())
     };
     let started = thread::scope(|scope| {
         (0..threads).try_for_each(|_| thread::Builder::new().spawn_scoped(scope, work).map(drop))
@@ -89,9 +89,15 @@ fn share_request(first: &Chunk, next: &Chunk) -> bool {
         && next.range.start <= first.range.end + MAX_GAP_BYTES
 }
 
-fn fetch(stored: &Stored, pieces: &[Piece]) -> io::Result<()> {
-    if let [first, .., last] = pieces {
-        stored.session.prefetch(&first.chunk.pack, first.chunk.range.start..last.chunk.range.end)?;
+fn fetch<T>(stored: &Stored, chunks: &[(Chunk, T)], consume: Consumer<'_, T>) -> io::Result<()> {
+    if let [(first, _), .., (last, _)] = chunks {
+        stored.session.prefetch(&first.pack, first.range.start..last.range.end)?;
     }
-    pieces.iter().try_for_each(|piece| piece.write(&stored.blob(BlobType::Data, piece.chunk.id)?))
+    chunks.iter().try_for_each(|(chunk, place)| {
+        let content = stored.blob(BlobType::Data, chunk.id).and_then(|content| {
+            let has_size = content.len() as u64 == chunk.bytes;
+            has_size.then_some(content).ok_or_else(|| invalid("a chunk of the backup has the wrong size"))
+        });
+        consume(place, content)
+    })
 }

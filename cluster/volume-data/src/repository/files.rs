@@ -17,6 +17,6 @@ pub trait Files: Send + Sync {
     /// Stores a new file atomically and durably.
     fn add(&self, kind: &str, id: &str, content: Vec<u8>) -> io::Result<()>;
 
-    /// Deletes a file durably. Backups and restores delete nothing.
+    /// Deletes a file durably. Backups, checks and restores delete nothing.
     fn remove(&self, kind: &str, id: &str) -> io::Result<()>;
 }

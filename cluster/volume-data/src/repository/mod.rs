@@ -3,53 +3,67 @@
 //! Invariants:
 //! - A snapshot is stored last, and only if it has every file, and the repository has all of its data.
 //! - A restore succeeds only with every file, attribute and checksum. No snapshot makes it write outside of its stage.
-//! - Backups only add files. An operation that is interrupted at any point damages no snapshot.
+//! - Backups only add files. An operation that is interrupted at any point loses no data.
+//! - Damage has the error kind `InvalidData`. An error of the storage ends an operation, and never counts as damage.
 //!
-//! There are no locks: the caller runs [`Repository::prune`] alone.
+//! There are no locks: the caller runs [`Repository::prune`] and [`Repository::repair`] alone.
 //!
 //! Files are cut into chunks at fixed offsets, which suits databases and logs; after an insertion, the rest of a file is
-//! sent again. The format has no holes, so a backup reads them as zeros, and a restore turns all zero blocks into holes.
+//! sent again. A backup skips the holes that cover whole chunks, and a restore turns all zero blocks into holes.
 //! Access times are not kept. Memory grows with the number of chunks, and with the largest directory, which is one blob.
 //!
 //! Files:
-//! - `files`: the storage; `session`: one operation, with its threads and its first error; `cache`: ranges of packs
-//! - `key`: key files; `node`: attributes in restic's form
-//! - `backup`: creates snapshots; `source`: reads the tree for them
-//! - `stored`: checked access to snapshots; `restore`: creates a tree; `download`: fills its files
-//! - `indexes`: checks and repairs of indexes, and pruning
+//! - `files`: the storage; `overlay`: a view of it; `session`: one operation, with its threads and its first error;
+//!   `cache`: ranges of packs
+//! - `key`: encryption; `node`: attributes in restic's form; `pack`: headers of packs; `writer`: new packs and indexes
+//! - `backup`: creates snapshots; `source`, `content`: read the tree for them; `holes`, `rewrite`: sparse and shrunk files
+//! - `stored`: checked access to snapshots; `verify`: checks whole snapshots
+//! - `restore`: creates a tree; `download`: fills its files; `losses`: lists its damaged paths
+//! - `check`: finds damaged files; `repair`: takes them out of use; `indexes`: keeps indexes correct; `prune`: unused data
 
 mod backup;
 mod cache;
+mod check;
+mod content;
 mod download;
 mod files;
+mod holes;
 mod indexes;
 mod key;
+mod losses;
 mod node;
+mod overlay;
+mod pack;
+mod prune;
+mod repair;
 mod restore;
+mod rewrite;
 mod session;
 mod source;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod verify;
+mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use backup::Saved;
+pub use check::{Checked, Share};
 pub use files::Files;
+use losses::OnDamage;
+use overlay::Overlay;
 use rustic_core::repofile::{Chunker, ConfigFile, MasterKey};
-use rustic_core::{Credentials, Id, KeyOptions};
+use rustic_core::{Credentials, FileType, Id, KeyOptions};
 use session::{IntoIo, Session, checksum};
 use stored::Stored;
+use writer::{COMPRESSION, DATA_PACK_BYTES, TREE_PACK_BYTES};
 
 use crate::tree::Control;
 pub use crate::tree::Original;
 
-/// A backup holds about six packs in memory.
-const DATA_PACK_BYTES: u32 = 8 << 20;
-/// Packs of directories are read whole.
-const TREE_PACK_BYTES: u32 = 512 << 10;
 /// restic requires an irreducible polynomial. Chunks of a fixed size do not use it.
 const POLYNOMIAL: u64 = 0x003d_a335_8b4d_c173;
 
@@ -72,7 +86,7 @@ impl Repository {
             // The other chunker computes its tables again for each file.
             chunker: Some(Chunker::FixedSize),
             chunk_size: Some(node::CHUNK_BYTES),
-            compression: Some(1),
+            compression: Some(COMPRESSION),
             datapack_size_limit: Some(DATA_PACK_BYTES),
             treepack_size_limit: Some(TREE_PACK_BYTES),
             extra_verify: Some(false),
@@ -99,7 +113,18 @@ impl Repository {
         original: Option<Original>,
         control: Control<'_>,
     ) -> io::Result<Saved> {
-        self.session().supervise(control, |session| backup::run(session, tree, original))
+        self.session().supervise(control, |session| backup::run(session, tree, original, false))
+    }
+
+    /// Like [`Repository::back_up`], for a tree that changes meanwhile. `original` is that tree itself. A file that is
+    /// written during the backup may have old and new parts, and one that is moved may be missing.
+    pub fn back_up_live(
+        &self,
+        tree: &Path,
+        original: Option<Original>,
+        control: Control<'_>,
+    ) -> io::Result<Saved> {
+        self.session().supervise(control, |session| backup::run(session, tree, original, true))
     }
 
     /// Restores a snapshot in `stage`, a private directory, and returns the complete tree. The caller syncs and renames it,
@@ -107,15 +132,59 @@ impl Repository {
     pub fn restore(&self, snapshot: &str, stage: &Path, control: Control<'_>) -> io::Result<PathBuf> {
         let session = self.session();
         let stored = session.supervise(control, Stored::load)?;
-        session.conclude(restore::run(&stored, snapshot, stage, control))
+        Ok(session.conclude(restore::run(&stored, snapshot, stage, OnDamage::Fail, control))?.0)
+    }
+
+    /// Like [`Repository::restore`], but damaged chunks remain zeros, and damaged directories remain empty. Also returns the
+    /// number of affected paths. If there are any, `trireme-damaged-files.txt` in the root lists them; the name gets a
+    /// number if the snapshot has it already. Damaged indexes are rebuilt in memory.
+    pub fn restore_readable(
+        &self,
+        snapshot: &str,
+        stage: &Path,
+        control: Control<'_>,
+    ) -> io::Result<(PathBuf, u64)> {
+        let session = self.session_that_keeps(FileType::Index);
+        let stored = session.supervise(control, |session| {
+            repair::rebuild_indexes(session)?;
+            Stored::load(session)
+        })?;
+        session.conclude(restore::run(&stored, snapshot, stage, OnDamage::Skip, control))
+    }
+
+    /// Reads, decrypts and checks a snapshot as a restore would, and writes nothing. Returns the size of its files.
+    pub fn try_restore(&self, snapshot: &str) -> io::Result<u64> {
+        self.session().supervise(Control::UNLIMITED, |session| {
+            let stored = Stored::load(session)?;
+            verify::content(&stored, stored.snapshot(snapshot)?.0)
+        })
     }
 
     /// Reads all directories of a snapshot, and checks that the packs with its content exist.
     pub fn verify(&self, snapshot: &str) -> io::Result<()> {
         self.session().supervise(Control::UNLIMITED, |session| {
             let stored = Stored::load(session)?;
-            stored.verify(stored.snapshot(snapshot)?.0)
+            verify::structure(&stored, stored.snapshot(snapshot)?.0)
         })
+    }
+
+    /// Returns the snapshots that lack data or cannot be read. It does not read the content of files, so damaged chunks
+    /// count only after a repair. Before one, a damaged index makes all snapshots incomplete.
+    pub fn incomplete(&self, snapshots: &[String]) -> io::Result<Vec<String>> {
+        self.session().supervise(Control::UNLIMITED, |session| verify::incomplete(session, snapshots))
+    }
+
+    /// Reads all indexes and snapshots and a share of the packs, and compares their checksums. It also finds the indexed
+    /// packs that are missing or truncated, and changes nothing.
+    pub fn check(&self, share: &Share) -> io::Result<Checked> {
+        self.session().supervise(Control::UNLIMITED, |session| check::run(session, share))
+    }
+
+    /// Takes the damaged files of a check out of use, so that the next backup stores their data again. It keeps their
+    /// intact blobs, and rebuilds damaged and missing indexes. After an interruption, backups and restores may fail until
+    /// it is repeated.
+    pub fn repair(&self, checked: &Checked) -> io::Result<()> {
+        self.session().supervise(Control::UNLIMITED, |session| repair::run(session, checked))
     }
 
     /// Fails if a new index redefines a blob or a pack of an earlier one. `is_earlier` gets the IDs of indexes.
@@ -134,10 +203,15 @@ impl Repository {
         self.files.remove("snapshots", snapshot.parse::<Id>().into_io()?.to_hex().as_str())
     }
 
-    /// Deletes unused data. It fails if a snapshot lacks data, which the next backup then stores again if it has it.
+    /// Deletes unused data, and keeps all that is left of incomplete snapshots. It fails on damage that awaits a repair.
     /// `rustic_core` can panic here on a damaged repository, so a server calls this in a process of its own.
     pub fn prune(&self) -> io::Result<()> {
-        self.session().supervise(Control::UNLIMITED, indexes::prune)
+        self.session_that_keeps(FileType::Snapshot).supervise(Control::UNLIMITED, prune::run)
+    }
+
+    /// Returns a session that changes the files of one type only in memory.
+    fn session_that_keeps(&self, kind: FileType) -> Arc<Session> {
+        Session::new(Arc::new(Overlay::new(self.files.clone(), kind.dirname())), self.credentials.clone())
     }
 
     fn session(&self) -> Arc<Session> {

@@ -3,17 +3,19 @@
 //! Each file is created by a single name in an open directory, and then accessed through its handle, so no symbolic link is
 //! followed. The tree is named after its snapshot, so the remains of an earlier attempt contain no other names.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io, vec};
 
+use rustic_core::TreeId;
 use rustic_core::repofile::Node;
 
 use super::download::{self, Piece};
+use super::losses::{self, Losses, OnDamage};
 use super::node;
-use super::stored::Stored;
-use crate::tree::{Attributes, Control, Inode, Kind, Meter, check_depth, invalid, named, remove};
+use super::stored::{Chunk, Stored};
+use crate::tree::{Attributes, Control, Inode, Kind, Meter, check_depth, named, remove};
 
 /// Limits of a batch. Each of its files holds a descriptor.
 const BATCH_FILES: usize = if cfg!(test) { 4 } else { 256 };
@@ -21,17 +23,20 @@ const BATCH_BYTES: u64 = 32 << 20;
 /// Directory of the stage with a hard link to each file that has several names.
 const LINKS: &str = "links";
 
+/// Returns the tree, and the number of paths with damage.
 pub(super) fn run(
     stored: &Stored,
     snapshot: &str,
     stage: &Path,
+    on_damage: OnDamage,
     control: Control<'_>,
-) -> io::Result<PathBuf> {
+) -> io::Result<(PathBuf, u64)> {
     let (root, attributes) = stored.snapshot(snapshot)?;
     fs::create_dir_all(stage)?;
     remove(&stage.join(LINKS))?;
     let mut restore = Restore {
         stored,
+        losses: Losses::new(&stored.session, on_damage),
         meter: Meter::new(control),
         links: Inode::create(&stage.join(LINKS), &Kind::Directory)?,
         open: Vec::new(),
@@ -40,40 +45,53 @@ pub(super) fn run(
         complete: Vec::new(),
     };
     let tree = stage.join(snapshot);
-    let top = Placed { name: ".".into(), inode: ensure(&tree, &Kind::Directory)?, attributes };
-    restore.open.push((top, stored.directory(root)?.into_iter()));
+    let top = ensure(&tree, &Kind::Directory)?;
+    let nodes = restore.directory(root, Path::new("."))?;
+    let list = losses::list_name(&nodes);
+    let placed = Placed { path: Path::new(".").into(), inode: top.clone(), attributes: attributes.clone() };
+    restore.open.push((placed, nodes.into_iter()));
     restore.walk()?;
+    let damaged = restore.losses.report(&top, &list)?;
+    top.set_attributes(&attributes)?;
     remove(&stage.join(LINKS))?;
-    Ok(tree)
+    Ok((tree, damaged))
 }
 
 struct Restore<'a> {
     stored: &'a Stored,
+    losses: Losses<'a>,
     meter: Meter<'a>,
     links: Inode,
     /// Directories from the root down, with their remaining nodes.
     open: Vec<(Placed, vec::IntoIter<Node>)>,
-    pieces: Vec<Piece>,
+    pieces: Vec<(Chunk, Piece)>,
     batch_bytes: u64,
     /// Files and directories that lack only their attributes when `pieces` are written.
     complete: Vec<Placed>,
 }
 
 struct Placed {
-    name: OsString,
+    /// Path in the snapshot.
+    path: Arc<Path>,
     inode: Arc<Inode>,
     attributes: Attributes,
 }
 
 impl Restore<'_> {
+    fn directory(&self, id: TreeId, path: &Path) -> io::Result<Vec<Node>> {
+        Ok(self.losses.readable(self.stored.directory(id), path)?.unwrap_or_default())
+    }
+
+    /// Completes everything but the attributes of the root.
     fn walk(&mut self) -> io::Result<()> {
         while let Some((directory, nodes)) = self.open.last_mut() {
             if let Some(node) = nodes.next() {
-                let path = directory.inode.join(&node.name())?;
-                self.place(&path, &node).map_err(|error| named(&node.name(), error))?;
+                let (target, path) = (directory.inode.join(&node.name())?, directory.path.join(node.name()));
+                self.place(&target, path.into(), &node).map_err(|error| named(&node.name(), error))?;
                 self.meter.advance(1, 0)?;
             } else {
-                self.complete.extend(self.open.pop().map(|(directory, _)| directory));
+                let done = self.open.pop().filter(|_| !self.open.is_empty());
+                self.complete.extend(done.map(|(directory, _)| directory));
             }
             if self.complete.len() >= BATCH_FILES {
                 self.flush()?;
@@ -82,45 +100,53 @@ impl Restore<'_> {
         self.flush()
     }
 
-    fn place(&mut self, path: &Path, node: &Node) -> io::Result<()> {
+    fn place(&mut self, target: &Path, path: Arc<Path>, node: &Node) -> io::Result<()> {
         self.meter.check_room(0, 1)?;
         let link = (!node.is_dir() && node.meta.links > 1).then(|| node.meta.inode.to_string());
+        if link.is_some() {
+            self.losses.add_link(node.meta.inode, &path);
+        }
         if let Some(link) = &link
             && let Some(first) = self.links.child(OsStr::new(link))?
         {
-            remove(path)?;
-            first.link(path)?;
+            remove(target)?;
+            first.link(target)?;
             return self.meter.advance(0, node.meta.size);
         }
-        let inode = ensure(path, &node::kind(node))?;
+        let inode = ensure(target, &node::kind(node))?;
         if let Some(link) = &link {
             inode.link(&self.links.join(OsStr::new(link))?)?;
         }
-        let placed = Placed { name: node.name().into_owned(), inode, attributes: node::attributes(node)? };
+        let placed = Placed { path, inode, attributes: node::attributes(node)? };
         if let Some(subtree) = node.subtree {
             check_depth(self.open.len())?;
-            self.open.push((placed, self.stored.directory(subtree)?.into_iter()));
+            let nodes = self.directory(subtree, &placed.path)?;
+            self.open.push((placed, nodes.into_iter()));
         } else {
-            self.fill(&placed.inode, node)?;
+            self.fill(&placed, node)?;
             self.complete.push(placed);
         }
         Ok(())
     }
 
-    fn fill(&mut self, file: &Arc<Inode>, node: &Node) -> io::Result<()> {
+    fn fill(&mut self, Placed { inode: file, path, .. }: &Placed, node: &Node) -> io::Result<()> {
         if node.is_file() && file.metadata.len() != node.meta.size {
             file.writer()?.set_len(node.meta.size)?;
         }
-        let (stored, mut offset) = (self.stored, 0);
-        for chunk in stored.chunks(node) {
-            let piece = Piece { file: file.clone(), offset, chunk: chunk? };
-            offset += piece.chunk.bytes;
-            if piece.is_present()? {
-                self.meter.advance(0, piece.chunk.bytes)?;
+        let stored = self.stored;
+        for (offset, chunk) in stored.chunks(node) {
+            let piece = Piece { file: file.clone(), path: path.clone(), offset };
+            // No attempt writes to the place of zeros, so it is a hole already.
+            if chunk.is_zeros && (self.losses.on_damage == OnDamage::Skip || chunk.check().is_ok()) {
+                self.meter.progress.done_bytes += chunk.bytes;
                 continue;
             }
-            self.batch_bytes += piece.chunk.bytes;
-            self.pieces.push(piece);
+            if piece.has(&chunk)? || self.losses.readable(chunk.check(), path)?.is_none() {
+                self.meter.advance(0, chunk.bytes)?;
+                continue;
+            }
+            self.batch_bytes += chunk.bytes;
+            self.pieces.push((chunk, piece));
             if self.batch_bytes >= BATCH_BYTES {
                 self.flush()?;
             }
@@ -131,9 +157,13 @@ impl Restore<'_> {
     fn flush(&mut self) -> io::Result<()> {
         let bytes = std::mem::take(&mut self.batch_bytes);
         self.meter.check_room(bytes, 0)?;
-        download::run(self.stored, std::mem::take(&mut self.pieces))?;
-        for Placed { name, inode, attributes } in self.complete.drain(..) {
-            inode.set_attributes(&attributes).map_err(|error| named(&name, error))?;
+        let losses = &self.losses;
+        download::run(self.stored, std::mem::take(&mut self.pieces), &|piece, content| {
+            let content = losses.readable(content, &piece.path)?;
+            content.map_or(Ok(()), |content| piece.write(&content))
+        })?;
+        for Placed { path, inode, attributes } in self.complete.drain(..) {
+            inode.set_attributes(&attributes).map_err(|error| named(path.as_os_str(), error))?;
         }
         self.meter.progress.copied_bytes += bytes;
         self.meter.advance(0, bytes)
@@ -148,7 +178,7 @@ fn ensure(path: &Path, kind: &Kind) -> io::Result<Arc<Inode>> {
     };
     if inode.kind()? != *kind {
         remove(path)?;
-        return Err(invalid("an earlier attempt has left another type of file"));
+        return Err(io::Error::other("an earlier attempt has left another type of file"));
     }
     Ok(Arc::new(inode))
 }

@@ -1,7 +1,7 @@
 //! One operation on a repository.
 //!
 //! `rustic_core` continues after most errors, and has no cancellation. So a session keeps the first error of the storage, the
-//! source or the caller, and refuses all further access.
+//! source or the caller, and refuses all further access. Damage does not fail a session by itself.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -25,16 +25,12 @@ use crate::tree::{Control, Progress, invalid};
 
 /// Number of CPUs that an operation uses at most.
 pub(super) const MAX_CPUS: usize = 4;
-/// Size of an empty header. A shorter pack counts as missing, because `rustic_core` would read before its start.
-const MIN_PACK_BYTES: u64 = 36;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) type Opened = Repository<OpenStatus>;
 
 pub(super) struct Session {
     pub progress: Mutex<Progress>,
-    /// The snapshot that `rustic_core` has written. It is not in the storage.
-    pub withheld: Mutex<Option<Vec<u8>>>,
     files: Arc<dyn Files>,
     credentials: Credentials,
     failure: OnceLock<io::Error>,
@@ -43,8 +39,8 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(files: Arc<dyn Files>, credentials: Credentials) -> Arc<Session> {
-        let (progress, withheld, failure, cache) = Default::default();
-        Arc::new(Session { progress, withheld, files, credentials, failure, cache })
+        let (progress, failure, cache) = Default::default();
+        Arc::new(Session { progress, files, credentials, failure, cache })
     }
 
     pub fn connect(self: &Arc<Self>) -> io::Result<Repository<()>> {
@@ -95,9 +91,26 @@ impl Session {
         self.conclude(step())
     }
 
+    /// Returns `None` if reading the repository has failed although the storage works.
+    pub fn unless_damaged<T>(&self, read: io::Result<T>) -> io::Result<Option<T>> {
+        self.conclude(Ok(read.ok()))
+    }
+
+    /// Calls the storage. Its errors never have the kind of damage.
+    fn access<T>(&self, call: impl FnOnce(&dyn Files) -> io::Result<T>) -> io::Result<T> {
+        self.step(|| match call(&*self.files) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(io::Error::other(error)),
+            other => other,
+        })
+    }
+
+    pub fn delete(&self, kind: FileType, id: &Id) -> io::Result<()> {
+        self.access(|files| files.remove(kind.dirname(), id.to_hex().as_str()))
+    }
+
     pub fn add(&self, kind: FileType, id: &Id, content: Vec<u8>) -> io::Result<()> {
         let bytes = content.len() as u64;
-        self.step(|| self.files.add(kind.dirname(), id.to_hex().as_str(), content))?;
+        self.access(|files| files.add(kind.dirname(), id.to_hex().as_str(), content))?;
         self.progress.lock().copied_bytes += bytes;
         Ok(())
     }
@@ -112,22 +125,21 @@ impl Session {
         Ok(())
     }
 
-    fn fetch(&self, kind: FileType, id: &Id, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        self.step(|| {
-            let content = self.files.read(kind.dirname(), id.to_hex().as_str(), range.clone())?;
-            let is_intact = match range {
-                Some(range) => content.len() as u64 == range.end - range.start,
-                // Blobs have their own checksums, so damage to one does not affect the others of its pack.
-                None => matches!(kind, FileType::Config | FileType::Pack) || checksum(&content) == *id,
-            };
-            if !is_intact {
-                return Err(invalid(format!(
-                    "the file {}/{id:?} of the repository is damaged",
-                    kind.dirname()
-                )));
+    /// Reads a file, or a range within its size.
+    pub fn fetch(&self, kind: FileType, id: &Id, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let name = || format!("the file {}/{id:?} of the repository", kind.dirname());
+        let content = self.access(|files| {
+            let content = files.read(kind.dirname(), id.to_hex().as_str(), range.clone())?;
+            if range.is_some_and(|range| content.len() as u64 != range.end - range.start) {
+                return Err(io::Error::other(format!("the storage has returned too little of {}", name())));
             }
-            Ok(Bytes::from(content))
-        })
+            Ok(content)
+        })?;
+        // Blobs have their own checksums, so damage to one does not affect the others of its pack.
+        if !matches!(kind, FileType::Config | FileType::Pack) && checksum(&content) != *id {
+            return Err(invalid(format!("{} is damaged", name())));
+        }
+        Ok(Bytes::from(content))
     }
 }
 
@@ -137,12 +149,11 @@ impl ReadBackend for Session {
     }
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        let mut files = self.step(|| self.files.list(kind.dirname())).map_err(to_rustic)?;
-        files.retain(|(_, bytes)| kind != FileType::Pack || *bytes >= MIN_PACK_BYTES);
-        files
-            .iter()
-            .map(|(id, bytes)| Ok((id.parse::<Id>()?, u32::try_from(*bytes).map_err(to_rustic)?)))
-            .collect()
+        let files = self.access(|files| files.list(kind.dirname())).map_err(to_rustic)?;
+        let parse = |(id, bytes): &(String, u64)| {
+            Ok((id.parse::<Id>().into_io()?, u32::try_from(*bytes).map_err(io::Error::other)?))
+        };
+        self.conclude(files.iter().map(parse).collect()).map_err(to_rustic)
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
@@ -159,7 +170,11 @@ impl ReadBackend for Session {
     ) -> RusticResult<Bytes> {
         let range = u64::from(offset)..u64::from(offset) + u64::from(length);
         if is_tree && self.cache.get(id, &range).is_none() {
-            self.cache.insert(*id, 0, self.read_full(kind, id)?);
+            let pack = self.read_full(kind, id)?;
+            if (pack.len() as u64) < range.end {
+                return Err(to_rustic(format!("the file data/{id:?} of the repository is truncated")));
+            }
+            self.cache.insert(*id, 0, pack);
         }
         match self.cache.get(id, &range) {
             Some(blob) => self.conclude(Ok(blob)).map_err(to_rustic),
@@ -176,7 +191,8 @@ impl WriteBackend for Session {
     fn write_bytes(&self, kind: FileType, id: &Id, _is_tree: bool, content: BytesList) -> RusticResult<()> {
         let content: Vec<u8> = content.into_vec().concat();
         match kind {
-            FileType::Snapshot => *self.withheld.lock() = Some(content),
+            // A backup stores its snapshot itself, when it is verified.
+            FileType::Snapshot => {}
             FileType::Config => self.add(kind, &Id::default(), content).map_err(to_rustic)?,
             _ => self.add(kind, id, content).map_err(to_rustic)?,
         }
@@ -184,7 +200,7 @@ impl WriteBackend for Session {
     }
 
     fn remove(&self, kind: FileType, id: &Id, _is_tree: bool) -> RusticResult<()> {
-        self.step(|| self.files.remove(kind.dirname(), id.to_hex().as_str())).map_err(to_rustic)
+        self.delete(kind, id).map_err(to_rustic)
     }
 }
 

@@ -1,15 +1,18 @@
 //! Reads snapshots, which may be damaged or forged. `rustic_core` compares no blob with its ID.
+//!
+//! Only listed files are read, so a missing or truncated file is damage, and not an error of the storage.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rustic_core::repofile::{BlobType, Node, SnapshotFile, SnapshotId, Tree};
-use rustic_core::{DataId, Id, IndexedFullStatus, Repository, TreeId};
+use rustic_core::repofile::{BlobType, MasterKey, Node, SnapshotFile, SnapshotId, Tree};
+use rustic_core::{DataId, FileType, Id, IndexedFullStatus, ReadBackend, Repository, TreeId};
 
-use super::node;
+use super::holes::zero_bytes;
+use super::node::{self, CHUNK_BYTES};
 use super::session::{IntoIo, Session, checksum};
 use crate::tree::{Attributes, check_name, invalid};
 
@@ -20,42 +23,67 @@ const MAX_CHUNK_BYTES: u64 = 9 << 20;
 pub(super) struct Stored {
     pub session: Arc<Session>,
     repository: Repository<IndexedFullStatus>,
+    pack_sizes: HashMap<Id, u32>,
+    snapshots: Vec<Id>,
 }
 
 /// A part of a file.
+#[derive(Clone)]
 pub(super) struct Chunk {
     pub id: Id,
     pub bytes: u64,
+    /// A restore leaves a hole instead of reading the chunk.
+    pub is_zeros: bool,
+    /// The pack and the position in it. They are empty if the chunk is missing.
     pub pack: Id,
-    /// Position in the pack.
     pub range: Range<u64>,
+}
+
+impl Chunk {
+    /// Fails if the chunk is missing.
+    pub fn check(&self) -> io::Result<()> {
+        if self.range.is_empty() { Err(missing(self.id)) } else { Ok(()) }
+    }
 }
 
 impl Stored {
     pub fn load(session: &Arc<Session>) -> io::Result<Stored> {
-        Ok(Stored { session: session.clone(), repository: session.open()?.to_indexed().into_io()? })
+        let snapshots = session.list(FileType::Snapshot).into_io()?;
+        let repository = session.open()?.to_indexed().into_io()?;
+        Ok(Stored { session: session.clone(), repository, pack_sizes: session.pack_sizes()?, snapshots })
+    }
+
+    pub fn key(&self) -> MasterKey {
+        self.repository.key()
     }
 
     /// Returns the root directory of a snapshot.
     pub fn snapshot(&self, id: &str) -> io::Result<(TreeId, Attributes)> {
         let id = SnapshotId::from(id.parse::<Id>().into_io()?);
+        if !self.snapshots.contains(&id) {
+            return Err(invalid(format!("the snapshot {id} is missing from the repository")));
+        }
         let snapshot = self.repository.get_file::<SnapshotFile>(&id).into_io()?;
         let root =
             snapshot.description.ok_or_else(|| invalid("the snapshot is not the backup of a volume"))?;
-        Ok((snapshot.tree, node::attributes(&serde_json::from_str::<Node>(&root)?)?))
+        Ok((snapshot.tree, node::attributes(&serde_json::from_str::<Node>(&root).map_err(invalid)?)?))
+    }
+
+    /// Returns a directory without checking its nodes.
+    pub fn tree(&self, id: TreeId) -> io::Result<Tree> {
+        serde_json::from_slice(&self.blob(BlobType::Tree, *id)?).map_err(invalid)
     }
 
     /// Returns the nodes of a directory. Their names are valid and distinct, exactly the directories have a subtree, and
-    /// the content of each file is in the index and has the size of the file.
+    /// the chunks of each file have the size of the file.
     pub fn directory(&self, id: TreeId) -> io::Result<Vec<Node>> {
-        let nodes = serde_json::from_slice::<Tree>(&self.blob(BlobType::Tree, *id)?)?.nodes;
+        let nodes = self.tree(id)?.nodes;
         if !nodes.is_sorted_by(|first, second| first.name() < second.name()) {
             return Err(invalid("a directory of the backup has duplicate or unsorted names"));
         }
         for node in &nodes {
             check_name(&node.name())?;
-            let bytes =
-                self.chunks(node).map(|chunk| chunk.map(|chunk| chunk.bytes)).sum::<io::Result<u64>>()?;
+            let bytes: u64 = self.chunks(node).map(|(_, chunk)| chunk.bytes).sum();
             if node.is_dir() != node.subtree.is_some()
                 || bytes != node.meta.size
                 || (bytes > 0 && !node.is_file())
@@ -66,45 +94,61 @@ impl Stored {
         Ok(nodes)
     }
 
-    pub fn chunks(&self, node: &Node) -> impl Iterator<Item = io::Result<Chunk>> {
-        node.content.iter().flatten().map(move |id| self.chunk(*id))
+    /// Returns the chunks of a file with their offsets.
+    pub fn chunks(&self, node: &Node) -> impl Iterator<Item = (u64, Chunk)> {
+        let (mut end, mut latest) = (0, None::<Chunk>);
+        node.content.iter().flatten().map(move |id| {
+            let offset = end;
+            let repeated = latest.take().filter(|chunk| chunk.id == **id);
+            let chunk = repeated.unwrap_or_else(|| self.chunk(**id, node.meta.size.saturating_sub(offset)));
+            end += chunk.bytes;
+            (offset, latest.insert(chunk).clone())
+        })
     }
 
-    fn chunk(&self, id: DataId) -> io::Result<Chunk> {
-        let entry = self.repository.get_index_entry(&id).into_io()?;
+    /// The size of a missing chunk follows from `rest`, the bytes up to the end of its file.
+    fn chunk(&self, id: Id, rest: u64) -> Chunk {
+        let zeros = zero_bytes(&id);
+        let found = self.locate(BlobType::Data, id);
+        let (pack, range, bytes) = found
+            .filter(|(pack, range, bytes)| {
+                self.has_range(pack, range) && (range.end - range.start).max(*bytes) <= MAX_CHUNK_BYTES
+            })
+            .unwrap_or_else(|| (Id::default(), 0..0, rest.min(CHUNK_BYTES as u64)));
+        Chunk { id, bytes: zeros.unwrap_or(bytes), is_zeros: zeros.is_some(), pack, range }
+    }
+
+    /// Returns the pack of a blob, its position, and its size after decoding, according to the index.
+    fn locate(&self, kind: BlobType, id: Id) -> Option<(Id, Range<u64>, u64)> {
+        let entry = match kind {
+            BlobType::Tree => self.repository.get_index_entry(&TreeId::from(id)),
+            BlobType::Data => self.repository.get_index_entry(&DataId::from(id)),
+        };
+        let entry = entry.ok()?;
         let [offset, length, bytes] =
             [entry.location.offset, entry.location.length, entry.data_length()].map(u64::from);
-        if length.max(bytes) > MAX_CHUNK_BYTES {
-            return Err(invalid(format!("the chunk {id} of the backup is too large")));
-        }
-        Ok(Chunk { id: *id, bytes, pack: *entry.pack, range: offset..offset + length })
+        Some((*entry.pack, offset..offset + length, bytes))
+    }
+
+    fn has_range(&self, pack: &Id, range: &Range<u64>) -> bool {
+        self.pack_sizes.get(pack).is_some_and(|size| range.end <= u64::from(*size))
+    }
+
+    pub fn is_indexed(&self, kind: BlobType, id: Id) -> bool {
+        self.locate(kind, id).is_some()
     }
 
     pub fn blob(&self, kind: BlobType, id: Id) -> io::Result<Bytes> {
+        if !self.locate(kind, id).is_some_and(|(pack, range, _)| self.has_range(&pack, &range)) {
+            return Err(missing(id));
+        }
         let damaged = |reason: &str| invalid(format!("the blob {id} of the backup is damaged: {reason}"));
         let blob = self.repository.cat_blob(kind, id.to_hex().as_str()).into_io();
         let blob = blob.map_err(|error| damaged(&error.to_string()))?;
         if checksum(&blob) == id { Ok(blob) } else { Err(damaged("wrong checksum")) }
     }
+}
 
-    /// Checks everything below a directory, without reading the content of files.
-    pub fn verify(&self, root: TreeId) -> io::Result<()> {
-        let packs = self.session.pack_sizes()?;
-        let (mut pending, mut seen) = (vec![root], HashSet::new());
-        while let Some(directory) = pending.pop() {
-            for node in self.directory(directory)? {
-                node::attributes(&node)?;
-                pending.extend(node.subtree.filter(|id| seen.insert(*id)));
-                for chunk in self.chunks(&node) {
-                    let Chunk { pack, range, .. } = chunk?;
-                    if packs.get(&pack).is_none_or(|size| u64::from(*size) < range.end) {
-                        return Err(invalid(format!(
-                            "the file data/{pack:?} of the repository is missing or truncated"
-                        )));
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
+fn missing(blob: Id) -> io::Error {
+    invalid(format!("the blob {blob} of the backup is missing from the repository"))
 }

@@ -17,12 +17,20 @@ pub(super) const CHUNK_BYTES: u64 = if cfg!(test) { 128 << 10 } else { 4 << 20 }
 
 /// Returns the first chunk of data in a range. Without data, it is the empty range at the end.
 pub(super) fn next_chunk(file: &File, within: Range<u64>) -> io::Result<Range<u64>> {
-    let find = |position| match seek(file, position) {
-        Err(Errno::NXIO) => Ok(within.end),
-        other => other.map(|offset| offset.min(within.end)),
-    };
-    let start = find(SeekFrom::Data(within.start))?;
-    Ok(start..find(SeekFrom::Hole(start))?.min(start + CHUNK_BYTES))
+    let start = next_data(file, within.clone())?;
+    Ok(start..find(file, SeekFrom::Hole(start), within.end)?.min(start + CHUNK_BYTES))
+}
+
+/// Returns the offset of the first data in a range, or its end.
+pub(crate) fn next_data(file: &File, within: Range<u64>) -> io::Result<u64> {
+    find(file, SeekFrom::Data(within.start), within.end)
+}
+
+fn find(file: &File, position: SeekFrom, end: u64) -> io::Result<u64> {
+    match seek(file, position) {
+        Err(Errno::NXIO) => Ok(end),
+        other => Ok(other?.min(end)),
+    }
 }
 
 /// Reads a chunk. Bytes after the end of the file are zero, because a live file may shrink.

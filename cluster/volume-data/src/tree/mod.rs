@@ -39,6 +39,7 @@ pub(crate) mod tests;
 mod walk;
 mod wire;
 
+pub(crate) use content::next_data;
 pub(crate) use control::Meter;
 pub use control::{Control, Progress};
 pub use inode::{Attributes, Inode, Kind};

@@ -2,11 +2,10 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use rules::volume_backups::{NAMESPACE, VolumeBackup, VolumeRecord, record_name};
 use rules::volume_transfer::{Transfer, awaits_first_data, place_of};
 
 use super::answer::Answer;
-use super::objects::{CONFIG_MAP, Lookup, NODE, Object, Objects, VOLUME, text};
+use super::objects::{Lookup, NODE, Object, Objects, VOLUME, text};
 use crate::transfers::describe;
 
 /// Returns the answer for a claim whose volume is in a transfer or out of reach. `None` also if the user may not read volumes.
@@ -39,25 +38,7 @@ pub fn examine(objects: &Objects, claim: &Object) -> Result<Option<Answer>> {
         Lookup::Found(_) | Lookup::Forbidden(_) => return Ok(None),
     };
     let cause = format!("is a local volume of the node {}, which {problem}", place.node);
-    Ok(Some(Answer::held_up(claim, cause, remedy(objects, claim, &name, &place.node)?)))
-}
-
-fn remedy(objects: &Objects, claim: &Object, volume: &str, node: &str) -> Result<String> {
-    let restore = |backup: &str| {
-        format!("If the disk is lost permanently, restore {backup}: trireme volume restore --node {node}")
-    };
-    let record = match objects.get(CONFIG_MAP, NAMESPACE, &record_name(volume))? {
-        Lookup::Found(map) => VolumeRecord::from_config_map(&map.decode()?).ok(),
-        Lookup::Missing => Some(VolumeRecord::default()),
-        Lookup::Forbidden(_) => None,
-    };
-    let is_own = |backup: &&VolumeBackup| claim["metadata"]["namespace"] == backup.namespace.as_str();
-    Ok(match record.as_ref().map(|record| record.backups.iter().find(is_own)) {
-        Some(Some(backup)) => restore(&format!("the backup of {}", backup.at.strftime("%F %H:%M UTC"))),
-        // A restored volume can use the backup of its original.
-        Some(None) if claim["spec"]["dataSourceRef"].is_null() && volume.starts_with("pvc-") => {
-            "The volume has no backup. Bring its disk back, or delete the claim and its pods to start with an empty volume".to_owned()
-        }
-        _ => restore("its backup, if it has one"),
-    })
+    let restore = format!("trireme volume restore --node {}", place.node);
+    let help = format!("If the disk is lost permanently, restore the volume: {restore}");
+    Ok(Some(Answer::held_up(claim, cause, help)))
 }

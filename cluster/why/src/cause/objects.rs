@@ -39,7 +39,6 @@ pub const POD: Kind = namespaced("api/v1", "pod", "pods");
 pub const SERVICE: Kind = namespaced("api/v1", "service", "services");
 pub const CLAIM: Kind = namespaced("api/v1", "pvc", "persistentvolumeclaims");
 pub const VOLUME: Kind = cluster_scoped("api/v1", "pv", "persistentvolumes");
-pub const CONFIG_MAP: Kind = namespaced("api/v1", "configmap", "configmaps");
 const EVENT: Kind = namespaced("api/v1", "event", "events");
 pub const NODE: Kind = cluster_scoped("api/v1", "node", "nodes");
 pub const NAMESPACE: Kind = cluster_scoped("api/v1", "namespace", "namespaces");

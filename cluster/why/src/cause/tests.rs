@@ -300,13 +300,11 @@ fn a_route_is_followed_to_its_service_and_its_class_or_gateway() {
 #[test]
 fn a_pod_is_followed_to_the_lost_node_or_the_transfer_of_its_volume() {
     let node = |ready: &str| json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
-    let backups = json!([{"namespace": "bank"}, {"namespace": "shop", "at": FAILED_AT}]);
-    let record = json!({"data": {"status.json": json!({"backups": backups}).to_string()}});
-    for (node, record, phase, expected) in [
-        (json!(404), &record, "Done", "backup of 2026-03-04 06:00 UTC: trireme volume restore --node n1"),
-        (node("Unknown"), &json!(404), "Failed", "n1, which is unreachable\nThe volume has no backup"),
-        (node("True"), &json!(403), "Done", "n1, which does not have its data\nIf the disk"),
-        (node("True"), &record, "Finishing", "pvc/a: waits for its move to n2: copying\nWait"),
+    for (node, phase, expected) in [
+        (json!(404), "Done", "restore the volume: trireme volume restore --node n1"),
+        (node("Unknown"), "Failed", "n1, which is unreachable\nIf the disk"),
+        (node("True"), "Done", "n1, which does not have its data\nIf the disk"),
+        (node("True"), "Finishing", "pvc/a: waits for its move to n2: copying\nWait"),
     ] {
         let transfer = json!({"volume": "pvc-v", "phase": phase, "toNode": "n2", "message": "copying"});
         let annotations = json!({"pv.kubernetes.io/provisioned-by": "trireme.io/local-path",
@@ -321,7 +319,6 @@ fn a_pod_is_followed_to_the_lost_node_or_the_transfer_of_its_volume() {
                 {"metadata": {"name": "pvc-v", "annotations": annotations}, "spec": {"local": {"path": "/v"}}},
             "/trireme/v1/persistentvolumes/pvc-v/data": {"state": "missing"},
             "/api/v1/nodes/n1": node,
-            "/api/v1/namespaces/kube-system/configmaps/trireme-backups-pvc-v": record,
         });
         for kind in ["pod", "pvc"] {
             let found = describe(kind, objects.clone());

@@ -180,6 +180,7 @@ impl Node {
             annotations: Default::default(),
             warnings: Vec::new(),
             trials: None,
+            extensions: vec![::volumes::NODE_EXTENSION],
             release: env!("CARGO_PKG_VERSION").into(),
             node_name: "n1".into(),
             node_ip: IpAddr::from([127, 0, 0, 1]),

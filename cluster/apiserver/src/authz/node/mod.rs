@@ -74,6 +74,18 @@ pub(super) async fn decide(
     }
 }
 
+/// Returns whether a node asks for its own objects of one of these groups and resources, or writes a status.
+pub(super) fn is_own_work(resources: &[(&str, &str)], user: &User, attributes: &Attributes<'_>) -> bool {
+    let Target::Resource { group, resource, subresource, .. } = attributes.target else { return false };
+    let Some(node) = user.node().filter(|node| !node.is_empty()) else { return false };
+    resources.contains(&(group, resource))
+        && match (subresource, attributes.verb) {
+            ("", "list" | "watch") => selects(attributes, "spec.nodeName", node),
+            ("status", "update" | "patch") => true,
+            _ => false,
+        }
+}
+
 fn opinion(node: &str, attributes: &Attributes<'_>) -> Opinion {
     let Target::Resource { group, resource, subresource, .. } = &attributes.target else {
         return Opinion::Rules;

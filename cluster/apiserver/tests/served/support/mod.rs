@@ -62,6 +62,7 @@ impl Cluster {
         store.init_cluster().await.unwrap();
         let mut config = Config::new("s1", loopback(), "10.0.0.1:6443", dir.path().join("api"), pki.clone());
         config.registry = registry;
+        config.admission.extensions.push(volumes::ADMISSION);
         change(&mut config);
         let api = apiserver::start(config, store.clone()).await.unwrap();
         let ready = tokio::time::timeout(std::time::Duration::from_secs(30), api.ready());

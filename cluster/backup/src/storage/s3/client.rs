@@ -23,11 +23,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for sending a part and receiving the beginning of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Repetitions of a request, after a failed connection or an error of the service.
-const RETRIES: usize = 3;
+pub(in crate::storage) const FEW_RETRIES: usize = 3;
+/// So many that only [`RETRY_TIMEOUT`] ends them.
+pub(in crate::storage) const MANY_RETRIES: usize = 1000;
+/// A signature is valid for 15 minutes, and a role's credentials for at least 5.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(280);
 /// Shortest pause before a repetition.
 const BACKOFF: Duration = Duration::from_secs(1);
 
-pub(super) fn connect(bucket: &str, settings: Settings) -> Result<AmazonS3, StorageError> {
+pub(super) fn connect(bucket: &str, settings: Settings, retries: usize) -> Result<AmazonS3, StorageError> {
     let invalid =
         |setting: &str, problem: String| StorageError::Setting { setting: setting.to_owned(), problem };
     let read = |path: &std::path::PathBuf| {
@@ -51,9 +55,9 @@ pub(super) fn connect(bucket: &str, settings: Settings) -> Result<AmazonS3, Stor
         .with_client_options(ClientOptions::new().with_connect_timeout(CONNECT_TIMEOUT))
         .with_http_connector(Connector { tls, signer: signer.clone() })
         .with_retry(RetryConfig {
-            max_retries: RETRIES,
+            max_retries: retries,
             backoff: BackoffConfig { init_backoff: BACKOFF, ..BackoffConfig::default() },
-            ..RetryConfig::default()
+            retry_timeout: RETRY_TIMEOUT,
         })
         // Not every service can delete several objects with one request.
         .with_disable_bulk_delete(true);

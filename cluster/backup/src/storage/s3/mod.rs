@@ -8,6 +8,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub(super) use client::{FEW_RETRIES, MANY_RETRIES};
 pub use object::NewObject;
 
 use std::fmt;
@@ -61,13 +62,13 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn open(url: &BucketUrl) -> Result<Bucket, StorageError> {
+    pub(super) fn open(url: &BucketUrl, retries: usize) -> Result<Bucket, StorageError> {
         let settings = settings::Settings::load(|name| std::env::var(name).ok())?;
         let hint = match settings.keys {
             Some(_) => "Check the network, AWS_ENDPOINT_URL and the permissions",
             None => "AWS_ACCESS_KEY_ID is not set, so the role of this machine is used",
         };
-        Ok(Bucket { url: url.clone(), store: client::connect(&url.bucket, settings)?, hint })
+        Ok(Bucket { url: url.clone(), store: client::connect(&url.bucket, settings, retries)?, hint })
     }
 
     pub(super) async fn list(&self) -> Result<Vec<StoredFile>, StorageError> {
@@ -102,6 +103,11 @@ impl Bucket {
         let prefix = format!("{}/{path}", self.url.prefix).trim_matches('/').to_owned();
         let url = BucketUrl { bucket: self.url.bucket.clone(), prefix };
         Bucket { url, store: self.store.clone(), hint: self.hint }
+    }
+
+    pub(super) async fn has_objects(&self) -> Result<bool, StorageError> {
+        let first = self.store.list(Some(&self.path("")?)).try_next().await;
+        Ok(first.map_err(self.failed("list", ""))?.is_some())
     }
 
     pub(super) async fn walk(&self) -> Result<Vec<StoredFile>, StorageError> {

@@ -24,7 +24,7 @@ async fn a_repository_in_a_bucket_has_only_its_own_files() {
         endpoint: Some(s3.url.clone()),
         ca_file: None,
     };
-    let store = client::connect("bucket", settings).unwrap();
+    let store = client::connect("bucket", settings, client::FEW_RETRIES).unwrap();
     for target in ["bucket", "bucket/a b"] {
         let bucket = Bucket { url: BucketUrl::parse(target).unwrap(), store: store.clone(), hint: "" };
         let repository = Storage::S3(Box::new(bucket)).below("repositories/v");

@@ -12,7 +12,6 @@
 
 mod consumer;
 mod expansion;
-mod from_backup;
 mod plan;
 mod space;
 mod usage;
@@ -28,16 +27,14 @@ use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use client::{Api, EventType, ObjectKey, Recorder, url_encode};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::PostParams;
+pub use plan::unfilled_volume;
 use plan::{ClaimStep, VolumeStep};
-use rules::volume_transfer::BackupRef;
 use rules::volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, claim_ref, class_of_claim, volume_name};
 use serde::Deserialize;
 use std::time::Duration;
 
 /// Interval at which a node is asked about a running copy.
 const COPY_POLL: Duration = Duration::from_secs(1);
-/// Delay before a missing backup is looked up again. The servers may still be reading their target.
-const BACKUP_RECHECK: Duration = Duration::from_secs(30);
 /// Delay before the next check of a released volume that has a claim again.
 const RELEASE_RECHECK: Duration = Duration::from_secs(5);
 
@@ -108,8 +105,7 @@ impl Controller for LocalVolumeProvisioner {
         let class = caches.classes.get("", class_of_claim(&claim));
         let volume = caches.volumes.get("", volume_name(&claim));
         match plan::plan_claim(&claim, class.as_deref(), volume.as_deref()) {
-            ClaimStep::None => {}
-            ClaimStep::Restore(backup) => return self.create_from_backup(&claim, backup).await,
+            ClaimStep::None | ClaimStep::AwaitPopulator => {}
             ClaimStep::Reject(why) => self.report_failure(&claim, &why).await?,
             ClaimStep::Create { node } => {
                 if consumer::confirm(&self.context, &claim).await? {
@@ -171,25 +167,6 @@ impl LocalVolumeProvisioner {
             Err(error) => return Err(error),
         }
         Ok(())
-    }
-
-    async fn create_from_backup(
-        &self,
-        claim: &PersistentVolumeClaim,
-        backup: BackupRef,
-    ) -> Result<Option<Duration>, kube::Error> {
-        let caches = &self.context.caches;
-        let is_new = caches.volumes.get("", &plan::volume_name_for(claim)).is_none();
-        let Some(class) = caches.classes.get("", class_of_claim(claim)).filter(|_| is_new) else {
-            return Ok(None);
-        };
-        let Some(volume) = from_backup::volume(&self.context.client, claim, &class, backup).await? else {
-            self.report_failure(claim, "the dataSourceRef names no backup of this namespace").await?;
-            return Ok(Some(BACKUP_RECHECK));
-        };
-        let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
-        caches.volumes.record_write(api.create(&PostParams::default(), &volume).await?);
-        Ok(None)
     }
 
     /// Reports in an event and on the claim why provisioning failed, and lets the scheduler select a node again.

@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 };
 use kube::{Resource, api::ObjectMeta};
 use rules::volume_space::{ENFORCED, SizePolicy, VOLUME_SIZE};
-use rules::volume_transfer::{BackupRef, Transfer, awaits_first_data, set_node};
+use rules::volume_transfer::{NO_DIRECTORY, Transfer, asks_for_backup, awaits_first_data, set_node};
 use rules::volumes::{
     PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,
     volume_name, waits_for_consumer,
@@ -35,8 +35,8 @@ pub(super) enum ClaimStep {
     Reject(String),
     /// Create a volume on this node.
     Create { node: String },
-    /// Create a volume that is restored from this backup.
-    Restore(BackupRef),
+    /// Another controller creates the volume with [`unfilled_volume`], and fills it from the claim's data source.
+    AwaitPopulator,
     /// Expand its volume to the requested size.
     Expand,
 }
@@ -72,10 +72,10 @@ pub(super) fn plan_claim(
     if let Err(error) = SizePolicy::from_class(class) {
         return ClaimStep::Reject(error.to_string());
     }
-    let step = match (BackupRef::from_claim(claim), annotation(&claim.metadata, SELECTED_NODE)) {
-        (Some(backup), _) => ClaimStep::Restore(backup),
-        (None, Some(node)) => ClaimStep::Create { node: node.to_owned() },
-        (None, None) => return ClaimStep::None,
+    let step = match annotation(&claim.metadata, SELECTED_NODE) {
+        _ if asks_for_backup(claim) => ClaimStep::AwaitPopulator,
+        Some(node) => ClaimStep::Create { node: node.to_owned() },
+        None => return ClaimStep::None,
     };
     let spec = claim.spec.clone().unwrap_or_default();
     let modes = spec.access_modes.unwrap_or_default();
@@ -87,9 +87,7 @@ pub(super) fn plan_claim(
     if spec.volume_mode.as_deref() == Some("Block") {
         return ClaimStep::Reject("local volumes do not support volumeMode Block".to_owned());
     }
-    if !matches!(step, ClaimStep::Restore(_))
-        && (spec.data_source.is_some() || spec.data_source_ref.is_some())
-    {
+    if step != ClaimStep::AwaitPopulator && (spec.data_source.is_some() || spec.data_source_ref.is_some()) {
         return ClaimStep::Reject("local volumes do not support dataSource".to_owned());
     }
     step
@@ -241,6 +239,16 @@ pub(super) fn new_volume(
     };
     set_node(&mut volume, node);
     volume
+}
+
+/// Returns the volume for a valid claim that waits for its data source. It has no directory, and fits no node.
+pub fn unfilled_volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<PersistentVolume> {
+    (plan_claim(claim, Some(class), None) == ClaimStep::AwaitPopulator).then(|| {
+        // No node has the empty name.
+        let mut volume = new_volume(claim, class, &Node::default(), NO_DIRECTORY.to_owned());
+        volume.metadata.annotations.get_or_insert_default().remove(VOLUME_NODE);
+        volume
+    })
 }
 
 /// Returns the volume with our finalizer.

@@ -4,7 +4,7 @@ use crate::state::{ClusterState, pod_info::PodInfo};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodSpec, Toleration};
 use kube::ResourceExt;
 use rules::{
-    volume_transfer::{BackupRef, Phase, Transfer},
+    volume_transfer::{Phase, Transfer, asks_for_backup},
     volumes::{is_bound, volume_name},
 };
 
@@ -12,7 +12,7 @@ use rules::{
 pub(super) fn reason_to_wait(claim: &PersistentVolumeClaim, cluster: &ClusterState) -> Option<String> {
     let waits = match is_bound(claim) {
         true => transfer(claim, cluster).is_some_and(|own| own.is_open() && own.phase >= Phase::Stopping),
-        false => BackupRef::from_claim(claim).is_some(),
+        false => asks_for_backup(claim),
     };
     waits.then(|| {
         format!("persistentvolumeclaim \"{}\" waits for its data to be moved or restored", claim.name_any())

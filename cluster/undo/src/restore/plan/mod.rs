@@ -60,16 +60,8 @@ pub(super) fn plan(
     let root = deleted.root();
     outcome.before = successor(root).cloned().map(comparable).unwrap_or_default();
     outcome.after = outcome.before.clone();
-    let mut planner = Planner {
-        root,
-        objects: &deleted.objects,
-        saved_at: deleted.saved_at,
-        destination,
-        snapshot,
-        request,
-        successors,
-        outcome,
-    };
+    let mut planner =
+        Planner { root, objects: &deleted.objects, destination, snapshot, request, successors, outcome };
     let mut steps = Vec::new();
     for (one, stage) in deleted.objects.iter().zip(stages(&deleted.objects)) {
         let label = planner.label(&destination.name_of(&one.name).unwrap_or_else(|| one.name.clone()));
@@ -112,7 +104,6 @@ fn is_unfinished(current: &Value, step: &Step) -> bool {
 struct Planner<'a> {
     root: &'a DeletedObject,
     objects: &'a [DeletedObject],
-    saved_at: Option<jiff::Timestamp>,
     destination: &'a Destination<'a>,
     snapshot: &'a Snapshot,
     request: &'a Request,

@@ -51,7 +51,7 @@ impl<'a> Planner<'a> {
         }
         let planned = self.volume(name).and_then(|found| {
             volume::plan(old, successor.map(uid), found, is_beside)
-                .or_else(|problem| from_backup::plan(old, found, self.saved_at).ok_or(problem))
+                .or_else(|problem| from_backup::plan(old, found, problem))
         });
         let (volume, data) = match planned {
             Err(Problem::Blocked(reason)) if current.is_none() && !is_beside => {
@@ -64,7 +64,11 @@ impl<'a> Planner<'a> {
                 return Err(obstacle(reason));
             }
             Err(Problem::Lost(reason)) if current.is_none() => {
-                self.outcome.fail(step.data_label(), reason);
+                self.outcome.block(
+                    step.data_label(),
+                    format!("{reason}. With --partial, its pods start on an empty volume"),
+                    Need::Partial,
+                );
                 remove(&mut step.object, "spec.volumeName");
                 step.notes.push("with an empty volume".to_owned());
                 return Ok(());

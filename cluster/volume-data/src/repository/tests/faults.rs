@@ -1,14 +1,16 @@
 //! Failures of the storage and the source, cancellations, and forged snapshots.
 
 use std::cell::Cell;
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use rustic_core::repofile::{Node, NodeType, SnapshotFile};
-use rustic_core::{BackupOptions, FileType, ReadSource, ReadSourceEntry, RusticResult};
+use rustic_core::{BackupOptions, ReadSource, ReadSourceEntry, RusticResult};
 
 use super::lab::Lab;
-use crate::repository::session::checksum;
+use crate::repository::writer::store_file;
 use crate::repository::{Files, node};
 use crate::tree::tests::fixture::assert_same;
 use crate::tree::{Control, Inode, Progress};
@@ -30,7 +32,9 @@ fn an_interrupted_backup_has_no_snapshot_and_resumes() {
 
 #[test]
 fn a_file_that_cannot_be_stored_fails_the_backup() {
-    for script in ["touch -d @999999999999 odd", "truncate -s 100T odd"] {
+    for script in
+        ["touch -d @999999999999 odd", "truncate -s 100T odd", "mkdir a b; truncate -s 9T a/even b/odd"]
+    {
         let lab = Lab::new(script);
         assert!(lab.back_up().unwrap_err().to_string().contains("odd"));
         assert!(lab.repository.snapshots().unwrap().is_empty());
@@ -39,7 +43,10 @@ fn a_file_that_cannot_be_stored_fails_the_backup() {
 
 #[test]
 fn a_backup_is_cancelled_within_a_file() {
-    let lab = Lab::new("truncate -s 1T large");
+    let lab = Lab::new("");
+    // A byte in each chunk leaves no hole to skip.
+    let large = File::create(lab.volume.join("large")).unwrap();
+    (0..8192).for_each(|chunk| large.write_all_at(b"x", chunk << 20).unwrap());
     let check = |progress: Progress| -> io::Result<()> {
         if progress.done_bytes > 65536 { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
     };
@@ -76,7 +83,8 @@ fn each_damaged_or_missing_file_fails_a_restore() {
     let intact = lab.storage.files.lock().clone();
     for key in intact.keys().filter(|key| key.0 != "keys") {
         lab.storage.files.lock().get_mut(key).unwrap()[20] ^= 1;
-        assert!(lab.restore(&snapshot).is_err(), "{key:?}");
+        let kinds = [lab.restore(&snapshot).unwrap_err(), lab.repository.try_restore(&snapshot).unwrap_err()];
+        assert_eq!(kinds.map(|error| error.kind()), [io::ErrorKind::InvalidData; 2], "{key:?}");
         lab.storage.files.lock().remove(key);
         assert!(lab.restore(&snapshot).is_err() && lab.repository.verify(&snapshot).is_err(), "{key:?}");
         lab.storage.files.lock().clone_from(&intact);
@@ -89,6 +97,7 @@ fn a_lost_pack_fails_backups_until_the_index_is_repaired() {
     lab.back_up().unwrap();
     lab.storage.files.lock().retain(|_, content| content.len() < 65536);
     assert!(lab.back_up().is_err() && lab.repository.prune().is_err());
+    lab.check_and_repair();
     lab.assert_restores(&lab.back_up().unwrap());
 }
 
@@ -101,6 +110,7 @@ fn backups_recover_from_the_loss_of_all_packs() {
         files.remove("data", &id).unwrap();
     }
     assert!(lab.back_up().is_err() && lab.repository.prune().is_err());
+    lab.check_and_repair();
     lab.assert_restores(&lab.back_up().unwrap());
 }
 
@@ -166,9 +176,8 @@ fn forged_snapshots_write_nothing_outside() {
         let repository = session.open().unwrap().to_indexed_ids().unwrap();
         let made =
             repository.archive(&BackupOptions::default(), &Forged(nodes), snapshot, &[PathBuf::from("/")]);
-        let content = session.withheld.lock().take().unwrap();
-        session.add(FileType::Snapshot, &checksum(&content), content).unwrap();
-        lab.restore(made.unwrap().id.to_hex().as_str()).is_ok()
+        let id = store_file(&session, &repository.key(), &made.unwrap()).unwrap();
+        lab.restore(id.to_hex().as_str()).is_ok()
     };
     assert!(restores(vec![link.clone(), file("b")]));
     assert!(!restores(vec![link, file("a")]) && !restores(vec![truncated]));

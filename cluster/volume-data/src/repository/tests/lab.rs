@@ -9,9 +9,9 @@ use std::{fs, io};
 
 use parking_lot::Mutex;
 
-use crate::repository::{Files, Repository, Saved};
-use crate::tree::Control;
+use crate::repository::{Checked, Files, Repository, Saved, Share};
 use crate::tree::tests::fixture::assert_same;
+use crate::tree::{Control, Original};
 
 pub(super) const PASSWORD: &str = "0123456789abcdef0123456789abcdef";
 
@@ -21,9 +21,19 @@ pub(super) struct Memory {
     pub files: Mutex<BTreeMap<(String, String), Vec<u8>>>,
     /// Number of changes that succeed, if it is limited.
     pub budget: Mutex<Option<usize>>,
+    /// Number of reads and listings that succeed before a single one fails.
+    pub reads_before_error: Mutex<Option<usize>>,
 }
 
 impl Memory {
+    fn access(&self) -> io::Result<()> {
+        let mut left = self.reads_before_error.lock();
+        let is_due = *left == Some(0);
+        *left = left.and_then(|left| left.checked_sub(1));
+        // This kind must not make the error look like damage.
+        if is_due { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) }
+    }
+
     fn change(&self) -> io::Result<()> {
         if let Some(left) = self.budget.lock().as_mut() {
             *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
@@ -34,6 +44,7 @@ impl Memory {
 
 impl Files for Memory {
     fn list(&self, kind: &str) -> io::Result<Vec<(String, u64)>> {
+        self.access()?;
         let files = self.files.lock();
         Ok(files
             .iter()
@@ -43,6 +54,7 @@ impl Files for Memory {
     }
 
     fn read(&self, kind: &str, id: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
+        self.access()?;
         let files = self.files.lock();
         let file = files.get(&(kind.to_owned(), id.to_owned())).ok_or(io::ErrorKind::NotFound)?;
         Ok(file[range.map_or(0..file.len(), |range| range.start as usize..range.end as usize)].to_vec())
@@ -88,6 +100,34 @@ impl Lab {
 
     pub fn back_up(&self) -> io::Result<Saved> {
         self.repository.back_up(&self.volume, None, Control::UNLIMITED)
+    }
+
+    /// Backs up the volume with versions, so that unchanged files are skipped.
+    pub fn back_up_changes(&self) -> io::Result<Saved> {
+        self.repository.back_up(
+            &self.volume,
+            Some(Original::settle_at_once(&self.volume)?),
+            Control::UNLIMITED,
+        )
+    }
+
+    pub fn check(&self) -> Checked {
+        self.repository.check(&Share { after: String::new(), bytes: u64::MAX }).unwrap()
+    }
+
+    pub fn check_and_repair(&self) {
+        self.repository.repair(&self.check()).unwrap();
+        assert_eq!(self.check().damaged_files, [""; 0]);
+    }
+
+    pub fn restore_readable(&self, snapshot: &str) -> io::Result<(PathBuf, u64)> {
+        let stage = self.dir.path().join(rand::random::<u64>().to_string());
+        self.repository.restore_readable(snapshot, &stage, Control::UNLIMITED)
+    }
+
+    /// Changes the largest pack.
+    pub fn damage_pack(&self, damage: impl FnOnce(&mut Vec<u8>)) {
+        damage(self.storage.files.lock().values_mut().max_by_key(|content| content.len()).unwrap());
     }
 
     pub fn restore(&self, snapshot: &str) -> io::Result<PathBuf> {

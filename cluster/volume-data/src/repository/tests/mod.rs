@@ -1,5 +1,10 @@
-//! Tests of repositories. `lab`: a volume with a storage that can fail; `trees`: round trips; `faults`: failures and forgeries.
+//! Tests of repositories. `lab`: a volume with a storage that can fail; `trees`: round trips; `faults`: failures and forgeries;
+//! `damage`: checks and repairs; `seeded`: random damage; `sparse`: holes; `live`: trees that change.
 
+mod damage;
 mod faults;
 mod lab;
+mod live;
+mod seeded;
+mod sparse;
 mod trees;

@@ -75,7 +75,7 @@ pub(crate) fn wait_for_tick() {
 }
 
 /// Returns `top` and everything below it, sorted.
-pub(super) fn paths(top: &Path) -> Vec<PathBuf> {
+pub(crate) fn paths(top: &Path) -> Vec<PathBuf> {
     let mut all = vec![top.to_owned()];
     if top.symlink_metadata().unwrap().is_dir() {
         all.extend(fs::read_dir(top).unwrap().flat_map(|entry| paths(&entry.unwrap().path())));

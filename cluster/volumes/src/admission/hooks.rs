@@ -1,0 +1,49 @@
+//! Nodes run the commands in some annotations of a pod around the backups of its volumes.
+//!
+//! Invariant: only the creator of a pod, or a user with `pods/exec`, chooses these commands and their container. The
+//! permissions to patch a pod, to write its status and to bind it all change annotations, and do not suffice.
+
+use api::Status;
+use api::json::Value;
+use api::value::get;
+use registry::admission::{Attributes, METADATA};
+use registry::authorization::{self, Target};
+
+use crate::settings::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE, parse_limit};
+
+/// The annotations that select code to run.
+const HOOKS: [&str; 3] = [BEFORE_HOOK, AFTER_HOOK, HOOK_CONTAINER];
+const DURATIONS: [&str; 2] = [MAX_PAUSE, HOOK_TIMEOUT];
+
+/// Adds a `Warning` header for each new duration of a pod or template that nodes refuse.
+pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
+    let Some(notes) = attributes.notes().filter(|_| attributes.subresource().is_empty()) else { return };
+    for (path, key) in METADATA.into_iter().flat_map(|path| DURATIONS.map(|key| (path, key))) {
+        let Some(text) = get(object, path)["annotations"][key].as_str() else { continue };
+        if parse_limit(text).is_none()
+            && attributes.old.is_none_or(|old| get(old, path)["annotations"][key].as_str() != Some(text))
+        {
+            notes.warn(format!(
+                "{key}: must be a duration above 0 and of at most 5m, or backups of the pod's volumes fail"
+            ));
+        }
+    }
+}
+
+fn hooks(object: &Value) -> [Option<&str>; 3] {
+    HOOKS.map(|key| object["metadata"]["annotations"][key].as_str())
+}
+
+/// Authorizes the update of a pod, or a Binding, whose annotations its pod gets.
+pub(super) async fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    let new = hooks(object);
+    if new.iter().all(Option::is_none) || attributes.old.map(hooks) == Some(new) {
+        return Ok(());
+    }
+    let target = Target::resource("", "pods", attributes.namespace(), attributes.name).with("v1", "exec");
+    let access = authorization::Attributes { verb: "create", target };
+    if attributes.handles.authorizer.authorize(attributes.write.user, &access).await?.is_allowed() {
+        return Ok(());
+    }
+    Err(attributes.forbid("changing the backup hooks of a pod requires the permission to create pods/exec"))
+}

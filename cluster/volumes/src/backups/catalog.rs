@@ -1,0 +1,188 @@
+//! The catalog of complete backups in the target, and its copy in the records.
+//!
+//! Invariant: a backup leaves its record only if the target with its ID has neither its entry nor an unmarked snapshot.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::label::Label;
+use super::repository::{file_path, is_id};
+use super::site::Site;
+use crate::error::VolumeError;
+use crate::identity::Origin;
+use crate::kinds::{Backup, Record, split_attached};
+
+/// Backups in one record, of all servers. They fit into an object with the longest names.
+const MAX_BACKUPS: usize = 600;
+
+/// Makes a backup count, or stores a change of it.
+pub(super) async fn add(site: &Site, volume: &str, backup: &Backup) -> Result<(), VolumeError> {
+    Ok(site.catalog(volume)?.put(&backup.id, &serde_json::to_vec_pretty(backup)?, site.state_bytes()).await?)
+}
+
+/// Returns the IDs of the repository's backups in this server's target.
+pub(super) async fn ids(site: &Site, repository: &str) -> Result<BTreeSet<String>, VolumeError> {
+    let files = site.catalog(repository)?.walk().await?;
+    site.label_of(repository).await?;
+    Ok(files.into_iter().map(|file| file.name).filter(|name| is_id(name)).collect())
+}
+
+/// Returns whether the record has a pin or a mark of damage that this server's catalog lacks.
+pub(super) fn is_behind(site: &Site, record: &Record) -> bool {
+    let revisions = site.revisions.lock();
+    let Some((_, stored)) = revisions.get(&record.volume) else { return false };
+    record.backups.iter().any(|backup| stored.get(&backup.id).is_some_and(|own| *own < backup.revision))
+}
+
+/// One comparison of a record with the catalog.
+struct Comparison<'s> {
+    site: &'s Site,
+    repository: &'s str,
+    label: Label,
+    may_write: bool,
+    /// The backups that the target has, as the record should show them.
+    found: BTreeMap<String, Backup>,
+    /// IDs of the backups that retention has deleted.
+    deleted: BTreeSet<String>,
+    /// IDs of the entries that are outdated, because this cluster may not write.
+    unwritten: BTreeSet<String>,
+    /// ID of an entry that neither the target nor the record has intact.
+    unreadable: Option<String>,
+}
+
+/// Makes the record and this server's catalog agree. This server takes over the backups that it has of `absent` servers.
+/// Returns the record, and the ID of a backup that it lacks because its entry is damaged. Retention keeps the data of that.
+pub(super) async fn sync(
+    site: &Site,
+    repository: &str,
+    absent: &[String],
+) -> Result<(Record, Option<String>), VolumeError> {
+    // The record is read first, so that a backup that is added meanwhile does not count as lost.
+    let known = site.records.read(repository).await?;
+    let Some(label) = site.label_of(repository).await? else { return Ok((known, None)) };
+    let may_write = split_attached(repository).is_none() && label.permits(&(site.membership)().ids);
+    let (found, deleted, unwritten) = Default::default();
+    let mut comparison =
+        Comparison { site, repository, label, may_write, found, deleted, unwritten, unreadable: None };
+    comparison.read_entries(&known).await?;
+    let origin = comparison.sync_origin(&known).await?;
+    if site.label_of(repository).await?.is_none_or(|now| now.id != comparison.label.id) {
+        return Err(VolumeError::Replaced);
+    }
+    let stored = comparison.found.values().filter(|backup| !comparison.unwritten.contains(&backup.id));
+    let revisions = stored.map(|backup| (backup.id.clone(), backup.revision)).collect();
+    site.revisions.lock().insert(repository.to_owned(), (comparison.label.id.clone(), revisions));
+    let merge = |record: &mut Record| {
+        comparison.merge(record, &known, absent);
+        record.origin = Origin::latest([origin.clone(), record.origin.take()]);
+    };
+    Ok((site.records.update(repository, merge).await?, comparison.unreadable))
+}
+
+impl Comparison<'_> {
+    async fn read_entries(&mut self, known: &Record) -> Result<(), VolumeError> {
+        let Comparison { site, repository, .. } = *self;
+        let ids = ids(site, repository).await?;
+        let remembered =
+            site.revisions.lock().get(repository).filter(|(id, _)| *id == self.label.id).cloned();
+        let (_, revisions) = remembered.unwrap_or_default();
+        for id in &ids {
+            let own = known.find(id);
+            // A server of release 0.4 drops the fields of a record that it does not know.
+            let stored = match own
+                .filter(|own| revisions.get(id) == Some(&own.revision) && !own.directory.is_empty())
+            {
+                Some(unchanged) => Some(unchanged.clone()),
+                None => serde_json::from_slice(&site.catalog(repository)?.get(id, None).await?).ok(),
+            };
+            match (stored, own) {
+                (Some(stored), own) if own.is_none_or(|own| own.revision <= stored.revision) => {
+                    self.found.insert(id.clone(), Backup { id: id.clone(), ..stored });
+                }
+                (_, Some(own)) => self.write_back(own).await?,
+                (_, None) => self.unreadable = Some(id.clone()),
+            }
+        }
+        let files = site.repository(repository)?;
+        for backup in known.backups.iter().filter(|backup| !ids.contains(&backup.id)) {
+            let is_here = match backup.target.as_str() {
+                "" => site.is_own(backup),
+                id => id == self.label.id,
+            };
+            if !is_here {
+                continue;
+            }
+            let snapshot = file_path("snapshots", &backup.id);
+            let is_marked = files.size(&format!("disposable/{snapshot}")).await?.is_some();
+            if !is_marked && files.size(&snapshot).await?.is_some() {
+                self.write_back(backup).await?;
+            } else {
+                self.deleted.insert(backup.id.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces an outdated, damaged or lost entry.
+    async fn write_back(&mut self, backup: &Backup) -> Result<(), VolumeError> {
+        if self.may_write {
+            add(self.site, self.repository, backup).await?;
+        } else {
+            self.unwritten.insert(backup.id.clone());
+        }
+        self.found.insert(backup.id.clone(), backup.clone());
+        Ok(())
+    }
+
+    /// Stores the record's origin if it is later than that in the target, and returns the latter.
+    async fn sync_origin(&self, known: &Record) -> Result<Option<Origin>, VolumeError> {
+        let (root, volume) = self.site.root_of(self.repository)?;
+        let path = format!("origins/{volume}");
+        let mut stored: Option<Origin> = None;
+        if root.size(&path).await?.is_some() {
+            // The volume, its directory and its next backup also have the origin.
+            stored = serde_json::from_slice(&root.get(&path, None).await?).ok();
+        }
+        let latest = Origin::latest([stored.clone(), known.origin.clone()]);
+        if self.may_write && latest != stored {
+            root.put(&path, &serde_json::to_vec_pretty(&latest)?, self.site.state_bytes()).await?;
+        }
+        Ok(stored)
+    }
+
+    /// `known`: the record before the catalog was read.
+    fn merge(&self, record: &mut Record, known: &Record, absent: &[String]) {
+        let (site, target) = (self.site, &self.label.id);
+        record.backups.retain(|backup| !self.deleted.contains(&backup.id));
+        for backup in &mut record.backups {
+            let Some(found) = self.found.get(&backup.id) else {
+                backup.is_in_other_target |= site.is_own(backup) && known.find(&backup.id).is_some();
+                continue;
+            };
+            if found.revision > backup.revision
+                || (backup.directory.is_empty() && !found.directory.is_empty())
+            {
+                *backup = Backup { server: backup.server.clone(), ..found.clone() };
+            }
+            if absent.contains(&backup.server) || !backup.is_available() {
+                backup.server.clone_from(&site.options.server);
+            }
+            if site.is_own(backup) {
+                (backup.is_lost, backup.is_in_other_target) = (false, false);
+                backup.target.clone_from(target);
+            }
+        }
+        // One that was known and is gone has expired meanwhile.
+        let is_new = |found: &&Backup| known.find(&found.id).or(record.find(&found.id)).is_none();
+        let new = Vec::from_iter(self.found.values().filter(is_new).map(|found| Backup {
+            server: site.options.server.clone(),
+            target: target.clone(),
+            is_lost: false,
+            is_in_other_target: false,
+            ..found.clone()
+        }));
+        record.backups.extend(new);
+        record.backups.sort_by_key(|backup| Reverse((backup.sequence, backup.at)));
+        record.backups.truncate(MAX_BACKUPS);
+    }
+}

@@ -1,0 +1,101 @@
+//! The servers' side of backups: the target, the runs that fill it, and the relay through which nodes reach it.
+//!
+//! ```text
+//! TARGET/volumes-CLUSTER/target.json                        ID, owner and retention of the target
+//! TARGET/volumes-CLUSTER/repositories/VOLUME/               a repository of restic
+//! TARGET/volumes-CLUSTER/repositories/VOLUME/password.age   for --backup-public-key; without one, `password` in plain text
+//! TARGET/volumes-CLUSTER/repositories/VOLUME/damaged/       files that a repair has taken out of use
+//! TARGET/volumes-CLUSTER/catalog/VOLUME/SNAPSHOT            claim, origin, time and size of a complete backup, as JSON
+//! TARGET/volumes-CLUSTER/origins/VOLUME                     the last restore of the volume, as JSON
+//! ```
+//!
+//! # Invariants
+//! - A backup exists when the catalog has it. Only servers write the catalog, one entry for each run that they have started.
+//!   Records are copies of it, so a restored cluster also finds the backups that are newer than itself.
+//! - A target that had backups is not created again, and its absence removes no backup from a record.
+//! - A run changes only the target and the repository with which it began, and only while this cluster owns them.
+//! - A run deletes only the snapshots and indexes that runs have marked.
+//! - A node adds files only during its run, under the hash of their content. It cannot change or delete one.
+//! - A run is rolled back unless its snapshot is complete and its indexes leave earlier data alone.
+//! - The activity in a record locks its repository. Data is deleted only under that lock, and not during a restore.
+//! - The server's process parses no file of a node.
+//!
+//! # Files, in layers: each imports only those above it
+//! - `lock`; `keys`: passwords; `label`: identity of the target; `repository`: files in the target; `turns`: fairness; `metrics`
+//! - `operations`: work on a repository; `worker`: the process for that
+//! - `site`: options and shared state; `owner`: one cluster for each target; `catalog`: its copy in the records; `marks`: files
+//!   that may be deleted
+//! - `baseline`: rolls failed runs back; `deletion`: expired backups; `damage`: reads data back; `job`: follows a node
+//! - `attempt`: one backup; `access`: permissions of nodes; `relay`: their requests
+//! - `scheduler`: starts backups; `scan`: finds backups, and ages those of deleted volumes; `checks`: trial restores
+
+mod access;
+mod attempt;
+mod baseline;
+mod catalog;
+mod checks;
+mod damage;
+mod deletion;
+mod job;
+mod keys;
+mod label;
+mod lock;
+mod marks;
+mod metrics;
+mod operations;
+mod owner;
+mod relay;
+mod repository;
+mod scan;
+mod scheduler;
+mod site;
+#[cfg(test)]
+mod tests;
+mod turns;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use tokio::sync::watch;
+
+#[cfg(test)]
+pub use attempt::run as back_up;
+pub use relay::Relay;
+pub use repository::read_passwords;
+pub use scan::{discover, read_attached, refresh};
+pub use site::{Caches, Membership, Site, VolumeOptions};
+#[cfg(test)]
+pub use worker::Worker;
+pub use worker::{WORKER_COMMAND, run_worker};
+
+/// Interval at which the leader checks whether the records of release 0.4 can be migrated.
+const MIGRATION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs on every active server. Only the leader of the store makes backups. Never returns.
+pub async fn run(site: &Arc<Site>, leads: watch::Receiver<bool>) {
+    tokio::join!(
+        site.keys.store_at_rotation(),
+        owner::guard(site),
+        migrate(site, leads.clone()),
+        scan::run(site, leads.clone()),
+        checks::run(site, leads.clone()),
+        scheduler::run(site, leads)
+    );
+}
+
+async fn migrate(site: &Site, leads: watch::Receiver<bool>) {
+    let mut changes = site.records.changes();
+    while changes.next().await.is_some() {
+        while site.records.has_maps() {
+            if *leads.borrow()
+                && (site.membership)().is_upgraded
+                && let Err(error) = site.records.migrate().await
+            {
+                tracing::warn!(%error, "cannot migrate the records of volume backups");
+            }
+            tokio::time::sleep(MIGRATION_INTERVAL).await;
+        }
+    }
+}

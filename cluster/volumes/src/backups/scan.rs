@@ -1,0 +1,190 @@
+//! Compares the records with the catalog: at the start, when the leadership of this server changes, when somebody has deleted a
+//! record, and every hour.
+//!
+//! The leader counts the hours for which a volume has been deleted with its monotonic clock. After [`KEEP_HOURS`], each server
+//! deletes its backups of that volume. A volume that exists keeps its backups, even if it stops asking for new ones.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use backup::Storage;
+use base::Backoff;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::site::Site;
+use super::{catalog, deletion};
+use crate::error::VolumeError;
+use crate::kinds::{ATTACHED, Record, split_attached};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const RETRY: Backoff = Backoff::exact(Duration::from_secs(2), Duration::from_secs(300));
+/// Interval at which a restored cluster looks for a target that it has not seen yet.
+const SEARCH: Duration = Duration::from_secs(10);
+pub(super) const KEEP_HOURS: u64 = 30 * 24;
+
+pub(super) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
+    let (started, mut has_seen_target) = (Instant::now(), false);
+    let mut counted = started;
+    let mut retry = RETRY;
+    let mut losses = site.records.losses();
+    loop {
+        let is_leader = *leads.borrow_and_update();
+        let counts_hour = is_leader && counted.elapsed() >= HOUR;
+        if counts_hour {
+            counted = Instant::now();
+        }
+        let mut delay = HOUR;
+        if is_leader || !site.is_shared() {
+            match scan(site, counts_hour).await {
+                Ok(is_present) => {
+                    has_seen_target |= is_present;
+                    retry.reset();
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot compare the backups of volumes with their records");
+                    delay = retry.next_delay();
+                }
+            }
+            if !has_seen_target && (site.membership)().was_restored {
+                delay = delay.min(SEARCH.max(started.elapsed() / 10));
+            }
+        }
+        tokio::select! {
+            Ok(()) = leads.changed() => counted = Instant::now(),
+            Some(()) = losses.next() => while losses.next().now_or_never().flatten().is_some() {},
+            () = tokio::time::sleep(delay) => {}
+        }
+    }
+}
+
+/// Returns the volumes that have an entry or an origin in the directory of a cluster.
+async fn stored_volumes(root: &Storage) -> Result<BTreeSet<String>, VolumeError> {
+    let files = [root.below("catalog").walk().await?, root.below("origins").walk().await?].concat();
+    let names = files.iter().filter_map(|file| file.name.split('/').next());
+    // Names become paths.
+    Ok(names.filter(|name| api::names::subdomain(name).is_empty()).map(str::to_owned).collect())
+}
+
+/// Visits all volumes with a backup or a record, and returns the first error, or else whether the target exists.
+pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<bool, VolumeError> {
+    let is_present = site.label().await?.is_some();
+    let mut volumes = if is_present { stored_volumes(&site.root()?).await? } else { BTreeSet::new() };
+    volumes.extend(site.records.cached().iter().map(|record| record.volume.clone()));
+    volumes.retain(|name| api::names::subdomain(name).is_empty() && split_attached(name).is_none());
+    let mut result = Ok(());
+    if !volumes.is_empty() {
+        let running = running_servers(site).await?;
+        for volume in &volumes {
+            let visited =
+                async { age(site, compare(site, volume, &running).await?.0, &running, counts_hour).await };
+            result = result.and(visited.await);
+        }
+    }
+    result.map(|()| is_present)
+}
+
+async fn running_servers(site: &Site) -> Result<Vec<String>, VolumeError> {
+    Ok(site.servers().await?.into_iter().map(|server| server.name).collect())
+}
+
+/// Creates the records that the cluster lacks, as after a restore.
+pub async fn discover(site: &Site) -> Result<(), VolumeError> {
+    if site.label().await?.is_none() {
+        return Ok(());
+    }
+    for volume in stored_volumes(&site.root()?).await? {
+        if site.records.cached_one(&volume).volume.is_empty() {
+            catalog::sync(site, &volume, &[]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Brings the records of some volumes up to date, before a backup is chosen. Returns whether this server's target exists.
+pub async fn refresh(site: &Site, volumes: &[String]) -> Result<bool, VolumeError> {
+    let running = running_servers(site).await?;
+    for volume in volumes.iter().filter(|name| api::names::subdomain(name).is_empty()) {
+        if let (_, Some(id)) = compare(site, volume, &running).await? {
+            return Err(VolumeError::Entry { volume: volume.clone(), id });
+        }
+    }
+    Ok(site.label().await?.is_some())
+}
+
+/// Reads the catalog of an attached target into records. Returns the number of its volumes.
+pub async fn read_attached(site: &Site, target: &str) -> Result<usize, VolumeError> {
+    let prefix = format!("{ATTACHED}{target}.");
+    site.label_of(&prefix).await?;
+    let mut repositories = BTreeSet::new();
+    for volume in stored_volumes(&site.root_of(&prefix)?.0).await? {
+        repositories.insert(format!("{prefix}{volume}"));
+    }
+    let mut result = Ok(repositories.len());
+    repositories.extend(
+        site.records.cached().iter().map(|own| own.volume.clone()).filter(|own| own.starts_with(&prefix)),
+    );
+    for repository in repositories {
+        let servers = site
+            .records
+            .cached_one(&repository)
+            .backups
+            .iter()
+            .map(|own| own.server.clone())
+            .collect::<Vec<_>>();
+        if let (_, Some(id)) = catalog::sync(site, &repository, &servers).await? {
+            result = Err(VolumeError::Entry { volume: repository[prefix.len()..].to_owned(), id });
+        }
+    }
+    result
+}
+
+/// Syncs a record, and marks the backups that only a removed server has.
+async fn compare(
+    site: &Site,
+    volume: &str,
+    running: &[String],
+) -> Result<(Record, Option<String>), VolumeError> {
+    let known = site.records.cached_one(volume);
+    let servers = known.backups.iter().map(|backup| backup.server.clone());
+    let absent =
+        Vec::from_iter(servers.filter(|name| !running.contains(name) && *name != site.options.server));
+    let (mut record, unreadable) = catalog::sync(site, volume, &absent).await?;
+    // If as many servers run as there are members, the absent ones are none.
+    let are_removed = !site.is_shared()
+        && split_attached(volume).is_none()
+        && running.len() >= (site.membership)().ids.len();
+    if are_removed && record.backups.iter().any(|backup| !backup.is_lost && absent.contains(&backup.server)) {
+        let mark = |record: &mut Record| {
+            record.backups.iter_mut().for_each(|backup| backup.is_lost |= absent.contains(&backup.server));
+        };
+        record = site.records.update(volume, mark).await?;
+    }
+    Ok((record, unreadable))
+}
+
+async fn age(
+    site: &Site,
+    mut record: Record,
+    running: &[String],
+    counts_hour: bool,
+) -> Result<(), VolumeError> {
+    let volume = record.volume.clone();
+    let exists = site.caches.volumes.get("", &volume).is_some();
+    if (exists && record.deleted_hours > 0) || (!exists && counts_hour) {
+        let count = |record: &mut Record| {
+            record.deleted_hours = if exists { 0 } else { record.deleted_hours.saturating_add(1) };
+        };
+        record = site.records.update(&volume, count).await?;
+    }
+    if record.deleted_hours > KEEP_HOURS
+        && (counts_hour || record.backups.iter().any(|backup| site.is_own(backup)))
+        && let Some(left) = deletion::remove(site, &volume).await?
+        // An absent server creates the record again when it returns.
+        && !left.backups.iter().any(|backup| backup.is_available() && running.contains(&backup.server))
+    {
+        site.records.delete(&volume).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! The owner and the retention of a target, pins, and the records of release 0.4.
+
+use super::*;
+use crate::records::Records;
+use crate::retention::Retention;
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_cluster_gets_the_target_only_if_its_original_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (original, copy) = (Server::start(dir.path(), true).await, Server::start(dir.path(), true).await);
+    copy.membership.lock().ids = ["2".to_owned()].into();
+    let running = original.lock().await;
+    tokio::select! {
+        () = owner::guard(&original.site) => unreachable!(),
+        claimed = async { owner::claim(&copy.site, &Lock::new("v")).await } => assert!(matches!(claimed, Err(VolumeError::NotOwner(_)))),
+    }
+    original.site.confirm(&running).await.unwrap();
+    copy.lock().await;
+    assert!(matches!(original.site.confirm(&running).await, Err(VolumeError::NotOwner(_))));
+}
+
+#[tokio::test]
+async fn new_machines_keep_the_retention_of_the_target() {
+    let (dir, api) = (tempfile::tempdir().unwrap(), testing::api().await);
+    Server::start(dir.path(), true).await.store(14).await;
+    for (rules, count, expected) in [
+        (None, None, "last=14,hourly=24,daily=31"),
+        (Some("monthly=6"), None, "monthly=6"),
+        (None, None, "monthly=6"),
+        (None, Some(3), "last=3,monthly=6"),
+    ] {
+        let mut site = testing::site(&api, ("s2", dir.path()), count, Membership::default);
+        site.volumes.retention = rules.map(|rules: &str| rules.parse().unwrap());
+        owner::claim(&site, &Lock::new("v")).await.unwrap();
+        assert_eq!(site.label().await.unwrap().unwrap().retention.unwrap().to_string(), expected);
+    }
+}
+
+#[test]
+fn pins_origins_and_damaged_backups_take_no_place_of_others() {
+    let backups = ["damaged", "new", "pinned", "origin", "old"].map(|id| Backup {
+        id: id.into(),
+        is_pinned: id == "pinned",
+        damage: (id == "damaged").then_some(Damage::Confirmed),
+        ..Backup::default()
+    });
+    let expired =
+        deletion::expired(Retention::from_count(1), &Vec::from_iter(&backups), &["origin".to_owned()].into());
+    assert_eq!(Vec::from_iter(expired), ["old"]);
+}
+
+#[tokio::test]
+async fn a_pin_and_an_entry_survive_the_loss_of_either_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    server.store(3).await;
+    server.site.records.pin("v", &id("1"), true).await.unwrap();
+    server.site.catalog("v").unwrap().delete(&id("2")).await.unwrap();
+    scan::scan(&server.site, false).await.unwrap();
+    let restored = Server::start(dir.path(), true).await;
+    scan::scan(&restored.site, false).await.unwrap();
+    deletion::prune(&restored.site, &restored.lock().await, false).await.unwrap();
+    assert_eq!(restored.sequences().await, [3, 2, 1]);
+}
+
+#[tokio::test]
+async fn a_record_is_a_config_map_until_no_server_needs_that() {
+    const MAP: &str = "/api/v1/namespaces/kube-system/configmaps/trireme-backups-v";
+    const OBJECT: &str = "/apis/trireme.io/v1/volumerepositories/v";
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), true).await;
+    let holders = || [MAP, OBJECT].map(|path| server.api.get(path).is_some());
+    server.membership.lock().has_earlier = true;
+    server.store(2).await;
+    let record = server.edit(|record| record.grant = Some("namespace/backup".into())).await;
+    assert_eq!(holders(), [true, false]);
+    server.membership.lock().has_earlier = false;
+    server.site.records.migrate().await.unwrap();
+    assert_eq!(holders(), [false, true]);
+    assert_eq!(Records::new(&server.api.client()).read("v").await.unwrap(), record);
+    // A server was rolled back.
+    server.membership.lock().has_earlier = true;
+    let changed = server.edit(|record| record.deleted_hours = 1).await;
+    assert_eq!((holders(), changed.backups), ([true, true], record.backups));
+}
+
+#[tokio::test]
+async fn a_deleted_record_comes_back_from_the_catalog() {
+    const OBJECT: &str = "/apis/trireme.io/v1/volumerepositories/v";
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), false).await;
+    catalog::add(&server.site, "v", &Backup { id: id("1"), ..Backup::default() }).await.unwrap();
+    let delete_twice = async {
+        for _ in 0..2 {
+            server.api.wait(OBJECT, |record| record.is_some()).await;
+            while server.site.records.is_empty() {
+                tokio::task::yield_now().await;
+            }
+            server.api.remove(OBJECT);
+        }
+    };
+    let (_leader, leads) = watch::channel(false);
+    tokio::select! {
+        () = scan::run(&server.site, leads) => unreachable!(),
+        () = delete_twice => {}
+    }
+}

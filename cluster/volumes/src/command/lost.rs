@@ -1,0 +1,129 @@
+//! `trireme volume restore --node` and `--all`: restores the volumes whose data is lost, as the server's plan says.
+
+use anyhow::{Result, ensure};
+use rules::volume_transfer::Transfer;
+use terminal::{confirm, errors};
+use why::cause::printable;
+use why::plural::counted;
+
+use super::inventory::{Inventory, Volume};
+use super::{RestoreOptions, plan, restore, transfer};
+use crate::choice::{Action, Goal, Plan, Subject, Verdict};
+use crate::transfers::Wish;
+
+pub(super) async fn run(
+    client: &kube::Client,
+    inventory: &Inventory,
+    options: &RestoreOptions,
+) -> Result<()> {
+    let is_selected = |volume: &&Volume| {
+        let node = volume.node();
+        !node.is_empty() && options.node.as_ref().is_none_or(|lost| *lost == node)
+    };
+    let is_needed =
+        |volume: &&Volume| volume.claim.is_some() || volume.object.metadata.deletion_timestamp.is_none();
+    let volumes: Vec<_> = inventory.volumes.iter().filter(is_selected).filter(is_needed).collect();
+    if volumes.is_empty() {
+        return report_nothing(client, inventory, options.node.as_deref()).await;
+    }
+    let subjects = volumes.iter().map(|volume| Subject::Volume(Box::new(volume.object.clone())));
+    let question = options.question(subjects.collect(), Goal::Recover);
+    let Plan { now, verdicts } = plan::ask(client, &question).await?;
+    let changes = |verdict: &Verdict| matches!(verdict.action, Action::Restore(_) | Action::Adopt(_));
+    for (volume, verdict) in volumes.iter().zip(&verdicts) {
+        println!(
+            "{} on {}: {}",
+            volume.label(),
+            volume.node(),
+            explain(verdict, &plan::explain(verdict, now))
+        );
+        plan::list_candidates(verdict, now);
+        if changes(verdict) {
+            restore::print_pods(client, volume).await?;
+        }
+    }
+    check_names(options, &verdicts)?;
+    if verdicts.iter().any(changes) {
+        println!(
+            "\nLater writes are lost, even if the node returns. Make sure that a lost machine is off: its pods would run twice."
+        );
+        if !options.yes && !options.dry_run {
+            confirm::ask("yes")?;
+            let again = plan::ask(client, &question).await?.verdicts;
+            ensure!(
+                again == verdicts,
+                "nothing was changed: the state of a node or a backup has changed. Repeat the command"
+            );
+        }
+    }
+    execute(client, volumes.into_iter().zip(verdicts), options).await
+}
+
+fn explain(verdict: &Verdict, text: &str) -> String {
+    match verdict.action {
+        Action::Restore(_) => format!("restore {text}"),
+        Action::Adopt(_) | Action::Recover(_) => format!("switch to {text}"),
+        Action::Refuse => format!("not restored: {text}"),
+        Action::NoData if text == "no backup" => {
+            format!(
+                "{text}. Bring its disk back, or delete the claim and its pods to start with an empty volume"
+            )
+        }
+        Action::NoData | Action::Keep | Action::Wait => text.to_owned(),
+    }
+}
+
+/// Fails unless the plan uses all data that the user has named. A typing error must not select the default.
+fn check_names(options: &RestoreOptions, verdicts: &[Verdict]) -> Result<()> {
+    for name in options.backup.iter().chain(&options.directory) {
+        let is_used = verdicts.iter().any(|verdict| match &verdict.action {
+            Action::Restore(entry) => !name.is_empty() && entry.facts.id.starts_with(name),
+            Action::Adopt(place) => place.directory == *name,
+            _ => false,
+        });
+        ensure!(is_used, "nothing was changed: none of these volumes would get {name:?}");
+    }
+    Ok(())
+}
+
+async fn execute(
+    client: &kube::Client,
+    verdicts: impl Iterator<Item = (&Volume, Verdict)>,
+    options: &RestoreOptions,
+) -> Result<()> {
+    let mut transfers = Vec::new();
+    let mut left = Vec::new();
+    for (volume, Verdict { action, .. }) in verdicts {
+        // A directory that exists stays on its node.
+        let to_node = options.to_node.as_deref().filter(|_| matches!(action, Action::Restore(_)));
+        match (&action, Wish::from_action(&action, to_node, options.partial)?) {
+            (Action::NoData | Action::Refuse, _) => left.push(volume.label()),
+            _ if options.dry_run => {}
+            (Action::Wait, _) => transfers.extend(volume.running_transfer().map(|own| (volume.label(), own))),
+            (_, Some(wish)) => match transfer::start(client, volume, &wish).await {
+                Ok(started) => transfers.push(started),
+                Err(error) => left.push(format!("({})", printable(&errors::with_causes(&error)))),
+            },
+            (_, None) => {}
+        }
+    }
+    let result = transfer::wait(client, &transfers).await;
+    let others = result.as_ref().err().map(|error| format!("; {error}")).unwrap_or_default();
+    ensure!(
+        left.is_empty(),
+        "{} not restored: {}{others}",
+        counted(left.len(), "volume is", "volumes are"),
+        left.join(", ")
+    );
+    result
+}
+
+/// Succeeds unless the name of the node seems mistyped.
+async fn report_nothing(client: &kube::Client, inventory: &Inventory, node: Option<&str>) -> Result<()> {
+    let mut sources = inventory.volumes.iter().filter_map(|volume| Transfer::read(&volume.object)?.from);
+    if !sources.any(|place| Some(place.node.as_str()) == node) {
+        transfer::check_node(client, node).await?;
+    }
+    println!("No volumes to restore.");
+    Ok(())
+}

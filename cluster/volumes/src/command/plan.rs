@@ -1,0 +1,65 @@
+//! Asks a server what to restore, and prints its answer.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use controllers::api_errors::has_status_code;
+use jiff::Timestamp;
+use terminal::errors::api_error;
+use why::cause::printable;
+
+use super::inventory::age;
+use crate::choice::{Action, PLAN, Plan, Question, Verdict};
+use crate::planner::plan_in_client;
+
+/// Time for which a server may be starting.
+const START_LIMIT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(500);
+
+pub(super) async fn ask(client: &kube::Client, question: &Question) -> Result<Plan> {
+    let begun = Instant::now();
+    loop {
+        let request = http::Request::post(PLAN).header("content-type", "application/json");
+        match client.request::<Plan>(request.body(serde_json::to_vec(question)?)?).await {
+            Err(error) if has_status_code(&error, 503) && begun.elapsed() < START_LIMIT => {
+                tokio::time::sleep(RETRY).await
+            }
+            Err(error) if has_status_code(&error, 404) => return Ok(plan_in_client(client, question).await?),
+            answer => return answer.map_err(api_error),
+        }
+    }
+}
+
+/// Asks about one subject. Returns its action, and a description of the data. A refusal is an error.
+pub(super) async fn ask_one(
+    client: &kube::Client,
+    question: &Question,
+    label: &str,
+) -> Result<(Action, String)> {
+    let Plan { now, mut verdicts } = ask(client, question).await?;
+    let Some(verdict) = verdicts.pop() else { bail!("the server has sent no plan") };
+    let text = explain(&verdict, now);
+    match verdict.action {
+        Action::NoData => bail!("{label} has {text}"),
+        Action::Refuse => {
+            list_candidates(&verdict, now);
+            bail!("{text}")
+        }
+        action => Ok((action, text)),
+    }
+}
+
+/// Returns the text of a verdict, with the age of its backup.
+pub(super) fn explain(verdict: &Verdict, now: Timestamp) -> String {
+    let warning = verdict.warning.as_ref().map(|warning| format!(". Warning: {warning}")).unwrap_or_default();
+    printable(&match &verdict.action {
+        Action::Restore(entry) => format!("{}, {} old{warning}", verdict.text, age(entry.facts.at, now)),
+        _ => verdict.text.clone(),
+    })
+}
+
+pub(super) fn list_candidates(verdict: &Verdict, now: Timestamp) {
+    for candidate in &verdict.candidates {
+        println!("    {}, {} old", printable(&candidate.text), age(candidate.time, now));
+    }
+}

@@ -1,0 +1,117 @@
+//! State of one job, which its threads share with the task or the requests that report it.
+
+use std::io;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::protocol::{JobOutcome, JobRequest, JobStatus, Task};
+
+pub struct Job {
+    pub directory: String,
+    pub request: JobRequest,
+    /// Quota of a new directory.
+    pub limit_bytes: Option<u64>,
+    pub cancel: CancellationToken,
+    /// Cancelled before its scratch directory is evicted.
+    pub eviction: OnceLock<CancellationToken>,
+    status: watch::Sender<JobStatus>,
+    polled: Mutex<Instant>,
+}
+
+impl Job {
+    pub fn new(directory: &str, request: JobRequest, limit_bytes: Option<u64>) -> Job {
+        Job {
+            directory: directory.to_owned(),
+            request,
+            limit_bytes,
+            cancel: CancellationToken::new(),
+            eviction: OnceLock::new(),
+            status: watch::Sender::new(JobStatus::Running {
+                step: "waiting for other jobs of the node".to_owned(),
+                bytes: 0,
+            }),
+            polled: Mutex::new(Instant::now()),
+        }
+    }
+
+    pub fn poll(&self) -> JobStatus {
+        *self.polled.lock() = Instant::now();
+        self.status.borrow().clone()
+    }
+
+    pub fn watch(&self) -> watch::Receiver<JobStatus> {
+        self.status.subscribe()
+    }
+
+    /// Returns whether nobody watches the job, and nobody has polled it for this time.
+    pub fn is_abandoned(&self, limit: Duration) -> bool {
+        self.status.receiver_count() == 0 && self.polled.lock().elapsed() > limit
+    }
+
+    pub fn begin(&self, step: &str) {
+        self.status.send_replace(JobStatus::Running { step: step.to_owned(), bytes: 0 });
+    }
+
+    /// Records the progress of the step, and checks the job.
+    pub fn advance(&self, done_bytes: u64) -> io::Result<()> {
+        self.status.send_if_modified(|status| match status {
+            JobStatus::Running { bytes, .. } => std::mem::replace(bytes, done_bytes) != done_bytes,
+            _ => false,
+        });
+        self.check()
+    }
+
+    /// Fails if the job has to stop.
+    pub fn check(&self) -> io::Result<()> {
+        if self.eviction.get().is_some_and(CancellationToken::is_cancelled) {
+            return Err(no_room());
+        }
+        if self.cancel.is_cancelled() { Err(cancelled()) } else { Ok(()) }
+    }
+
+    pub fn end(&self, outcome: io::Result<JobOutcome>) {
+        let volume = &self.directory;
+        let status = match outcome {
+            Ok(outcome) => {
+                tracing::info!(%volume, task = ?self.request.task, pause_ms = outcome.pause_ms, "volume job done");
+                JobStatus::Done(outcome)
+            }
+            Err(error) => {
+                let error = self.check().err().unwrap_or(error);
+                let reads_stored_data =
+                    matches!(self.request.task, Task::Restore { .. } | Task::Recover { .. });
+                let (reason, is_damage) =
+                    (error.to_string(), reads_stored_data && error.kind() == io::ErrorKind::InvalidData);
+                tracing::warn!(%volume, task = ?self.request.task, %reason, "volume job failed");
+                JobStatus::Failed { reason, is_damage }
+            }
+        };
+        self.status.send_replace(status);
+    }
+}
+
+fn no_room() -> io::Error {
+    io::Error::new(io::ErrorKind::StorageFull, "the node has no space for a copy of the volume")
+}
+
+pub fn cancelled() -> io::Error {
+    io::Error::other("the job was cancelled")
+}
+
+/// Waits for `work`, at most for `limit` and until the cancellation.
+pub async fn bounded<T>(
+    cancel: &CancellationToken,
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        () = cancel.cancelled() => Err(cancelled()),
+        outcome = work => outcome,
+        () = tokio::time::sleep(limit) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {limit:?}"))),
+    }
+}

@@ -1,0 +1,181 @@
+//! Takes the copy of a volume that a backup uploads. All functions block.
+//!
+//! Invariant: the copy shows one moment, as after a power cut, or the backup fails. Only its last pass runs in the pause, which
+//! touches nothing but the node's own disk. The pause covers whole pods, and pods that start meanwhile wait for their volume.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use agent::extension::{KeptVolumes, local};
+use agent::pod::workers::PodWorkers;
+use runtime::Runtime;
+use tokio::runtime::Handle;
+use volume_data::tree::{Control, Mirrored, Pass, Progress, mirror};
+
+use super::hooks::{BackupHooks, PodSettings};
+use super::job::Job;
+use crate::settings::{BACKUP, LONGEST, MAX_PAUSE};
+
+/// Passes before the pause are repeated until one is this short, or their number is reached.
+const SHORT_PASS: Duration = Duration::from_secs(1);
+const MAX_LIVE_PASSES: usize = 3;
+/// Time that an agent has after its start to adopt the pods, and the interval of the checks.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
+const ADOPTION_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Stager {
+    pub volumes: KeptVolumes,
+    pub workers: PodWorkers,
+    pub runtime: Arc<Runtime>,
+    pub hooks: BackupHooks,
+    pub tasks: Handle,
+}
+
+impl Stager {
+    /// Copies the job's volume into `stage`. Returns the path of the copy, and the length of the pause.
+    pub fn take(&self, job: &Job, stage: &Path) -> io::Result<(PathBuf, Duration)> {
+        let layout = &self.volumes.layout;
+        let dir = local::volume_dir(layout, &job.directory)?;
+        job.begin("copying the volume on its node");
+        let mut last_pass = Duration::ZERO;
+        for _ in 0..MAX_LIVE_PASSES {
+            let began = Instant::now();
+            self.pass(job, stage, Pass::Live, || true)?;
+            last_pass = began.elapsed();
+            if last_pass < SHORT_PASS {
+                break;
+            }
+        }
+        job.begin("running the hooks and pausing the pods");
+        let pods = self.pods(job)?;
+        check_pause(last_pass, pods.iter().map(|pod| pod.max_pause).min())?;
+        let (copy, pause) = self.hooks.around(&job.directory, &pods, || {
+            let until = Instant::now() + LONGEST;
+            layout.paused.lock().push((dir.clone(), until));
+            let outcome = self.exact_pass(job, stage, until);
+            layout.paused.lock().retain(|(other, _)| *other != dir);
+            outcome
+        })?;
+        check_exists(&dir)?;
+        Ok((copy.finish()?, pause))
+    }
+
+    /// `until`: the time up to which the volume gets no further user.
+    fn exact_pass(&self, job: &Job, stage: &Path, until: Instant) -> io::Result<(Mirrored, Duration)> {
+        job.check()?;
+        let users = self.users(job)?;
+        let pods = self.settings(job, &users)?;
+        let left = until.saturating_duration_since(Instant::now());
+        let limit = pods.iter().map(|pod| pod.max_pause).fold(left, Duration::min);
+        let pause = self
+            .tasks
+            .block_on(self.runtime.pause(users.into_iter().collect(), limit))
+            .map_err(pause_failed)?;
+        let copy = self.pass(job, stage, Pass::Exact, || pause.is_held());
+        let length = self.tasks.block_on(pause.end()).map_err(pause_failed)?;
+        if Instant::now() >= until {
+            return Err(pause_failed(io::ErrorKind::TimedOut.into()));
+        }
+        Ok((copy?, length))
+    }
+
+    fn pass(
+        &self,
+        job: &Job,
+        stage: &Path,
+        pass: Pass,
+        may_continue: impl Fn() -> bool,
+    ) -> io::Result<Mirrored> {
+        let check = |progress: Progress| {
+            if may_continue() {
+                job.advance(progress.done_bytes)
+            } else {
+                Err(io::Error::other("the pause has ended"))
+            }
+        };
+        let has_room = |bytes: u64, inodes: u64| self.volumes.has_room(bytes, inodes);
+        let dir = local::volume_dir(&self.volumes.layout, &job.directory)?;
+        mirror(&dir, stage, pass, Control { check: &check, has_room: &has_room })
+    }
+
+    /// Returns the settings of the pods that use the job's volume.
+    pub fn pods(&self, job: &Job) -> io::Result<Vec<PodSettings>> {
+        self.settings(job, &self.users(job)?)
+    }
+
+    fn users(&self, job: &Job) -> io::Result<BTreeSet<String>> {
+        let _guard = self.volumes.layout.local.lock();
+        local::users(&self.volumes.layout, &job.directory)
+    }
+
+    fn settings(&self, job: &Job, users: &BTreeSet<String>) -> io::Result<Vec<PodSettings>> {
+        let began = Instant::now();
+        let is_unknown =
+            |uid: &&String| self.workers.get(uid).is_none() && self.runtime.sandbox(uid).is_some();
+        while let Some(uid) = users.iter().find(is_unknown) {
+            if began.elapsed() > ADOPTION_TIMEOUT {
+                return Err(io::Error::other(format!(
+                    "the volume is in use by an unknown pod with uid {uid}"
+                )));
+            }
+            job.check()?;
+            std::thread::sleep(ADOPTION_INTERVAL);
+        }
+        users
+            .iter()
+            .filter_map(|uid| self.workers.get(uid))
+            .map(|worker| PodSettings::from_pod(&worker.pod()))
+            .collect()
+    }
+}
+
+/// A deletion renames the directory before it removes any file.
+pub fn check_exists(dir: &Path) -> io::Result<()> {
+    fs::metadata(dir)
+        .map(drop)
+        .map_err(|error| io::Error::other(format!("the volume was deleted meanwhile: {error}")))
+}
+
+/// Fails if the pause would be in vain. It has the work of the last pass, but without the pods' competition for the disk.
+fn check_pause(last_pass: Duration, limit: Option<Duration>) -> io::Result<()> {
+    match limit.filter(|limit| last_pass >= SHORT_PASS && last_pass > limit.mul_f32(1.5)) {
+        None => Ok(()),
+        Some(limit) => Err(io::Error::other(format!(
+            "the pods were not paused: copying the changes takes {} s, and they permit {limit:?}. Raise the annotation \
+             {MAX_PAUSE} of the pod, use a file system with reflinks, or annotate the claim with {BACKUP}=live",
+            last_pass.as_secs()
+        ))),
+    }
+}
+
+fn pause_failed(error: io::Error) -> io::Error {
+    io::Error::other(match error.kind() {
+        io::ErrorKind::TimedOut => {
+            format!(
+                "{error}: raise the annotation {MAX_PAUSE} of the pod, or use a file system with reflinks"
+            )
+        }
+        _ => format!("cannot keep the pods of the volume paused: {error}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_that_cannot_succeed_is_not_begun() {
+        for (pass_ms, limit_ms, begins) in [
+            (900, Some(10), true),
+            (14_000, Some(10_000), true),
+            (16_000, Some(10_000), false),
+            (60_000, None, true),
+        ] {
+            let result = check_pause(Duration::from_millis(pass_ms), limit_ms.map(Duration::from_millis));
+            assert_eq!(result.is_ok(), begins, "{pass_ms} {limit_ms:?}");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The steps of a backup, a restore and a copy. All functions block.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent::Neighbours;
+use agent::extension::{KeptVolumes, local, mounts_below, quota, seals};
+use tokio::runtime::Handle;
+use volume_data::repository::{Files, Original};
+use volume_data::tree::{Control, Pass, Progress, receive};
+
+use super::identities;
+use super::job::{Job, bounded};
+use super::relay::RelayClient;
+use super::staging::{Stager, check_exists};
+use super::stream::{self, DataStream};
+use crate::protocol::{JobOutcome, RepositoryRef, Task};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which a busy source is asked again.
+const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+
+pub struct TaskRunner {
+    pub volumes: KeptVolumes,
+    pub stager: Stager,
+    pub relay: RelayClient,
+    pub neighbours: Arc<Neighbours>,
+    pub tasks: Handle,
+}
+
+impl TaskRunner {
+    /// Runs a job. The caller holds the lock of its directory.
+    pub fn run(&self, job: &Arc<Job>) -> io::Result<JobOutcome> {
+        let KeptVolumes { layout, scratch, .. } = &self.volumes;
+        let path = local::volume_dir(layout, &job.directory)?;
+        if !matches!(job.request.task, Task::Backup { is_live: true, .. } | Task::Recover { .. }) {
+            job.eviction.get_or_init(|| scratch.next_eviction());
+        }
+        let exists = path.try_exists()?;
+        let outcome = match &job.request.task {
+            Task::Backup { .. } if !exists => {
+                return Err(io::Error::other(format!("the node has no directory {}", job.directory)));
+            }
+            Task::Backup { repository, is_live } => self.back_up(job, repository, *is_live),
+            // An earlier agent may have died between the rename and its sync.
+            _ if exists => File::open(layout.local_volumes())?.sync_all().map(|()| JobOutcome::default()),
+            Task::Restore { repository, snapshot, is_partial } => {
+                self.restore(job, repository, snapshot, *is_partial)
+            }
+            Task::Recover { directory } => self.recover(job, directory),
+            Task::Copy { transfer, node, directory, is_final } => {
+                let path = format!("/volumeData/{directory}?transfer={transfer}&final={is_final}");
+                self.connect(job, node, &path).and_then(|stream| self.copy(job, stream, *is_final))
+            }
+        };
+        let is_full = outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
+        let resumes = !exists && !path.exists() && !is_full;
+        if !resumes && let Err(error) = scratch.remove(&job.directory) {
+            tracing::warn!(volume = %job.directory, %error, "scratch directory of a job not removed");
+        }
+        let outcome = JobOutcome { path, ..outcome? };
+        job.request
+            .identity
+            .iter()
+            .try_for_each(|identity| identities::write(layout, &job.directory, identity))?;
+        Ok(outcome)
+    }
+
+    fn back_up(&self, job: &Arc<Job>, repository: &RepositoryRef, is_live: bool) -> io::Result<JobOutcome> {
+        let KeptVolumes { layout, scratch, .. } = &self.volumes;
+        let relay = self.relay.connect(job, repository)?;
+        // No pod is paused for a target that is absent.
+        relay.list("keys")?;
+        scratch.remove(&job.directory)?;
+        let dir = local::volume_dir(layout, &job.directory)?;
+        let original = Some(Original::settle(&dir)?);
+        let begin_upload = || {
+            job.begin("uploading");
+            let _guard = layout.local.lock();
+            seals::record_backup(layout, &job.directory)
+        };
+        let (saved, pause) = if is_live {
+            let upload = || {
+                begin_upload()?;
+                self.controlled(job, |control| relay.open()?.back_up_live(&dir, original, control))
+            };
+            let saved = self.stager.hooks.around(&job.directory, &self.stager.pods(job)?, upload)?;
+            check_exists(&dir).map(|()| (saved, Duration::ZERO))?
+        } else {
+            let (copy, pause) = self.stager.take(job, &scratch.create(&job.directory, None)?)?;
+            begin_upload()?;
+            (self.controlled(job, |control| relay.open()?.back_up(&copy, original, control))?, pause)
+        };
+        job.check()?;
+        Ok(JobOutcome {
+            bytes: saved.bytes,
+            sent_bytes: saved.sent_bytes,
+            snapshot: saved.snapshot,
+            pause_ms: pause.as_millis() as u64,
+            warning: describe_mounts(&dir)?,
+            ..JobOutcome::default()
+        })
+    }
+
+    fn restore(
+        &self,
+        job: &Arc<Job>,
+        repository: &RepositoryRef,
+        snapshot: &str,
+        is_partial: bool,
+    ) -> io::Result<JobOutcome> {
+        let repository = self.relay.connect(job, repository)?.open()?;
+        let stage = self.volumes.scratch.create(&job.directory, job.limit_bytes)?;
+        // A sync reports the write errors since its descriptor was opened.
+        let disk = File::open(&stage)?;
+        job.begin("downloading");
+        let restored = self.controlled(job, |control| match is_partial {
+            true => repository.restore_readable(snapshot, &stage, control),
+            false => repository.restore(snapshot, &stage, control).map(|tree| (tree, 0)),
+        });
+        if let Err(error) = rustix::fs::syncfs(&disk) {
+            // The next attempt would find data in the cache that the disk lacks.
+            self.volumes.scratch.remove(&job.directory)?;
+            return Err(error.into());
+        }
+        let (tree, damaged) = restored?;
+        if damaged > 0 {
+            tracing::warn!(volume = %job.directory, damaged, "restored a backup without its damaged parts");
+        }
+        self.publish(job, &tree).map(|()| JobOutcome::default())
+    }
+
+    fn recover(&self, job: &Job, directory: &str) -> io::Result<JobOutcome> {
+        let KeptVolumes { layout, scratch, .. } = &self.volumes;
+        job.check()?;
+        if let Err(reason) = self.tasks.block_on(self.volumes.restore(directory))? {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("the node no longer has the data: {reason}"),
+            ));
+        }
+        // A cancellation must not leave the data under a name that nothing retires.
+        scratch
+            .publish(&local::volume_dir(layout, directory)?, &job.directory, || Ok(()))
+            .map(|()| JobOutcome::default())
+    }
+
+    fn connect(&self, job: &Job, node: &str, path: &str) -> io::Result<DataStream> {
+        job.begin(&format!("waiting for node {node}"));
+        let failed = |error: io::Error| io::Error::other(format!("cannot read from node {node}: {error}"));
+        loop {
+            let attempt =
+                bounded(&job.cancel, CONNECT_TIMEOUT, stream::connect(&self.neighbours, node, path));
+            if let Some(connection) = self.tasks.block_on(attempt).map_err(failed)? {
+                return Ok(DataStream { connection, tasks: self.tasks.clone(), cancel: job.cancel.clone() });
+            }
+            std::thread::sleep(BUSY_INTERVAL);
+        }
+    }
+
+    fn copy(&self, job: &Job, stream: DataStream, is_final: bool) -> io::Result<JobOutcome> {
+        let (pass, step) =
+            if is_final { (Pass::Exact, "copying the last changes") } else { (Pass::Live, "copying") };
+        job.begin(step);
+        let stage = self.volumes.scratch.create(&job.directory, job.limit_bytes)?;
+        let copy = self.controlled(job, |control| receive(stream, &stage, pass, control))?;
+        let Progress { done_bytes: bytes, copied_bytes: sent_bytes, .. } = copy.progress;
+        if is_final {
+            self.publish(job, &copy.finish()?)?;
+        }
+        Ok(JobOutcome { bytes, sent_bytes, ..JobOutcome::default() })
+    }
+
+    fn controlled<T>(&self, job: &Job, work: impl FnOnce(Control<'_>) -> io::Result<T>) -> io::Result<T> {
+        let check = |progress: Progress| job.advance(progress.done_bytes);
+        let has_room = |bytes: u64, inodes: u64| self.volumes.has_room(bytes, inodes);
+        work(Control { check: &check, has_room: &has_room })
+    }
+
+    fn publish(&self, job: &Job, tree: &Path) -> io::Result<()> {
+        job.limit_bytes.map_or(Ok(()), |bytes| quota::finish_stage(tree, bytes))?;
+        self.volumes.scratch.publish(tree, &job.directory, || job.check())
+    }
+}
+
+/// Returns a phrase about the file systems that are mounted inside a volume. No copy enters them.
+fn describe_mounts(dir: &Path) -> io::Result<String> {
+    let dir = dir.canonicalize()?;
+    let mounts = mounts_below(&dir)?;
+    let inner = Vec::from_iter(
+        mounts.iter().filter_map(|own| own.strip_prefix(&dir).ok()?.to_str()).filter(|own| !own.is_empty()),
+    );
+    Ok(if inner.is_empty() { String::new() } else { format!("without the mounts at {}", inner.join(" ")) })
+}

@@ -1,0 +1,63 @@
+//! Records the identity of each volume where a restore of the servers cannot undo it: on its node, and in the backup target.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::ObjectKey;
+use controllers::{Controller, Term, mapped_keys};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use rules::volume_transfer::is_ready;
+
+use crate::agents::{self, Answer, Call};
+use crate::backups::{self, Site};
+use crate::identity::{Identity, Origin, backup_source};
+use crate::kinds::Record;
+
+/// Time until a node or a target that is absent is tried again.
+const RETRY: Duration = Duration::from_secs(60);
+
+struct Directories {
+    site: Arc<Site>,
+    client: kube::Client,
+}
+
+pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+    let volumes = mapped_keys(&site.caches.volumes, |change| {
+        let state = |volume: Option<&PersistentVolume>| {
+            Some((backup_source(volume?)?, Identity::from_volume(volume?)))
+        };
+        let new = state(change.new.as_deref());
+        (new.is_some() && new != state(change.old.as_deref())).then(|| change.key.clone())
+    });
+    term.run(Directories { site: site.clone(), client: term.client.clone() }, vec![volumes]).await;
+}
+
+impl Controller for Directories {
+    fn name(&self) -> &'static str {
+        "volume-identities"
+    }
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
+        let Some(volume) = self.site.caches.volumes.get("", &key.name) else { return Ok(None) };
+        Ok((!identify(&self.site, &self.client, &volume).await?).then_some(RETRY))
+    }
+}
+
+/// Returns whether the node and the target have got the identity.
+pub async fn identify(site: &Site, client: &kube::Client, volume: &PersistentVolume) -> kube::Result<bool> {
+    let Some(place) = backup_source(volume) else { return Ok(true) };
+    let identity = Identity::from_volume(volume);
+    let mut is_stored = true;
+    if identity.origin.is_some() {
+        let remember = |record: &mut Record| {
+            record.origin = Origin::latest([record.origin.take(), identity.origin.clone()])
+        };
+        site.records.update(&volume.name_any(), remember).await?;
+        // Backups report the problems of the target.
+        is_stored = backups::refresh(site, &[volume.name_any()]).await.is_ok();
+    }
+    let is_there = site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node));
+    let call = Call::Identify(place, Box::new(identity));
+    Ok(is_there && !matches!(agents::send(client, &call).await, Answer::Failed(_)) && is_stored)
+}

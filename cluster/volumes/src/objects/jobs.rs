@@ -1,0 +1,68 @@
+//! Deletes the VolumeJobs whose backup or transfer has ended. That also cancels them on their nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Api, ObjectKey};
+use controllers::api_errors::ignore_not_found;
+use controllers::{Controller, Term, mapped_keys};
+use futures::StreamExt;
+use kube::ResourceExt;
+use kube::api::DeleteParams;
+use rules::volume_transfer::Transfer;
+
+use crate::backups::Site;
+use crate::kinds::VolumeJob;
+
+struct Jobs {
+    site: Arc<Site>,
+    api: Api<VolumeJob>,
+}
+
+/// The keys are the names of volumes.
+pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+    let created = mapped_keys(&site.agents.jobs, |change| {
+        change
+            .new
+            .as_ref()
+            .filter(|_| change.old.is_none())
+            .map(|job| ObjectKey::new("", &*job.spec.volume_name))
+    });
+    let volumes = mapped_keys(&site.caches.volumes, |change| {
+        let open =
+            |volume: &Option<Arc<_>>| Some(Transfer::read(volume.as_deref()?).filter(Transfer::is_open)?.id);
+        (open(&change.old) != open(&change.new)).then(|| change.key.clone())
+    });
+    let records = site.records.changes().filter_map(|states| {
+        let idle = states.last().filter(|record| record.activity.is_none());
+        std::future::ready(idle.map(|record| ObjectKey::new("", &*record.volume)))
+    });
+    let jobs = Jobs { site: site.clone(), api: Api::all(term.client.clone()) };
+    term.run(jobs, vec![created, volumes, records.boxed()]).await;
+}
+
+impl Controller for Jobs {
+    fn name(&self) -> &'static str {
+        "volume-jobs"
+    }
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
+        let mut jobs = self.site.agents.jobs.list();
+        jobs.retain(|job| job.spec.volume_name == *key.name);
+        if jobs.is_empty() || !api::names::subdomain(&key.name).is_empty() {
+            return Ok(None);
+        }
+        // A job is created after its run has begun, so the runs are read after the jobs.
+        let transfer =
+            self.site.volume(&key.name).await?.as_ref().and_then(Transfer::read).filter(Transfer::is_open);
+        let backup = self.site.records.read(&key.name).await?.activity;
+        let runs = [transfer.map(|own| own.id), backup.map(|own| own.id)];
+        for job in jobs {
+            let run = job.spec.request.as_ref().and_then(|request| request.id.split('-').next());
+            if !runs.iter().flatten().any(|own| Some(own.as_str()) == run) {
+                ignore_not_found(self.api.delete(&job.name_any(), &DeleteParams::default()).await)?;
+            }
+        }
+        Ok(None)
+    }
+}

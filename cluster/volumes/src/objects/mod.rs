@@ -1,0 +1,33 @@
+//! The controllers of the objects that users see. Each turns requests into records, and records into statuses.
+//!
+//! - `backups`: VolumeBackups; `transfers`: VolumeTransfers; `targets`: BackupTargets; `jobs`: deletes VolumeJobs
+//! - `claims`: new claims with a backup as their data source; `directories`: identities on nodes and in the target
+//! - `writes`: what they share
+
+mod backups;
+mod claims;
+mod directories;
+mod jobs;
+mod targets;
+mod transfers;
+mod writes;
+
+use std::sync::Arc;
+
+use controllers::Term;
+
+use crate::backups::Site;
+#[cfg(test)]
+pub use directories::identify;
+
+/// Runs the controllers until the term ends.
+pub async fn run(term: &Term, site: &Arc<Site>) {
+    tokio::join!(
+        backups::run(term, site),
+        claims::run(term, site),
+        directories::run(term, site),
+        jobs::run(term, site),
+        targets::run(term, site),
+        transfers::run(term, site),
+    );
+}

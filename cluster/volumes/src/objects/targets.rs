@@ -1,0 +1,78 @@
+//! Reads attached targets into records, and deletes these records with their BackupTarget.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Api, ObjectKey};
+use controllers::{Controller, Term, mapped_keys};
+use futures::StreamExt;
+use kube::api::PostParams;
+
+use crate::backups::{self, Site};
+use crate::kinds::{BackupTarget, State, TargetStatus, split_attached};
+
+/// Intervals at which a target is read again, because its cluster may still run: after a success, and after a failure.
+const INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY: Duration = Duration::from_secs(30);
+
+struct Targets {
+    site: Arc<Site>,
+    api: Api<BackupTarget>,
+}
+
+pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+    let objects = mapped_keys(&site.targets, |change| {
+        let generation =
+            |target: &Option<Arc<BackupTarget>>| target.as_ref().map(|own| own.metadata.generation);
+        let is_unread = change.new.as_ref().is_some_and(|own| own.status.progress.phase == State::Pending);
+        (is_unread || generation(&change.old) != generation(&change.new)).then(|| change.key.clone())
+    });
+    let targets = site.targets.clone();
+    let orphans = site.records.changes().filter_map(move |states| {
+        let target = states.last().and_then(|record| Some(split_attached(&record.volume)?.0));
+        std::future::ready(
+            target.filter(|name| targets.get("", name).is_none()).map(|name| ObjectKey::new("", name)),
+        )
+    });
+    term.run(
+        Targets { site: site.clone(), api: Api::all(term.client.clone()) },
+        vec![objects, orphans.boxed()],
+    )
+    .await;
+}
+
+impl Controller for Targets {
+    fn name(&self) -> &'static str {
+        "backup-targets"
+    }
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
+        let Some(mut target) = self.api.get_opt(&key.name).await? else {
+            for record in self.site.records.cached() {
+                if split_attached(&record.volume).is_some_and(|(name, _)| name == &*key.name) {
+                    self.site.records.delete(&record.volume).await?;
+                }
+            }
+            return Ok(None);
+        };
+        self.site.targets.record_write(target.clone());
+        let (phase, message) = match (self.site.membership)().has_earlier {
+            true => (State::Failed, "a server runs release 0.4: complete the upgrade first".to_owned()),
+            false => match backups::read_attached(&self.site, &key.name).await {
+                Ok(count) => (
+                    State::Complete,
+                    format!("backups of {}", why::plural::counted(count, "volume", "volumes")),
+                ),
+                Err(error) => (State::Failed, format!("server {}: {error}", self.site.options.server)),
+            },
+        };
+        let observed_generation = target.metadata.generation.unwrap_or_default();
+        let status =
+            TargetStatus { progress: target.status.progress.next(phase, message), observed_generation };
+        if status != target.status {
+            target.status = status;
+            self.api.replace_status(&key.name, &PostParams::default(), &target).await?;
+        }
+        Ok(Some(if phase == State::Complete { INTERVAL } else { RETRY }))
+    }
+}

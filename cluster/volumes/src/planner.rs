@@ -1,0 +1,140 @@
+//! Collects the facts for a choice: it reads the target, and asks all nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Api;
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt;
+use kube::api::ListParams;
+use rules::volume_transfer::{Place, is_ready, place_of};
+
+use crate::agents::{self, Answer, Call};
+use crate::backups::{self, Site};
+use crate::choice::{Facts, Goal, NodeReport, Plan, Question, Subject, choose};
+use crate::error::VolumeError;
+use crate::identity::{Origin, Owner};
+use crate::kinds::Backup;
+use crate::records::Records;
+
+/// Time limit for reading the target, and its addition for each volume.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(20);
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
+const CONCURRENCY: usize = 32;
+
+/// Answers a question on a server.
+pub async fn plan(site: &Site, question: &Question) -> Result<Plan, VolumeError> {
+    let limit = TARGET_TIMEOUT + VOLUME_TIMEOUT * question.subjects.len() as u32;
+    let refreshed = tokio::time::timeout(limit, refresh(site, question)).await;
+    let mut facts = gather(&site.client, question).await?;
+    match refreshed {
+        Ok(Ok(is_present)) => facts.is_target_unused = !is_present,
+        Ok(Err(error)) => facts.target_problem = Some(format!("cannot read the backup target: {error}")),
+        Err(_) => facts.target_problem = Some("the backup target does not answer".to_owned()),
+    }
+    if !site.is_shared() {
+        let running = Vec::from_iter(site.servers().await?.into_iter().map(|server| server.name));
+        let servers =
+            BTreeSet::from_iter(facts.records.iter().flat_map(|own| &own.backups).map(|own| &own.server));
+        let is_stopped = |name: &&String| !running.contains(name) && **name != site.options.server;
+        facts.stopped_servers = servers.into_iter().filter(is_stopped).cloned().collect();
+    }
+    let membership = (site.membership)();
+    (facts.was_restored, facts.has_earlier_server) = (membership.was_restored, membership.has_earlier);
+    Ok(answer(question, &facts))
+}
+
+/// Compares the records of the subjects with the target. Returns whether that exists.
+async fn refresh(site: &Site, question: &Question) -> Result<bool, VolumeError> {
+    backups::discover(site).await?;
+    let mut names = Vec::from_iter(volumes(question).map(|volume| volume.name_any()));
+    for subject in &question.subjects {
+        let Subject::Claim { namespace, name } = subject else { continue };
+        let is_named = |backup: &Backup| (&backup.owner.namespace, &backup.owner.claim) == (namespace, name);
+        let records = site.records.cached().into_iter().filter(|record| record.backups.iter().any(is_named));
+        names.extend(records.map(|record| record.volume.clone()));
+    }
+    backups::refresh(site, &names).await
+}
+
+/// Answers a question in a client whose server runs release 0.4, from the records as they are.
+pub async fn plan_in_client(client: &kube::Client, question: &Question) -> Result<Plan, VolumeError> {
+    Ok(answer(question, &Facts { has_earlier_server: true, ..gather(client, question).await? }))
+}
+
+fn answer(question: &Question, facts: &Facts) -> Plan {
+    let verdicts = question.subjects.iter().map(|subject| choose(question, subject, facts)).collect();
+    Plan { now: Timestamp::now(), verdicts }
+}
+
+fn volumes(question: &Question) -> impl Iterator<Item = &PersistentVolume> {
+    question.subjects.iter().filter_map(|subject| match subject {
+        Subject::Volume(volume) => Some(&**volume),
+        Subject::Claim { .. } => None,
+    })
+}
+
+/// Returns the facts that the API has. No cache is used.
+async fn gather(client: &kube::Client, question: &Question) -> Result<Facts, VolumeError> {
+    let (records, errors) = Records::new(client).list().await?;
+    let mut facts =
+        Facts { records, target_problem: errors.first().map(VolumeError::to_string), ..Facts::default() };
+    let reads =
+        Vec::from_iter(volumes(question).map(|volume| read_claim(client, Owner::from_volume(volume))));
+    let claims: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).try_collect().await?;
+    for (claim, namespace) in claims.into_iter().flatten() {
+        facts.claims.insert(claim.uid().unwrap_or_default(), (Arc::new(claim), namespace.map(Arc::new)));
+    }
+    if volumes(question).next().is_none() || matches!(question.goal, Goal::ClosestTo(_)) {
+        return Ok(facts);
+    }
+    let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await?;
+    for (name, answer) in agents::list_all(client, nodes.iter().map(Node::name_any).collect()).await {
+        let silent = || NodeReport::Silent {
+            is_ready: nodes.iter().any(|own| own.name_any() == name && is_ready(own)),
+        };
+        let report = match answer {
+            Answer::Body(body) => serde_json::from_value(body).map_or_else(|_| silent(), NodeReport::Listed),
+            Answer::Failed(_) => silent(),
+            Answer::Unsupported(_) => NodeReport::Unsupported,
+        };
+        facts.nodes.insert(name, report);
+    }
+    let lost =
+        Vec::from_iter(volumes(question).filter_map(|volume| lost_directory(question.goal, volume, &facts)));
+    let report = |place: Place| async move {
+        let Answer::Body(body) = agents::send(client, &Call::Report(place.clone())).await else {
+            return None;
+        };
+        Some((place, serde_json::from_value(body).ok()?))
+    };
+    let reports: Vec<_> = stream::iter(lost).map(report).buffered(CONCURRENCY).collect().await;
+    facts.kept.extend(reports.into_iter().flatten());
+    Ok(facts)
+}
+
+/// Returns the directory whose kept data matters for the goal, if its node answers.
+fn lost_directory(goal: Goal, volume: &PersistentVolume, facts: &Facts) -> Option<Place> {
+    let place =
+        if goal == Goal::TakeBack { Origin::from_volume(volume)?.replaced() } else { place_of(volume) }?;
+    let NodeReport::Listed(list) = facts.nodes.get(&place.node)? else { return None };
+    (goal == Goal::TakeBack || !list.directories.contains(&place.directory)).then_some(place)
+}
+
+/// The claim is read last, which proves that the namespace is not a later one.
+async fn read_claim(
+    client: &kube::Client,
+    owner: Owner,
+) -> kube::Result<Option<(PersistentVolumeClaim, Option<Namespace>)>> {
+    if [&owner.namespace, &owner.claim].iter().any(|name| !api::names::subdomain(name).is_empty()) {
+        return Ok(None);
+    }
+    let namespace = Api::<Namespace>::all(client.clone()).get_opt(&owner.namespace).await?;
+    let claim = Api::<PersistentVolumeClaim>::namespaced(client.clone(), &owner.namespace)
+        .get_opt(&owner.claim)
+        .await?;
+    Ok(claim.filter(|claim| claim.uid() == Some(owner.claim_uid)).map(|claim| (claim, namespace)))
+}

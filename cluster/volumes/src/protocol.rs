@@ -1,0 +1,192 @@
+//! The requests between servers and nodes that are no API objects.
+//!
+//! # Requests to a node, below `nodes/NODE/proxy/localVolumes/`
+//!
+//! | request | body | response |
+//! |---|---|---|
+//! | `PUT -/directories` lists the directories | | [`DirectoryList`] |
+//! | `PUT DIRECTORY/identity` records its owner | [`Identity`] | `{}` |
+//! | `PUT DIRECTORY/source` makes it the source of a transfer | `SourceRequest` | [`SourceStatus`] |
+//! | `DELETE DIRECTORY/source?transfer=ID` ends a cancelled transfer, and lifts its seal | | `{}` |
+//! | `DELETE DIRECTORY/job` cancels its jobs, and removes their unfinished data | | `{}` |
+//! | `PUT DIRECTORY/job?quota=BYTES` starts or polls a job, in place of a VolumeJob | [`JobRequest`] | [`JobStatus`] |
+//!
+//! All are idempotent, and return at once. Nodes with a kubelet respond 404. The last one serves only while the node or a server
+//! runs release 0.4.
+//!
+//! # Relay
+//! A node reaches a repository through any server, below [`relay_path`]:
+//!
+//! | request | response |
+//! |---|---|
+//! | `GET password` | the password, as text |
+//! | `GET KIND` | a JSON array of [`RelayFile`] |
+//! | `GET KIND/ID`, optionally with `?offset=N&length=N` | the bytes |
+//! | `PUT KIND/ID` | 200, also if the file exists. ID must be the SHA-256 of the body |
+//!
+//! KIND is `config`, `keys`, `snapshots`, `index` or `data`. The ID of `config` is 64 zeros. Servers create repositories, so
+//! nodes add only the last three kinds. Errors are a `Status`; requests that get 429 or 503 can be repeated.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use rules::volume_transfer::{Cleanup, Place, SourceRequest, Transfer};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::identity::Identity;
+
+/// Time without a poll after which a job is cancelled and forgotten.
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Start of the relay's paths.
+pub const RELAY: &str = "/trireme/v1/volume-backups/";
+/// Size of the largest file that the relay accepts.
+pub const MAX_FILE_BYTES: u64 = 256 << 20;
+
+/// Returns the path of a repository, without a final slash. The arguments are the unchanged fields of a [`RepositoryRef`].
+pub fn relay_path(server: &str, repository: &str) -> String {
+    format!("{RELAY}{server}/{repository}")
+}
+
+/// A file in a list of the relay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayFile {
+    pub id: String,
+    pub bytes: u64,
+}
+
+/// The work of a job. Equal requests mean the same job, and the jobs of one directory run one after the other. An agent that
+/// restarts begins its unfinished jobs again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct JobRequest {
+    /// Distinguishes runs of the same task.
+    pub id: String,
+    pub task: Task,
+    /// Owner and origin of a new directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+}
+
+/// Exactly one task. A new directory gets its name only when it is complete and synced; if it exists, the job is done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Task {
+    /// Backs the directory up.
+    Backup {
+        repository: RepositoryRef,
+        /// Reads the files while they change, without a pause and a copy.
+        #[serde(default)]
+        is_live: bool,
+    },
+    /// Creates the directory from a snapshot of restic.
+    Restore {
+        repository: RepositoryRef,
+        snapshot: String,
+        /// Leaves out what is damaged.
+        #[serde(default)]
+        is_partial: bool,
+    },
+    /// Copies the changes of a directory that its node has opened for this one. Only the final pass creates the directory. It
+    /// seals the source, and waits until no pod uses it.
+    Copy { transfer: String, node: String, directory: String, is_final: bool },
+    /// Turns the kept data of another directory of this node into the directory.
+    Recover { directory: String },
+}
+
+/// A repository behind the relay of the servers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RepositoryRef {
+    /// The server whose target has the repository, or the run that may add to it.
+    pub server: String,
+    pub name: String,
+}
+
+/// State of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum JobStatus {
+    /// `step` is a phrase for users, and `bytes` the progress of that step.
+    Running {
+        step: String,
+        bytes: u64,
+    },
+    Done(JobOutcome),
+    /// A failure is reported once. The next request starts the job again.
+    Failed {
+        reason: String,
+        /// A restore has found its backup damaged, so another attempt would fail, too.
+        #[serde(default)]
+        is_damage: bool,
+    },
+}
+
+/// Result of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobOutcome {
+    /// Path of the directory on its node.
+    pub path: PathBuf,
+    /// Size of the files of a backup or a copy.
+    pub bytes: u64,
+    /// Bytes that a backup or a copy has sent.
+    pub sent_bytes: u64,
+    /// ID of the snapshot that a backup has created.
+    pub snapshot: String,
+    /// Time for which a backup has paused containers.
+    pub pause_ms: u64,
+    /// What the job has left out, as a phrase.
+    pub warning: String,
+}
+
+/// Response to a `SourceRequest`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SourceStatus {
+    /// A pod has the directory as a volume.
+    pub in_use: bool,
+}
+
+/// Complete directories of a node, without kept data. Old copies are among them when a lost node returns.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DirectoryList {
+    pub directories: Vec<String>,
+    /// The latest seal of each sealed directory.
+    #[serde(default)]
+    pub sealed_by: BTreeMap<String, SourceRequest>,
+    /// Directories that a transfer has created, and that a pod has had since.
+    #[serde(default)]
+    pub used: Vec<String>,
+    /// By directory. Those of release 0.4 have none.
+    #[serde(default)]
+    pub identities: BTreeMap<String, Identity>,
+    /// The node runs its VolumeJobs.
+    #[serde(default)]
+    pub watches_jobs: bool,
+}
+
+impl DirectoryList {
+    /// Returns whether a directory of a volume without an open transfer has a seal that nothing will lift.
+    pub fn is_given_up(&self, volume: &PersistentVolume, place: &Place) -> bool {
+        let cleanups = Transfer::read(volume).unwrap_or_default().cleanups;
+        let is_lifted =
+            |seal: &SourceRequest| cleanups.contains(&Cleanup::Unseal(place.clone(), seal.transfer.clone()));
+        self.sealed_by.get(&place.directory).is_some_and(|seal| !is_lifted(seal))
+    }
+}
+
+/// The part of the response to `GET DIRECTORY/kept` that a choice needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataReport {
+    /// `inPlace`, `kept` or `missing`.
+    pub state: String,
+    /// Cause of the state `missing`.
+    pub reason: Option<String>,
+    pub expires: Option<String>,
+    pub size: Option<String>,
+}

@@ -1,0 +1,147 @@
+//! Connects the feature to a server: its kinds and routes, its work on every server, and its controllers.
+
+use std::sync::{Arc, Weak};
+
+use api::Status;
+use apiserver::{ByteStream, Extension, Handler, Route};
+use base::Version;
+use bytes::Bytes;
+use controllers::{ExternalController, SharedCaches, Term};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use http::{Method, Request, Response};
+use k8s_openapi::Resource;
+use kube::ResourceExt;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::backups::{self, Caches, Membership, Relay, Site, VolumeOptions};
+use crate::choice::{PLAN, Question};
+use crate::error::VolumeError;
+use crate::kinds::{self, GROUP, VolumeJob};
+use crate::protocol::RELAY;
+use crate::{objects, planner, transfers};
+
+/// The first release that has the kinds of this crate.
+const WITH_KINDS: Version = Version { major: 0, minor: 5 };
+const MAX_QUESTION_BYTES: usize = 64 << 20;
+
+/// The feature on one server. It exists before the API starts, and refuses requests until [`Server::run`] has begun.
+#[derive(Clone, Default)]
+pub struct Server {
+    relay: Relay,
+    site: watch::Sender<Option<(Weak<Site>, Handle)>>,
+}
+
+impl Server {
+    pub fn api_extension(&self) -> Extension {
+        let (relay, server) = (self.relay.clone(), self.clone());
+        let serve_files: Handler = Arc::new(move |user, request| match user.node() {
+            Some(node) => relay.serve(node.to_owned(), request),
+            None => {
+                let refusal =
+                    Status::failure(403, "Forbidden", "only nodes can access the files of volume backups");
+                std::future::ready(Err(refusal)).boxed()
+            }
+        });
+        let serve_plan: Handler = Arc::new(move |_, request| server.clone().plan(request).boxed());
+        Extension {
+            objects: kinds::objects(),
+            node_resources: vec![(GROUP, VolumeJob::URL_PATH_SEGMENT)],
+            routes: vec![
+                Route { prefix: RELAY, handler: serve_files },
+                Route { prefix: PLAN, handler: serve_plan },
+            ],
+        }
+    }
+
+    /// Returns the work of an active server. `client` needs the permissions of an administrator.
+    pub fn run(
+        &self,
+        client: kube::Client,
+        store: store::Store,
+        options: (backup::Options, VolumeOptions),
+        shared: &SharedCaches,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        let SharedCaches { volumes, claims, namespaces, classes, nodes, .. } = shared.clone();
+        let server = self.clone();
+        let work = async move {
+            let cluster = backup::cluster_namespace(&client).await.uid().unwrap_or_default();
+            let mut leadership = store.leadership();
+            let (sender, leads) = watch::channel(leadership.borrow_and_update().is_self);
+            let follow = async {
+                while leadership.changed().await.is_ok() {
+                    let is_self = leadership.borrow_and_update().is_self;
+                    sender.send_if_modified(|leads| std::mem::replace(leads, is_self) != is_self);
+                }
+            };
+            let caches = Caches { volumes, claims, namespaces, classes, nodes };
+            let site =
+                Arc::new(Site::new(client, &cluster, options, caches, Arc::new(move || membership(&store))));
+            site.synced().await;
+            server.relay.open(&site);
+            server.site.send_replace(Some((Arc::downgrade(&site), Handle::current())));
+            tokio::join!(follow, backups::run(&site, leads));
+        };
+        stop.run_until_cancelled_owned(work).map(drop).boxed()
+    }
+
+    /// Returns the controllers, which run on the server that holds their Lease.
+    pub fn controller(&self) -> ExternalController {
+        let started = self.site.clone();
+        Arc::new(move |term: Term| {
+            let mut started = started.subscribe();
+            Box::pin(async move {
+                let site = async { started.wait_for(Option::is_some).await.ok()?.as_ref()?.0.upgrade() };
+                if let Some(site) = term.stop.run_until_cancelled(site).await.flatten() {
+                    tokio::join!(transfers::run(&term, &site), objects::run(&term, &site));
+                }
+            })
+        })
+    }
+
+    async fn plan(self, request: Request<ByteStream>) -> Result<Response<ByteStream>, Status> {
+        if request.method() != Method::POST || request.uri().path() != PLAN {
+            return Err(Status::no_such_path());
+        }
+        let (mut body, mut text) = (request.into_body(), Vec::new());
+        while let Some(piece) = body.next().await {
+            text.extend_from_slice(&piece.map_err(|error| Status::bad_request(error.to_string()))?);
+            if text.len() > MAX_QUESTION_BYTES {
+                return Err(Status::request_entity_too_large(format!("limit is {MAX_QUESTION_BYTES}")));
+            }
+        }
+        let question: Question = serde_json::from_slice(&text)
+            .map_err(|error| Status::bad_request(format!("invalid question: {error}")))?;
+        let closed =
+            || Status::failure(503, "ServiceUnavailable", "this server is starting, stopping or passive");
+        let (site, runtime) = self.site.borrow().clone().ok_or_else(closed)?;
+        let site = site.upgrade().ok_or_else(closed)?;
+        // The work runs outside of the threads of Raft.
+        let plan = runtime
+            .spawn(async move { planner::plan(&site, &question).await })
+            .await
+            .map_err(|_| closed())??;
+        let json = Bytes::from(serde_json::to_vec(&plan).map_err(VolumeError::from)?);
+        let mut response = Response::new(futures::stream::iter([Ok(json)]).boxed());
+        response
+            .headers_mut()
+            .insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
+        Ok(response)
+    }
+}
+
+fn membership(store: &store::Store) -> Membership {
+    let status = store.status();
+    let release = |member: &store::Member| Version::parse(status.releases.get(&member.id)?);
+    let releases = Vec::from_iter(status.members.iter().map(release));
+    Membership {
+        ids: status.members.iter().map(|member| member.id.to_string()).collect(),
+        has_earlier: releases.iter().flatten().any(|own| *own < WITH_KINDS),
+        is_upgraded: releases.iter().all(|own| own.is_some_and(|own| own >= WITH_KINDS)),
+        was_restored: status.revision >= store::offline::MIN_SKIPPED_REVISIONS,
+        state_bytes: status.bytes,
+    }
+}

@@ -1,0 +1,111 @@
+//! Records the transfer that a user or a verdict asks for. Commands and objects share this.
+
+use client::Api;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use kube::api::PostParams;
+use rules::volume_transfer::{self, Phase, Source, Transfer, TransferError, parse_directory, place_of};
+use rules::volumes::claim_ref;
+
+use crate::choice::Action;
+
+/// Number of updates that are tried while controllers write the volume.
+const ATTEMPTS: usize = 10;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Refused(#[from] TransferError),
+    #[error("the volume has changed meanwhile: repeat the request")]
+    Changed,
+    #[error("another move or restore is in progress: wait for it, or use `trireme volume cancel`")]
+    Busy,
+    #[error("the data is on node {0}, and can be moved from there afterwards")]
+    OtherNode(String),
+    #[error("{0}")]
+    Api(Box<kube::Error>),
+}
+
+/// A transfer that has not been recorded yet.
+#[derive(Clone, Debug, Default)]
+pub struct Wish {
+    pub source: Source,
+    pub to_node: Option<String>,
+    /// The existing directory of [`Source::Found`].
+    pub directory: String,
+    pub is_partial: bool,
+    /// UID of the VolumeTransfer.
+    pub request: String,
+}
+
+impl Wish {
+    /// Returns the transfer for an action that needs one.
+    pub fn from_action(
+        action: &Action,
+        to_node: Option<&str>,
+        is_partial: bool,
+    ) -> Result<Option<Wish>, RequestError> {
+        let (source, place) = match action {
+            Action::Restore(entry) => (Source::Backup(entry.reference()), None),
+            Action::Adopt(place) => (Source::Found, Some(place)),
+            Action::Recover(place) => (Source::Kept(place.clone()), Some(place)),
+            Action::Keep | Action::Wait | Action::Refuse | Action::NoData => return Ok(None),
+        };
+        if let Some(place) = place.filter(|place| to_node.is_some_and(|node| node != place.node)) {
+            return Err(RequestError::OtherNode(place.node.clone()));
+        }
+        let to_node = place.map(|place| place.node.as_str()).or(to_node).map(str::to_owned);
+        let directory = place.map(|place| place.directory.clone()).unwrap_or_default();
+        Ok(Some(Wish { source, to_node, directory, is_partial, request: String::new() }))
+    }
+
+    /// Records the transfer, or returns the equal one that is in progress.
+    ///
+    /// Invariant: only the directory and the claim of `seen`, on which the choice rests, are affected.
+    pub fn record(
+        &self,
+        current: &mut PersistentVolume,
+        seen: &PersistentVolume,
+    ) -> Result<Transfer, RequestError> {
+        let identity = |volume: &PersistentVolume| {
+            (volume.uid(), place_of(volume), claim_ref(volume).map(|claim| claim.uid.clone()))
+        };
+        if identity(current) != identity(seen) {
+            return Err(RequestError::Changed);
+        }
+        if let Some(running) = Transfer::read(current).filter(|transfer| !transfer.has_ended()) {
+            let is_equal = (&running.source, &running.request) == (&self.source, &self.request)
+                && (self.to_node.is_none() || self.to_node == running.to_node);
+            return if is_equal { Ok(running) } else { Err(RequestError::Busy) };
+        }
+        let now = Timestamp::now();
+        let mut new = volume_transfer::request(current, self.source.clone(), self.to_node.clone(), now)?;
+        if let Some((_, id)) = parse_directory(&self.directory).filter(|_| self.source == Source::Found) {
+            let finishing = new.enter(Phase::Finishing, "switching to the later directory", now);
+            new = Transfer { id: id.to_owned(), is_confirmed: true, ..finishing };
+        }
+        let new = Transfer { is_partial: self.is_partial, request: self.request.clone(), ..new };
+        new.write(current);
+        Ok(new)
+    }
+}
+
+/// Changes the present state of a volume.
+pub async fn update<T>(
+    client: &kube::Client,
+    name: &str,
+    edit: impl Fn(&mut PersistentVolume) -> Result<T, RequestError>,
+) -> Result<T, RequestError> {
+    let volumes = Api::<PersistentVolume>::all(client.clone());
+    let failed = |error| RequestError::Api(Box::new(error));
+    for _ in 0..ATTEMPTS {
+        let mut current = volumes.get(name).await.map_err(failed)?;
+        let result = edit(&mut current)?;
+        match volumes.replace(name, &PostParams::default(), &current).await {
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            written => return written.map(|_| result).map_err(failed),
+        }
+    }
+    Err(RequestError::Changed)
+}

@@ -141,7 +141,7 @@ async fn require_one_with_data(
     at: usize,
 ) -> Result<(), Status> {
     let has_claims = last.objects.iter().any(|one| one.name.is_claim() || one.name.is_namespace());
-    let others = Vec::from_iter(select::other_deletion_entries(entries, at).filter(|_| has_claims));
+    let others = Vec::from_iter(select::earlier_deletions(entries, at).filter(|_| has_claims));
     if others.is_empty() {
         return Ok(());
     }

@@ -152,19 +152,20 @@ fn limit_of(history: &Value) -> String {
     }
 }
 
-/// Returns the last few deletions of other objects with this name.
-pub(crate) fn other_deletion_entries(entries: &[Value], at: usize) -> impl Iterator<Item = &Value> {
-    let is_other = move |entry: &&Value| {
-        verb(entry) == "delete"
-            && text(entry, "client") != ROLLBACK
-            && revision(entry) != revision(&entries[at])
-    };
-    entries.iter().filter(is_other).take(3)
+/// Returns the last few deletions by users that precede an entry.
+pub(crate) fn earlier_deletions(entries: &[Value], at: usize) -> impl Iterator<Item = &Value> {
+    entries[at + 1..].iter().filter(|entry| is_users_deletion(entry)).take(3)
 }
 
 /// Returns a warning if other objects of this name were deleted, too.
 pub(crate) fn other_deletions(entries: &[Value], at: usize) -> Option<String> {
-    let others: Vec<_> = other_deletion_entries(entries, at)
+    let others = entries.iter().filter(|entry| {
+        verb(entry) == "delete"
+            && text(entry, "client") != ROLLBACK
+            && revision(entry) != revision(&entries[at])
+    });
+    let others: Vec<_> = others
+        .take(3)
         .map(|entry| {
             format!("revision {} by {} at {}", revision(entry), text(entry, "user"), text(entry, "time"))
         })

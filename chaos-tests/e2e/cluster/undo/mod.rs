@@ -34,6 +34,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("guards_come_before_workloads", restores::guards),
         group.step("pods_get_new_ephemeral_volumes", restores::ephemeral_volumes),
         group.step("erased_data_stays_erased", restores::erased_data),
+        group.step("an_empty_successor_is_not_the_default", restores::empty_successor),
         group.step("the_exit_status_tells_the_result", restores::exit_status),
         group.step("a_rejected_object_blocks_the_restore", restores::rejected_object),
         group.step("odd_names_stay_text", odd_names::run),

@@ -98,7 +98,8 @@ pub fn erased_data(lab: &Lab) {
     lab.delete_namespace("erased");
     lab.settled_volumes();
     wait::until("the annotated volume is erased", || !is_on_a_node("not-to-be-kept"));
-    restores_a_part(lab, "undo namespace/erased --yes", "data-db-1");
+    lab.refuses("erased", "undo namespace/erased --yes", &["data-db-1", "empty volume"]);
+    restores_a_part(lab, "undo namespace/erased --yes --partial", "data-db-1");
     assert_eq!(["db-0", "db-1"].map(|pod| lab.rows("erased", pod)), ["to-be-purged", ""]);
 
     lab.delete_namespace("erased");
@@ -107,6 +108,24 @@ pub fn erased_data(lab: &Lab) {
     lab.admin.succeeds("history namespace/erased --purge");
     assert!(!is_on_a_node("to-be-purged"));
     lab.refuses("erased", &format!("undo pv/{volume} --yes"), &[]);
+}
+
+/// A GitOps tool creates the deleted namespace again, and its user deletes that to make room.
+pub fn empty_successor(lab: &Lab) {
+    lab.deploy("twice", "ann", &[database(1)]);
+    lab.write_rows("twice", "db-0", "precious");
+    lab.delete_namespace("twice");
+    lab.deploy("twice", "ann", &[database(1)]);
+    assert_eq!(lab.rows("twice", "db-0"), "");
+    lab.delete_namespace("twice");
+    lab.settled_volumes();
+    let refusal = text(&lab.admin.run("undo namespace/twice --yes"));
+    let (_, earlier) = refusal.split_once(" or --revision ").unwrap_or_else(|| panic!("{refusal}"));
+    lab.admin.succeeds(&format!(
+        "undo namespace/twice --yes --revision {}",
+        earlier.split(' ').next().expect("a revision")
+    ));
+    assert_eq!(lab.rows("twice", "db-0"), "precious");
 }
 
 pub fn exit_status(lab: &Lab) {

@@ -18,7 +18,7 @@ use crate::workload::{DEVICE_VOLUME, NAMESPACE, SHARED_VOLUME};
 /// Seconds in which a namespace must be gone with all that belongs to it.
 const REMOVAL_TIMEOUT: f64 = 120.0;
 /// Directories among the local volumes that are no volumes.
-const AGENT_DIRECTORIES: [&str; 3] = [".kept", ".jobs", ".sources"];
+const AGENT_DIRECTORIES: [&str; 4] = [".identities", ".kept", ".jobs", ".sources"];
 
 /// Compares the nodes with the API.
 pub fn check(cluster: &LocalCluster) -> Result<()> {

@@ -99,7 +99,7 @@ pub fn sees_a_healthy_cluster(cluster: &Cluster) {
         .flat_map(|line| line.split(|c: char| c != '_' && !c.is_alphanumeric()));
     // Those of volumes need a claim, which this cluster lacks. The tests of the agent and of `volume_data` read them.
     let words = words.filter(|word| {
-        !word.starts_with("kubelet_volume_stats_") && !word.starts_with("trireme_volume_backup_")
+        !word.starts_with("kubelet_volume_stats_") && !word.starts_with("trireme_volume_backup")
     });
     for metric in words.filter(|word| word.contains('_')).collect::<BTreeSet<_>>() {
         query(cluster, metric, |values| !values.is_empty());

@@ -55,6 +55,7 @@ fn back_up(lab: &Lab) -> Saved {
     lab.cluster.k_until("get --raw /metrics", |shown| {
         shown.contains("trireme_volume_backup_last_success_timestamp_seconds{")
             && shown.contains("trireme_volume_backup_failing{")
+            && shown.contains("trireme_volume_backups_damaged{")
     });
     assert!(lab.restarts().is_empty(), "a backup has restarted the pod");
     second

@@ -58,9 +58,12 @@ impl Job {
 
     /// Records the progress of the step, and checks the job.
     pub fn advance(&self, done_bytes: u64) -> io::Result<()> {
-        self.status.send_if_modified(|status| match status {
-            JobStatus::Running { bytes, .. } => std::mem::replace(bytes, done_bytes) != done_bytes,
-            _ => false,
+        // This runs for each file, so it wakes nobody.
+        self.status.send_if_modified(|status| {
+            if let JobStatus::Running { bytes, .. } = status {
+                *bytes = done_bytes;
+            }
+            false
         });
         self.check()
     }

@@ -60,26 +60,19 @@ async fn serve(
     let mut status = job.watch();
     let follow = async {
         let is_running = |status: &JobStatus| matches!(status, JobStatus::Running { .. });
-        loop {
+        let mut reported = None;
+        while reported.as_ref().is_none_or(is_running) {
             let current = status.borrow_and_update().clone();
-            let has_ended = !is_running(&current);
-            if has_ended {
+            if !is_running(&current) {
                 // The object has the result from now on, and a later one with this request is a new attempt.
                 jobs.forget(&job);
             }
-            report(&api, &mut object, current).await;
-            if has_ended {
-                return;
+            if reported.replace(current.clone()).as_ref() != Some(&current) {
+                report(&api, &mut object, current).await;
             }
-            let end = tokio::time::timeout(PROGRESS_INTERVAL, status.wait_for(|own| !is_running(own)))
+            let _has_ended = tokio::time::timeout(PROGRESS_INTERVAL, status.wait_for(|own| !is_running(own)))
                 .await
                 .is_ok();
-            if !end
-                && object.status.clone().report().as_ref() == Some(&*status.borrow())
-                && status.changed().await.is_err()
-            {
-                return;
-            }
         }
     };
     deleted.run_until_cancelled(follow).await;

@@ -138,7 +138,7 @@ pub struct JobOutcome {
     pub snapshot: String,
     /// Time for which a backup has paused containers.
     pub pause_ms: u64,
-    /// What the job has left out, as a phrase.
+    /// Warning about omitted data, as a phrase.
     pub warning: String,
 }
 

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: objects, an API in memory, and a server on it.
+//! Test fixtures: objects, an API in memory, and a server on it.
 
 use std::path::Path;
 use std::sync::Arc;

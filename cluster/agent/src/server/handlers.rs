@@ -1,4 +1,4 @@
-//! What the request handlers of an extension share with those of the agent.
+//! Authentication and response helpers for the request handlers of extensions.
 
 pub use super::auth::{Caller, of_certificate};
 pub use super::local_volumes::respond;

@@ -1,4 +1,4 @@
-//! What all kinds share: their declaration, and the phase and conditions of work that ends.
+//! The macro that declares a kind, and the phase and conditions that the statuses share.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};

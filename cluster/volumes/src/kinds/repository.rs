@@ -96,7 +96,7 @@ pub struct Backup {
     pub bytes: u64,
     pub sent_bytes: u64,
     pub pause_ms: u64,
-    /// What it lacks.
+    /// Warning about omitted data, such as mounts inside the volume.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub warning: String,
     /// Retention does not delete it.

@@ -90,18 +90,16 @@ async fn a_deleted_record_comes_back_from_the_catalog() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), false).await;
     catalog::add(&server.site, "v", &Backup { id: id("1"), ..Backup::default() }).await.unwrap();
-    let delete_twice = async {
-        for _ in 0..2 {
-            server.api.wait(OBJECT, |record| record.is_some()).await;
-            while server.site.records.is_empty() {
-                tokio::task::yield_now().await;
-            }
-            server.api.remove(OBJECT);
-        }
+    let lose_and_await = async {
+        let mut changes = server.site.records.changes();
+        // The cache must have the record, or it would see no deletion.
+        changes.next().await.unwrap();
+        server.api.remove(OBJECT);
+        server.api.wait(OBJECT, |record| record.is_some()).await;
     };
     let (_leader, leads) = watch::channel(false);
     tokio::select! {
         () = scan::run(&server.site, leads) => unreachable!(),
-        () = delete_twice => {}
+        () = lose_and_await => {}
     }
 }

@@ -255,12 +255,36 @@ pub enum PullError {
         /// Cause.
         source: ImageError,
     },
+    /// The mirrors and the registry have all failed.
+    #[error("failed to pull image {image:?}: {}", list_errors(image, errors))]
+    Endpoints {
+        /// Name of the image.
+        image: String,
+        /// URL and error of each endpoint, in the order of the attempts.
+        errors: Vec<(String, PullError)>,
+    },
     /// Another task pulled the same image and failed with this error.
     #[error("{0}")]
     Shared(std::sync::Arc<PullError>),
 }
 
+fn list_errors(image: &str, errors: &[(String, PullError)]) -> String {
+    let prefix = format!("failed to pull image {image:?}: ");
+    let line = |(url, error): &(String, PullError)| {
+        format!("from {url}: {}", error.to_string().trim_start_matches(&prefix))
+    };
+    errors.iter().map(line).collect::<Vec<_>>().join("; ")
+}
+
 impl PullError {
+    /// Returns the error of the last endpoint.
+    pub fn last(&self) -> &PullError {
+        match self.root() {
+            all @ PullError::Endpoints { errors, .. } => errors.last().map_or(all, |(_, error)| error),
+            other => other,
+        }
+    }
+
     /// Returns the error inside [`PullError::Shared`].
     pub fn root(&self) -> &PullError {
         match self {

@@ -74,7 +74,7 @@ pub struct Mirror {
 }
 
 /// Credentials and certificates for one host.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct HostConfig {
     /// Used if a pull has no credentials of its own.
     pub auth: Option<RegistryAuth>,

@@ -40,6 +40,19 @@ async fn unusual_mount_points_and_programs_are_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_start_error_names_a_program_of_another_architecture() {
+    let f = Fixture::new("architecture").await;
+    let archive = f.root.join("foreign.tar");
+    let layer = tar_of(&[("bin/sh", Regular, 0o755, "", b"\x7fELF of no known machine")]);
+    std::fs::write(&archive, docker_archive(&layer, BUSYBOX)).expect("write");
+    f.runtime().import_archive(&archive).await.expect("import");
+    f.sandbox("p").await;
+    let id = f.runtime().create_container("p", f.spec("c", "")).await.expect("create");
+    let error = f.runtime().start_container(&id).await.expect_err("no program").to_string();
+    assert!(error.contains("exec format error: the program is for another architecture"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_start_error_does_not_quote_a_variable() {
     let f = Fixture::with_busybox("nul").await;
     f.sandbox("p").await;

@@ -198,6 +198,55 @@ async fn pulls_use_tokens_mirrors_and_proxies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failed_pull_names_the_error_of_each_endpoint() {
+    let registry = Registry::start("").await;
+    let guard = Gateway::start(registry.address, true).await;
+    let mirrors = [guard.address, registry.address].map(|address| mirror(&address.to_string()));
+    let cfg =
+        RegistryConfig { mirrors: [("*".to_owned(), mirrors.into())].into(), ..RegistryConfig::default() };
+    let (runtime, _dir) = open(cfg, "endpoints").await;
+    let error = runtime.pull("127.0.0.1:1/demo", &[]).await.expect_err("nowhere").to_string();
+    for part in [
+        format!("from http://{0}: authorization failed: token service http://{0}: 401", guard.address),
+        format!("; from http://{}: not found; from http://127.0.0.1:1: ", registry.address),
+        "Connection refused".to_owned(),
+    ] {
+        assert!(error.contains(&part), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_archives_is_imported_and_pinned() {
+    let (runtime, root) = open(RegistryConfig::default(), "directory").await;
+    let dir = root.path().join("archives");
+    assert!(runtime.import_directory(&dir).await.is_empty(), "it need not exist");
+    std::fs::create_dir(&dir).expect("mkdir");
+    let write = |file: &str, name: &str, text: &[u8]| {
+        let layer = tar_of(&[("text", tar::EntryType::Regular, 0o644, "", text)]);
+        std::fs::write(dir.join(file), docker_archive(&layer, name)).expect("write");
+    };
+    write("a.tar", "app", b"old");
+    write("b.tar", "other", b"other");
+    write("b.tar.part", "unfinished", b"");
+    test_support::run(std::process::Command::new(debian::program("bzip2", "bzip2")).arg(dir.join("b.tar")));
+    std::fs::write(dir.join("0.tgz"), "junk").expect("write");
+    let errors = runtime.import_directory(&dir).await;
+    assert!(errors.len() == 1 && errors[0].to_string().contains("0.tgz"), "{errors:?}");
+    assert_eq!(["app", "other", "unfinished"].map(|name| runtime.is_pinned(name)), [true, true, false]);
+    let old = runtime.image("app").expect("imported").id;
+    std::fs::remove_file(dir.join("0.tgz")).expect("remove");
+    write("c.tar", "app", b"new");
+    assert!(runtime.import_directory(&dir).await.is_empty());
+    assert!(runtime.is_pinned("app") && !runtime.is_pinned(&old), "the pin moves with the name");
+    runtime.remove_image(&old, Removal::Unneeded(&NO_PODS)).await.expect("remove");
+    assert!(runtime.import_directory(&dir).await.is_empty());
+    assert!(runtime.image(&old).is_none(), "unchanged archives are not read again");
+    runtime.remove_image("other", Removal::Unneeded(&NO_PODS)).await.expect("a user may remove it");
+    assert!(runtime.import_directory(&dir).await.is_empty());
+    assert!(runtime.is_pinned("other"), "a missing image is imported again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_changed_blob_is_rejected() {
     let registry = Registry::start("").await;
     let mut layers = layers();

@@ -53,7 +53,7 @@ const AGENT: [&str; 25] = [
     AGENT_SOCKET,
 ];
 /// Entries with data of users, which only `--purge` removes.
-const USER_DATA: [&str; 3] = ["local-volumes", "backups", "manifests"];
+const USER_DATA: [&str; 4] = ["local-volumes", "backups", "manifests", "images"];
 
 /// Removes a server's data. Returns the entries that are left.
 pub fn remove_server(dir: &Path, purge: bool) -> Result<Vec<PathBuf>> {

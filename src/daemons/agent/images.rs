@@ -29,6 +29,9 @@ pub struct ImageOptions {
     /// `trireme local up` sets it.
     #[arg(long, value_name = "DIR")]
     loaded_images_dir: Option<PathBuf>,
+    /// Directory of image archives that are imported at the start [default: images in the data directory].
+    #[arg(long, value_name = "DIR")]
+    image_import_dir: Option<PathBuf>,
     /// Maximum number of concurrent image pulls [default: 1, or no limit with --serialize-image-pulls=false].
     #[arg(long, value_name = "N")]
     max_parallel_image_pulls: Option<u16>,
@@ -54,7 +57,7 @@ pub struct ImageOptions {
     /// Disk usage in percent down to which unused images are deleted [default: 80].
     #[arg(long, alias = "image-gc-low-threshold-percent", value_name = "PERCENT")]
     image_gc_low_threshold: Option<u8>,
-    /// Apply the thresholds to image size plus free space instead of the whole disk, and never delete imported images.
+    /// Apply the thresholds to image size plus free space instead of the whole disk, and delete only pulled images.
     #[arg(long)]
     image_gc_shared_disk: bool,
     /// Minimum age of an image before it can be deleted [default: 2m].
@@ -74,6 +77,7 @@ impl ImageOptions {
         Self {
             registries: path(&self.registries, &file.registries),
             image_cache_dir: path(&self.image_cache_dir, &file.image_cache_dir),
+            image_import_dir: path(&self.image_import_dir, &file.image_import_dir),
             loaded_images_dir: path(&self.loaded_images_dir, &file.loaded_images_dir),
             image_credential_provider_config: path(
                 &self.image_credential_provider_config,
@@ -123,6 +127,7 @@ impl ImageOptions {
         Ok(ImageSettings {
             gc: self.gc()?,
             max_parallel_pulls: self.max_parallel_pulls()?,
+            import_dir: self.image_import_dir.clone(),
             verification: self.verification()?,
             providers: self.image_credential_provider_config.clone().map(|config| (config, bin_dir())),
         })

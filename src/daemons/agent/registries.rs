@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use base::Secret;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base::config_file::{Content, Node};
 use runtime::{HostConfig, Mirror, RegistryAuth};
 use serde::Deserialize;
 
@@ -88,7 +87,7 @@ pub fn read(given: Option<&Path>) -> Result<Registries> {
 }
 
 fn parse(text: &str) -> Result<Registries> {
-    let mut file: File = base::config_file::read(text)?;
+    let mut file = read_known_keys(base::config_file::parse(text)?)?;
     for (host, auth) in file.auths {
         file.configs.entry(host).or_default().auth.get_or_insert(auth);
     }
@@ -104,6 +103,31 @@ fn parse(text: &str) -> Result<Registries> {
         Ok((host_name(&host), config))
     });
     Ok(Registries { mirrors, hosts: hosts.collect::<Result<_>>()? })
+}
+
+/// Ignores unknown keys with a warning, as files for k3s have those of containerd and Docker. A misspelling is an error.
+fn read_known_keys(mut document: Node) -> Result<File> {
+    loop {
+        let error = match document.read() {
+            Ok(file) => return Ok(file),
+            Err(error) => error,
+        };
+        let unknown = error.reason.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`'));
+        let unknown = unknown.filter(|(_, advice)| !advice.contains("did you mean"));
+        if !unknown.is_some_and(|(key, _)| remove_key(&mut document, key, error.line)) {
+            return Err(error.into());
+        }
+        tracing::warn!("key of the registry configuration ignored: {error}");
+    }
+}
+
+/// Removes a key in that line, and returns whether there was one.
+fn remove_key(node: &mut Node, key: &str, line: Option<usize>) -> bool {
+    let Content::Map(entries) = &mut node.content else { return false };
+    match entries.iter().position(|entry| entry.key == key && Some(entry.line) == line) {
+        Some(at) => entries.drain(at..=at).count() > 0,
+        None => entries.iter_mut().any(|entry| remove_key(&mut entry.value, key, line)),
+    }
 }
 
 /// Returns the host of a key, which people also write as a URL.
@@ -124,14 +148,13 @@ fn host_config(entry: ConfigEntry) -> Result<HostConfig> {
 }
 
 fn credentials(auth: Auth) -> Result<RegistryAuth> {
-    let (username, password) = if !auth.identity_token.expose().is_empty() {
+    let has_password = !auth.username.is_empty() && !auth.password.expose().is_empty();
+    let (username, password) = if !has_password && !auth.identity_token.expose().is_empty() {
         (String::new(), auth.identity_token)
-    } else if !auth.auth.expose().is_empty() {
-        let decoded =
-            STANDARD.decode(auth.auth.expose().trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
+    } else if !has_password && !auth.auth.expose().is_empty() {
+        let pair = runtime::image::go::user_and_password(auth.auth.expose());
         let (user, password) = pair.context("auth must be USER:PASSWORD in base64")?;
-        (user.to_owned(), password.into())
+        (user, password.into())
     } else {
         (auth.username, auth.password)
     };
@@ -157,6 +180,7 @@ configs:
     auth:
       username: xxxxxx
       password: yyyyyy
+      email: ops@example.com
     tls:
       cert_file: /c
       key_file: /k

@@ -148,7 +148,7 @@ async fn pull(
         tokio::select! {
             result = &mut result => return match result {
                 Ok(pulled) => Ok(Response::Images(vec![summary(pulled.image)])),
-                Err(error @ PullError::Unreachable { .. }) => {
+                Err(error) if matches!(error.last(), PullError::Unreachable { .. }) => {
                     bail!("{error}. Without a registry, use `trireme image load`")
                 }
                 Err(error) => Err(error.into()),
@@ -170,11 +170,11 @@ fn removed(before: Vec<ImageInfo>, runtime: &Runtime, name: &str) -> Vec<ImageIn
     removed
 }
 
-/// Removes the images that no container or pod of this node uses.
+/// Removes the images that no container or pod of this node uses, except pinned ones.
 async fn prune(runtime: &Runtime, needed: &NeededImages) -> Result<Vec<ImageInfo>> {
     let mut removed = Vec::new();
     for image in runtime.images() {
-        if image.names.iter().any(|name| name.starts_with(BUILT_IN_PREFIX)) {
+        if runtime.is_pinned(&image.id) || image.names.iter().any(|name| name.starts_with(BUILT_IN_PREFIX)) {
             continue;
         }
         match runtime.remove_image(&image.id, Removal::Unneeded(needed)).await {

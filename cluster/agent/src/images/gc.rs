@@ -1,6 +1,6 @@
 //! Image garbage collection: when the disk fills, or when images were unused for long.
 //!
-//! Images that a container or pod of this node needs are never removed, nor those built into the program.
+//! Images that a container or pod of this node needs are never removed, nor imported ones, nor those built into the program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -130,7 +130,9 @@ impl ImageUse {
         let used = in_use(images);
         self.seen.retain(|id, _| present.iter().any(|image| image.id == *id));
         let mut unused = Vec::new();
-        for image in present.into_iter().filter(|image| !is_built_in(image)) {
+        for image in
+            present.into_iter().filter(|image| !is_built_in(image) && !images.runtime.is_pinned(&image.id))
+        {
             let (first_seen, last_used) = self.seen.entry(image.id.clone()).or_insert((now, None));
             if used.contains(&image.id) {
                 *last_used = Some(now);
@@ -152,8 +154,9 @@ fn in_use(images: &ImageManager) -> BTreeSet<String> {
     used
 }
 
-/// Removes unused images periodically. On a full disk, the data of deleted volumes goes first. Never returns.
+/// Imports the node's archives, then removes unused images periodically. On a full disk, the data of deleted volumes goes first. Never returns.
 pub async fn run(images: &ImageManager, policy: &Policy, kept: &KeptVolumes) {
+    images.import_archives().await;
     let mut image_use = ImageUse::new(Timestamp::now());
     let mut failed_before = false;
     loop {

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use k8s_openapi::api::core::v1::Secret;
 use runtime::RegistryAuth;
+use runtime::image::go;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -55,15 +54,18 @@ pub struct Entry {
 
 /// Invalid Docker configuration. Its content is not quoted, because it may contain passwords.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}, column {column}: invalid docker configuration")]
-pub struct InvalidConfig {
-    line: usize,
-    column: usize,
+pub enum InvalidConfig {
+    #[error("line {line}, column {column}: the docker configuration is not valid JSON")]
+    Syntax { line: usize, column: usize },
+    #[error(
+        "a value of the docker configuration has the wrong type: each registry needs an object with strings"
+    )]
+    Type,
 }
 
 impl From<serde_json::Error> for InvalidConfig {
     fn from(error: serde_json::Error) -> Self {
-        InvalidConfig { line: error.line(), column: error.column() }
+        if error.is_data() { Self::Type } else { Self::Syntax { line: error.line(), column: error.column() } }
     }
 }
 
@@ -81,9 +83,7 @@ impl Keyring {
             |key: &str| secret.data.iter().flat_map(|data| data.get(key)).map(|b| b.0.as_slice()).next();
         let entries = match secret.type_.as_deref() {
             Some("kubernetes.io/dockerconfigjson") => data(".dockerconfigjson").map(parse_config),
-            Some("kubernetes.io/dockercfg") => {
-                data(".dockercfg").map(|bytes| Ok(serde_json::from_slice(bytes)?))
-            }
+            Some("kubernetes.io/dockercfg") => data(".dockercfg").map(|bytes| Ok(go::json(bytes)?)),
             _ => None,
         };
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
@@ -119,16 +119,13 @@ impl Keyring {
 
 /// Parses a Docker configuration file.
 pub fn parse_config(bytes: &[u8]) -> Result<BTreeMap<String, Entry>, InvalidConfig> {
-    Ok(serde_json::from_slice::<DockerConfig>(bytes)?.auths)
+    Ok(go::json::<DockerConfig>(bytes)?.auths)
 }
 
 impl Entry {
     fn auth(&self) -> RegistryAuth {
-        let text = self.auth.expose().trim();
-        let decoded = STANDARD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text)).ok();
-        let pair = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-        let (username, password) = match pair.as_deref().and_then(|pair| pair.split_once(':')) {
-            Some((user, password)) => (user.to_owned(), password.trim_end_matches('\0').into()),
+        let (username, password) = match go::user_and_password(self.auth.expose()) {
+            Some((user, password)) => (user, password.into()),
             None => (self.username.clone(), self.password.clone()),
         };
         RegistryAuth { username, password, token: None }
@@ -143,7 +140,9 @@ fn hash(auth: &RegistryAuth) -> String {
 /// Normalizes a key: `https://index.docker.io/v1/` becomes `index.docker.io`. Other paths are kept.
 fn key(registry: &str) -> String {
     let bare = registry.trim_start_matches("https://").trim_start_matches("http://");
+    let bare = bare.split(['?', '#']).next().unwrap_or_default();
     let (host, path) = bare.split_at(bare.find('/').unwrap_or(bare.len()));
+    let host = host.rsplit('@').next().unwrap_or_default();
     let version = path.starts_with("/v1/") || path.starts_with("/v2/");
     let path = if version { &path[3..] } else { path };
     format!("{host}{}", if path == "/" { "" } else { path })
@@ -179,6 +178,8 @@ fn glob(pattern: &[u8], text: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
     use serde_json::{Value, json};
 
     fn secret(name: &str, type_: &str, key: &str, value: &Value) -> Secret {
@@ -223,6 +224,21 @@ mod tests {
     }
 
     #[test]
+    fn pull_secrets_are_read_as_in_go() {
+        for config in [
+            r#"{"Auths": {"r.io": {"Username": "u", "PASSWORD": "p:w"}}}"#,
+            r#"{"auths": {"o.io": null, "r.io": {"username": "u", "password": "p:w", "auth": null}}}"#,
+            r#"{"auths": {"https://u@r.io/v2/?x": {"auth": "dTpw\nOnc=\n"}}}"#,
+            r#"{"auths": {"r.io": {"auth": "x", "auth": "dTpwOnc="}}, "auths": {"o.io": {}}}"#,
+        ] {
+            let mut keyring = Keyring::default();
+            keyring.add(parse_config(config.as_bytes()).expect(config), |_| Source::Node);
+            let auth = keyring.lookup("r.io/app").pop().expect(config).auth;
+            assert_eq!((auth.username.as_str(), auth.password.expose().as_str()), ("u", "p:w"), "{config}");
+        }
+    }
+
+    #[test]
     fn errors_do_not_quote_invalid_secrets() {
         for config in [
             r#"{"auths": {"r.io": "s3cret"}}"#,
@@ -231,10 +247,7 @@ mod tests {
         ] {
             let error = parse_config(config.as_bytes()).unwrap_err();
             for text in [error.to_string(), format!("{error:?}")] {
-                assert!(
-                    text.contains("line") && !text.contains("s3cret") && !text.contains("1234567"),
-                    "{text}"
-                );
+                assert!(!text.contains("s3cret") && !text.contains("1234567"), "{text}");
             }
         }
         let entry = Entry { username: "ada".into(), password: "s3cret".into(), auth: "s3cret".into() };

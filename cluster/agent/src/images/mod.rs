@@ -21,12 +21,11 @@ use client::EventType;
 use k8s_openapi::api::core::v1::{Container, ObjectReference, Pod, PodSpec, Secret, Volume};
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts};
 use runtime::{ImageInfo, PullError, PullProgress, Pulled, RegistryAuth, Runtime};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OnceCell, Semaphore};
 
 use crate::events::EventRecorder;
 use crate::offline::OfflineCopies;
 use crate::pod::input::PullFailure;
-use crate::pod::spec;
 use keyring::{Credential, Keyring, Source};
 use provider::Providers;
 use records::{ImageRecords, ImageRef};
@@ -51,6 +50,8 @@ pub struct ImageSettings {
     pub providers: Option<(PathBuf, PathBuf)>,
     /// Maximum number of concurrent pulls, at least 1; `None`: no limit.
     pub max_parallel_pulls: Option<u16>,
+    /// Directory of the archives that are imported at the start; `None`: `images` in the data directory.
+    pub import_dir: Option<PathBuf>,
 }
 
 /// Error at the start of the image manager.
@@ -78,6 +79,9 @@ pub struct ImageManager {
     pulled: Notify,
     /// Each running pull holds a permit.
     pull_slots: Semaphore,
+    import_dir: PathBuf,
+    /// Set when the archives of that directory have been imported.
+    imported: OnceCell<()>,
 }
 
 /// Metrics under the kubelet's names.
@@ -201,7 +205,20 @@ impl ImageManager {
             metrics,
             pulled,
             pull_slots,
+            import_dir: settings.import_dir.clone().unwrap_or_else(|| data_dir.join("images")),
+            imported: OnceCell::new(),
         })
+    }
+
+    /// Imports the node's archives once, and waits for that. The node's heartbeats and running containers do not wait.
+    async fn import_archives(&self) {
+        let import = async || {
+            for error in self.runtime.import_directory(&self.import_dir).await {
+                tracing::warn!(%error, "images not imported");
+                self.events.node(true, "ImageImportFailed", format!("Failed to import images: {error}"));
+            }
+        };
+        self.imported.get_or_init(import).await;
     }
 
     /// Provides an image for a pod with these pull secrets. Records the usual events.
@@ -222,6 +239,7 @@ impl ImageManager {
             self.events.object(about, EventType::Warning, "InspectFailed", message.clone());
             return Err(PullFailure { reason: "InvalidImageName", message });
         };
+        self.import_archives().await;
         let loaded = self.provide_locally(image, &image_ref, about).await?;
         let is_loaded = loaded.is_some() && self.records.may_use_preloaded(&image_ref);
         let present = loaded.or_else(|| self.runtime.image(image));
@@ -232,7 +250,7 @@ impl ImageManager {
         {
             let mut usable = needs_no_registry || self.records.may_use(&info, &image_ref, &[]);
             if !usable {
-                let own = self.credentials(pod, &image_ref.repository, secrets).await;
+                let own = self.credentials(pod, &image_ref.repository, secrets, about).await;
                 let sources: Vec<Source> = own.iter().map(|c| c.source.clone()).collect();
                 usable = self.records.may_use(&info, &image_ref, &sources);
                 credentials = Some(own);
@@ -253,7 +271,7 @@ impl ImageManager {
         }
         let credentials = match credentials {
             Some(known) => known,
-            None => self.credentials(pod, &image_ref.repository, secrets).await,
+            None => self.credentials(pod, &image_ref.repository, secrets, about).await,
         };
         self.pull(image, &image_ref, &credentials, about).await.map_err(|mut failure| {
             // Only pods that may use the image learn that it is present.
@@ -284,12 +302,19 @@ impl ImageManager {
     }
 
     /// Credentials for a repository: first those of the pod's secrets, then the node's, then those of plugins.
-    async fn credentials(&self, pod: &Pod, repository: &str, secrets: &[Arc<Secret>]) -> Vec<Credential> {
+    async fn credentials(
+        &self,
+        pod: &Pod,
+        repository: &str,
+        secrets: &[Arc<Secret>],
+        about: &ObjectReference,
+    ) -> Vec<Credential> {
         let mut keyring = Keyring::default();
         for secret in secrets {
             if let Err(error) = keyring.add_secret(secret) {
                 let name = secret.metadata.name.as_deref().unwrap_or_default();
-                tracing::warn!(pod = %spec::display(pod), secret = name, %error, "invalid image pull secret");
+                let message = format!("Image pull secret \"{name}\" is not used: {error}");
+                self.events.object(about, EventType::Warning, "FailedToRetrieveImagePullSecret", message);
             }
         }
         let mut found = keyring.lookup(repository);

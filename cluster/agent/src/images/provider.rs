@@ -13,6 +13,7 @@ use client::Api;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use parking_lot::Mutex;
+use runtime::image::go;
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -265,8 +266,7 @@ async fn execute(
         let ((), response, stderr) = tokio::join!(write, read(stdout), read(stderr));
         let status = child.wait().await.map_err(|e| format!("{name}: {e}"))?;
         if !status.success() {
-            let found =
-                serde_json::from_slice::<PluginResponse>(&response).ok().and_then(|response| response.auth);
+            let found = go::json::<PluginResponse>(&response).ok().and_then(|response| response.auth);
             let found = found.unwrap_or_default();
             let received = found
                 .values()
@@ -275,7 +275,7 @@ async fn execute(
             return Err(format!("{name}: {status}: {}", redact::error_output(&stderr, sent.chain(received))));
         }
         // The response is not quoted, because it may contain credentials.
-        serde_json::from_slice::<PluginResponse>(&response).map_err(|_| format!("{name}: invalid response"))
+        go::json::<PluginResponse>(&response).map_err(|_| format!("{name}: invalid response"))
     };
     let response =
         tokio::time::timeout(TIMEOUT, work).await.unwrap_or_else(|_| Err(format!("{name}: timed out")))?;

@@ -3,7 +3,7 @@
 use runtime::{ImageError, Removal};
 use serde_json::{Value, json};
 
-use crate::support::{Node, shell};
+use crate::support::{Node, busybox_archive, shell};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn image_volumes_are_pulled_only_if_mounted() {
@@ -15,6 +15,27 @@ async fn image_volumes_are_pulled_only_if_mounted() {
     let pod = node.ready(&node.bind("p", json!({"containers": [main], "volumes": volumes}))).await;
     let seen = node.exec(&pod, "ls /v; test -f /one && echo file; touch /v/x").await;
     assert!(seen.starts_with("bin\nfile\n") && seen.contains("Read-only file system"), "{seen}");
+}
+
+/// Adds an image that garbage collection may remove, because a later import has taken its name. Returns its ID.
+pub async fn add_unpinned(node: &Node, ballast: usize) -> String {
+    node.import("replaced", ballast).await;
+    let id = node.runtime.as_ref().unwrap().image("replaced").unwrap().id;
+    node.import("replaced", 1).await;
+    id
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_use_the_archives_of_the_node_from_its_start() {
+    let mut node = Node::start("archives").await;
+    let dir = node.dir.join("agent/images");
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("report.tar"), busybox_archive("report", 3)).unwrap();
+    node.restart().await;
+    let mut main = shell("a", "sleep 1000");
+    (main["image"], main["imagePullPolicy"]) = (json!("report"), json!("Never"));
+    node.ready(&node.bind("report", json!({"containers": [main]}))).await;
+    assert!(node.runtime.as_ref().unwrap().is_pinned("report"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -71,15 +71,16 @@ async fn unused_images_are_removed_before_any_pod_is_evicted() {
         Node::start_tuned("images", Some(320), |cfg| cfg.eviction = below("imagefs.available<120Mi")).await;
     let small = node.bind("small", json!({"containers": [shell("a", "sleep 1000")]}));
     node.ready(&small).await;
-    node.import("large", 60_000_000).await;
+    let large = crate::images::add_unpinned(&node, 60_000_000).await;
     // Above the threshold with the image, below it without.
     let mib = 1 << 20;
     let free = || rustix::fs::statvfs(&node.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
     std::fs::write(node.dir.join("ballast"), vec![1; (free() - 90 * mib) as usize]).unwrap();
     let runtime = node.runtime.clone().unwrap();
-    eventually("the image is gone", || runtime.image("large").is_none()).await;
+    eventually("the image is gone", || runtime.image(&large).is_none()).await;
     recovers(&node, "DiskPressure").await;
     assert!(runtime.image("busybox").is_some(), "an image that is used stays");
+    assert!(runtime.image("replaced").is_some(), "an imported image stays");
     assert_eq!(restarts(&node.api.get(&small).unwrap()), ("Running", &json!(0)));
 }
 

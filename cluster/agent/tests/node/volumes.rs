@@ -174,7 +174,7 @@ async fn kept_data_survives_a_restart_and_goes_before_images() {
     })
     .await;
     node.ready(&node.bind("small", json!({"containers": [shell("a", "sleep 1000")]}))).await;
-    node.import("unused", 1_000_000).await;
+    let unused = crate::images::add_unpinned(&node, 1_000_000).await;
     keep_volume(&node, "first", 40).await;
     let newer = keep_volume(&node, "second", 1).await;
     fill_disk(&node, 16);
@@ -182,7 +182,7 @@ async fn kept_data_survives_a_restart_and_goes_before_images() {
     node.restart().await;
     eventually("there is room again", || free_mib(&node) > 40).await;
     node.ready(&node.bind("late", json!({"containers": [shell("a", "sleep 1000")]}))).await;
-    assert!(node.runtime.as_ref().unwrap().image("unused").is_some());
+    assert!(node.runtime.as_ref().unwrap().image(&unused).is_some());
     assert!(restore(&node, "second").await.is_null() && newer.exists());
 }
 

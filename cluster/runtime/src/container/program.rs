@@ -1,7 +1,7 @@
 //! The last step of starting a process: environment, search path, `execve`.
 
 use std::ffi::CString;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -47,12 +47,21 @@ pub fn execute(args: &[String], env: &[(String, String)]) -> Failure {
         Err(failure) => failure,
         Ok(error) => {
             let code = if error.raw_os_error() == Some(libc::ENOENT) { 127 } else { 126 };
-            Failure {
-                exit_code: code,
-                message: format!("exec {}: {}", program.display(), error_text(&error)),
+            let mut message = format!("exec {}: {}", program.display(), error_text(&error));
+            if error.raw_os_error() == Some(libc::ENOEXEC) && is_elf(&program) {
+                let own = crate::image::architecture();
+                message +=
+                    &format!(": the program is for another architecture: use an image for linux/{own}");
             }
+            Failure { exit_code: code, message }
         }
     }
+}
+
+fn is_elf(program: &Path) -> bool {
+    let mut magic = [0; 4];
+    std::fs::File::open(program).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
+        && magic == *b"\x7fELF"
 }
 
 fn execve(program: &Path, args: &[String], env: &[(String, String)]) -> Result<io::Error, Failure> {

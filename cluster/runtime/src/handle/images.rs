@@ -52,7 +52,7 @@ impl Runtime {
         let (record, _) = found.ok_or_else(|| ImageError::NotFound(image.to_owned()))?;
         let config = self.images.blob(&record.info.id)?;
         let config: serde_json::Value =
-            serde_json::from_slice(&config).map_err(|e| ImageError::Document(e.to_string()))?;
+            image::go::json(&config).map_err(|e| ImageError::Document(e.to_string()))?;
         let id = &record.info.id;
         let uses = |c: &ContainerStatus| c.image_id == *id || c.volume_images.contains(id);
         let containers = self.containers().into_iter().filter(uses);
@@ -60,6 +60,7 @@ impl Runtime {
             "id": id,
             "names": record.info.names,
             "digests": record.info.digests,
+            "pinned": record.is_pinned(),
             "size": record.info.size,
             "layers": record.diff_ids,
             "containers": containers.map(|c| c.id).collect::<Vec<_>>(),
@@ -112,7 +113,22 @@ impl Runtime {
         users
     }
 
-    /// Imports a docker-save or OCI layout archive, plain or compressed with gzip.
+    /// Returns whether an image was imported, so that garbage collection must keep it.
+    pub fn is_pinned(&self, image: &str) -> bool {
+        self.images.find(image).is_some_and(|record| record.is_pinned())
+    }
+
+    /// Imports the archives of a directory, which need not exist, unless their images are present. Returns all failures.
+    pub async fn import_directory(&self, dir: &Path) -> Vec<ImageError> {
+        let store = self.images.clone();
+        let dir = dir.to_path_buf();
+        let record = self.root().join("images/imported-directory.json");
+        blocking(move || image::import_directory(&store, &dir, &record))
+            .await
+            .unwrap_or_else(|error| vec![error])
+    }
+
+    /// Imports a docker-save or OCI layout archive, which may be compressed, and pins its images.
     pub async fn import_archive(&self, path: &Path) -> Result<Vec<ImageInfo>, ImageError> {
         let store = self.images.clone();
         let path = path.to_path_buf();

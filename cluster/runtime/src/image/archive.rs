@@ -1,82 +1,39 @@
-//! Imports image archives: `docker save` and OCI image layouts, plain or compressed.
-//!
-//! The files of the archive are extracted to temporary files with generated names; the names in the archive
-//! are only used as keys.
+//! Finds the images of an archive: one of `docker save`, an OCI image layout, or both in one.
 
-use std::collections::HashMap;
-use std::ffi::OsStr;
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
-use tar::EntryType;
 
-use super::ImageInfo;
-use super::document::{Config, Descriptor, MAX_CONFIG, MAX_NESTING, Manifest, architecture};
-use super::layer;
+use super::document::{Config, Descriptor, MAX_NESTING, Manifest, architecture, can_run, for_this_machine};
+use super::extracted::{ExtractedArchive, NOT_AN_IMAGE};
 use super::name::ImageName;
 use super::store::Store;
-use super::tarball::Tarball;
+use super::{ImageInfo, go};
 use crate::error::ImageError;
 
-/// Maximum size of a file in an archive, in bytes; the largest files are layers.
-const MAX_FILE: u64 = 64 << 30;
-/// Maximum number of files in an archive.
-const MAX_FILES: usize = 100_000;
-/// Size of the copy buffer, in bytes.
-const CHUNK: usize = 256 << 10;
-const NOT_AN_IMAGE: &str = "neither a docker-save nor an OCI image archive";
 /// Annotations that contain the name of an image.
 const NAME_ANNOTATIONS: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
 
 /// An entry of docker's `manifest.json`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
 struct DockerImage {
     config: String,
-    repo_tags: Option<Vec<String>>,
+    repo_tags: Vec<String>,
     layers: Vec<String>,
 }
 
-enum ExtractedFile {
-    File { path: PathBuf, digest: String, size: u64 },
-    Link(String),
-}
-
-/// The files of an archive. Those that were not moved are removed when this is dropped.
-pub struct ExtractedArchive<'a> {
-    archive: &'a Path,
-    temporary_path: &'a dyn Fn() -> PathBuf,
-    files: HashMap<String, ExtractedFile>,
-}
-
-impl Drop for ExtractedArchive<'_> {
-    fn drop(&mut self) {
-        for file in self.files.values() {
-            if let ExtractedFile::File { path, .. } = file {
-                remove_temporary_file(path);
-            }
-        }
-    }
-}
-
-fn remove_temporary_file(path: &Path) {
-    if let Err(e) = std::fs::remove_file(path)
-        && e.kind() != io::ErrorKind::NotFound
-    {
-        tracing::warn!(path = %path.display(), error = %e, "cannot remove a temporary file of an import");
-    }
-}
-
-/// Imports all images of an archive with their names.
+/// Imports all images of an archive with their names, and pins them.
 pub fn import(store: &Store, path: &Path) -> Result<Vec<ImageInfo>, ImageError> {
     let temporary_path = || store.temporary_path();
     let extracted = ExtractedArchive::read(&temporary_path, path)?;
-    let images = extracted.images()?;
-    images.iter().map(|image| image.add_to(store)).collect()
+    let add = |image: &ArchivedImage| {
+        let info = image.add_to(store)?;
+        store.pin(&info.id, &image.names).map(|()| info)
+    };
+    images(&extracted)?.iter().map(add).collect()
 }
 
 /// An image whose layers are files.
@@ -101,234 +58,151 @@ impl ArchivedImage {
         }
         store.add_image(&self.config, self.manifest.as_deref(), &self.names, &self.digests, self.size)
     }
-}
 
-fn names_of(descriptor: &Descriptor) -> Result<Vec<ImageName>, ImageError> {
-    let value = NAME_ANNOTATIONS.iter().find_map(|key| descriptor.annotations.get(*key));
-    // The second annotation may contain only a tag, without the repository.
-    let full = value.filter(|v| v.contains(['/', ':']));
-    full.map(|v| ImageName::parse(v)).into_iter().collect()
-}
-
-impl<'a> ExtractedArchive<'a> {
-    /// Returns the images, of which there is at least one.
-    pub fn images(&self) -> Result<Vec<ArchivedImage>, ImageError> {
-        let mut images = Vec::new();
-        if self.files.contains_key("manifest.json") {
-            images = self.docker_images()?;
-        } else if self.files.contains_key("index.json") {
-            let index = Manifest::parse(&self.bytes("index.json")?)?;
-            for descriptor in index.manifests.iter().flatten() {
-                images.extend(self.oci_image(descriptor, &names_of(descriptor)?, 0)?);
-            }
-        } else {
-            return Err(self.damaged(NOT_AN_IMAGE));
-        }
-        match images.is_empty() {
-            true => Err(self.damaged(format!("it contains no image for linux/{}", architecture()))),
-            false => Ok(images),
+    fn new(config: Vec<u8>, diff_ids: Vec<String>, files: &[(&Path, u64)]) -> ArchivedImage {
+        ArchivedImage {
+            size: files.iter().map(|(_, size)| size).sum::<u64>() + config.len() as u64,
+            layers: diff_ids.into_iter().zip(files.iter().map(|(path, _)| path.to_path_buf())).collect(),
+            config,
+            manifest: None,
+            names: Vec::new(),
+            digests: Vec::new(),
         }
     }
 
-    /// Extracts each file to a new path from `temporary_path`.
-    pub fn read(
-        temporary_path: &'a dyn Fn() -> PathBuf,
-        archive: &'a Path,
-    ) -> Result<ExtractedArchive<'a>, ImageError> {
-        let mut extracted = ExtractedArchive { archive, temporary_path, files: HashMap::new() };
-        let file =
-            File::open(archive).map_err(|source| ImageError::Io { path: archive.to_path_buf(), source })?;
-        let damaged =
-            |e: io::Error| ImageError::Archive { path: archive.to_path_buf(), reason: e.to_string() };
-        // If even the beginning is not a tar archive, the file is of another type rather than damaged.
-        let unreadable =
-            |e, is_first| if is_first { damaged(io::Error::other(NOT_AN_IMAGE)) } else { damaged(e) };
-        let mut tar =
-            Tarball::new(BufReader::with_capacity(CHUNK, layer::decompress(file).map_err(damaged)?));
-        while let Some(member) = tar.next_member().map_err(|e| unreadable(e, extracted.files.is_empty()))? {
-            let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
-            let name = normalize_path(&path(&member.path));
-            if extracted.files.len() >= MAX_FILES {
-                return Err(extracted.damaged("too many files"));
-            }
-            match member.kind {
-                EntryType::Regular => {
-                    let file = extracted.save(&mut tar)?;
-                    extracted.files.insert(name, file);
-                }
-                // The target of a hard link is a path in the archive, that of a symbolic link is relative to
-                // its directory.
-                EntryType::Link => drop(
-                    extracted.files.insert(name, ExtractedFile::Link(normalize_path(&path(&member.link)))),
-                ),
-                EntryType::Symlink => {
-                    let parent = Path::new(&name).parent().unwrap_or(Path::new(""));
-                    let target = normalize_path(&parent.join(path(&member.link)));
-                    extracted.files.insert(name, ExtractedFile::Link(target));
-                }
-                _ => {}
-            }
+    /// Adds a name, and its repository with each of these digests. A name with a tag and a digest stands for both.
+    fn add_name(&mut self, name: &ImageName, digests: &[String]) {
+        if name.tag.is_some() {
+            self.names.push(ImageName { digest: None, ..name.clone() });
         }
-        Ok(extracted)
-    }
-
-    /// Extracts a file from the archive.
-    fn save(&self, mut source: impl Read) -> Result<ExtractedFile, ImageError> {
-        let path = (self.temporary_path)();
-        let io_error = |source| ImageError::Io { path: path.clone(), source };
-        let mut file = File::create(&path).map_err(io_error)?;
-        let mut hash = Sha256::new();
-        let mut total = 0u64;
-        let mut chunk = vec![0; CHUNK];
-        loop {
-            let written = source.read(&mut chunk).and_then(|count| {
-                hash.update(&chunk[..count]);
-                file.write_all(&chunk[..count]).map(|()| count)
-            });
-            total += match written {
-                Ok(0) => break,
-                Ok(count) => count as u64,
-                Err(e) => return Err(self.remove_and_fail(&path, io_error(e))),
-            };
-            if total > MAX_FILE {
-                return Err(
-                    self.remove_and_fail(&path, ImageError::TooLarge { what: "file", limit: MAX_FILE })
-                );
-            }
-        }
-        Ok(ExtractedFile::File {
-            path,
-            digest: format!("sha256:{}", hex::encode(hash.finalize())),
-            size: total,
-        })
-    }
-
-    fn remove_and_fail(&self, path: &Path, error: ImageError) -> ImageError {
-        remove_temporary_file(path);
-        error
-    }
-
-    fn damaged(&self, reason: impl Into<String>) -> ImageError {
-        ImageError::Archive { path: self.archive.to_path_buf(), reason: reason.into() }
-    }
-
-    fn file(&self, name: &str) -> Result<(&Path, &str, u64), ImageError> {
-        let mut name = name.to_owned();
-        for _ in 0..8 {
-            match self.files.get(&normalize_path(Path::new(&name))) {
-                Some(ExtractedFile::File { path, digest, size }) => return Ok((path, digest, *size)),
-                Some(ExtractedFile::Link(target)) => name = target.clone(),
-                None => break,
-            }
-        }
-        Err(self.damaged(format!("{name} is missing")))
-    }
-
-    /// Reads a JSON document.
-    fn bytes(&self, name: &str) -> Result<Vec<u8>, ImageError> {
-        let (path, _, size) = self.file(name)?;
-        if size > MAX_CONFIG {
-            return Err(ImageError::TooLarge { what: "image document", limit: MAX_CONFIG });
-        }
-        std::fs::read(path).map_err(|source| ImageError::Io { path: path.to_path_buf(), source })
-    }
-
-    /// Returns the file of a blob of an OCI layout after comparing its content with its digest.
-    fn blob(&self, digest: &str) -> Result<(&Path, u64), ImageError> {
-        let (path, got, size) = self.file(&blob_name(digest))?;
-        if got != digest {
-            return Err(ImageError::BadDigest { expected: digest.to_owned(), got: got.to_owned() });
-        }
-        Ok((path, size))
-    }
-
-    fn docker_images(&self) -> Result<Vec<ArchivedImage>, ImageError> {
-        let list: Vec<DockerImage> = serde_json::from_slice(&self.bytes("manifest.json")?)
-            .map_err(|e| self.damaged(format!("manifest.json: {e}")))?;
-        let mut images = Vec::new();
-        for image in list {
-            let config_bytes = self.bytes(&image.config)?;
-            let names = image.repo_tags.unwrap_or_default();
-            let names = names.iter().map(|n| ImageName::parse(n)).collect::<Result<Vec<_>, _>>()?;
-            let mut layers = Vec::new();
-            for layer in &image.layers {
-                let (path, _, size) = self.file(layer)?;
-                layers.push((path, size));
-            }
-            images.push(self.image(&config_bytes, None, &layers, &names, &[])?);
-        }
-        Ok(images)
-    }
-
-    /// Returns the image of an index descriptor; `None` if it is for another platform.
-    fn oci_image(
-        &self,
-        descriptor: &Descriptor,
-        names: &[ImageName],
-        depth: usize,
-    ) -> Result<Option<ArchivedImage>, ImageError> {
-        if depth > MAX_NESTING {
-            return Err(self.damaged("indexes are nested too deeply"));
-        }
-        self.blob(&descriptor.digest)?;
-        let manifest_bytes = self.bytes(&blob_name(&descriptor.digest))?;
-        let manifest = Manifest::parse(&manifest_bytes)?;
-        if manifest.is_index() {
-            return match manifest.for_this_machine() {
-                Ok(inner) => self.oci_image(inner, names, depth + 1),
-                Err(_) => Ok(None),
-            };
-        }
-        let config =
-            manifest.config.as_ref().ok_or_else(|| self.damaged("a manifest has no configuration"))?;
-        self.blob(&config.digest)?;
-        let config_bytes = self.bytes(&blob_name(&config.digest))?;
-        let mut layers = Vec::new();
-        for layer in &manifest.layers {
-            let (path, size) = self.blob(&layer.digest)?;
-            layers.push((path, size));
-        }
-        let digests: Vec<String> = names.iter().map(|n| n.with_digest(&descriptor.digest)).collect();
-        self.image(&config_bytes, Some(&manifest_bytes), &layers, names, &digests).map(Some)
-    }
-
-    fn image(
-        &self,
-        config_bytes: &[u8],
-        manifest: Option<&[u8]>,
-        layers: &[(&Path, u64)],
-        names: &[ImageName],
-        digests: &[String],
-    ) -> Result<ArchivedImage, ImageError> {
-        let config = Config::parse(config_bytes)?;
-        if config.rootfs.diff_ids.len() != layers.len() {
-            return Err(self.damaged("configuration and manifest have different numbers of layers"));
-        }
-        let files = layers.iter().map(|(path, _)| path.to_path_buf());
-        Ok(ArchivedImage {
-            config: config_bytes.to_vec(),
-            manifest: manifest.map(<[u8]>::to_vec),
-            layers: config.rootfs.diff_ids.into_iter().zip(files).collect(),
-            names: names.to_vec(),
-            digests: digests.to_vec(),
-            size: layers.iter().map(|(_, size)| size).sum::<u64>() + config_bytes.len() as u64,
-        })
+        self.names.extend(name.digest.is_some().then(|| name.clone()));
+        self.digests.extend(name.digest.iter().chain(digests).map(|digest| name.with_digest(digest)));
     }
 }
 
-fn blob_name(digest: &str) -> String {
-    format!("blobs/{}", digest.replacen(':', "/", 1))
+/// Returns the images of an archive, of which there is at least one. If two have the same name, the later one gets it.
+///
+/// Docker writes both lists. Only the index has the digests, and only `manifest.json` may have the names or an image for
+/// another platform.
+pub fn images(archive: &ExtractedArchive<'_>) -> Result<Vec<ArchivedImage>, ImageError> {
+    let read = |name: &str, images: fn(&ExtractedArchive<'_>) -> _| {
+        archive.file(name).is_ok().then(|| images(archive))
+    };
+    let mut images = match (read("index.json", oci_images), read("manifest.json", docker_images)) {
+        (None, None) => return Err(archive.damaged(NOT_AN_IMAGE)),
+        (Some(Ok(oci)), Some(Ok(docker))) => [further(docker, &oci), oci].into_iter().flatten().collect(),
+        (Some(Ok(images)), Some(Err(error))) | (Some(Err(error)), Some(Ok(images))) if !images.is_empty() => {
+            tracing::warn!(%error, "archive has two lists of images, of which one is not usable");
+            images
+        }
+        (_, Some(Err(error))) => return Err(error),
+        (Some(images), _) | (None, Some(images)) => images?,
+    };
+    images.dedup_by(|later, earlier| {
+        let is_same = later.config == earlier.config;
+        if is_same {
+            earlier.names.append(&mut later.names);
+            earlier.digests.append(&mut later.digests);
+        }
+        is_same
+    });
+    match images.is_empty() {
+        true => Err(archive.damaged(format!("it contains no image for linux/{}", architecture()))),
+        false => Ok(images),
+    }
 }
 
-/// Normalises a path for use as a key: removes `.` and `..`, which cannot lead out of the archive.
-fn normalize_path(path: &Path) -> String {
-    let mut parts: Vec<String> = Vec::new();
-    for part in path.components() {
-        match part {
-            Component::Normal(name) => parts.push(name.to_string_lossy().into_owned()),
-            Component::ParentDir => drop(parts.pop()),
-            _ => {}
+/// Returns the images that have a name which the `known` ones lack, with only those names.
+fn further(mut images: Vec<ArchivedImage>, known: &[ArchivedImage]) -> Vec<ArchivedImage> {
+    for image in &mut images {
+        image.names.retain(|name| !known.iter().any(|other| other.names.contains(name)));
+    }
+    images.retain(|image| known.is_empty() || !image.names.is_empty());
+    images
+}
+
+fn docker_images(archive: &ExtractedArchive<'_>) -> Result<Vec<ArchivedImage>, ImageError> {
+    let list: Vec<DockerImage> = go::json(&archive.bytes("manifest.json")?)
+        .map_err(|e| archive.damaged(format!("manifest.json: {e}")))?;
+    let mut images = Vec::new();
+    for entry in list {
+        let bytes = archive.bytes(&entry.config)?;
+        let config = Config::parse(&bytes)?;
+        if config.rootfs.diff_ids.len() != entry.layers.len() {
+            return Err(archive.damaged("configuration and manifest have different numbers of layers"));
+        }
+        let files = entry.layers.iter().map(|layer| archive.file(layer).map(|(path, _, size)| (path, size)));
+        let mut image =
+            ArchivedImage::new(bytes, config.rootfs.diff_ids, &files.collect::<Result<Vec<_>, _>>()?);
+        for name in &entry.repo_tags {
+            image.add_name(&ImageName::parse(name)?, &[]);
+        }
+        images.push((can_run(&config.architecture), image));
+    }
+    // Builds for several platforms may have the same name.
+    images.sort_by_key(|(fits, _)| *fits);
+    Ok(images.into_iter().map(|(_, image)| image).collect())
+}
+
+/// Returns an image for each name of the index, and for each entry without a name.
+fn oci_images(archive: &ExtractedArchive<'_>) -> Result<Vec<ArchivedImage>, ImageError> {
+    let entries = Manifest::parse(&archive.bytes("index.json")?)?.manifests.unwrap_or_default();
+    let fits = |entry: &Descriptor| for_this_machine(std::slice::from_ref(entry)).is_ok();
+    let has_fitting = entries.iter().any(fits);
+    let mut by_name: BTreeMap<String, Vec<Descriptor>> = BTreeMap::new();
+    for entry in entries {
+        match name_of(&entry) {
+            Some(name) => by_name.entry(name.to_string()).or_default().insert(0, entry),
+            None if fits(&entry) || !has_fitting => drop(by_name.insert(entry.digest.clone(), vec![entry])),
+            None => {}
         }
     }
-    parts.join("/")
+    let mut images = Vec::new();
+    for candidates in by_name.values() {
+        // An image for only another platform may run in an emulator.
+        images.extend(oci_image(archive, for_this_machine(candidates).unwrap_or(&candidates[0]))?);
+    }
+    Ok(images)
+}
+
+fn name_of(entry: &Descriptor) -> Option<ImageName> {
+    let mut values = NAME_ANNOTATIONS.iter().filter_map(|key| Some((*key, entry.annotations.get(*key)?)));
+    // The second annotation may contain only a tag, without the repository, or any other text.
+    values.find_map(|(key, value)| {
+        ImageName::parse(value).ok().filter(|_| key == NAME_ANNOTATIONS[0] || value.contains(['/', ':']))
+    })
+}
+
+/// Returns the image of an entry of the index; `None` if it is an index without this platform, or a signature or the like.
+/// The image can be found by the digest of its manifest, and by that of each index above it.
+fn oci_image(
+    archive: &ExtractedArchive<'_>,
+    entry: &Descriptor,
+) -> Result<Option<ArchivedImage>, ImageError> {
+    let mut digests = vec![entry.digest.clone()];
+    let mut bytes = archive.document(&entry.digest)?;
+    let mut manifest = Manifest::parse(&bytes)?;
+    while let Some(mut entries) = manifest.manifests {
+        if digests.len() > MAX_NESTING {
+            return Err(archive.damaged("indexes are nested too deeply"));
+        }
+        // An index also lists the platforms that were not saved.
+        entries.retain(|entry| archive.blob(&entry.digest).is_ok());
+        let skip =
+            |error: &ImageError| tracing::warn!(index = entry.digest, %error, "image of an archive skipped");
+        let Ok(inner) = for_this_machine(&entries).inspect_err(skip) else { return Ok(None) };
+        digests.push(inner.digest.clone());
+        bytes = archive.document(&inner.digest)?;
+        manifest = Manifest::parse(&bytes)?;
+    }
+    let is_artifact = !manifest.layers.is_empty() && !manifest.layers.iter().any(Descriptor::is_layer);
+    let Some(config) = manifest.config.as_ref().filter(|_| !is_artifact) else { return Ok(None) };
+    let config_bytes = archive.document(&config.digest)?;
+    let config = Config::parse(&config_bytes)?;
+    let layers = manifest.layers_of(&config)?;
+    let files = layers.iter().map(|layer| archive.blob(&layer.digest)).collect::<Result<Vec<_>, _>>()?;
+    let mut image = ArchivedImage::new(config_bytes, config.rootfs.diff_ids, &files);
+    image.manifest = Some(bytes);
+    name_of(entry).iter().for_each(|name| image.add_name(name, &digests));
+    Ok(Some(image))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::ImageConfig;
+use super::{ImageConfig, go};
 use crate::error::ImageError;
 
 /// Maximum size of a manifest or index, in bytes.
@@ -20,116 +20,106 @@ const MAX_SIZE: u64 = 1 << 40;
 /// Maximum nesting depth of indexes.
 pub const MAX_NESTING: usize = 4;
 
-/// Accepted media types of manifests and indexes.
-pub const ACCEPTED: &[&str] = &[
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.docker.distribution.manifest.v2+json",
-];
-
 /// Reference to a blob.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Descriptor {
     /// Media type.
-    #[serde(default)]
     pub media_type: String,
     /// `sha256:...`.
     pub digest: String,
     /// Size in bytes.
-    #[serde(default)]
     pub size: u64,
+    /// Locations of a layer that registries need not store.
+    pub urls: Vec<String>,
     /// Platform of the image.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
     /// Annotations; in OCI layouts, they contain image names.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
 /// Platform of an image.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
 pub struct Platform {
     /// CPU architecture, by its name in Go.
-    #[serde(default)]
     pub architecture: String,
     /// Operating system, by its name in Go.
-    #[serde(default)]
     pub os: String,
     /// Variant of the architecture, for example `v7`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub variant: String,
 }
 
 /// An index or a manifest, distinguished by their fields.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", default)]
 pub struct Manifest {
-    /// Schema version; must be 2.
-    #[serde(default)]
-    pub schema_version: u32,
+    /// Only Docker's schema 1 has this field.
+    fs_layers: Option<serde::de::IgnoredAny>,
     /// Descriptors of an index.
     pub manifests: Option<Vec<Descriptor>>,
     /// Configuration of a manifest.
     pub config: Option<Descriptor>,
     /// Layers of a manifest, lowest first.
-    #[serde(default)]
     pub layers: Vec<Descriptor>,
 }
 
 impl Manifest {
-    /// Parses an index or a manifest; rejects unsupported schema versions.
+    /// Parses an index or a manifest. The entries of an index are checked when they are selected.
     pub fn parse(bytes: &[u8]) -> Result<Manifest, ImageError> {
         let refuse = |reason: String| Err(ImageError::Document(reason));
         let manifest: Manifest =
-            serde_json::from_slice(bytes).map_err(|e| ImageError::Document(format!("manifest: {e}")))?;
-        match manifest.schema_version {
-            2 => {}
-            1 => {
-                return refuse(
-                    "Docker image manifest schema 1, which is no longer supported: push the image again with a \
-                     current tool"
-                        .into(),
-                );
-            }
-            version => return refuse(format!("manifest schema version {version} is not supported")),
+            go::json(bytes).map_err(|e| ImageError::Document(format!("manifest: {e}")))?;
+        if manifest.fs_layers.is_some() {
+            return refuse(
+                "Docker image manifest schema 1, which is no longer supported: push the image again with a \
+                 current tool"
+                    .into(),
+            );
         }
-        if manifest.is_index() && (manifest.config.is_some() || !manifest.layers.is_empty()) {
+        if manifest.manifests.is_some() && (manifest.config.is_some() || !manifest.layers.is_empty()) {
             // With such an ambiguous document, a registry could make different clients use different images.
             return refuse("the manifest is also an index".into());
         }
         if manifest.layers.len() > MAX_LAYERS {
             return refuse(format!("more than {MAX_LAYERS} layers"));
         }
-        let all = manifest.manifests.iter().flatten().chain(&manifest.config).chain(&manifest.layers);
-        for descriptor in all {
-            if !super::name::is_digest(&descriptor.digest) {
-                return refuse(format!("unsupported digest {:?}", descriptor.digest));
-            }
-            if descriptor.size > MAX_SIZE {
-                return refuse(format!("descriptor with an invalid size of {} bytes", descriptor.size));
-            }
-        }
+        manifest.config.iter().chain(&manifest.layers).try_for_each(|blob| blob.check().map(drop))?;
         Ok(manifest)
     }
 
-    /// Returns whether it is an index.
-    pub fn is_index(&self) -> bool {
-        self.manifests.is_some()
+    /// Returns the blobs of the layers that the configuration lists.
+    pub fn layers_of(mut self, config: &Config) -> Result<Vec<Descriptor>, ImageError> {
+        let count = config.rootfs.diff_ids.len();
+        if count > 0 && self.layers.len() > count {
+            self.layers.retain(Descriptor::is_layer);
+        }
+        if self.layers.len() != count {
+            return Err(ImageError::Document(
+                "configuration and manifest have different numbers of layers".into(),
+            ));
+        }
+        Ok(self.layers)
+    }
+}
+
+impl Descriptor {
+    /// Rejects a digest that is not supported, and an absurd size.
+    fn check(&self) -> Result<&Descriptor, ImageError> {
+        let refuse = |reason: String| Err(ImageError::Document(reason));
+        if !super::name::is_digest(&self.digest) {
+            return refuse(format!("unsupported digest {:?}", self.digest));
+        }
+        if self.size > MAX_SIZE {
+            return refuse(format!("descriptor with an invalid size of {} bytes", self.size));
+        }
+        Ok(self)
     }
 
-    /// Returns the entry of an index for this machine's platform.
-    pub fn for_this_machine(&self) -> Result<&Descriptor, ImageError> {
-        let all = self.manifests.as_deref().unwrap_or_default();
-        choose(all, &runnable()).ok_or_else(|| {
-            let known: Vec<String> = all.iter().filter_map(|d| d.platform.as_ref()).map(platform).collect();
-            let wanted = architecture();
-            ImageError::Document(format!(
-                "no match for platform linux/{wanted}, only for {}",
-                known.join(", ")
-            ))
-        })
+    /// Returns whether the blob is a layer of files. Manifests also list signatures and attestations as layers.
+    pub fn is_layer(&self) -> bool {
+        let prefixes = ["application/vnd.oci.image.layer.", "application/vnd.docker.image.rootfs."];
+        self.media_type.is_empty() || prefixes.iter().any(|prefix| self.media_type.starts_with(prefix))
     }
 }
 
@@ -141,28 +131,53 @@ fn platform(p: &Platform) -> String {
 /// Architecture and variant.
 type Processor = (&'static str, &'static str);
 
+/// Returns architecture and variant in their usual spelling. Builders also write those of `uname` and of Debian.
+fn normalize(architecture: &str, variant: &str) -> (String, String) {
+    let architecture = architecture.to_ascii_lowercase();
+    let variant = variant.to_ascii_lowercase();
+    let (architecture, usual) = match architecture.as_str() {
+        "amd64" | "x86_64" | "x86-64" => ("amd64", "1"),
+        "arm64" | "aarch64" => ("arm64", "8"),
+        "arm" | "armhf" => ("arm", "7"),
+        "armel" => ("arm", "6"),
+        "i386" => ("386", ""),
+        other => return (other.to_owned(), variant),
+    };
+    let version =
+        if variant.is_empty() { usual } else { variant.trim_start_matches('v').trim_end_matches(".0") };
+    (architecture.to_owned(), if usual.is_empty() { String::new() } else { format!("v{version}") })
+}
+
 /// Returns the entry for the first of `runnable` that is available, else the first one without a platform: only the
 /// image's configuration shows whether it fits.
 fn choose<'a>(all: &'a [Descriptor], runnable: &[Processor]) -> Option<&'a Descriptor> {
     let rank = |descriptor: &Descriptor| {
         let Some(p) = &descriptor.platform else { return Some(runnable.len()) };
-        let usual = match p.architecture.as_str() {
-            "amd64" => "v1",
-            "arm64" => "v8",
-            "arm" => "v7",
-            _ => "",
-        };
-        let variant = if p.variant.is_empty() { usual } else { p.variant.as_str() };
-        let fits = |(architecture, own): &Processor| *architecture == p.architecture && *own == variant;
-        runnable.iter().position(fits).filter(|_| p.os == "linux")
+        let (architecture, variant) = normalize(&p.architecture, &p.variant);
+        let is_linux = p.os.is_empty() || p.os.eq_ignore_ascii_case("linux");
+        runnable.iter().position(|own| *own == (&architecture, &variant)).filter(|_| is_linux)
     };
     let ranked = all.iter().filter_map(|descriptor| Some((rank(descriptor)?, descriptor)));
     ranked.min_by_key(|(rank, _)| *rank).map(|(_, descriptor)| descriptor)
 }
 
+/// Returns the entry for this machine's platform.
+pub fn for_this_machine(all: &[Descriptor]) -> Result<&Descriptor, ImageError> {
+    let no_match = || {
+        let known: Vec<String> = all.iter().filter_map(|d| d.platform.as_ref()).map(platform).collect();
+        no_match(&known.join(", "))
+    };
+    choose(all, &runnable()).ok_or_else(no_match)?.check()
+}
+
+/// Returns the error for an image that has only the `known` platforms.
+pub fn no_match(known: &str) -> ImageError {
+    ImageError::Document(format!("no match for platform linux/{}, only for {known}", architecture()))
+}
+
 /// Returns whether this machine can run an image whose configuration has this architecture.
 pub fn can_run(architecture: &str) -> bool {
-    architecture.is_empty() || runnable().iter().any(|(own, _)| *own == architecture)
+    architecture.is_empty() || runnable().iter().any(|(own, _)| *own == normalize(architecture, "").0)
 }
 
 /// Returns the processors for which this machine can run programs, preferred first. As in other runtimes, the baseline is
@@ -180,7 +195,7 @@ fn runnable() -> Vec<Processor> {
     }
     #[cfg(target_arch = "aarch64")]
     {
-        vec![("arm64", "v8"), ("arm", "v7"), ("arm", "v6"), ("arm", "v5")]
+        vec![("arm64", "v8"), ("arm", "v8"), ("arm", "v7"), ("arm", "v6"), ("arm", "v5")]
     }
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     {
@@ -210,6 +225,7 @@ pub struct Config {
     #[serde(default)]
     pub config: Option<RunConfig>,
     /// Layers of the image.
+    #[serde(default)]
     pub rootfs: RootFs,
 }
 
@@ -261,7 +277,7 @@ impl Config {
     /// Parses a configuration; rejects unsupported layer digests.
     pub fn parse(bytes: &[u8]) -> Result<Config, ImageError> {
         let config: Config =
-            serde_json::from_slice(bytes).map_err(|e| ImageError::Document(format!("configuration: {e}")))?;
+            go::json(bytes).map_err(|e| ImageError::Document(format!("configuration: {e}")))?;
         if let Some(bad) = config.rootfs.diff_ids.iter().find(|d| !super::name::is_digest(d)) {
             return Err(ImageError::Document(format!("unsupported layer digest {bad:?}")));
         }
@@ -321,6 +337,8 @@ mod tests {
             (&["linux/arm64", "linux/386"], &intel, Some(1)),
             (&["linux/arm/v7", "linux/arm64"], &arm, Some(1)),
             (&["linux/arm/v6", "linux/arm"], &arm, Some(1)),
+            (&["linux/arm/7", "Linux/aarch64/8"], &arm, Some(1)),
+            (&["linux/i386", "/X86_64"], &intel, Some(1)),
             (&["windows/amd64", "unknown/unknown"], &intel, None),
         ] {
             let all = index(platforms);
@@ -342,7 +360,6 @@ mod tests {
                 serde_json::json!({"schemaVersion": 1, "fsLayers": []}),
                 "schema 1, which is no longer supported",
             ),
-            (serde_json::json!({"schemaVersion": 3}), "version 3"),
             (serde_json::json!({"schemaVersion": 2, "manifests": [], "config": descriptor}), "also an index"),
             (
                 serde_json::json!({"schemaVersion": 2, "layers": vec![&descriptor; 201]}),

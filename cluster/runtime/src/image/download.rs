@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::registry::{RegistryError, unreachable};
+use super::response::{RegistryError, connection_error};
 use super::tls::READ_TIMEOUT;
 
 /// Maximum number of consecutive attempts that receive less than [`MIN_PROGRESS`].
@@ -186,7 +186,7 @@ impl Download {
                 "resuming a download"
             );
             if failed_attempts > 0 {
-                tokio::time::sleep(BACKOFF.delay_after(failed_attempts)).await;
+                tokio::time::sleep(error.retry_after().unwrap_or(BACKOFF.delay_after(failed_attempts))).await;
             }
         }
         let got = format!("sha256:{}", hex::encode(std::mem::take(&mut self.hash).finalize()));
@@ -204,7 +204,7 @@ impl Download {
         offset: u64,
         progress: &mut impl FnMut(u64),
     ) -> Result<Option<RegistryError>, DownloadError> {
-        let interrupted = |reason: &str| Ok(Some(RegistryError::Unreachable(reason.into())));
+        let interrupted = |reason: &str| Ok(Some(RegistryError::Interrupted(reason.into())));
         // A registry without support for range requests sends the whole blob.
         let mut to_skip = self.length - offset;
         let mut since = None;
@@ -213,7 +213,7 @@ impl Download {
             let chunk = match response.chunk().await {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => return interrupted("the connection was closed before the end of the blob"),
-                Err(e) => return Ok(Some(unreachable(e))),
+                Err(e) => return Ok(Some(connection_error(e))),
             };
             received += chunk.len() as u64;
             let skipped = to_skip.min(chunk.len() as u64);
@@ -273,7 +273,7 @@ mod tests {
                 on_received.recv().await;
             }
         });
-        let client = tls::client(&Default::default(), None).expect("client");
+        let client = tls::client(&Default::default(), &Default::default(), None).expect("client");
         let file = tempfile::NamedTempFile::new().expect("file");
         let download = Download::open(file.path(), &sha256_digest(b"ab"), 2).expect("open");
         let requests = Cell::new(0);
@@ -283,7 +283,7 @@ mod tests {
             if requests.replace(requests.get() + 1) > 0 {
                 return Err(RegistryError::NotFound);
             }
-            let response = client.get(&url).send().await.map_err(unreachable)?;
+            let response = client.get(&url).send().await.map_err(connection_error)?;
             confirm(0);
             Ok((response, 0))
         };

@@ -23,6 +23,12 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns the same endpoint with TLS, if it is a plain one of this machine: there, either may be meant.
+    pub fn with_local_tls(&self) -> Option<Endpoint> {
+        let rest = self.base.strip_prefix("http://").filter(|_| is_local(&self.host))?;
+        Some(Endpoint { base: format!("https://{rest}"), ..self.clone() })
+    }
+
     /// Returns the URL of `manifests/REFERENCE` or `blobs/DIGEST`.
     pub fn url(&self, path: &str) -> String {
         let url = format!("{}/{}/{path}", self.base, self.repository);
@@ -41,7 +47,7 @@ pub fn endpoints(cfg: &RegistryConfig, name: &ImageName) -> Result<Vec<Endpoint>
         found.push(mirror_endpoint(cfg, mirror, name)?);
     }
     if !cfg.only_mirrors || found.is_empty() {
-        let host: &str = if name.registry == "docker.io" { "registry-1.docker.io" } else { &name.registry };
+        let host = api_host(&name.registry);
         if is_never_a_registry(host) && settings(cfg, host).is_none() && !is_plain(cfg, host) {
             let reason = "it is not a valid registry address, unless the node's configuration contains it";
             return Err(reason.to_owned());
@@ -72,11 +78,12 @@ fn mirror_endpoint(cfg: &RegistryConfig, mirror: &Mirror, name: &ImageName) -> R
         return Err(invalid("it must be http(s)://HOST[:PORT][/PATH]"));
     }
     let path = if path.trim_matches('/').is_empty() { "v2" } else { path.trim_matches('/') };
+    let host = api_host(host);
     Ok(Endpoint {
         host: host.to_owned(),
         base: format!("{scheme}://{host}/{path}"),
         repository: rewrite(mirror, &name.repository).map_err(|e| invalid(&e))?,
-        registry: (host != name.registry).then(|| name.registry.clone()),
+        registry: (host != api_host(&name.registry)).then(|| name.registry.clone()),
     })
 }
 
@@ -102,8 +109,16 @@ fn scheme(cfg: &RegistryConfig, host: &str) -> &'static str {
 /// Returns whether a host is accessed over plain HTTP. This machine always is.
 pub fn is_plain(cfg: &RegistryConfig, host: &str) -> bool {
     let name = host.split(':').next().unwrap_or(host);
-    let local = name == "localhost" || name == "127.0.0.1" || host.starts_with("[::1]");
-    local || cfg.insecure_http.iter().any(|h| h == host || h == name)
+    is_local(host) || cfg.insecure_http.iter().any(|h| h == host || h == name)
+}
+
+fn is_local(host: &str) -> bool {
+    matches!(host.split(':').next(), Some("localhost" | "127.0.0.1")) || host.starts_with("[::1]")
+}
+
+/// Returns the host that serves a registry.
+fn api_host(registry: &str) -> &str {
+    if registry == "docker.io" { "registry-1.docker.io" } else { registry }
 }
 
 /// Returns the settings of a host, configured with or without its port.
@@ -113,9 +128,15 @@ pub fn settings<'a>(cfg: &'a RegistryConfig, host: &str) -> Option<&'a HostConfi
     configured(host).or(hub).or_else(|| configured(host.split(':').next()?))
 }
 
-/// Returns the settings with the certificates of a host.
-pub fn tls_settings<'a>(cfg: &'a RegistryConfig, host: &str) -> Option<&'a HostConfig> {
-    settings(cfg, host).or_else(|| cfg.hosts.get(ALL))
+/// Returns the certificates for a host that serves a registry: its own, else those of the registry, else those for all hosts.
+/// This machine needs no valid certificate, as it needs no TLS.
+pub fn tls_settings(cfg: &RegistryConfig, host: &str, registry: &str) -> HostConfig {
+    let only_tls = |settings: &HostConfig| {
+        Some(HostConfig { auth: None, ..settings.clone() }).filter(|tls| *tls != HostConfig::default())
+    };
+    let inherited = || settings(cfg, registry).or_else(|| cfg.hosts.get(ALL)).and_then(only_tls);
+    let found = settings(cfg, host).and_then(only_tls).or_else(inherited);
+    found.unwrap_or(HostConfig { skip_verify: is_local(host), ..HostConfig::default() })
 }
 
 /// Checks the mirrors and the credentials.

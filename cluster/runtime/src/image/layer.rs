@@ -1,24 +1,25 @@
 //! Unpacks a layer's tar stream into a directory that can be a lower layer of an overlay.
 //!
-//! The stream is untrusted: every path is resolved with `openat2(RESOLVE_IN_ROOT)`, names with `..` are
-//! rejected, sizes and counts are limited, and attributes that would control the overlay are omitted.
+//! The stream is untrusted: every path is resolved with `openat2(RESOLVE_IN_ROOT)`, `..` ends at the
+//! layer's root, sizes and counts are limited, and attributes that would control the overlay are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use ring::digest::{Context, SHA256};
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec};
 use tar::EntryType;
 
+use super::attributes::{apply, apply_by_name, apply_to_link, time, times};
 use super::opaque::mark_opaque;
-use super::tarball::{Member, Tarball, invalid};
-use crate::id_map::{IdMap, is_rootless_node};
+use super::tarball::{Member, Tarball, clean, invalid};
+use crate::id_map::is_rootless_node;
 use crate::sys;
 
 /// Limits for unpacking a layer.
@@ -47,6 +48,9 @@ const PATH_OVERHEAD: u64 = 64;
 const RESERVED: u64 = 1 << 30;
 /// Number of unpacked bytes after which the free disk space is checked again.
 const DISK_CHECK_INTERVAL: u64 = 8 << 20;
+
+/// Logarithm of the largest window of zstd, 512 MiB, as in containerd.
+const MAX_ZSTD_WINDOW_LOG: u32 = 29;
 
 const WHITEOUT: &[u8] = b".wh.";
 /// Prefix reserved by aufs, which introduced whiteouts; only one of these names describes the content of a
@@ -128,7 +132,9 @@ pub fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(whole)),
         // The data can begin with a skippable frame.
         [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
-            Box::new(zstd::stream::read::Decoder::with_buffer(whole)?)
+            let mut decoder = zstd::stream::read::Decoder::with_buffer(whole)?;
+            decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
+            Box::new(decoder)
         }
         _ => Box::new(whole),
     })
@@ -180,8 +186,8 @@ impl<R: Read> Read for HashingReader<'_, R> {
 
 struct Unpacker {
     root: OwnedFd,
-    /// Directory of the previous member: successive members are usually in the same one.
-    parent: Option<(PathBuf, OwnedFd)>,
+    /// Path, resolved path and descriptor of the previous member's directory: successive members are usually in the same one.
+    parent: Option<(PathBuf, PathBuf, OwnedFd)>,
     /// Modification times of directories. They are set at the end, because adding files changes them.
     dirs: BTreeMap<PathBuf, Timespec>,
     implied: BTreeSet<PathBuf>,
@@ -213,13 +219,13 @@ impl Unpacker {
     }
 
     fn member(&mut self, data: &mut impl Read, member: &Member, path: &Path) -> io::Result<()> {
-        let parts = sys::plain_components(path).ok_or_else(|| invalid("path leaves the layer"))?;
-        if parts.len() > MAX_DEPTH {
+        let path = clean(path);
+        if path.components().count() > MAX_DEPTH {
             return Err(invalid(format!("path has more than {MAX_DEPTH} components")));
         }
-        let Some((&name, parents)) = parts.split_last() else { return self.root_member(member) };
-        let parents: PathBuf = parents.iter().collect();
-        let dir = self.parent(&parents)?;
+        // An entry for the root describes the directory in which the layer was built.
+        let (Some(parents), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+        let (parents, dir) = self.parent(parents)?;
         if name.as_bytes() == OPAQUE {
             return mark_opaque(&reopen(&dir, ".")?);
         }
@@ -247,26 +253,20 @@ impl Unpacker {
         }
     }
 
-    /// `./`: applies the attributes of the layer's root.
-    fn root_member(&mut self, member: &Member) -> io::Result<()> {
-        self.implied.remove(Path::new(""));
-        apply(&reopen(&self.root, ".")?, member)
-    }
-
-    /// Opens the directory at `path`, and creates it if missing.
-    fn parent(&mut self, path: &Path) -> io::Result<OwnedFd> {
-        if let Some((known, fd)) = &self.parent
+    /// Opens the directory at `path`, and creates it if missing. Also returns its path without symbolic links.
+    fn parent(&mut self, path: &Path) -> io::Result<(PathBuf, OwnedFd)> {
+        if let Some((known, resolved, fd)) = &self.parent
             && known == path
         {
-            return fd.try_clone();
+            return Ok((resolved.clone(), fd.try_clone()?));
         }
-        let flags = OFlags::PATH | OFlags::DIRECTORY;
-        let fd = match sys::open_in_root(&self.root, path, flags) {
-            Err(e) if e.raw_os_error() == Some(libc::ENOENT) => self.create_implied(path)?,
+        let resolved = resolve(&self.root, path)?;
+        let fd = match sys::open_in_root(&self.root, &resolved, OFlags::PATH | OFlags::DIRECTORY) {
+            Err(e) if e.raw_os_error() == Some(libc::ENOENT) => self.create_implied(&resolved)?,
             other => other?,
         };
-        self.parent = Some((path.to_path_buf(), fd.try_clone()?));
-        Ok(fd)
+        self.parent = Some((path.to_path_buf(), resolved.clone(), fd.try_clone()?));
+        Ok((resolved, fd))
     }
 
     /// Creates the missing directories of a path, which have no entries of their own so far.
@@ -359,12 +359,12 @@ impl Unpacker {
     }
 
     fn hard_link(&self, member: &Member, dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
-        let target = Path::new(target(member)?);
-        let parts = sys::plain_components(target).ok_or_else(|| invalid("link target leaves the layer"))?;
-        let (last, parents) = parts.split_last().ok_or_else(|| invalid("link to the root"))?;
-        let parents: PathBuf = parents.iter().collect();
-        let from = sys::open_in_root(&self.root, &parents, OFlags::PATH | OFlags::DIRECTORY)?;
-        Ok(rustix::fs::linkat(&from, *last, dir, name, AtFlags::empty())?)
+        let target = clean(Path::new(target(member)?));
+        let (parents, last) =
+            target.parent().zip(target.file_name()).ok_or_else(|| invalid("link to the root"))?;
+        let from = sys::open_in_root(&self.root, parents, OFlags::PATH | OFlags::DIRECTORY)?;
+        rustix::fs::linkat(&from, last, dir, name, AtFlags::empty())?;
+        apply_to_link(dir, name, member)
     }
 
     fn finish(self) -> io::Result<BTreeSet<PathBuf>> {
@@ -379,6 +379,29 @@ impl Unpacker {
     }
 }
 
+/// Resolves the symbolic links of a path within `root`, also those whose targets do not exist yet.
+fn resolve(root: &OwnedFd, path: &Path) -> io::Result<PathBuf> {
+    let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+    let mut resolved = PathBuf::new();
+    for _ in 0..2 * MAX_DEPTH {
+        let Some(part) = rest.pop() else { return Ok(resolved) };
+        match part.as_bytes() {
+            b"/" => resolved.clear(),
+            b"." => {}
+            b".." => drop(resolved.pop()),
+            // The resolved path has no links, so that the call stays within the root.
+            _ => match rustix::fs::readlinkat(root, resolved.join(&part), Vec::new()) {
+                Ok(target) => rest.extend(
+                    Path::new(OsStr::from_bytes(target.as_bytes())).iter().rev().map(OsStr::to_owned),
+                ),
+                Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => resolved.push(part),
+                Err(error) => return Err(error.into()),
+            },
+        }
+    }
+    Err(invalid("too many symbolic links"))
+}
+
 /// Reopens a directory below an `O_PATH` descriptor for reading.
 fn reopen(dir: &OwnedFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -391,14 +414,6 @@ fn target(member: &Member) -> io::Result<&OsStr> {
     } else {
         Ok(OsStr::from_bytes(&member.link))
     }
-}
-
-fn time(member: &Member) -> Timespec {
-    Timespec { tv_sec: member.mtime.0, tv_nsec: i64::from(member.mtime.1) }
-}
-
-fn times(time: Timespec) -> Timestamps {
-    Timestamps { last_access: time, last_modification: time }
 }
 
 fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
@@ -420,51 +435,6 @@ fn create_whiteout(dir: &OwnedFd, name: &OsStr) -> io::Result<()> {
         }
         other => Ok(other.map(drop)?),
     }
-}
-
-/// Selects the extended attributes to keep: `user.overlay.*` and `trusted.*` would control the overlay, and
-/// `security.*` labels belong to the machine.
-fn is_kept(xattr: &[u8]) -> bool {
-    xattr == b"security.capability" || (xattr.starts_with(b"user.") && !xattr.starts_with(b"user.overlay."))
-}
-
-fn owner(member: &Member) -> io::Result<(Uid, Gid)> {
-    let number = |id: u64| {
-        let number = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
-        number.ok_or_else(|| invalid(format!("{id} is not a valid user or group ID")))
-    };
-    let (uid, gid) = IdMap::of_node().file_owner(number(member.uid)?, number(member.gid)?);
-    Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
-}
-
-/// Applies owner, mode and attributes. The owner is first, because changing it clears set-uid bits and
-/// capabilities.
-fn apply(fd: impl AsFd, member: &Member) -> io::Result<()> {
-    let (uid, gid) = owner(member)?;
-    rustix::fs::fchown(&fd, Some(uid), Some(gid))?;
-    rustix::fs::fchmod(&fd, Mode::from_raw_mode(member.mode))?;
-    for (name, value) in member.xattrs.iter().filter(|(name, _)| is_kept(name)) {
-        match rustix::fs::fsetxattr(&fd, OsStr::from_bytes(name), value, XattrFlags::empty()) {
-            // The file system does not support such attributes; the file is usable without them.
-            Err(rustix::io::Errno::NOTSUP) => {}
-            // Capabilities for the root of another user namespace, which have no effect in a container.
-            Err(rustix::io::Errno::INVAL) if is_rootless_node() => {}
-            other => other?,
-        }
-    }
-    Ok(())
-}
-
-/// Applies owner, mode and time to a file that is not opened.
-fn apply_by_name(dir: &OwnedFd, name: &OsStr, member: &Member, with_mode: bool) -> io::Result<()> {
-    let (uid, gid) = owner(member)?;
-    rustix::fs::chownat(dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    if with_mode {
-        // Created a moment ago by this process in a directory that no other process writes to, so that it is
-        // not a symbolic link.
-        rustix::fs::chmodat(dir, name, Mode::from_raw_mode(member.mode), AtFlags::empty())?;
-    }
-    Ok(rustix::fs::utimensat(dir, name, &times(time(member)), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Creates a FIFO or device node. A container can open only the devices of its list.

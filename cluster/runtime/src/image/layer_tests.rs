@@ -61,7 +61,7 @@ fn types_owners_modes_and_times_are_applied() {
         (EntryType::Char, "dev/null", "", b""),
     ]);
     let implied = result.expect("unpack").implied;
-    assert_eq!(implied, BTreeSet::from(["dev".into()]), "the others have entries");
+    assert_eq!(implied, BTreeSet::from(["".into(), "dev".into()]), "the entry of the root is ignored");
     let root = dir.path().join("layer");
     let meta = std::fs::metadata(root.join("bin/su")).expect("su");
     assert_eq!((meta.uid(), meta.gid(), meta.mtime(), meta.nlink()), (7, 8, 1_000_000, 2));
@@ -176,7 +176,7 @@ fn sparse_files_stay_sparse() {
 
 /// IDs that mean "unchanged" to the kernel, and attributes that would control the overlay.
 #[test]
-fn invalid_owners_are_rejected_and_overlay_attributes_omitted() {
+fn invalid_owners_become_root_and_overlay_attributes_are_omitted() {
     let dir = tempfile::tempdir().expect("tempdir");
     let record = |key: &str, value: &str| {
         let rest = key.len() + value.len() + 3;
@@ -188,8 +188,8 @@ fn invalid_owners_are_rejected_and_overlay_attributes_omitted() {
         [&pax[..pax.len() - 1024], &build(&[(FILE, "f", "", b"")])].concat()
     };
     for bad in ["4294967295", "4294967296"] {
-        let error = unpack(&with(record("uid", bad))[..], dir.path(), LIMITS).expect_err(bad).to_string();
-        assert!(error.contains("not a valid user or group ID"), "{error}");
+        unpack(&with(record("uid", bad))[..], dir.path(), LIMITS).expect(bad);
+        assert_eq!(std::fs::metadata(dir.path().join("f")).expect("f").uid(), 0);
         std::fs::remove_file(dir.path().join("f")).expect("remove");
     }
     let names = ["user.mine", "user.overlay.opaque", "trusted.overlay.redirect", "security.other"];
@@ -205,9 +205,10 @@ fn invalid_owners_are_rejected_and_overlay_attributes_omitted() {
 
 #[test]
 fn hostile_archives_cannot_leave_the_layer() {
-    for name in ["../evil", "a/../../evil", "/../evil", "a/.."] {
-        let (_dir, result) = unpacked(&[(FILE, name, "", b"x")]);
-        assert!(result.is_err(), "{name}");
+    for name in ["../evil", "a/../../evil", "/../evil"] {
+        let (dir, result) = unpacked(&[(FILE, name, "", b"x")]);
+        result.expect(name);
+        assert!(dir.path().join("layer/evil").is_file() && !dir.path().join("evil").exists(), "{name}");
     }
     let (_dir, result) = unpacked(&[(HARD, "passwd", "../../etc/passwd", b"")]);
     assert!(result.is_err());

@@ -18,7 +18,8 @@ use base::atomic_file::{self, Durability, FileMode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::archive::{ArchivedImage, ExtractedArchive};
+use super::archive::{self, ArchivedImage};
+use super::extracted::ExtractedArchive;
 use super::name::{ImageName, normalize};
 use super::store::{MIN_ID_PREFIX, Store, io_error, sha256_digest};
 use super::{ImageInfo, layer};
@@ -91,7 +92,7 @@ impl LoadedImages {
             let temporary_path = || self.blob(&uuid::Uuid::new_v4().to_string());
             let extracted = ExtractedArchive::read(&temporary_path, archive)?;
             let mut added = Vec::new();
-            for image in extracted.images()? {
+            for image in archive::images(&extracted)? {
                 let id = self.keep_blobs(&image)?;
                 for name in names(&image, alias.take(), &id) {
                     let mut digests = image.digests.clone();

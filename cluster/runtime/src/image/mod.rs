@@ -5,20 +5,25 @@
 //! `implied/HEX` the layer's implied directories, `index.json` the list of images, `partial/HEX` incomplete
 //! downloads of compressed layers, which are deleted after unpacking.
 //!
-//! Map: `name` image references, `document` manifests and configurations, `store` the list of images and the
-//! blobs; `tarball` reads tar streams, `layer` unpacks them, `opaque` marks opaque directories, `implied` corrects directories that layers only
-//! imply, `archive` imports archives; `hosts` registry endpoints and mirrors, `registry` the HTTP client
-//! (with `challenge`, `tls`, `redirects` and `address`), `download` the download of a blob, `pull` the pull of
-//! an image; `cache` the pulled blobs that nodes share, `loaded` the images that were loaded into a local cluster;
-//! `builtin` the images included in this program, `program` the image of the program itself.
+//! Map: `name` image references, `document` manifests and configurations, [`go`] Go's JSON and base64, `store` the list of
+//! images and the blobs; `tarball` (with `tar_header`) reads tar streams, `layer` (with `attributes`) unpacks them, `opaque` marks opaque directories, `implied`
+//! corrects directories that layers only imply; `archive` imports archives, `extracted` has their files, `directory` imports a
+//! directory of them; `hosts` registry endpoints and mirrors, `registry` the client (with `token`, `challenge`, `transport`,
+//! `response`, `tls`, `redirects` and `address`), `download` the download of a blob, `pull` the pull of an image; `cache` the
+//! pulled blobs that nodes share, `loaded` the images that were loaded into a local cluster; `builtin` the images included in
+//! this program, `program` the image of the program itself.
 
 mod address;
 mod archive;
+mod attributes;
 mod builtin;
 mod cache;
 mod challenge;
+mod directory;
 mod document;
 mod download;
+mod extracted;
+pub mod go;
 mod hosts;
 mod implied;
 mod layer;
@@ -29,13 +34,18 @@ mod program;
 mod pull;
 mod redirects;
 mod registry;
+mod response;
 mod store;
+mod tar_header;
 mod tarball;
 mod tls;
+mod token;
+mod transport;
 
 pub(crate) use archive::import as import_archive;
 pub(crate) use builtin::{NAMES as BUILT_IN, TOOLS, install as install_builtin};
 pub use cache::BlobCache;
+pub(crate) use directory::import as import_directory;
 pub(crate) use document::architecture;
 pub use loaded::{LoadedImage, LoadedImages, is_id_prefix, stream_digest};
 pub use name::{is_digest, normalize, redact_credentials, repository};

@@ -6,261 +6,61 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use base::Secret;
+use base::Backoff;
 use parking_lot::Mutex;
-use reqwest::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_RANGE, HeaderMap, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
-};
+use reqwest::header::{ACCEPT, CONTENT_RANGE, HeaderMap, HeaderValue, RANGE};
 use reqwest::{Method, Response, StatusCode, Url};
-use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::challenge::Challenge;
+use super::document::Descriptor;
 use super::hosts::{self, Endpoint};
-use super::{redirects, tls};
+use super::name::is_digest;
+use super::redirects::{self, Content};
+use super::response::{RegistryError, check_status, read_limited};
+use super::token::{self, Login};
+use super::transport::{Request, Transport};
 use crate::spec::{RegistryAuth, RegistryConfig};
 
-/// Maximum size of a token or error document, in bytes.
-const MAX_DOCUMENT: usize = 1 << 20;
-/// Maximum length of a registry's error message that is shown.
-const MAX_MESSAGE: usize = 300;
 /// Maximum number of cached tokens. When it is reached, all are removed; new ones can be requested.
 const MAX_TOKENS: usize = 1000;
-/// Lifetime of a token without `expires_in`, as the distribution specification defines it, and the longest one.
-const DEFAULT_LIFETIME: Duration = Duration::from_secs(60);
-const MAX_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// Maximum number of times that a request is repeated after the wait that the registry requires, and the longest such
-/// wait. After a longer one, the pod's next attempt comes anyway.
-const MAX_WAITS: usize = 3;
-const MAX_WAIT: Duration = Duration::from_secs(10);
+/// Maximum number of requests for a document, as in containerd.
+const MAX_ATTEMPTS: u32 = 5;
+/// Waits between these requests. Together they outlast a limit of one request per second.
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(250), Duration::from_secs(2));
 /// Digest of a manifest, in the response to a HEAD request.
 const CONTENT_DIGEST: &str = "docker-content-digest";
-/// Client ID for token services.
-const CLIENT_ID: &str = "trireme";
-
-/// Failure of a request to a registry.
-#[derive(Debug)]
-pub enum RegistryError {
-    /// The repository, tag or blob does not exist.
-    NotFound,
-    /// Credentials are missing or wrong.
-    Unauthorized(String),
-    /// There was no response, or it was incomplete.
-    Unreachable(String),
-    /// The registry is overloaded, or limits the rate of requests. Contains the wait that it requires, if any.
-    Busy(String, Option<Duration>),
-    /// Any other error, with the registry's message.
-    Other(String),
-}
-
-impl RegistryError {
-    /// Returns whether the same request may succeed a little later.
-    pub fn is_temporary(&self) -> bool {
-        matches!(self, RegistryError::Unreachable(_) | RegistryError::Busy(..))
-    }
-
-    /// Redacts secrets that a registry repeats in its message: everyone who can read the pod sees why a pull
-    /// failed.
-    fn redact(mut self, secrets: &[String]) -> RegistryError {
-        let (RegistryError::Unauthorized(text)
-        | RegistryError::Unreachable(text)
-        | RegistryError::Busy(text, _)
-        | RegistryError::Other(text)) = &mut self
-        else {
-            return self;
-        };
-        for secret in secrets.iter().filter(|secret| !secret.is_empty()) {
-            *text = text.replace(secret.as_str(), "***");
-        }
-        self
-    }
-}
-
-/// Error text of the HTTP client when a proxy refuses to open a tunnel.
-const PROXY_REFUSED: &str = "tunnel error: unsuccessful";
+/// Accepted media types of manifests and indexes.
+const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.oci.image.manifest.v1+json, \
+    application/vnd.docker.distribution.manifest.v2+json, */*";
 
 /// HTTP clients and tokens for all registries.
 pub struct Registries {
-    /// Configuration of registries.
-    pub cfg: RegistryConfig,
-    /// Clients by host; the one with an empty host is for all hosts without certificates of their own.
-    clients: Mutex<HashMap<String, reqwest::Client>>,
+    transport: Transport,
     /// Values of the `Authorization` header with their expiry, by repository and credential.
     tokens: Mutex<HashMap<String, (String, Instant)>>,
 }
 
-/// Request for a document of a repository.
-struct DocumentRequest<'a> {
-    method: Method,
-    /// `manifests/REFERENCE` or `blobs/DIGEST`.
-    path: String,
-    accept: &'a str,
-    /// Offset of the first requested byte.
-    from: u64,
-}
-
-#[derive(Deserialize)]
-struct Token {
-    token: Option<String>,
-    access_token: Option<String>,
-    /// Seconds. Registries also send other types.
-    #[serde(default)]
-    expires_in: serde_json::Value,
-}
-
-/// Formats an error with its causes, because the outermost one only says that something failed.
-pub fn unreachable(error: reqwest::Error) -> RegistryError {
-    let error = error.without_url();
-    let is_final = error.is_redirect();
-    let mut text = https::explain(&error);
-    if text.ends_with(PROXY_REFUSED) {
-        text = "the HTTP proxy cannot connect to it".to_owned();
-    }
-    if is_final { RegistryError::Other(text) } else { RegistryError::Unreachable(text) }
-}
-
 impl Registries {
-    /// Creates the registries without clients; these are created when they are first used.
     pub fn new(cfg: RegistryConfig) -> Registries {
-        Registries { cfg, clients: Mutex::default(), tokens: Mutex::default() }
+        Registries { transport: Transport::new(cfg), tokens: Mutex::default() }
     }
 
-    fn client(&self, host: &str) -> Result<reqwest::Client, RegistryError> {
-        let settings = hosts::tls_settings(&self.cfg, host).filter(|s| tls::needs_own_client(s));
-        let key = if settings.is_some() { host } else { "" };
-        let mut clients = self.clients.lock();
-        if let Some(client) = clients.get(key) {
-            return Ok(client.clone());
-        }
-        let client = tls::client(&self.cfg, settings).map_err(RegistryError::Other)?;
-        clients.insert(key.to_owned(), client.clone());
-        Ok(client)
+    pub fn config(&self) -> &RegistryConfig {
+        &self.transport.cfg
     }
 
-    /// Downloads a manifest.
-    pub async fn manifest(
-        &self,
-        endpoint: &Endpoint,
-        auth: Option<&RegistryAuth>,
-        reference: &str,
-        accepted: &[&str],
-        limit: u64,
-    ) -> Result<Vec<u8>, RegistryError> {
-        let path = format!("manifests/{reference}");
-        let accept = &accepted.join(", ");
-        let request = DocumentRequest { method: Method::GET, path, accept, from: 0 };
-        read_limited(self.send(endpoint, auth, &request).await?, limit as usize).await
+    /// Returns the client for a repository. Without `auth`, it uses the configured credentials of the host.
+    pub fn repository<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        auth: Option<&'a RegistryAuth>,
+    ) -> Repository<'a> {
+        Repository { registries: self, endpoint, auth: auth.or_else(|| self.configured_auth(&endpoint.host)) }
     }
 
-    /// Requests the digest of a manifest without the manifest itself; `None` if the registry does not send it.
-    pub async fn manifest_digest(
-        &self,
-        endpoint: &Endpoint,
-        auth: Option<&RegistryAuth>,
-        reference: &str,
-        accepted: &[&str],
-    ) -> Result<Option<String>, RegistryError> {
-        let path = format!("manifests/{reference}");
-        let accept = &accepted.join(", ");
-        let request = DocumentRequest { method: Method::HEAD, path, accept, from: 0 };
-        let response = self.send(endpoint, auth, &request).await?;
-        Ok(response.headers().get(CONTENT_DIGEST).and_then(|d| d.to_str().ok()).map(str::to_owned))
-    }
-
-    /// Requests a blob from byte `from` on; returns the offset at which the response begins, which may be 0.
-    pub async fn blob(
-        &self,
-        endpoint: &Endpoint,
-        auth: Option<&RegistryAuth>,
-        digest: &str,
-        from: u64,
-    ) -> Result<(Response, u64), RegistryError> {
-        let path = format!("blobs/{digest}");
-        let request = DocumentRequest { method: Method::GET, path, accept: "*/*", from };
-        let response = self.send(endpoint, auth, &request).await?;
-        let offset = match response.status() {
-            StatusCode::PARTIAL_CONTENT => range_start(response.headers()),
-            _ => Some(0),
-        };
-        match offset {
-            Some(offset) if offset <= from => Ok((response, offset)),
-            _ => Err(RegistryError::Other("the response has another part of the blob than requested".into())),
-        }
-    }
-
-    /// Sends a request, and again if the registry asks for a short wait.
-    async fn send(
-        &self,
-        endpoint: &Endpoint,
-        auth: Option<&RegistryAuth>,
-        request: &DocumentRequest<'_>,
-    ) -> Result<Response, RegistryError> {
-        let auth = auth.or_else(|| hosts::settings(&self.cfg, &endpoint.host)?.auth.as_ref());
-        let mut secrets = auth.map(secrets).unwrap_or_default();
-        let mut waits = 0;
-        loop {
-            match self.request(endpoint, auth, request, &mut secrets).await {
-                Err(RegistryError::Busy(_, Some(wait))) if wait <= MAX_WAIT && waits < MAX_WAITS => {
-                    tokio::time::sleep(wait).await;
-                    waits += 1;
-                }
-                response => return response.map_err(|error| error.redact(&secrets)),
-            }
-        }
-    }
-
-    /// Sends a request, and again with credentials if the registry requires them. Adds all secrets that were
-    /// sent to `secrets`.
-    async fn request(
-        &self,
-        endpoint: &Endpoint,
-        auth: Option<&RegistryAuth>,
-        document: &DocumentRequest<'_>,
-        secrets: &mut Vec<String>,
-    ) -> Result<Response, RegistryError> {
-        let client = self.client(&endpoint.host)?;
-        let send = |url: Url, authorization: Option<String>| {
-            let mut request = client.request(document.method.clone(), url).header(ACCEPT, document.accept);
-            if document.from > 0 {
-                request = request.header(RANGE, format!("bytes={}-", document.from));
-            }
-            if let Some(value) = authorization {
-                request = request.header(AUTHORIZATION, value);
-            }
-            async { request.send().await.map_err(unreachable) }
-        };
-        let url = Url::parse(&endpoint.url(&document.path))
-            .map_err(|e| RegistryError::Other(format!("invalid address: {e}")))?;
-        let key = token_key(endpoint, auth);
-        let cached = self.tokens.lock().get(&key).filter(|(_, expiry)| Instant::now() < *expiry).cloned();
-        let mut authorization = cached.map(|(value, _)| value);
-        let mut is_fresh = false;
-        loop {
-            secrets.extend(authorization.as_deref().map(without_scheme));
-            let is_cached = authorization.is_some() && !is_fresh;
-            let response = send(url.clone(), authorization.take()).await?;
-            let at = response.url().clone();
-            // Some registries refuse an expired token without a challenge.
-            if is_cached && matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
-                self.tokens.lock().remove(&key);
-                continue;
-            }
-            if response.status() != StatusCode::UNAUTHORIZED {
-                return check_status(response).await;
-            }
-            if at.origin() != url.origin() {
-                // After a redirect to another origin, the credentials must not be sent (CVE-2020-15157).
-                let (anonymous, _) = self.authorize(endpoint, &at, None, response.headers()).await?;
-                return check_status(send(at, Some(anonymous)).await?).await;
-            }
-            if is_fresh {
-                return check_status(response).await;
-            }
-            let requested = Instant::now();
-            let (value, lifetime) = self.authorize(endpoint, &at, auth, response.headers()).await?;
-            self.cache_token(key.clone(), (value.clone(), requested + lifetime));
-            (authorization, is_fresh) = (Some(value), true);
-        }
+    fn configured_auth(&self, host: &str) -> Option<&RegistryAuth> {
+        hosts::settings(self.config(), host)?.auth.as_ref()
     }
 
     fn cache_token(&self, key: String, authorization: (String, Instant)) {
@@ -270,93 +70,139 @@ impl Registries {
         }
         tokens.insert(key, authorization);
     }
+}
 
-    /// Answers the authentication challenge of the server `at` that URL; returns the value of the
-    /// `Authorization` header, and its lifetime.
-    async fn authorize(
-        &self,
-        endpoint: &Endpoint,
-        at: &Url,
-        auth: Option<&RegistryAuth>,
-        headers: &HeaderMap,
-    ) -> Result<(String, Duration), RegistryError> {
-        let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
-        let challenges: Vec<Challenge> = challenges.filter_map(Challenge::parse).collect();
-        if let Some(token) = auth.and_then(|a| a.token.as_ref()).map(Secret::expose) {
-            return Ok((format!("Bearer {token}"), MAX_LIFETIME));
+/// Client for a repository, with one credential.
+#[derive(Clone, Copy)]
+pub struct Repository<'a> {
+    registries: &'a Registries,
+    pub endpoint: &'a Endpoint,
+    auth: Option<&'a RegistryAuth>,
+}
+
+impl Repository<'_> {
+    /// Downloads a manifest of at most `limit` bytes.
+    pub async fn manifest(self, reference: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
+        self.document(self.manifest_request(reference)?, limit).await
+    }
+
+    /// Requests the digest of a manifest without the manifest itself; `None` if the registry does not send it.
+    pub async fn manifest_digest(self, reference: &str) -> Result<Option<String>, RegistryError> {
+        let response =
+            self.send(Request { method: Method::HEAD, ..self.manifest_request(reference)? }).await?;
+        let digest = response.headers().get(CONTENT_DIGEST).and_then(|digest| digest.to_str().ok());
+        Ok(digest.filter(|digest| is_digest(digest)).map(str::to_owned))
+    }
+
+    /// Downloads a blob of at most `limit` bytes.
+    pub async fn small_blob(self, digest: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
+        self.document(Request::get(self.url("blobs", digest)?, Content::Verified), limit).await
+    }
+
+    /// Requests a blob from byte `from` on; returns the offset at which the response begins, which may be 0.
+    pub async fn blob(self, blob: &Descriptor, from: u64) -> Result<(Response, u64), RegistryError> {
+        let mut request = Request::get(self.url("blobs", &blob.digest)?, Content::Verified);
+        if from > 0 {
+            request.headers.insert(RANGE, format!("bytes={from}-").try_into().expect("ASCII"));
         }
-        if let Some(bearer) = challenges.iter().find(|c| c.scheme == "bearer") {
-            return self.fetch_token(endpoint, at, bearer, auth).await;
+        let mut response = self.send(request.clone()).await;
+        // A registry need not have a layer that names its own locations. Those get no credentials.
+        for url in blob.urls.iter().filter_map(|url| Url::parse(url).ok()) {
+            if matches!(response, Err(RegistryError::NotFound)) {
+                redirects::check(self.registries.config(), &request.url, &url, Content::Verified)?;
+                let foreign =
+                    self.registries.transport.send(&request.url, Request { url, ..request.clone() });
+                response = check_status(foreign.await?).await;
+            }
         }
-        let basic = auth.filter(|a| !a.username.is_empty()).map(basic);
-        match (challenges.iter().any(|c| c.scheme == "basic"), basic) {
-            (true, Some(basic)) => Ok((basic, MAX_LIFETIME)),
-            (true, None) => Err(RegistryError::Unauthorized("no basic auth credentials".into())),
-            (false, _) => Err(RegistryError::Unauthorized("401 Unauthorized".into())),
+        let response = response?;
+        let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
+        match range_start(response.headers()).or((!is_partial).then_some(0)) {
+            Some(offset) if offset <= from => Ok((response, offset)),
+            _ => Err(RegistryError::Other("the response has another part of the blob than requested".into())),
         }
     }
 
-    async fn fetch_token(
-        &self,
-        endpoint: &Endpoint,
-        at: &Url,
-        challenge: &Challenge,
-        auth: Option<&RegistryAuth>,
-    ) -> Result<(String, Duration), RegistryError> {
-        let realm = challenge
-            .get("realm")
-            .ok_or_else(|| RegistryError::Unauthorized("challenge without realm".into()))?;
-        let mut url = Url::parse(realm).map_err(|e| RegistryError::Other(format!("token realm: {e}")))?;
-        if url.scheme() != "https" && at.scheme() == "https" {
-            return Err(RegistryError::Other(
-                "the registry requests credentials over an unencrypted connection".into(),
-            ));
+    fn url(self, kind: &str, reference: &str) -> Result<Url, RegistryError> {
+        Url::parse(&self.endpoint.url(&format!("{kind}/{reference}")))
+            .map_err(|e| RegistryError::Other(format!("invalid address: {e}")))
+    }
+
+    fn manifest_request(self, reference: &str) -> Result<Request, RegistryError> {
+        let content = if is_digest(reference) { Content::Verified } else { Content::Tag };
+        let mut request = Request::get(self.url("manifests", reference)?, content);
+        request.headers.insert(ACCEPT, HeaderValue::from_static(MANIFEST_TYPES));
+        Ok(request)
+    }
+
+    /// Downloads a document, and again after a temporary failure. A broken server gets only a second request, because
+    /// another endpoint may follow.
+    async fn document(self, request: Request, limit: u64) -> Result<Vec<u8>, RegistryError> {
+        let mut attempts = 0;
+        loop {
+            let download = async { read_limited(self.send(request.clone()).await?, limit as usize).await };
+            attempts += 1;
+            let wait = match download.await {
+                Err(RegistryError::Busy(_, wait)) if attempts < MAX_ATTEMPTS => wait,
+                Err(RegistryError::Interrupted(_)) if attempts < MAX_ATTEMPTS => Some(Duration::ZERO),
+                Err(RegistryError::Server(_)) if attempts == 1 => None,
+                result => return result,
+            };
+            tokio::time::sleep(wait.unwrap_or_else(|| BACKOFF.delay_after(attempts))).await;
         }
-        redirects::check(&self.cfg, at, &url)
-            .map_err(|reason| RegistryError::Other(format!("token realm: {reason}")))?;
-        let scope = format!("repository:{}:pull", endpoint.repository);
-        let mut parameters = vec![("scope", challenge.get("scope").unwrap_or(&scope).as_str())];
-        parameters.extend(challenge.get("service").map(|service| ("service", service.as_str())));
-        let client =
-            self.client(&url.host_str().map(|host| with_port(host, url.port())).unwrap_or_default())?;
-        let request = match auth {
-            // An identity token represents its user; it is exchanged for an access token with an OAuth 2
-            // refresh request.
-            Some(auth) if auth.username.is_empty() && !auth.password.expose().is_empty() => {
-                parameters.extend([("grant_type", "refresh_token"), ("client_id", CLIENT_ID)]);
-                parameters.push(("refresh_token", auth.password.expose()));
-                client
-                    .post(url)
-                    .header("Content-Type", "application/x-www-form-urlencoded")
-                    .body(form(&parameters))
+    }
+
+    async fn send(self, request: Request) -> Result<Response, RegistryError> {
+        let mut secrets = self.auth.map(token::secrets).unwrap_or_default();
+        let response = async { check_status(self.authenticate(request, &mut secrets).await?).await };
+        response.await.map_err(|error| error.redact(&secrets))
+    }
+
+    /// Sends a request, and again with credentials if the registry requires them. Adds all secrets that were
+    /// sent to `secrets`.
+    async fn authenticate(
+        self,
+        mut request: Request,
+        secrets: &mut Vec<String>,
+    ) -> Result<Response, RegistryError> {
+        let Registries { transport, tokens } = self.registries;
+        let registry = &request.url.clone();
+        let login = Login { transport, registry, repository: &self.endpoint.repository, auth: self.auth };
+        let key = token_key(self.endpoint, self.auth);
+        let cached = tokens.lock().get(&key).filter(|(_, expiry)| Instant::now() < *expiry).cloned();
+        request.authorization = cached.map(|(value, _)| value);
+        // The origins whose challenges were answered.
+        let mut answered = Vec::new();
+        loop {
+            secrets.extend(request.authorization.as_deref().map(token::without_scheme));
+            let response = transport.send(registry, request.clone()).await?;
+            let at = response.url().clone();
+            let is_cached = request.authorization.take().is_some() && answered.is_empty();
+            // Some registries refuse an expired token without a challenge.
+            if is_cached && matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
+                tokens.lock().remove(&key);
+                continue;
             }
-            _ => {
-                url.query_pairs_mut().extend_pairs(parameters);
-                let request = client.get(url);
-                match auth.filter(|auth| !auth.username.is_empty()) {
-                    Some(auth) => request.header(AUTHORIZATION, basic(auth)),
-                    None => request,
-                }
+            if response.status() != StatusCode::UNAUTHORIZED
+                || answered.contains(&at.origin())
+                || answered.len() > 2
+            {
+                return Ok(response);
             }
-        };
-        let response = request.header(ACCEPT, "application/json").send().await.map_err(unreachable)?;
-        let status = response.status();
-        let body = read_limited(response, MAX_DOCUMENT).await?;
-        if !status.is_success() {
-            return Err(error_for(
-                status,
-                format!("token service returned {status}: {}", error_message(&body)),
-                None,
-            ));
+            answered.push(at.origin());
+            let requested = Instant::now();
+            // Another service gets only its own credentials (CVE-2020-15157).
+            let is_own = redirects::is_same_service(registry, &at);
+            let auth =
+                if is_own { self.auth } else { self.registries.configured_auth(&redirects::host(&at)) };
+            secrets.extend(auth.into_iter().flat_map(token::secrets));
+            let (value, lifetime) = Login { auth, ..login }.answer(&at, response.headers()).await?;
+            if at.origin() == registry.origin() {
+                self.registries.cache_token(key.clone(), (value.clone(), requested + lifetime));
+            }
+            request.url = if at.origin() == registry.origin() { registry.clone() } else { at };
+            request.authorization = Some(value);
         }
-        let token: Token =
-            serde_json::from_slice(&body).map_err(|e| RegistryError::Other(format!("token service: {e}")))?;
-        let seconds = token.expires_in.as_u64().filter(|seconds| *seconds > 0);
-        let lifetime = seconds.map_or(DEFAULT_LIFETIME, Duration::from_secs).min(MAX_LIFETIME);
-        let token = token.token.or(token.access_token);
-        token
-            .map(|t| (format!("Bearer {t}"), lifetime))
-            .ok_or_else(|| RegistryError::Other("token service returned no token".into()))
     }
 }
 
@@ -374,93 +220,10 @@ fn token_key(endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> String {
     format!("{}/{} {}", endpoint.base, endpoint.repository, hex::encode(hash.finalize()))
 }
 
-/// Returns the secrets of a credential, plain and in the encodings in which they are sent.
-fn secrets(auth: &RegistryAuth) -> Vec<String> {
-    let pairs = [("", auth.password.expose().as_str())];
-    let encoded = form(&pairs).trim_start_matches('=').to_owned();
-    vec![
-        auth.password.expose().clone(),
-        encoded,
-        auth.token.clone().unwrap_or_default().into_exposed(),
-        without_scheme(&basic(auth)),
-    ]
-}
-
-/// Returns the value of an `Authorization` header without its scheme.
-fn without_scheme(authorization: &str) -> String {
-    authorization.split_once(' ').map_or(authorization, |(_, secret)| secret).to_owned()
-}
-
-fn with_port(host: &str, port: Option<u16>) -> String {
-    port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
-}
-
-fn form(pairs: &[(&str, &str)]) -> String {
-    let mut url = Url::parse("http://form").unwrap_or_else(|e| unreachable!("a constant address: {e}"));
-    url.query_pairs_mut().extend_pairs(pairs);
-    url.query().unwrap_or_default().to_owned()
-}
-
-fn basic(auth: &RegistryAuth) -> String {
-    use base64::Engine;
-    let pair = format!("{}:{}", auth.username, auth.password.expose());
-    format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair))
-}
-
 /// Parses the start of a `Content-Range` header: 100 for `bytes 100-199/200`.
 fn range_start(headers: &HeaderMap) -> Option<u64> {
     let range = headers.get(CONTENT_RANGE)?.to_str().ok()?.strip_prefix("bytes ")?;
     range.split_once('-')?.0.trim().parse().ok()
-}
-
-/// Returns a successful response, or the error of another one.
-async fn check_status(response: Response) -> Result<Response, RegistryError> {
-    let status = response.status();
-    if status.is_success() {
-        return Ok(response);
-    }
-    let wait = retry_after(response.headers());
-    let body = read_limited(response, MAX_DOCUMENT).await.unwrap_or_default();
-    Err(error_for(status, format!("{status}: {}", error_message(&body)), wait))
-}
-
-/// Parses a `Retry-After` header in seconds. A date is ignored.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    headers.get(RETRY_AFTER)?.to_str().ok()?.trim().parse().ok().map(Duration::from_secs)
-}
-
-fn error_for(status: StatusCode, text: String, wait: Option<Duration>) -> RegistryError {
-    match status {
-        StatusCode::NOT_FOUND => RegistryError::NotFound,
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Unauthorized(text),
-        StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => RegistryError::Busy(text, wait),
-        _ if status.is_server_error() => RegistryError::Busy(text, wait),
-        _ => RegistryError::Other(text),
-    }
-}
-
-/// Returns the messages of an error document, or the beginning of any other text.
-fn error_message(body: &[u8]) -> String {
-    let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
-    let errors = json.as_ref().and_then(|v| v["errors"].as_array());
-    let messages: Vec<&str> = errors.into_iter().flatten().filter_map(|e| e["message"].as_str()).collect();
-    let text = match messages.is_empty() {
-        true => String::from_utf8_lossy(&body[..body.len().min(MAX_MESSAGE)]).into_owned(),
-        false => messages.join(", "),
-    };
-    text.trim().chars().filter(|c| !c.is_control()).take(MAX_MESSAGE).collect()
-}
-
-/// Reads a response body into memory, up to a maximum size.
-pub async fn read_limited(mut response: Response, limit: usize) -> Result<Vec<u8>, RegistryError> {
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
-        if body.len() + chunk.len() > limit {
-            return Err(RegistryError::Other(format!("the response is larger than {limit} bytes")));
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(body)
 }
 
 #[cfg(test)]
@@ -478,7 +241,7 @@ mod tests {
         let auth = |username: &str, password: &str, token: Option<&str>| RegistryAuth {
             username: username.into(),
             password: password.into(),
-            token: token.map(Secret::from),
+            token: token.map(base::Secret::from),
         };
         let all = [
             None,
@@ -494,18 +257,6 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_redacted_in_error_messages() {
-        let auth = RegistryAuth { username: "ada".into(), password: "p&w".into(), token: Some("t0k".into()) };
-        let message = format!("ada, p&w, p%26w, t0k and {} are wrong", without_scheme(&basic(&auth)));
-        let RegistryError::Other(redacted) = RegistryError::Other(message).redact(&secrets(&auth)) else {
-            panic!("another variant")
-        };
-        assert_eq!(redacted, "ada, ***, ***, *** and *** are wrong");
-        let long = serde_json::json!({"errors": [{"message": "no\n".repeat(1000)}]}).to_string();
-        assert_eq!(error_message(long.as_bytes()), "no".repeat(MAX_MESSAGE / 2));
-    }
-
-    #[test]
     fn the_number_of_cached_tokens_is_limited() {
         let registries = Registries::new(RegistryConfig::default());
         for n in 0..3 * MAX_TOKENS {
@@ -516,16 +267,11 @@ mod tests {
     }
 
     #[test]
-    fn temporary_errors_are_recognized() {
-        for (status, temporary) in [(429, true), (503, true), (404, false), (401, false), (400, false)] {
-            let status = StatusCode::from_u16(status).expect("status");
-            assert_eq!(error_for(status, String::new(), None).is_temporary(), temporary, "{status}");
-        }
+    fn the_start_of_a_range_is_parsed() {
         for (value, start) in [("bytes 100-199/200", Some(100)), ("bytes */200", None), ("items 1-2/3", None)]
         {
             let headers = HeaderMap::from_iter([(CONTENT_RANGE, value.parse().expect("value"))]);
             assert_eq!(range_start(&headers), start, "{value}");
         }
-        assert_eq!(form(&[("a", "b c"), ("d", "&")]), "a=b+c&d=%26");
     }
 }

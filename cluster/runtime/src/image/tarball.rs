@@ -5,8 +5,11 @@
 //! four sparse formats.
 
 use std::io::{self, ErrorKind, Read};
+use std::path::{Component, Path, PathBuf};
 
 use tar::{EntryType, GnuExtSparseHeader, Header};
+
+use super::tar_header;
 
 const BLOCK: u64 = 512;
 /// Maximum size of a long name or extended header, in bytes. Other implementations have the same limit.
@@ -28,9 +31,9 @@ pub struct Member {
     /// Permission bits.
     pub mode: u32,
     /// User ID of the owner.
-    pub uid: u64,
+    pub uid: u32,
     /// Group ID.
-    pub gid: u64,
+    pub gid: u32,
     /// Modification time: seconds and nanoseconds since 1970.
     pub mtime: (i64, u32),
     /// Major and minor number of a device.
@@ -121,8 +124,8 @@ impl<R: Read> Tarball<R> {
 
     /// Reads the next header; `None` at the end of the archive.
     fn header(&mut self) -> io::Result<Option<Header>> {
-        let rest = self.left + self.padding;
-        if io::copy(&mut (&mut self.source).take(rest), &mut io::sink())? < rest {
+        // Some writers omit the padding of the last file, and the end marker.
+        if io::copy(&mut (&mut self.source).take(self.left + self.padding), &mut io::sink())? < self.left {
             return Err(invalid("the archive ends in the middle of a file"));
         }
         let mut header = Header::new_old();
@@ -138,13 +141,10 @@ impl<R: Read> Tarball<R> {
         if block.iter().all(|b| *b == 0) {
             return Ok(None);
         }
-        let byte = |b: &u8| u32::from(*b);
-        // The bytes of the checksum field count as spaces.
-        let sum: u32 = block[..148].iter().chain(&block[156..]).map(byte).sum::<u32>() + 8 * u32::from(b' ');
-        if header.cksum()? != sum {
+        if !tar_header::has_valid_checksum(&header) {
             return Err(invalid("wrong header checksum: not a tar archive, or a damaged one"));
         }
-        self.set_size(header.entry_size()?)?;
+        self.set_size(field(&header.as_old().size, "size")? as u64)?;
         Ok(Some(header))
     }
 
@@ -166,43 +166,51 @@ impl<R: Read> Tarball<R> {
     }
 
     fn member(&mut self, header: &Header, extensions: &Extensions) -> io::Result<Member> {
+        // An empty value leaves the field of the header in force.
         let pax = |key: &str| {
             let found = extensions.pax.iter().rev().find(|(k, _)| k == key.as_bytes());
-            found.map(|(_, value)| value.as_slice())
+            found.map(|(_, value)| value.as_slice()).filter(|value| !value.is_empty())
         };
         let number = |key: &str| pax(key).map(|value| decimal(value).ok_or_else(|| damaged(key))).transpose();
         if let Some(size) = number("size")? {
             self.set_size(size)?;
         }
-        let kind = kind(header);
-        if !matches!(kind, EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse) {
-            // Other types have no data, whatever their size says: some writers store the size of a link's
-            // target.
+        let old = header.as_old();
+        let path = extensions
+            .long_path
+            .as_deref()
+            .or(pax("path"))
+            .map_or_else(|| tar_header::path(header), Vec::from);
+        // In the oldest format, a directory is a file whose name ends with a slash.
+        let kind = if old.linkflag == [0] && path.ends_with(b"/") {
+            EntryType::Directory
+        } else {
+            header.entry_type()
+        };
+        if (b'1'..=b'6').contains(&kind.as_byte()) {
+            // These types have no data, whatever their size says: some writers store the size of a link's target.
             self.set_size(0)?;
         }
-        let old = header.as_old();
-        let mtime = pax("mtime").map(|value| time(value).ok_or_else(|| damaged("mtime"))).transpose()?;
-        let header_time = || -> io::Result<(i64, u32)> {
-            let seconds = if is_blank(&old.mtime) { 0 } else { header.mtime()? };
-            Ok((i64::try_from(seconds).unwrap_or(0), 0))
+        // As in Go, an ID is cut to 32 bits: -2 is `nobody` on some systems.
+        let id = |key: &str, bytes: &[u8]| match pax(key) {
+            Some(value) => decimal::<i64>(value).map(|id| id as u32).ok_or_else(|| damaged(key)),
+            None => field(bytes, key).map(|id| id as u32),
         };
-        let special = kind == EntryType::Char || kind == EntryType::Block;
-        // Some archives leave the device numbers blank.
-        let device = |n: io::Result<Option<u32>>| n.ok().flatten().filter(|_| special).unwrap_or(0);
+        let mtime = pax("mtime").map(|value| time(value).ok_or_else(|| damaged("mtime")));
         let mut member = Member {
             kind,
-            path: extensions.long_path.as_deref().or(pax("path")).unwrap_or(&header.path_bytes()).to_vec(),
+            path,
             link: extensions
                 .long_link
                 .as_deref()
                 .or(pax("linkpath"))
                 .unwrap_or(&header.link_name_bytes().unwrap_or_default())
                 .to_vec(),
-            mode: header.mode()? & 0o7777,
-            uid: number("uid")?.map_or_else(|| id(&old.uid, header.uid()), Ok)?,
-            gid: number("gid")?.map_or_else(|| id(&old.gid, header.gid()), Ok)?,
-            mtime: mtime.map_or_else(header_time, Ok)?,
-            device: (device(header.device_major()), device(header.device_minor())),
+            mode: field(&old.mode, "mode")? as u32 & 0o7777,
+            uid: id("uid", &old.uid)?,
+            gid: id("gid", &old.gid)?,
+            mtime: mtime.unwrap_or_else(|| Ok((field(&old.mtime, "mtime")?, 0)))?,
+            device: tar_header::device(header),
             xattrs: xattrs(&extensions.pax),
             size: self.left,
             segments: vec![(0, self.left)],
@@ -337,7 +345,7 @@ fn records(mut bytes: &[u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     while !bytes.is_empty() {
         let one = || {
             let space = bytes.iter().position(|b| *b == b' ')?;
-            let length = usize::try_from(decimal(&bytes[..space])?).ok()?;
+            let length = decimal::<usize>(&bytes[..space])?;
             let body = bytes.get(space + 1..length)?.strip_suffix(b"\n")?;
             let equals = body.iter().position(|b| *b == b'=')?;
             Some((length, body[..equals].to_vec(), body[equals + 1..].to_vec()))
@@ -355,7 +363,7 @@ fn xattrs(pax: &[(Vec<u8>, Vec<u8>)]) -> Vec<(Vec<u8>, Vec<u8>)> {
     named.collect()
 }
 
-fn decimal(digits: &[u8]) -> Option<u64> {
+fn decimal<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
@@ -372,20 +380,21 @@ fn time(value: &[u8]) -> Option<(i64, u32)> {
     }
 }
 
-fn id(field: &[u8], value: io::Result<u64>) -> io::Result<u64> {
-    if is_blank(field) { Ok(0) } else { value }
+fn field(bytes: &[u8], name: &str) -> io::Result<i64> {
+    tar_header::number(bytes).ok_or_else(|| damaged(name))
 }
 
-/// Returns whether a numeric field is blank, as in some archives.
-fn is_blank(field: &[u8]) -> bool {
-    field.iter().all(|b| matches!(b, 0 | b' '))
-}
-
-/// Returns the type. In the oldest format, a directory is a file whose name ends with a slash.
-fn kind(header: &Header) -> EntryType {
-    let kind = header.entry_type();
-    let unnamed = header.as_old().linkflag == [0];
-    if unnamed && header.path_bytes().ends_with(b"/") { EntryType::Directory } else { kind }
+/// Returns a path of an archive without `/` at its start, `.` and `..`. It cannot lead out of the archive.
+pub fn clean(path: &Path) -> PathBuf {
+    let mut cleaned = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => cleaned.push(name),
+            Component::ParentDir => drop(cleaned.pop()),
+            _ => {}
+        }
+    }
+    cleaned
 }
 
 #[cfg(test)]

@@ -12,47 +12,49 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for a response, and for more of it, as in containerd. A mirror may fetch a whole layer before it responds.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Returns whether a host needs its own client.
-pub fn needs_own_client(host: &HostConfig) -> bool {
-    host.ca_file.is_some() || host.identity.is_some() || host.skip_verify
-}
-
 /// Checks the mirrors, and reads the certificates, as a pull would.
 pub fn check_registries(cfg: &RegistryConfig) -> Result<(), String> {
     hosts::check(cfg)?;
-    let mut hosts = cfg.hosts.iter().filter(|(_, host)| needs_own_client(host));
-    hosts.try_for_each(|(name, host)| {
-        tls(Some(host)).map(drop).map_err(|why| format!("configs: {name:?}: {why}"))
-    })
+    cfg.hosts
+        .iter()
+        .try_for_each(|(name, host)| tls(host).map(drop).map_err(|why| format!("configs: {name:?}: {why}")))
 }
 
-/// Creates a client; the error contains the path of an unusable file.
-pub fn client(cfg: &RegistryConfig, host: Option<&HostConfig>) -> Result<reqwest::Client, String> {
+/// Creates a client that follows no redirects; the error contains the path of an unusable file. The name `restricted` must
+/// not have an address of this machine.
+pub fn client(
+    cfg: &RegistryConfig,
+    host: &HostConfig,
+    restricted: Option<&str>,
+) -> Result<reqwest::Client, String> {
     let proxy = cfg.proxy.as_ref().map(|url| url.expose().as_str());
     let proxies = https::Proxies::from_environment(proxy).map_err(|e| e.to_string())?;
-    let builder = reqwest::Client::builder()
+    let mut builder = reqwest::Client::builder()
         .proxy(proxies.into_reqwest())
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
-        .redirect(redirects::policy(cfg))
+        .redirect(reqwest::redirect::Policy::none())
         .referer(false)
         .user_agent(concat!("trireme/", env!("CARGO_PKG_VERSION")))
         .tls_backend_preconfigured(tls(host)?);
+    if let Some(name) = restricted {
+        builder = builder.dns_resolver(redirects::RestrictedResolver(name.to_owned()));
+    }
     builder.build().map_err(|e| format!("HTTP client: {e}"))
 }
 
 /// Returns the TLS settings for a host, with the contents of its files.
-pub fn tls(host: Option<&HostConfig>) -> Result<ClientConfig, String> {
+fn tls(host: &HostConfig) -> Result<ClientConfig, String> {
     let mut roots = https::Roots::machine();
-    if let Some(path) = host.and_then(|host| host.ca_file.as_deref()) {
+    if let Some(path) = &host.ca_file {
         let more = https::parse_certificates(&read(path)?);
         roots = roots.with(more.map_err(|error| format!("{}: {error}", path.display()))?);
     }
-    let builder = match host.is_some_and(|host| host.skip_verify) {
+    let builder = match host.skip_verify {
         true => https::config_without_verification(),
         false => https::config_with_roots(roots),
     };
-    let Some((chain, key)) = host.and_then(|host| host.identity.as_ref()) else {
+    let Some((chain, key)) = &host.identity else {
         return Ok(builder.with_no_client_auth());
     };
     https::with_identity(builder, Some((&read(chain)?, &read(key)?)))
@@ -71,8 +73,8 @@ mod tests {
     #[test]
     fn clients_are_created_without_certificates_and_errors_name_the_invalid_file() {
         let cfg = RegistryConfig::default();
-        client(&cfg, None).expect("the machine's or the bundled CA certificates");
-        client(&cfg, Some(&HostConfig { skip_verify: true, ..HostConfig::default() }))
+        client(&cfg, &HostConfig::default(), None).expect("the machine's or the bundled CA certificates");
+        client(&cfg, &HostConfig { skip_verify: true, ..HostConfig::default() }, None)
             .expect("without verification");
         let dir = tempfile::tempdir().expect("tempdir");
         let empty = dir.path().join("ca.pem");
@@ -81,7 +83,7 @@ mod tests {
             HostConfig { ca_file: Some(empty.clone()), ..HostConfig::default() },
             HostConfig { identity: Some((empty.clone(), empty.clone())), ..HostConfig::default() },
         ] {
-            let error = client(&cfg, Some(&host)).expect_err("invalid");
+            let error = client(&cfg, &host, None).expect_err("invalid");
             assert!(error.contains("ca.pem"), "{error}");
         }
     }

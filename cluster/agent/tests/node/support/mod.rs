@@ -449,7 +449,7 @@ pub fn follow_neighbours(api: &FakeApi) -> Arc<agent::Neighbours> {
     neighbours
 }
 
-fn busybox_archive(image: &str, ballast: usize) -> Vec<u8> {
+pub fn busybox_archive(image: &str, ballast: usize) -> Vec<u8> {
     let program = std::fs::read(debian::busybox()).expect("busybox");
     let applets = [
         "sh", "cat", "echo", "id", "sleep", "env", "hostname", "stat", "nc", "ls", "kill", "ps", "test",

@@ -2,19 +2,18 @@
 
 use super::Attempt;
 use crate::error::{ImageError, PullError};
-use crate::image::document::{ACCEPTED, Descriptor, MAX_CONFIG, MAX_MANIFEST, MAX_NESTING, Manifest};
-use crate::image::registry::{RegistryError, read_limited};
+use crate::image::document::{Descriptor, MAX_CONFIG, MAX_MANIFEST, MAX_NESTING, Manifest, for_this_machine};
+use crate::image::response::RegistryError;
 use crate::image::store::sha256_digest;
 
 impl Attempt<'_> {
     /// Asks the registry for the digest of the name, if that may save the download of the manifest. An answer proves that
     /// the credentials grant access. Registries that limit the number of pulls do not count this request.
     pub(super) async fn current_digest(&self) -> Result<Option<String>, PullError> {
-        let registries = &self.inner.registries;
         if self.inner.cache.is_none() && self.inner.store.find(&self.name.to_string()).is_none() {
             return Ok(None);
         }
-        match registries.manifest_digest(self.endpoint, self.auth, self.name.reference(), ACCEPTED).await {
+        match self.repository.manifest_digest(self.name.reference()).await {
             Ok(digest) => {
                 Ok(digest.filter(|got| self.name.digest.as_ref().is_none_or(|wanted| wanted == got)))
             }
@@ -33,14 +32,18 @@ impl Attempt<'_> {
         }
     }
 
-    /// Follows indexes to the manifest for this machine's platform.
-    pub(super) async fn select_manifest(&self, mut bytes: Vec<u8>) -> Result<(Vec<u8>, Manifest), PullError> {
+    /// Follows indexes to the manifest for this machine's platform. Also returns whether an index lists it without a platform.
+    pub(super) async fn select_manifest(
+        &self,
+        mut bytes: Vec<u8>,
+    ) -> Result<(Vec<u8>, Manifest, bool), PullError> {
+        let mut is_unlabelled = false;
         for _ in 0..=MAX_NESTING {
             let manifest = Manifest::parse(&bytes).map_err(|e| self.image_error(e))?;
-            if !manifest.is_index() {
-                return Ok((bytes, manifest));
-            }
-            let digest = manifest.for_this_machine().map_err(|e| self.image_error(e))?.digest.as_str();
+            let Some(entries) = &manifest.manifests else { return Ok((bytes, manifest, is_unlabelled)) };
+            let entry = for_this_machine(entries).map_err(|e| self.image_error(e))?;
+            let digest = entry.digest.as_str();
+            is_unlabelled = entry.platform.is_none();
             bytes = match self.inner.store.blob(digest) {
                 Ok(known) => known,
                 Err(_) => self.cached_or(digest, self.fetch_manifest(digest, Some(digest))).await?,
@@ -64,7 +67,7 @@ impl Attempt<'_> {
     ) -> Result<Vec<u8>, PullError> {
         let Some(cache) = &self.inner.cache else { return download.await };
         // The key includes the repository, because access to one says nothing about the images of another.
-        let key = sha256_digest(self.endpoint.url(digest).as_bytes());
+        let key = sha256_digest(self.repository.endpoint.url(digest).as_bytes());
         let slot = cache.slot(&key).await;
         if let Some(bytes) = slot.document(digest) {
             return Ok(bytes);
@@ -79,10 +82,8 @@ impl Attempt<'_> {
     }
 
     async fn fetch_manifest(&self, reference: &str, digest: Option<&str>) -> Result<Vec<u8>, PullError> {
-        let registries = &self.inner.registries;
-        let endpoint = self.endpoint;
-        let manifest = registries.manifest(endpoint, self.auth, reference, ACCEPTED, MAX_MANIFEST);
-        let bytes = manifest.await.map_err(|e| self.registry_error(e))?;
+        let bytes =
+            self.repository.manifest(reference, MAX_MANIFEST).await.map_err(|e| self.registry_error(e))?;
         match digest {
             Some(digest) => self.verify(digest, bytes),
             None => Ok(bytes),
@@ -100,9 +101,8 @@ impl Attempt<'_> {
         if descriptor.size > MAX_CONFIG {
             return Err(self.image_error(ImageError::TooLarge { what: "configuration", limit: MAX_CONFIG }));
         }
-        let blob = self.inner.registries.blob(self.endpoint, self.auth, &descriptor.digest, 0);
-        let (response, _) = blob.await.map_err(|e| self.registry_error(e))?;
-        let bytes = read_limited(response, MAX_CONFIG as usize).await.map_err(|e| self.registry_error(e))?;
+        let blob = self.repository.small_blob(&descriptor.digest, MAX_CONFIG);
+        let bytes = blob.await.map_err(|e| self.registry_error(e))?;
         self.verify(&descriptor.digest, bytes)
     }
 }

@@ -153,10 +153,7 @@ impl Attempt<'_> {
         blob: &Descriptor,
         slot: Option<Slot>,
     ) -> Result<(), DownloadError> {
-        let registries = &self.inner.registries;
-        let endpoint = self.endpoint;
-        let auth = self.auth;
-        let request = |from| registries.blob(endpoint, auth, &blob.digest, from);
+        let request = |from| self.repository.blob(blob, from);
         let progress = |count: u64| {
             self.progress.send_modify(|p| p.bytes_done += count);
             slot.iter().for_each(Slot::report_progress);

@@ -15,10 +15,11 @@ use tokio::sync::watch;
 
 use super::ImageInfo;
 use super::cache::BlobCache;
-use super::document::{Config, architecture, can_run};
+use super::document::{Config, can_run, no_match};
 use super::hosts::{self, Endpoint};
 use super::name::ImageName;
-use super::registry::{Registries, RegistryError};
+use super::registry::{Registries, Repository};
+use super::response::RegistryError;
 use super::store::{Store, UnfinishedPulls, sha256_digest};
 use crate::error::{ImageError, PullError};
 use crate::spec::{RegistryAuth, RegistryConfig};
@@ -82,8 +83,7 @@ struct Inner {
 struct Attempt<'a> {
     inner: &'a Arc<Inner>,
     name: &'a ImageName,
-    endpoint: &'a Endpoint,
-    auth: Option<&'a RegistryAuth>,
+    repository: Repository<'a>,
     progress: &'a watch::Sender<PullProgress>,
 }
 
@@ -143,7 +143,7 @@ async fn collect_garbage(
     failure: Option<&PullError>,
     layers_in_use: impl FnOnce() -> std::io::Result<BTreeSet<String>> + Send + 'static,
 ) {
-    let unfinished = match failure {
+    let unfinished = match failure.map(PullError::last) {
         Some(PullError::Manifest { .. } | PullError::BadDigest { .. } | PullError::Store { .. }) => {
             UnfinishedPulls::Remove
         }
@@ -157,53 +157,84 @@ async fn collect_garbage(
     }
 }
 
-/// Tries all endpoints, and all credentials on the registry itself: mirrors use the credentials of their
-/// configuration, because those of pods are not intended for them. Continues after a failure that another
-/// credential or endpoint may not have.
+/// Tries all endpoints, until the first success or a failure of this machine.
 async fn pull_from_endpoints(
     inner: &Arc<Inner>,
     name: &ImageName,
     auth: &[RegistryAuth],
     progress: &watch::Sender<PullProgress>,
 ) -> Result<Pulled, PullError> {
-    let endpoints = hosts::endpoints(&inner.registries.cfg, name).map_err(|reason| PullError::Registry {
-        image: name.to_string(),
-        registry: name.registry.clone(),
-        reason,
+    let endpoints = hosts::endpoints(inner.registries.config(), name).map_err(|reason| {
+        PullError::Registry { image: name.to_string(), registry: name.registry.clone(), reason }
     })?;
-    let mut last = None;
-    for endpoint in &endpoints {
-        let own = endpoint.registry.is_none() && !auth.is_empty();
-        let credentials = if own { (0..auth.len()).map(Some).collect() } else { vec![None] };
-        for credential in credentials {
-            let auth = credential.map(|i| &auth[i]);
-            progress.send_replace(PullProgress::default());
-            match (Attempt { inner, name, endpoint, auth, progress }).run().await {
-                Ok(image) => return Ok(Pulled { image, credential }),
-                // A local I/O error: other endpoints would not help.
-                Err(e @ PullError::Store { source: ImageError::Io { .. }, .. }) => return Err(e),
-                Err(e) => {
-                    let unauthorized = matches!(e, PullError::Unauthorized { .. });
-                    last = Some(e);
-                    if !unauthorized {
-                        break;
-                    }
-                }
+    let mut errors = Vec::new();
+    for endpoint in endpoints {
+        let mut outcome = pull_from(inner, name, &endpoint, auth, progress).await;
+        if let (Err(error), Some(secure)) = (&outcome, endpoint.with_local_tls())
+            && may_need_tls(error)
+        {
+            match pull_from(inner, name, &secure, auth, progress).await {
+                Err(PullError::Unreachable { .. }) => {}
+                other => outcome = other,
             }
         }
+        match outcome {
+            Ok(_) | Err(PullError::Store { source: ImageError::Io { .. }, .. }) => return outcome,
+            Err(error) => errors.push((endpoint.base.trim_end_matches("/v2").to_owned(), error)),
+        }
     }
-    Err(last.unwrap_or_else(|| PullError::NotFound { image: name.to_string() }))
+    match errors.len() {
+        1 => Err(errors.remove(0).1),
+        _ => Err(PullError::Endpoints { image: name.to_string(), errors }),
+    }
+}
+
+/// Returns whether a server with TLS could have caused this error of a plain request.
+fn may_need_tls(error: &PullError) -> bool {
+    match error {
+        PullError::Registry { reason, .. } => reason.starts_with("400 ") || reason.starts_with("502 "),
+        other => matches!(other, PullError::Unreachable { .. }),
+    }
+}
+
+/// Tries all credentials on an endpoint, because some registries answer wrong ones with 404 or 500. A mirror gets those of
+/// the pod only if it refuses the node.
+async fn pull_from(
+    inner: &Arc<Inner>,
+    name: &ImageName,
+    endpoint: &Endpoint,
+    auth: &[RegistryAuth],
+    progress: &watch::Sender<PullProgress>,
+) -> Result<Pulled, PullError> {
+    let as_node = (endpoint.registry.is_some() || auth.is_empty()).then_some(None);
+    let mut failure = PullError::NotFound { image: name.to_string() };
+    for credential in as_node.into_iter().chain((0..auth.len()).map(Some)) {
+        let repository = inner.registries.repository(endpoint, credential.map(|i| &auth[i]));
+        progress.send_replace(PullProgress::default());
+        failure = match (Attempt { inner, name, repository, progress }).run().await {
+            Ok(image) => return Ok(Pulled { image, credential }),
+            Err(error) => error,
+        };
+        match failure {
+            PullError::Unauthorized { .. } => {}
+            PullError::NotFound { .. } | PullError::Registry { .. } if credential.is_some() => {}
+            _ => break,
+        }
+    }
+    Err(failure)
 }
 
 impl Attempt<'_> {
     fn registry_error(&self, error: RegistryError) -> PullError {
         let image = self.name.to_string();
-        let registry = self.endpoint.host.clone();
+        let registry = self.repository.endpoint.host.clone();
         match error {
             RegistryError::NotFound => PullError::NotFound { image },
             RegistryError::Unauthorized(reason) => PullError::Unauthorized { image, reason },
-            RegistryError::Unreachable(reason) => PullError::Unreachable { image, registry, reason },
-            RegistryError::Busy(reason, _) | RegistryError::Other(reason) => {
+            RegistryError::Unreachable(reason) | RegistryError::Interrupted(reason) => {
+                PullError::Unreachable { image, registry, reason }
+            }
+            RegistryError::Busy(reason, _) | RegistryError::Server(reason) | RegistryError::Other(reason) => {
                 PullError::Registry { image, registry, reason }
             }
         }
@@ -231,27 +262,22 @@ impl Attempt<'_> {
         }
         let top = self.top_manifest(current.as_deref()).await?;
         let top_digest = sha256_digest(&top);
-        let (bytes, manifest) = self.select_manifest(top).await?;
+        let (bytes, manifest, is_unlabelled) = self.select_manifest(top).await?;
         let missing = || ImageError::Document("manifest without configuration".into());
         let descriptor = manifest.config.clone().ok_or_else(missing).map_err(|e| self.image_error(e))?;
         let digests = [sha256_digest(&bytes), descriptor.digest.clone()];
         let _documents = self.inner.store.claim(&digests);
         let config_bytes = self.config(&descriptor).await?;
         let config = Config::parse(&config_bytes).map_err(|e| self.image_error(e))?;
-        if !can_run(&config.architecture) {
-            let wanted = architecture();
-            let got = &config.architecture;
-            let reason = format!("no match for platform linux/{wanted}: the image is for {got}");
-            return Err(self.image_error(ImageError::Document(reason)));
+        // Otherwise the architecture is not compared: cross-compiled images often name that of their builder.
+        if is_unlabelled && !can_run(&config.architecture) {
+            return Err(self.image_error(no_match(&config.architecture)));
         }
-        if config.rootfs.diff_ids.len() != manifest.layers.len() {
-            let reason = "configuration and manifest have different numbers of layers".to_owned();
-            return Err(self.image_error(ImageError::Document(reason)));
-        }
-        let compressed = manifest.layers.iter().map(|layer| &layer.digest);
+        let layers = manifest.layers_of(&config).map_err(|e| self.image_error(e))?;
+        let compressed = layers.iter().map(|layer| &layer.digest);
         let _layers = self.inner.store.claim(config.rootfs.diff_ids.iter().chain(compressed));
-        self.fetch_layers(&config.rootfs.diff_ids, &manifest.layers).await?;
-        let size = manifest.layers.iter().map(|l| l.size).sum::<u64>() + config_bytes.len() as u64;
+        self.fetch_layers(&config.rootfs.diff_ids, &layers).await?;
+        let size = layers.iter().map(|l| l.size).sum::<u64>() + config_bytes.len() as u64;
         let store = self.inner.store.clone();
         let names = [self.name.clone()];
         let digests = [self.name.with_digest(&top_digest)];

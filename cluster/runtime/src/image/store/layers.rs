@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::claims::Claim;
 use super::{Store, io_error};
@@ -23,7 +24,8 @@ impl Store {
         let guard = layer_lock.lock();
         let result = if self.has_layer(diff_id) { Ok(()) } else { self.unpack_absent(diff_id, source) };
         drop(guard);
-        self.unpacking.lock().remove(diff_id);
+        drop(layer_lock);
+        self.unpacking.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
         result
     }
 
@@ -119,7 +121,9 @@ impl Store {
             correction.write(&temporary).map_err(io_error(&temporary))?;
             match self.publish_layer(&temporary, &digest, &BTreeSet::new()) {
                 // Another image that needs the same layer has created it in the meantime.
-                Err(_) if self.has_layer(&digest) => {}
+                Err(_) if self.has_layer(&digest) => {
+                    crate::tree::remove_tree(&temporary).map_err(io_error(&temporary))?
+                }
                 named => named?,
             }
         }

@@ -13,12 +13,12 @@ mod layers;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base::atomic_file::{self, Durability, FileMode};
+use base::atomic_file::{self, Durability, FileMode, StagedFile};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -53,9 +53,19 @@ pub struct Record {
     /// Digest of an additional uppermost layer created by this store, see [`super::implied`].
     #[serde(default)]
     pub correction: Option<String>,
+    /// The references under which it was imported. `None` in the records of releases without pins.
+    #[serde(default)]
+    pins: Option<BTreeSet<String>>,
 }
 
 impl Record {
+    /// Returns whether garbage collection must keep the image, because no registry may have it. A pin ends when its name is
+    /// removed, or given to another image.
+    pub fn is_pinned(&self) -> bool {
+        let ImageInfo { id, names, digests, .. } = &self.info;
+        self.pins.iter().flatten().any(|pin| pin == id || names.contains(pin) || digests.contains(pin))
+    }
+
     /// Returns the digests of all layers to mount, lowest first.
     pub fn layers(&self) -> impl DoubleEndedIterator<Item = &String> {
         self.diff_ids.iter().chain(&self.correction)
@@ -106,12 +116,18 @@ impl Store {
         crate::tree::remove_tree(&temporary).map_err(io_error(&temporary))?;
         std::fs::create_dir(&temporary).map_err(io_error(&temporary))?;
         let path = dir.join("index.json");
-        let index: Index = match std::fs::read(&path) {
+        let mut index: Index = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|e| ImageError::DamagedIndex { path, reason: e.to_string() })?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => Index::default(),
             Err(e) => return Err(io_error(&path)(e)),
         };
+        for Record { info, pins, .. } in index.images.values_mut() {
+            // Every pulled image has a digest.
+            pins.get_or_insert_with(|| {
+                info.names.iter().filter(|_| info.digests.is_empty()).cloned().collect()
+            });
+        }
         let store = Store {
             dir,
             index: RwLock::new(Arc::new(index)),
@@ -248,8 +264,13 @@ impl Store {
         let digest = sha256_digest(bytes);
         let path = self.blob_path(&digest);
         if self.blob(&digest).is_err() {
-            atomic_file::write(&path, bytes, FileMode::Ordinary, Durability::Durable)
-                .map_err(io_error(&path))?;
+            // Other pulls may store the same blob meanwhile, and garbage collection removes unknown files beside it.
+            let write = |staged: StagedFile| {
+                staged.file().write_all(bytes)?;
+                staged.commit(Durability::Durable)
+            };
+            let staged = StagedFile::with_temporary_path(&path, &self.temporary_path(), FileMode::Ordinary);
+            staged.and_then(write).map_err(io_error(&path))?;
         }
         Ok(digest)
     }
@@ -299,12 +320,15 @@ impl Store {
         self.change_index(|index| {
             for record in index.images.values_mut() {
                 record.info.names.retain(|n| !names.contains(n));
+                let is_other = record.info.id != id;
+                record.pins.iter_mut().for_each(|pins| pins.retain(|pin| !(is_other && names.contains(pin))));
             }
             let record = index.images.entry(id.clone()).or_insert_with(|| Record {
                 info: ImageInfo { id, size, config: config.image_config(), ..ImageInfo::default() },
                 diff_ids: config.rootfs.diff_ids.clone(),
                 blobs: BTreeSet::new(),
                 correction: None,
+                pins: Some(BTreeSet::new()),
             });
             record.correction = correction;
             record.blobs.extend(blobs);
@@ -312,6 +336,15 @@ impl Store {
             add_missing(&mut record.info.digests, repo_digests.iter().cloned());
             record.info.clone()
         })
+    }
+
+    /// Pins a present image under the names of its import, or by its ID if it has none. See [`Record::is_pinned`].
+    pub fn pin(&self, id: &str, names: &[ImageName]) -> Result<(), ImageError> {
+        let new = names.iter().map(ImageName::to_string).chain(names.is_empty().then(|| id.to_owned()));
+        let pinned = self.change_index(|index| {
+            index.images.get_mut(id).map(|r| r.pins.get_or_insert_default().extend(new))
+        });
+        pinned?.ok_or_else(|| ImageError::NotFound(id.to_owned()))
     }
 
     /// Finds an image by id, name, or name with digest.

@@ -30,6 +30,34 @@ fn with_one_image(dir: &Path) -> (PathBuf, String) {
 }
 
 #[test]
+fn imports_of_releases_without_pins_are_pinned() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let (_, id) = with_one_image(dir.path());
+    let is_pinned = || Store::open(dir.path().into()).expect("open").find(&id).expect("present").is_pinned();
+    assert!(!is_pinned());
+    let path = dir.path().join("index.json");
+    let earlier = std::fs::read_to_string(&path).expect("read").replace(r#","pins":[]"#, "");
+    std::fs::write(&path, &earlier).expect("write");
+    assert!(is_pinned());
+    std::fs::write(&path, earlier.replace(r#""digests":[]"#, r#""digests":["pulled"]"#)).expect("write");
+    assert!(!is_pinned());
+}
+
+#[test]
+fn a_blob_can_be_stored_by_several_pulls_at_once() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let store = Store::open(dir.path().into()).expect("open");
+    for round in 0..5 {
+        let start = std::sync::Barrier::new(4);
+        let put = || {
+            start.wait();
+            store.put_blob(&[round]).expect("store")
+        };
+        std::thread::scope(|threads| (0..4).for_each(|_| drop(threads.spawn(put))));
+    }
+}
+
+#[test]
 fn damaged_images_are_removed_from_the_index() {
     type Damage = fn(&Path, &Path, &str);
     let damages: [(&str, Damage, bool); 4] = [

@@ -2,6 +2,7 @@
 
 mod cgroup_v2;
 mod compatibility;
+mod containerd;
 mod containers;
 mod devices;
 mod escapes;

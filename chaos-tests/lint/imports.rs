@@ -83,6 +83,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "trireme-fencing",
             "trireme-runtime",
             "trireme-network",
+            "trireme-pki",
             "trireme-volume-data",
             "trireme-grpc",
             "trireme-observe",

@@ -8,7 +8,6 @@ use super::private_file::write_private;
 use super::rotation::{Fingerprints, Kind, State, conforms};
 use super::seal::SharedSecret;
 use super::signer::SigningKey;
-use super::templates::new_key;
 use super::token::random_text;
 
 /// File with the last agreed state, beside the keys.
@@ -133,9 +132,8 @@ impl Pki {
                     files.front_proxy_ca_cert += new.pem();
                     files.front_proxy_ca_key += new.key_pem();
                 }
-                Kind::ServiceAccount => {
-                    files.service_account_key += &new_key("service-account key")?.serialize_pem();
-                }
+                // Outside services may accept only the algorithm that they were set up with.
+                Kind::ServiceAccount => files.service_account_key += &keys.signers.algorithm().new_key()?,
             }
         }
         self.replace(&files)?;

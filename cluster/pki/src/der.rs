@@ -46,7 +46,14 @@ pub(super) fn value(tag: u8, content: &[u8]) -> Vec<u8> {
     out
 }
 
-fn sequence(parts: &[&[u8]]) -> Vec<u8> {
+/// Encodes an unsigned big-endian number.
+pub(super) fn integer(number: &[u8]) -> Vec<u8> {
+    let digits = &number[number.iter().take_while(|byte| **byte == 0).count()..];
+    let sign: &[u8] = if matches!(digits, [0..0x80, ..]) { &[] } else { &[0] };
+    value(0x02, &[sign, digits].concat())
+}
+
+pub(super) fn sequence(parts: &[&[u8]]) -> Vec<u8> {
     value(SEQUENCE, &parts.concat())
 }
 

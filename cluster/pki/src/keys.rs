@@ -16,8 +16,7 @@ use super::files::{
 };
 use super::inspect::CertificateInfo;
 use super::presented::{PresentedCertificate, PresentedCertificates};
-use super::signer::{Signers, SigningKey, TokenError};
-use super::templates::new_key;
+use super::signer::{Signers, SigningKey, TokenAlgorithm, TokenError};
 
 /// Parsed contents of the files.
 pub struct Keys {
@@ -85,11 +84,16 @@ pub struct Pki {
 }
 
 impl Pki {
+    /// Calls [`Pki::create_with`] for ES256, whose keys take no time to generate. For tests and temporary keys.
+    pub fn create(dir: &Path) -> Result<Pki, PkiError> {
+        Self::create_with(dir, TokenAlgorithm::Es256)
+    }
+
     /// Creates the keys of a new cluster in `dir`, or loads existing ones.
     ///
     /// # Errors
     /// A file cannot be read or written, or is damaged.
-    pub fn create(dir: &Path) -> Result<Pki, PkiError> {
+    pub fn create_with(dir: &Path, tokens: TokenAlgorithm) -> Result<Pki, PkiError> {
         if FILES.iter().all(|f| dir.join(f).exists()) {
             return Self::load(dir);
         }
@@ -100,7 +104,7 @@ impl Pki {
             ca_key: ca.key_pem().to_owned(),
             peer_ca_cert: peer.pem().to_owned(),
             peer_ca_key: peer.key_pem().to_owned(),
-            service_account_key: new_key("service-account key")?.serialize_pem(),
+            service_account_key: tokens.new_key()?,
             front_proxy_ca_cert: String::new(),
             front_proxy_ca_key: String::new(),
         };

@@ -13,7 +13,7 @@
 //!   CA's key, so only a rotation excludes one. So are nodes, but outside of its dates the API accepts only the certificate
 //!   that an existing Node lists. The dates of all other certificates are compared with the verifier's clock.
 //!
-//! - `keys`: the keys of the cluster; `files`, `private_file`: their files; `authority`, `signer`: CAs and signing keys
+//! - `keys`: the keys of the cluster; `files`, `private_file`: their files; `authority`, `signer`: CAs and signing keys; `rsa`: new RSA keys
 //! - `templates`, `issue`, `request`, `subject`, `der`: certificates; `identity`: a certificate with its key; `inspect`:
 //!   certificate metadata
 //! - `renew`, `presented`, `verify`, `client_certificate`, `tls`, `front_proxy`: identities and verifiers that
@@ -46,6 +46,7 @@ mod private_file;
 mod renew;
 mod request;
 pub mod rotation;
+mod rsa;
 mod seal;
 mod signer;
 mod subject;
@@ -72,7 +73,9 @@ pub use private_file::write_private;
 pub use request::{
     CertificateRequest, CsrError, Signer, check_encoded, has_valid_signature, subject_of_request,
 };
+pub use rsa::{RsaSize, generate_rsa_key};
 pub use seal::{PendingKeyRequest, SealError, seal};
+pub use signer::TokenAlgorithm;
 pub use subject::{Subject, user_of_certificate};
 pub use tls::PeerTls;
 pub use token::{

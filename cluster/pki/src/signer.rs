@@ -1,5 +1,4 @@
-//! Signing keys of service accounts: JSON Web Tokens (RFC 7515) that are signed with ES256 or RS256 (RFC 7518). New keys
-//! are P-256 keys; clusters that were imported from kubeadm or k3s have RSA keys.
+//! Signing keys of service accounts: JSON Web Tokens (RFC 7515) that are signed with ES256 or RS256 (RFC 7518).
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,7 +14,10 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::der;
 use super::error::PkiError;
+use super::rsa::{RsaSize, generate_rsa_key};
+use super::templates::new_key;
 
 /// Maximum length of a token in bytes.
 const MAX_TOKEN_BYTES: usize = 16 * 1024;
@@ -29,6 +31,25 @@ pub enum TokenError {
     ForeignKey,
     #[error("the signature does not verify")]
     BadSignature,
+}
+
+/// Signature algorithm of service account tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenAlgorithm {
+    /// The only one that every verifier of OpenID Connect must accept.
+    Rs256,
+    /// Its keys take no time to generate.
+    Es256,
+}
+
+impl TokenAlgorithm {
+    /// Returns a new private key as PEM.
+    pub(super) fn new_key(self) -> Result<String, PkiError> {
+        match self {
+            Self::Rs256 => Ok(der::pem("PRIVATE KEY", &generate_rsa_key(RsaSize::Bits2048))),
+            Self::Es256 => Ok(new_key("service-account key")?.serialize_pem()),
+        }
+    }
 }
 
 /// Signing keys of service accounts: the first one signs, all are trusted.
@@ -53,6 +74,14 @@ impl Signers {
 
     pub(super) fn all(&self) -> &[SigningKey] {
         &self.0
+    }
+
+    /// Returns the algorithm of the key that signs.
+    pub(super) fn algorithm(&self) -> TokenAlgorithm {
+        match self.0[0].pair {
+            PrivateKey::P256(_) => TokenAlgorithm::Es256,
+            PrivateKey::Rsa(_) => TokenAlgorithm::Rs256,
+        }
     }
 
     /// Signs claims as a compact JWS.

@@ -30,6 +30,19 @@ fn keys_are_created_once_and_then_loaded() {
 }
 
 #[test]
+fn a_cluster_keeps_the_algorithm_of_its_tokens_at_a_start_and_in_a_rotation() {
+    for (algorithm, name) in [(TokenAlgorithm::Rs256, "RS256"), (TokenAlgorithm::Es256, "ES256")] {
+        let dir = tempfile::tempdir().unwrap();
+        let token = Pki::create_with(dir.path(), algorithm).unwrap().signer().sign(&json!({})).unwrap();
+        let pki = Pki::create_with(dir.path(), TokenAlgorithm::Rs256).unwrap();
+        pki.add(&[rotation::Kind::ServiceAccount]).unwrap();
+        assert_eq!(pki.signer().verify(&token), Ok(()));
+        assert_eq!(pki.signer().algorithms(), [name]);
+        assert_eq!(pki.signer().key_set()["keys"][1]["alg"], name);
+    }
+}
+
+#[test]
 fn front_proxy_ca_is_separate_and_added_to_older_clusters() {
     let (dir, pki) = pki();
     let proxy = pki.issue_front_proxy(FRONT_PROXY).unwrap();

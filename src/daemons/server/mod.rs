@@ -296,7 +296,7 @@ async fn load_pki(settings: &Settings, member: &Member) -> Result<Pki> {
         );
     }
     if settings.join.is_empty() {
-        return Ok(Pki::create(&dir)?);
+        return Ok(Pki::create_with(&dir, pki::TokenAlgorithm::Rs256)?);
     }
     if has_keys(&settings.data_dir) {
         // An interrupted join got as far as fetching the keys.

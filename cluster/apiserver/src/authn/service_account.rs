@@ -1,4 +1,4 @@
-//! Service-account tokens: ES256 JWTs of this cluster, bound to objects that must still exist. Legacy tokens without
+//! Service-account tokens: JWTs of this cluster, bound to objects that must still exist. Legacy tokens without
 //! expiry, stored in Secrets of type `kubernetes.io/service-account-token`, are valid as long as their Secret
 //! contains them.
 

@@ -1,14 +1,13 @@
 //! Private keys of pods, and their stub certificate requests (RFC 2986): no subject, no attributes.
 
 use p521::ecdsa::signature::Signer;
-use p521::elliptic_curve::bigint::{U1536, U2048};
+use pki::{RsaSize, generate_rsa_key};
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
 
-use super::{der, rsa};
+use super::der;
 use crate::volumes::pem;
 
 // Contents of AlgorithmIdentifiers (RFC 4055, RFC 5480, RFC 5758, RFC 8410).
-const RSA_KEY: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
 const RSA_SHA256: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x0b\x05\x00";
 const P521_KEY: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x05\x2b\x81\x04\x00\x23";
 const ECDSA_SHA256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
@@ -44,8 +43,8 @@ pub fn is_slow(key_type: &str) -> bool {
 pub fn generate(key_type: &str) -> Result<NewKey, KeyError> {
     let ecdsa = |curve| KeyPair::generate_for(curve).map(|key| key.serialize_der());
     match key_type {
-        "RSA3072" => generate_rsa::<{ U1536::LIMBS }>(),
-        "RSA4096" => generate_rsa::<{ U2048::LIMBS }>(),
+        "RSA3072" => from_pkcs8(&generate_rsa_key(RsaSize::Bits3072), RSA_SHA256),
+        "RSA4096" => from_pkcs8(&generate_rsa_key(RsaSize::Bits4096), RSA_SHA256),
         "ECDSAP256" => from_pkcs8(&ecdsa(&rcgen::PKCS_ECDSA_P256_SHA256)?, ECDSA_SHA256),
         "ECDSAP384" => from_pkcs8(&ecdsa(&rcgen::PKCS_ECDSA_P384_SHA384)?, ECDSA_SHA384),
         "ECDSAP521" => generate_p521(),
@@ -56,10 +55,6 @@ pub fn generate(key_type: &str) -> Result<NewKey, KeyError> {
         }
         other => Err(KeyError::UnknownType(other.to_owned())),
     }
-}
-
-fn generate_rsa<const LIMBS: usize>() -> Result<NewKey, KeyError> {
-    from_pkcs8(&pkcs8(RSA_KEY, &rsa::generate::<LIMBS>()), RSA_SHA256)
 }
 
 fn from_pkcs8(private_key: &[u8], signature_algorithm: &[u8]) -> Result<NewKey, KeyError> {
@@ -116,7 +111,7 @@ mod tests {
             (generate("ECDSAP521").unwrap(), 133),
             (generate("ED25519").unwrap(), 32),
             // Smaller than those of pods, which take seconds.
-            (generate_rsa::<{ U2048::LIMBS / 2 }>().unwrap(), 270),
+            (from_pkcs8(&generate_rsa_key(RsaSize::Bits2048), RSA_SHA256).unwrap(), 270),
         ] {
             let (rest, request) = X509CertificationRequest::from_der(&key.request).unwrap();
             let info = &request.certification_request_info;

@@ -2,14 +2,13 @@
 //! volumes, so that no update of a file waits for a signer.
 //!
 //! - `state`: decisions (pure); `renewal`: the task that executes them; `requests`: PodCertificateRequests
-//! - `key`: private keys and stub requests; `rsa`: generation of RSA keys; `der`: their encoding
+//! - `key`: private keys and stub requests; `der`: their encoding
 //! - `saved`: state for the next agent, in the memory file system
 
 mod der;
 mod key;
 mod renewal;
 mod requests;
-mod rsa;
 mod saved;
 mod state;
 

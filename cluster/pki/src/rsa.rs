@@ -1,28 +1,45 @@
 //! Generation of RSA keys, which ring lacks. The primes come from `crypto-primes`, and the arithmetic is that of `crypto-bigint`.
-//! ring checks the key before it signs the request.
+//! ring checks the key before it signs with it.
 //!
 //! This is not the procedure of FIPS 186-5. It has another primality test, and checks neither the distance of the primes nor the
 //! size of the private exponent: random primes fail those checks with negligible probability. Secrets are not wiped from memory.
 
 use crypto_primes::hazmat::{SetBits, SmallFactorsSieveFactory};
 use crypto_primes::{Flavor, is_prime, sieve_and_find};
-use p521::elliptic_curve::bigint::{U2048, U4096, Uint};
+use p521::elliptic_curve::bigint::{U1024, U1536, U2048, U4096, Uint};
 
 use super::der;
 
 const EXPONENT: u32 = 65537;
 
-/// Returns an `RSAPrivateKey` (RFC 8017) from two primes of `LIMBS` words, at most 2,048 bits. Takes seconds.
-pub fn generate<const LIMBS: usize>() -> Vec<u8> {
-    let attempt = || private_key(random_prime::<LIMBS>()?.resize(), random_prime::<LIMBS>()?.resize());
+/// Size of the modulus of an RSA key.
+#[derive(Clone, Copy, Debug)]
+pub enum RsaSize {
+    Bits2048,
+    Bits3072,
+    Bits4096,
+}
+
+/// Returns a new private key as PKCS #8 in DER. Blocks for about 0.2 s with 2,048 bits, and for seconds with more.
+#[must_use]
+pub fn generate_rsa_key(size: RsaSize) -> Vec<u8> {
     loop {
-        if let Some(key) = attempt() {
-            return key;
+        let primes = match size {
+            // The first start of a server waits for this key.
+            RsaSize::Bits2048 => std::thread::scope(|scope| {
+                let other = scope.spawn(random_prime::<{ U1024::LIMBS }>);
+                random_prime::<{ U1024::LIMBS }>().zip(other.join().expect("the search does not panic"))
+            }),
+            RsaSize::Bits3072 => random_prime::<{ U1536::LIMBS }>().zip(random_prime::<{ U1536::LIMBS }>()),
+            RsaSize::Bits4096 => random_prime::<{ U2048::LIMBS }>().zip(random_prime::<{ U2048::LIMBS }>()),
+        };
+        if let Some(key) = primes.and_then(|(one, other)| private_key(one, other)) {
+            return der::private_key_info(der::RSA_KEY, &key);
         }
     }
 }
 
-/// Encodes the key of two primes; `None` if they are equal or do not suit the public exponent.
+/// Encodes the `RSAPrivateKey` (RFC 8017) of two primes; `None` if they are equal or do not suit the public exponent.
 fn private_key(one: U2048, other: U2048) -> Option<Vec<u8>> {
     let p = one.max(other);
     let q = one.min(other);
@@ -41,9 +58,11 @@ fn private_key(one: U2048, other: U2048) -> Option<Vec<u8>> {
 }
 
 /// Returns a prime whose two highest bits are set, so that the product of two has the full length.
-fn random_prime<const LIMBS: usize>() -> Option<Uint<LIMBS>> {
+fn random_prime<const LIMBS: usize>() -> Option<U2048> {
     let candidates = SmallFactorsSieveFactory::new(Flavor::Any, Uint::<LIMBS>::BITS, SetBits::TwoMsb);
     let candidates = candidates.expect("the type has that many bits");
-    let found = sieve_and_find(&mut rand::rng(), candidates, |_, candidate| is_prime(Flavor::Any, candidate));
-    found.expect("the type has that many bits")
+    let found = sieve_and_find(&mut rand::rng(), candidates, |_, candidate| {
+        is_prime::<Uint<LIMBS>>(Flavor::Any, candidate)
+    });
+    found.expect("the type has that many bits").map(|prime| prime.resize())
 }

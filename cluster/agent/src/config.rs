@@ -22,6 +22,24 @@ use crate::security::SecurityConfig;
 use crate::trial::TrialConfig;
 use crate::volumes::iscsi::IscsiHost;
 
+/// Location of the node's `resolv.conf`.
+#[derive(Clone, Debug)]
+pub enum ResolvConf {
+    File(PathBuf),
+    /// The function is called for each new pod: a machine can start or stop a local resolver at any time.
+    Detected(fn() -> PathBuf),
+}
+
+impl ResolvConf {
+    /// Returns the current path. Blocking.
+    pub fn path(&self) -> PathBuf {
+        match self {
+            Self::File(path) => path.clone(),
+            Self::Detected(detect) => detect(),
+        }
+    }
+}
+
 /// Configuration of the node agent.
 #[derive(Clone, Debug)]
 pub struct AgentConfig {
@@ -91,7 +109,7 @@ pub struct AgentConfig {
     pub systemd: Systemd,
     pub iscsi: IscsiHost,
     /// `resolv.conf` of pods with `dnsPolicy: Default` and of those in the host network.
-    pub resolv_conf: PathBuf,
+    pub resolv_conf: ResolvConf,
     pub security: SecurityConfig,
     /// External OCI runtimes that RuntimeClasses can name.
     pub runtime_handlers: Vec<runtime::Handler>,

@@ -111,7 +111,7 @@ test_support::sandbox!(
 
 pub use blocking::may_wait_for_disk;
 pub use clock_steps::ClockSteps;
-pub use config::{AgentConfig, AgentError, Timings};
+pub use config::{AgentConfig, AgentError, ResolvConf, Timings};
 pub use contact::neighbours::Neighbours;
 pub use contact::servers::{
     adapt_to_cluster_size, follow as follow_servers, follow_cluster_size, sort_servers,

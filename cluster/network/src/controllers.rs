@@ -1,7 +1,7 @@
 //! Control loops that apply changes of the caches to the kernel.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use client::{Cache, ObjectKey};
@@ -33,8 +33,8 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub struct ProxyController {
     pub node_name: String,
     pub node_ips: Vec<IpAddr>,
-    /// Address of the built-in cluster DNS.
-    pub dns_ip: Option<IpAddr>,
+    /// Socket address of the built-in cluster DNS.
+    pub dns: Option<SocketAddr>,
     /// False: another program implements Services.
     pub is_enabled: bool,
     pub routes: ServiceRoutes,
@@ -141,8 +141,8 @@ impl ProxyController {
         let api_servers = self.slices.get("default", "kubernetes");
         let reserved = Reserved::new(api_servers.as_deref(), &self.nodes.list(), &self.pod_cidrs);
         let node_ips = self.node_ips.clone();
-        let dns_ip = self.dns_ip;
-        NodeContext { node_name: self.node_name.clone(), node_ips, zone, dns_ip, service_ranges, reserved }
+        let dns = self.dns;
+        NodeContext { node_name: self.node_name.clone(), node_ips, zone, dns, service_ranges, reserved }
     }
 
     /// Returns the current proxy rules of a Service, and updates its health check.

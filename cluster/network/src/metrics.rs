@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use prometheus::{
     Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
@@ -219,17 +219,17 @@ impl DnsMetrics {
     }
 
     /// Records one query with its response code and duration.
-    pub fn observe(&self, udp: bool, kind: Option<RecordType>, code: ResponseCode, duration: Duration) {
+    pub fn observe(&self, udp: bool, kind: RecordType, code: ResponseCode, duration: Duration) {
         let kind = match kind {
-            Some(RecordType::A) => "A",
-            Some(RecordType::AAAA) => "AAAA",
-            Some(RecordType::SRV) => "SRV",
-            Some(RecordType::PTR) => "PTR",
-            Some(RecordType::CNAME) => "CNAME",
-            Some(RecordType::TXT) => "TXT",
-            Some(RecordType::SOA) => "SOA",
-            Some(RecordType::NS) => "NS",
-            Some(RecordType::ANY) => "ANY",
+            RecordType::A => "A",
+            RecordType::AAAA => "AAAA",
+            RecordType::SRV => "SRV",
+            RecordType::PTR => "PTR",
+            RecordType::CNAME => "CNAME",
+            RecordType::TXT => "TXT",
+            RecordType::SOA => "SOA",
+            RecordType::NS => "NS",
+            RecordType::ANY => "ANY",
             _ => "other",
         };
         self.requests.with_label_values(&[if udp { "udp" } else { "tcp" }, kind]).inc();
@@ -243,10 +243,10 @@ impl DnsMetrics {
         self.upstream_duration.with_label_values(&labels).observe(duration.as_secs_f64());
     }
 
-    /// Records the result of a lookup in the cache.
-    pub fn observe_cache(&self, found: Option<&Message>) {
+    /// Records the result of a lookup in the cache: whether the response has answers, or `None` for a miss.
+    pub fn observe_cache(&self, has_answers: Option<bool>) {
         self.cache_requests.inc();
-        match found.map(|response| if response.answers.is_empty() { "denial" } else { "success" }) {
+        match has_answers.map(|has_answers| if has_answers { "success" } else { "denial" }) {
             Some(kind) => self.cache_hits.with_label_values(&[kind]).inc(),
             None => self.cache_misses.inc(),
         }

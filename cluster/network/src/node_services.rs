@@ -63,7 +63,7 @@ pub async fn start(
     let healthz = cfg.healthz_address.filter(|_| cfg.has_service_proxy);
     let controller = ProxyController {
         node_name: cfg.node_name.clone(),
-        dns_ip: dns.map(|dns| dns.ip()),
+        dns,
         is_enabled: cfg.has_service_proxy,
         routes: ServiceRoutes::new(
             kernel.clone(),

@@ -95,7 +95,7 @@ pub struct NetworkConfig {
     /// Routers to which the addresses of load balancers are announced.
     pub bgp: Option<BgpConfig>,
     /// DNS servers for names outside the cluster. If empty, queries for such names are refused at once.
-    pub upstream_dns: Vec<SocketAddr>,
+    pub upstream_dns: tokio::sync::watch::Receiver<Vec<SocketAddr>>,
     /// Listen address for health checks of the service proxy; `None` disables them.
     pub healthz_address: Option<SocketAddr>,
     pub registry: prometheus::Registry,

@@ -4,6 +4,9 @@ use std::net::IpAddr;
 
 /// Port at which pods query the cluster DNS.
 pub const DNS_PORT: u16 = 53;
+/// Port on which the cluster DNS listens. The service proxy redirects port 53 to it, so that other programs can listen on port 53
+/// of all addresses.
+pub const REDIRECTED_DNS_PORT: u16 = 10053;
 /// Default port at which load balancers check the service proxy of a node.
 pub const HEALTHZ_PORT: u16 = 10256;
 /// Port of the probe endpoint, inside of the pod network.

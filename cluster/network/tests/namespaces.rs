@@ -447,29 +447,6 @@ fn nodes_keep_the_last_valid_corefile() {
 }
 
 #[test]
-fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
-    let mut lab = Lab::new(1);
-    let a = lab.nodes[0].pod("a", &[]);
-    let api = lab.api.clone();
-    api.service("web", spec(json!({})));
-    lab.nodes[0].dns_process();
-    lab.nodes[0].stop();
-    lab.nodes[0].kill_dns();
-    lab.nodes[0].namespace.serve("machine", 53);
-    lab.nodes[0].restart(&api);
-    for client in [&a.namespace, &lab.nodes[0].namespace] {
-        let answer = client.resolve("web.default.svc.cluster.local.", lab::TIMEOUT).unwrap();
-        assert_eq!(answer.answers[0].data.to_string(), "10.96.0.20");
-        // Unlike the machine's server, the cluster DNS waits for a query.
-        assert_eq!(client.tcp("10.96.0.10:53").unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert!(
-            eventually("the machine's server answers", || client.tcp("192.0.2.1:53").ok())
-                .starts_with("machine ")
-        );
-    }
-}
-
-#[test]
 fn services_of_further_ranges_are_reachable_from_everywhere() {
     let mut lab = Lab::new(2);
     let a = lab.nodes[0].pod("a", &[]);

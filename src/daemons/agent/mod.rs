@@ -2,7 +2,7 @@
 //!
 //! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
 //! - `join`: credentials of the node; `member`: its connection; `registration`: checks that it can register; `dns`: the process of the cluster DNS
-//! - `prerequisites`: cgroups and file system of a new node
+//! - `prerequisites`: cgroups and file system of a new node; `resolvers`: the upstream name servers
 //! - `kubelet_dir`: the link from the kubelet's directory; `cni_plugin`: the plugin for the pods of a kubelet
 
 mod add_ons;
@@ -19,6 +19,7 @@ mod options;
 mod prerequisites;
 mod registration;
 mod registries;
+mod resolvers;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -284,27 +285,10 @@ fn network_config(
         cni: settings.add_ons.cni.clone(),
         encryption: settings.add_ons.encryption,
         bgp: settings.bgp.clone(),
-        upstream_dns: upstream_dns(settings)?,
+        upstream_dns: resolvers::follow(settings)?,
         healthz_address: settings.healthz_address,
         registry: registry.clone(),
     })
-}
-
-/// Returns the name servers to which the cluster DNS forwards.
-fn upstream_dns(settings: &Settings) -> Result<Vec<SocketAddr>> {
-    if !settings.upstream_dns.is_empty() {
-        return Ok(settings.upstream_dns.clone());
-    }
-    if let Some(file) = &settings.resolv_conf {
-        let own = crate::support::families::dns_address(settings.stacks[0].service_cidr)?;
-        let mut servers = config::name_servers(file)?;
-        servers.retain(|server| server.ip() != own);
-        if !servers.is_empty() {
-            return Ok(servers);
-        }
-        tracing::warn!(file = %file.display(), "--resolv-conf has no upstream name server: using those of the machine");
-    }
-    config::name_servers(Path::new(config::RESOLV_CONF))
 }
 
 /// Returns the network settings that other nodes and `trireme why` read from the Node.
@@ -370,7 +354,10 @@ fn agent_config(
         start_pods_offline: settings.start_pods_offline,
         neighbours,
         servers: None,
-        resolv_conf: settings.resolv_conf.clone().unwrap_or_else(config::resolv_conf),
+        resolv_conf: match settings.resolv_conf.clone() {
+            Some(path) => agent::ResolvConf::File(path),
+            None => agent::ResolvConf::Detected(config::resolv_conf),
+        },
         security: settings.security.clone(),
         runtime_handlers: settings.runtime_handlers.clone(),
         images: settings.images.settings()?,
@@ -397,16 +384,6 @@ mod tests {
     fn settings(keys: &str) -> Settings {
         let text = format!("name: a\nnodeIp: 192.0.2.7\njoin: https://192.0.2.1:6443\n{keys}");
         config::parse::<Options>(&text).unwrap().resolve().unwrap()
-    }
-
-    #[test]
-    fn the_cluster_dns_forwards_to_the_servers_of_resolv_conf_but_not_to_itself() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "nameserver 10.96.0.10\nnameserver 192.0.2.53\n").unwrap();
-        for (more, last) in [("", 53), ("upstreamDns: 192.0.2.54", 54)] {
-            let settings = settings(&format!("resolv-conf: {}\n{more}", file.path().display()));
-            assert_eq!(upstream_dns(&settings).unwrap(), [SocketAddr::from(([192, 0, 2, last], 53))]);
-        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! It is also the only part of a local cluster that listens on the host. There it reaches the servers in the cluster's
 //! network namespace, and forwards image pulls of the nodes to the registries, from the host's. It also publishes the
-//! cluster's load balancers on the host (`publish`), and relays DNS queries to a name server on the host (`resolver`).
+//! cluster's load balancers on the host (`publish`), and relays DNS queries to the name servers of the host (`resolver`).
 
 mod gateway;
 pub mod image_registry;
@@ -33,9 +33,9 @@ pub struct Options {
     /// Network namespace of a local cluster's virtual switch.
     #[arg(long, value_name = "FILE", hide = true)]
     netns: Option<PathBuf>,
-    /// Name server on a loopback address, which gets the queries to port 53 of the image gateway's address.
-    #[arg(long, value_name = "IP:PORT", hide = true, requires_all = ["netns", "gateway"])]
-    resolver: Option<SocketAddr>,
+    /// resolv.conf to write for the nodes. Queries to port 53 of the image gateway's address go to the host's name servers.
+    #[arg(long, value_name = "FILE", hide = true, requires_all = ["netns", "gateway"])]
+    resolv_conf: Option<PathBuf>,
     /// Address of the image gateway in that namespace.
     #[arg(long, value_name = "IP:PORT", hide = true, requires = "gateway_secret")]
     gateway: Option<SocketAddr>,
@@ -79,8 +79,8 @@ async fn serve(options: Options) -> Result<()> {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
         tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed())));
     }
-    if let (Some(path), Some(gateway), Some(server)) = (&options.netns, options.gateway, options.resolver) {
-        resolver::start(path, SocketAddr::new(gateway.ip(), 53), server).context("listen for DNS queries")?;
+    if let (Some(path), Some(gateway), Some(file)) = (&options.netns, options.gateway, options.resolv_conf) {
+        resolver::start(path, gateway.ip(), file).context("relay DNS queries")?;
     }
     if let Some(dir) = options.publish.cluster_dir.clone() {
         tokio::spawn(publish::run(

@@ -6,7 +6,7 @@
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
 //! - `patience`: the time limit of the start; `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `images`: image settings of the nodes, and the address of the registry
-//! - `resolver`: the name servers of the nodes; `foreground`: supervises the cluster
+//! - `foreground`: supervises the cluster
 
 mod foreground;
 mod images;
@@ -14,7 +14,6 @@ mod next_steps;
 mod patience;
 mod port;
 mod ready;
-mod resolver;
 mod start;
 mod tokens;
 

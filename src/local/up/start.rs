@@ -77,6 +77,11 @@ pub fn write_kubeconfig(files: &Files, cluster: &Cluster) -> Result<PathBuf> {
     Ok(path)
 }
 
+/// Returns the resolv.conf that the balancer writes for the nodes. Without egress, no query leaves the cluster.
+fn relayed_resolv_conf(files: &Files, cluster: &Cluster) -> Option<PathBuf> {
+    cluster.egress.then(|| files.root.join("run/resolv.conf"))
+}
+
 /// Starts the balancer, and waits until it listens: the next steps reach the servers through it.
 fn start_balancer(files: &Files, cluster: &Cluster, notify: &Listener) -> Result<()> {
     let name = "balancer";
@@ -90,7 +95,8 @@ fn start_balancer(files: &Files, cluster: &Cluster, notify: &Listener) -> Result
         format!("--cluster-dir={}", files.root.display()),
         format!("--pool={}", cluster.ip_family.select(LOAD_BALANCER_ADDRESSES).join(",")),
     ];
-    arguments.extend(super::resolver::relayed(cluster)?.map(|server| format!("--resolver={server}")));
+    arguments
+        .extend(relayed_resolv_conf(files, cluster).map(|path| format!("--resolv-conf={}", path.display())));
     arguments.extend(cluster.listen.arguments());
     arguments.extend(cluster.has_registry.then(|| format!("--registry={}", files.pushed_images().display())));
     let command = arguments.join(" ");
@@ -213,7 +219,7 @@ fn server_configuration(
 
 /// Starts the agents that do not run. Agents that have not joined yet are started only with `may_join`.
 fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> {
-    let resolv_conf = super::resolver::resolv_conf(files, cluster)?;
+    let resolv_conf = relayed_resolv_conf(files, cluster).unwrap_or_else(crate::support::config::resolv_conf);
     for node in cluster.node_hosts() {
         let joins = agent::may_need_token(&files.host(&node.name));
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {

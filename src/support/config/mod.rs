@@ -7,11 +7,14 @@ mod options_file;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base::Secret;
 use base::config_file;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 
 pub use options_file::parse;
 
@@ -68,6 +71,9 @@ pub fn host_name() -> Result<String> {
 /// The machine's resolv.conf. It can name a resolver that only processes of the machine itself can reach.
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
 
+/// Interval at which a resolv.conf is checked for changes.
+const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Returns `/etc/resolv.conf`, or that of systemd-resolved if the former has only loopback addresses, which pods
 /// cannot reach.
 pub fn resolv_conf() -> PathBuf {
@@ -88,6 +94,39 @@ pub fn name_servers(path: &Path) -> Result<Vec<SocketAddr>> {
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
     Ok(name_server::parse_all(&text))
+}
+
+/// Returns the current result of `read`, which is called again when one of the `files` changes. A file that is being written
+/// has no servers, so the last ones stay until there are others. Must be called in a runtime.
+pub fn follow_name_servers(
+    files: Vec<PathBuf>,
+    read: impl Fn() -> Result<Vec<SocketAddr>> + Send + Sync + 'static,
+) -> Result<watch::Receiver<Vec<SocketAddr>>> {
+    // Unlike inotify, this also notices a changed link, a new mount and a missing directory.
+    let contents = move || files.iter().map(|file| std::fs::read(file).ok()).collect::<Vec<_>>();
+    let mut seen = contents();
+    let (sender, receiver) = watch::channel(read()?);
+    let sources = Arc::new((contents, read));
+    tokio::spawn(async move {
+        while tokio::time::timeout(RESOLV_CONF_INTERVAL, sender.closed()).await.is_err() {
+            let sources = sources.clone();
+            let check = tokio::task::spawn_blocking(move || {
+                let current = sources.0();
+                ((current != seen).then(&sources.1), current)
+            });
+            let Ok((result, current)) = check.await else { return };
+            seen = current;
+            match result {
+                Some(Ok(servers)) if !servers.is_empty() && servers != *sender.borrow() => {
+                    tracing::info!(?servers, "upstream name servers changed");
+                    sender.send_replace(servers);
+                }
+                Some(Err(error)) => tracing::warn!("keeping the last upstream name servers: {error:#}"),
+                _ => {}
+            }
+        }
+    });
+    Ok(receiver)
 }
 
 #[cfg(test)]

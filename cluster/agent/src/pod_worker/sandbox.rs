@@ -36,7 +36,7 @@ pub struct SandboxManager {
     /// Directory of all container logs.
     pub log_dir: PathBuf,
     /// The node's `resolv.conf`.
-    pub resolv_conf: PathBuf,
+    pub resolv_conf: crate::config::ResolvConf,
     /// External OCI runtimes of the node.
     pub handlers: Vec<Handler>,
 }
@@ -148,7 +148,7 @@ impl SandboxManager {
         let warnings = blocking::run(move || {
             std::fs::create_dir_all(&dir)?;
             let node_hosts = base::system_file::read("/etc/hosts").unwrap_or_default();
-            let node_resolv = base::system_file::read(resolv).unwrap_or_default();
+            let node_resolv = base::system_file::read(resolv.path()).unwrap_or_default();
             let (resolver, warnings) = network_files::resolv_conf(&own, &dns, &node_resolv);
             std::fs::write(dir.join("etc-hosts"), network_files::hosts(&own, &ips, &names, &node_hosts))?;
             std::fs::write(dir.join("resolv.conf"), resolver)?;

@@ -27,7 +27,7 @@ pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {
         "authentication": {"x509": {}, "webhook": {"enabled": true, "cacheTTL": "2m0s"}, "anonymous": {"enabled": false}},
         "authorization": {"mode": "Webhook",
             "webhook": {"cacheAuthorizedTTL": "5m0s", "cacheUnauthorizedTTL": "30s"}},
-        "clusterDomain": dns.domain, "clusterDNS": [dns.server], "resolvConf": cfg.resolv_conf,
+        "clusterDomain": dns.domain, "clusterDNS": [dns.server], "resolvConf": cfg.resolv_conf.path(),
         "providerID": cfg.cloud.provider_id.as_deref().unwrap_or_default(),
         "maxPods": cfg.max_pods, "cgroupDriver": "cgroupfs", "failSwapOn": false,
         "podPidsLimit": cfg.pod_max_pids.map_or(json!(-1), Value::from),

@@ -1,36 +1,36 @@
 //! Answers DNS requests from the Corefile, the zone and the upstream servers.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use hickory_server::net::BufDnsStreamHandle;
-use hickory_server::net::xfer::Protocol;
-use hickory_server::server::{Request, ResponseHandle, ResponseHandler};
-use hickory_server::zone_handler::MessageResponseBuilder;
+use hickory_proto::op::{Header, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::rr::{self, Name, RData, RecordType};
+use hickory_proto::serialize::binary::BinDecodable;
 use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use tokio::sync::watch;
 
 use super::limiter::ClientLimiter;
+use super::message::{Edns, Message, Question, Record, wire_name};
 use super::routes::{Route, Routes};
 use super::upstream::{Transport, UpstreamError};
 use super::zone::{Answer, Zone};
 use crate::metrics::DnsMetrics;
 
 /// Limits of concurrently forwarded queries, in total and per client. Queries beyond them are answered with
-/// SERVFAIL, because each one needs a socket.
-const MAX_FORWARDED: usize = 1000;
-const MAX_FORWARDED_PER_CLIENT: usize = 200;
+/// SERVFAIL, because each one needs a socket. One client gets as many as kubeadm allows a pod of CoreDNS.
+const MAX_FORWARDED: usize = 2000;
+const MAX_FORWARDED_PER_CLIENT: usize = 1000;
 /// Maximum wait of a query for an unknown name until all Services are loaded; shorter than the timeout of clients.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of CNAMEs that are followed between the zone, the Corefile and upstream servers.
 const MAX_ALIASES: usize = 4;
 /// EDNS UDP payload size offered to clients (DNS flag day 2020).
 const EDNS_PAYLOAD_BYTES: u16 = 1232;
+/// Sizes of datagrams: every client accepts the first, and IPv4 carries no more than the second.
+const MIN_UDP_BYTES: u16 = 512;
+const MAX_UDP_BYTES: u16 = 65_507;
 
 /// Request handler. Clones share their state.
 #[derive(Clone)]
@@ -42,12 +42,22 @@ pub struct Handler {
     metrics: DnsMetrics,
 }
 
+/// A valid query.
+struct Request {
+    message: Message,
+    question: Question,
+    client: SocketAddr,
+    transport: Transport,
+}
+
 /// A response without the header fields that are copied from the request.
 #[derive(Default)]
 struct Reply {
     code: ResponseCode,
     authoritative: bool,
     truncated: bool,
+    /// The upstream server has validated all records with DNSSEC.
+    authentic: bool,
     answers: Vec<Record>,
     authorities: Vec<Record>,
     additionals: Vec<Record>,
@@ -60,19 +70,48 @@ impl Reply {
         Self { code, ..Self::default() }
     }
 
-    fn authoritative(code: ResponseCode, answers: Vec<Record>) -> Self {
-        Self { code, authoritative: true, answers, ..Self::default() }
+    /// `sections`: answers, authorities and additional records.
+    fn authoritative(code: ResponseCode, sections: [&[rr::Record]; 3]) -> Self {
+        match sections.map(|records| records.iter().map(Record::try_from).collect()) {
+            [Ok(answers), Ok(authorities), Ok(additionals)] => {
+                Self { code, authoritative: true, answers, authorities, additionals, ..Self::default() }
+            }
+            _ => Self::error(ResponseCode::ServFail),
+        }
     }
 
     fn forwarded(message: Message) -> Self {
         Self {
             code: message.metadata.response_code,
-            authoritative: false,
+            authoritative: message.metadata.authoritative,
             truncated: message.metadata.truncation,
+            authentic: message.metadata.authentic_data,
             answers: message.answers,
             authorities: message.authorities,
             additionals: message.additionals,
             alias: None,
+        }
+    }
+
+    fn into_response(mut self, query: Message) -> Message {
+        shuffle_addresses(&mut self.answers);
+        let dnssec_ok = query.is_dnssec_ok();
+        let mut metadata = Metadata::response_from_request(&query.metadata);
+        // Only an OPT record has room for the upper bits of a code.
+        let is_expressible = query.edns.is_some() || self.code.high() == 0;
+        metadata.response_code = if is_expressible { self.code } else { ResponseCode::ServFail };
+        metadata.authoritative = self.authoritative;
+        metadata.truncation = self.truncated;
+        metadata.recursion_available = true;
+        // Other clients may take the flag for an error (RFC 6840, section 5.8).
+        metadata.authentic_data = self.authentic && (query.metadata.authentic_data || dnssec_ok);
+        Message {
+            metadata,
+            question: query.question,
+            answers: self.answers,
+            authorities: self.authorities,
+            additionals: self.additionals,
+            edns: query.edns.map(|_| Edns { payload: EDNS_PAYLOAD_BYTES, dnssec_ok, ..Edns::default() }),
         }
     }
 }
@@ -88,16 +127,42 @@ impl Handler {
         Self { zone, loaded, routes, forward_limiter, metrics }
     }
 
+    /// Returns the encoded response to a query. Other messages get none: two servers would answer each other forever.
+    pub async fn respond(&self, query: &[u8], client: SocketAddr, transport: Transport) -> Option<Vec<u8>> {
+        let started = Instant::now();
+        let header = Header::from_bytes(query).ok()?.metadata;
+        if header.message_type != MessageType::Query {
+            return None;
+        }
+        let message = Message::decode(query).unwrap_or_else(|_| Message::new(header));
+        let limit = match transport {
+            Transport::Udp => message.edns.as_ref().map_or(0, |edns| edns.payload).min(MAX_UDP_BYTES),
+            Transport::Tcp => u16::MAX,
+        };
+        let response = match message.question.clone() {
+            _ if header.op_code != OpCode::Query => Reply::error(ResponseCode::NotImp).into_response(message),
+            None => Reply::error(ResponseCode::FormErr).into_response(message),
+            Some(question) => {
+                let request = Request { message, question, client, transport };
+                let reply = self.reply(&request).await;
+                let is_udp = transport == Transport::Udp;
+                self.metrics.observe(is_udp, request.question.kind, reply.code, started.elapsed());
+                reply.into_response(request.message)
+            }
+        };
+        let encoded = response.encode(limit.max(MIN_UDP_BYTES));
+        encoded.inspect_err(|error| tracing::debug!(%error, "cluster DNS: cannot encode a response")).ok()
+    }
+
     async fn reply(&self, request: &Request) -> Reply {
-        if request.metadata.op_code != OpCode::Query || request.metadata.message_type != MessageType::Query {
-            return Reply::error(ResponseCode::NotImp);
+        if request.message.edns.as_ref().is_some_and(|edns| edns.version != 0) {
+            return Reply::error(ResponseCode::BADVERS);
         }
-        let Ok(info) = request.request_info() else { return Reply::error(ResponseCode::FormErr) };
-        if info.query.query_class() != DNSClass::IN {
-            return Reply::error(ResponseCode::Refused);
-        }
-        let kind = info.query.query_type();
-        let mut reply = self.resolve(request, info.query.original().name(), kind).await;
+        let Ok(name) = Name::from_bytes(&request.question.name) else {
+            return Reply::error(ResponseCode::FormErr);
+        };
+        let kind = request.question.kind;
+        let mut reply = self.resolve(request, &name, kind).await;
         // The stub resolvers of C libraries do not follow CNAMEs.
         for _ in 0..MAX_ALIASES {
             let Some(target) = reply.alias.take() else { break };
@@ -117,7 +182,7 @@ impl Handler {
                     RData::CNAME(target) if kind != RecordType::CNAME => Some(target.0.clone()),
                     _ => None,
                 });
-                Reply { alias, ..Reply::authoritative(code, answers) }
+                Reply { alias, ..Reply::authoritative(code, [&answers, &[], &[]]) }
             }
             None => match self.answer_from_zone(&route, kind).await {
                 Some(reply) => reply,
@@ -125,11 +190,14 @@ impl Handler {
             },
         };
         // Clients discard records of another name than that of their query.
-        for record in reply.answers.iter_mut().filter(|record| record.name == route.name) {
-            record.name = name.clone();
+        let resolved = wire_name(&route.name);
+        let asked = wire_name(name);
+        for record in reply.answers.iter_mut().filter(|record| record.name.eq_ignore_ascii_case(&resolved)) {
+            record.name.clone_from(&asked);
         }
+        reply.authentic &= route.name == *name;
         if route.is_logged {
-            tracing::info!(client = %request.src(), name = name.to_ascii(), %kind, code = ?reply.code, "DNS query");
+            tracing::info!(client = %request.client, name = name.to_ascii(), %kind, code = ?reply.code, "DNS query");
         }
         reply
     }
@@ -151,15 +219,16 @@ impl Handler {
             (answer, soa) = lookup();
         }
         let is_delegated = || route.zone.as_ref().is_some_and(|zone| self.zone.read().delegates_to(zone));
-        let found = |answers| Reply::authoritative(ResponseCode::NoError, answers);
-        let negative = |code| Reply { authorities: vec![soa], ..Reply::authoritative(code, Vec::new()) };
-        let mut reply = match answer {
-            Answer::Records { answers, additionals } => Reply { additionals, ..found(answers) },
-            Answer::Cname { answers, target } => Reply { alias: Some(target), ..found(answers) },
+        let found = |answers, more| Reply::authoritative(ResponseCode::NoError, [answers, &[], more]);
+        let negative = |code| Reply::authoritative(code, [&[], &[soa], &[]]);
+        let mut reply = match &answer {
+            Answer::OutsideZone => return None,
+            _ if matches!(kind, RecordType::AXFR | RecordType::IXFR) => Reply::error(ResponseCode::Refused),
+            Answer::Records { answers, additionals } => found(answers, additionals),
+            Answer::Cname { answers, target } => Reply { alias: Some(target.clone()), ..found(answers, &[]) },
             Answer::NoData => negative(ResponseCode::NoError),
             Answer::NxDomain if route.forward.is_some() && is_delegated() => return None,
             Answer::NxDomain => negative(ResponseCode::NXDomain),
-            Answer::OutsideZone => return None,
         };
         for record in reply.answers.iter_mut().chain(&mut reply.additionals) {
             record.ttl = route.cluster_ttl.unwrap_or(record.ttl);
@@ -171,17 +240,14 @@ impl Handler {
         let Some((upstreams, cache_seconds)) = &route.forward else {
             return Reply::error(ResponseCode::ServFail);
         };
-        let client: IpAddr = request.src().ip();
+        let client = request.client.ip();
         let Some(_permit) = self.forward_limiter.try_acquire(client) else {
             self.metrics.rejected.inc();
             return Reply::error(ResponseCode::ServFail);
         };
-        let Ok(mut query) = Message::from_vec(request.as_slice()) else {
-            return Reply::error(ResponseCode::FormErr);
-        };
-        query.queries = vec![Query::query(route.name.clone(), kind)];
-        let transport = if request.protocol() == Protocol::Udp { Transport::Udp } else { Transport::Tcp };
-        let error = match upstreams.query(query, (client, transport), *cache_seconds).await {
+        let mut query = request.message.clone();
+        query.question = Some(Question { name: wire_name(&route.name), kind, class: request.question.class });
+        let error = match upstreams.query(query, (client, request.transport), *cache_seconds).await {
             Ok(message) => return Reply::forwarded(message),
             Err(error) => error,
         };
@@ -204,39 +270,8 @@ impl Handler {
 
 /// Shuffles the address records, because many clients use only the first one. CNAMEs stay before them.
 fn shuffle_addresses(answers: &mut Vec<Record>) {
-    let is_address = |record: &mut Record| matches!(record.data, RData::A(_) | RData::AAAA(_));
+    let is_address = |record: &mut Record| matches!(record.kind, RecordType::A | RecordType::AAAA);
     let mut addresses: Vec<Record> = answers.extract_if(.., is_address).collect();
     addresses.shuffle(&mut rand::rng());
     answers.append(&mut addresses);
-}
-
-impl Handler {
-    /// Returns the encoded response to a request.
-    pub async fn respond(&self, request: &Request) -> Option<Vec<u8>> {
-        let started = Instant::now();
-        let mut reply = self.reply(request).await;
-        shuffle_addresses(&mut reply.answers);
-        let mut metadata = Metadata::response_from_request(&request.metadata);
-        metadata.response_code = reply.code;
-        metadata.authoritative = reply.authoritative;
-        metadata.truncation = reply.truncated;
-        metadata.recursion_available = true;
-        let edns = request.edns.as_ref().map(|client_edns| {
-            let mut edns = Edns::new();
-            edns.set_max_payload(EDNS_PAYLOAD_BYTES.min(client_edns.max_payload().max(512)));
-            edns
-        });
-        let mut builder = MessageResponseBuilder::from_message_request(request);
-        if let Some(edns) = &edns {
-            builder.edns(edns);
-        }
-        let response = builder.build(metadata, &reply.answers, &reply.authorities, [], &reply.additionals);
-        let kind = request.queries.queries().first().map(|q| q.query_type());
-        self.metrics.observe(request.protocol() == Protocol::Udp, kind, reply.code, started.elapsed());
-        let (sender, mut responses) = BufDnsStreamHandle::new(request.src());
-        let sent =
-            ResponseHandle::new(request.src(), sender, request.protocol()).send_response(response).await;
-        sent.inspect_err(|error| tracing::debug!(%error, "cluster DNS: cannot encode a response")).ok()?;
-        Some(responses.next().await?.into_parts().0)
-    }
 }

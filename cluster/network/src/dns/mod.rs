@@ -17,6 +17,7 @@
 //! - `process.rs` applies the updates
 //! - `zone.rs` pure: the cluster's zone; answers a query from all entries
 //! - `routes.rs` pure: applies the Corefile to a query
+//! - `message.rs` pure: decodes and encodes messages
 //! - `upstream.rs` forwards queries for names outside the cluster; `cache.rs` caches the responses
 //! - `handler.rs` answers requests from the zone and from the upstream servers
 //! - `server.rs` queries over UDP; `tcp.rs` connections over TCP
@@ -26,6 +27,7 @@ mod cache;
 mod entry;
 mod handler;
 mod limiter;
+mod message;
 mod process;
 mod protocol;
 mod reload;
@@ -41,5 +43,7 @@ mod zone;
 pub use process::run_process;
 pub use setup::{remove, start};
 
+#[cfg(test)]
+mod differential;
 #[cfg(test)]
 mod tests;

@@ -78,6 +78,7 @@ fn address_written() -> Option<SystemTime> {
 struct State {
     sockets: Arc<Sockets>,
     node: NodeDns,
+    corefile: CorefileData,
     zone: Arc<RwLock<Zone>>,
     loaded: watch::Sender<bool>,
     routes: watch::Sender<Arc<Routes>>,
@@ -96,6 +97,7 @@ impl State {
             sockets: Arc::new(sockets),
             routes: watch::Sender::new(routes(&settings.corefile, &node)?),
             node,
+            corefile: settings.corefile,
             zone: Arc::new(RwLock::new(Zone::new(settings.zone))),
             loaded: watch::Sender::new(false),
             serving: None,
@@ -107,7 +109,14 @@ impl State {
     async fn follow(&mut self, agent: &mut Lines<BufReader<UnixStream>>) -> io::Result<()> {
         while let Some(line) = agent.next_line().await? {
             match serde_json::from_str(&line)? {
-                Update::Corefile(data) => drop(self.routes.send_replace(routes(&data, &self.node)?)),
+                Update::Corefile(data) => {
+                    self.routes.send_replace(routes(&data, &self.node)?);
+                    self.corefile = data;
+                }
+                Update::Upstream(servers) => {
+                    self.node.upstream = servers;
+                    self.routes.send_replace(routes(&self.corefile, &self.node)?);
+                }
                 Update::Service { namespace, name, entry } => self.zone.write().set(&namespace, &name, entry),
                 Update::Loaded => drop(self.loaded.send_replace(true)),
                 Update::Serve => self.serve()?,

@@ -47,6 +47,8 @@ pub struct Settings {
 #[derive(Serialize, Deserialize)]
 pub enum Update {
     Corefile(CorefileData),
+    /// New name servers of the node.
+    Upstream(Vec<SocketAddr>),
     /// `None` removes the Service.
     Service {
         namespace: String,

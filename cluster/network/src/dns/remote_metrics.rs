@@ -159,7 +159,7 @@ mod tests {
         let registry = Registry::new();
         let metrics = DnsMetrics::register(&registry).unwrap();
         let duration = Duration::from_millis(250);
-        metrics.observe(true, None, ResponseCode::NoError, duration);
+        metrics.observe(true, hickory_proto::rr::RecordType::A, ResponseCode::NoError, duration);
         metrics.observe_upstream("192.0.2.1:53".parse().unwrap(), None, duration);
         let sent = serde_json::to_vec(&registry.gather().iter().map(encode).collect::<Vec<_>>()).unwrap();
         let received: Vec<_> =

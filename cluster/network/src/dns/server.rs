@@ -1,14 +1,9 @@
 //! Cluster DNS server: answers the queries of both sockets, and those over UDP in particular.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_proto::op::{Header, Message, MessageType, ResponseCode};
-use hickory_proto::serialize::binary::BinDecodable;
-use hickory_server::net::xfer::Protocol;
-use hickory_server::server::Request;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
@@ -19,6 +14,7 @@ use super::handler::Handler;
 use super::protocol::Sockets;
 use super::routes::Routes;
 use super::tcp;
+use super::upstream::Transport;
 use super::zone::Zone;
 use crate::metrics::DnsMetrics;
 
@@ -83,22 +79,10 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: &Handler, tasks: &TaskTracke
         let handler = handler.clone();
         let query = buffer[..len].to_vec();
         tasks.spawn(async move {
-            let Some(response) = respond(&handler, query, client).await else { return };
+            let Some(response) = handler.respond(&query, client, Transport::Udp).await else { return };
             if let Err(error) = socket.send_to(&response, client).await {
                 tracing::debug!(%client, %error, "cluster DNS: cannot send a response");
             }
         });
-    }
-}
-
-/// Returns `None` for a datagram that is no query: two servers would answer each other's responses forever.
-async fn respond(handler: &Handler, query: Vec<u8>, client: SocketAddr) -> Option<Vec<u8>> {
-    let header = Header::from_bytes(&query).ok()?.metadata;
-    if header.message_type != MessageType::Query {
-        return None;
-    }
-    match Request::from_bytes(query, client, Protocol::Udp) {
-        Ok(request) => handler.respond(&request).await,
-        Err(_) => Message::error_msg(header.id, header.op_code, ResponseCode::FormErr).to_vec().ok(),
     }
 }

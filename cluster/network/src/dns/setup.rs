@@ -16,11 +16,8 @@ use crate::drift::{Fact, Facts, Guard, Monitor, link_drift};
 use crate::files::remove_path;
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::register_reload_failures;
-use crate::ports::DNS_PORT;
+use crate::ports::{DNS_PORT, REDIRECTED_DNS_PORT};
 use crate::{NetworkConfig, NetworkError};
-
-/// Port of the cluster DNS if another program listens on port 53 of its address. The service proxy redirects queries to it.
-const SECOND_DNS_PORT: u16 = 10053;
 
 /// Starts the cluster DNS. Returns the socket address on which it listens.
 pub async fn start(
@@ -42,7 +39,11 @@ pub async fn start(
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(keep_address(kernel.clone(), dns_ip, guard)));
 
     let failed = |source| NetworkError::Dns { address: SocketAddr::new(dns_ip, DNS_PORT), source };
-    let (sockets, previous) = open_sockets(state_dir, dns_ip).await.map_err(failed)?;
+    // Some modes of kube-proxy reject redirected queries: their Service has no endpoints.
+    let ports =
+        if cfg.has_service_proxy { [REDIRECTED_DNS_PORT, DNS_PORT] } else { [DNS_PORT, REDIRECTED_DNS_PORT] };
+    let (sockets, previous) =
+        open_sockets(state_dir, ports.map(|port| SocketAddr::new(dns_ip, port))).await.map_err(failed)?;
     let address = sockets.udp.local_addr().map_err(failed)?;
     let metrics = RemoteMetrics::default();
     cfg.registry.register(Box::new(metrics.clone()))?;
@@ -74,8 +75,11 @@ pub async fn remove(kernel: &Kernel, state_dir: &Path) -> Result<(), NetworkErro
         .try_for_each(|name| remove_path(state_dir.join(name)))
 }
 
-/// Takes over the sockets of the running process, or binds new ones.
-async fn open_sockets(state_dir: &Path, ip: IpAddr) -> io::Result<(Sockets, Option<RunningProcess>)> {
+/// Takes over the sockets of the running process, whatever their port: no query is lost. Otherwise binds the first free address.
+async fn open_sockets(
+    state_dir: &Path,
+    [address, other]: [SocketAddr; 2],
+) -> io::Result<(Sockets, Option<RunningProcess>)> {
     if let Some(previous) = RunningProcess::find(state_dir).await? {
         match patiently(RESPONSE_SECONDS, previous.receive_sockets()).await {
             Ok(sockets) => return Ok((sockets, Some(previous))),
@@ -83,13 +87,10 @@ async fn open_sockets(state_dir: &Path, ip: IpAddr) -> io::Result<(Sockets, Opti
         }
         previous.kill().await?;
     }
-    let address = SocketAddr::new(ip, DNS_PORT);
     let sockets = match Sockets::bind(address).await {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            tracing::info!(
-                "another program listens on {address}: redirecting the cluster DNS to port {SECOND_DNS_PORT}"
-            );
-            Sockets::bind(SocketAddr::new(ip, SECOND_DNS_PORT)).await?
+            tracing::info!("another program listens on {address}: the cluster DNS uses {other}");
+            Sockets::bind(other).await?
         }
         bound => bound?,
     };

@@ -1,4 +1,4 @@
-//! The agent's side of the cluster DNS: keeps a DNS process running, and sends it the Services and the Corefile.
+//! The agent's side of the cluster DNS: keeps a DNS process running, and sends it the Services, the Corefile and the upstream servers.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,7 +39,7 @@ pub struct Supervisor {
     pub state_dir: PathBuf,
     pub sockets: Sockets,
     pub zone: ZoneConfig,
-    pub upstream: Vec<SocketAddr>,
+    pub upstream: watch::Receiver<Vec<SocketAddr>>,
     pub corefile: watch::Receiver<CorefileData>,
     pub caches: Caches,
     pub metrics: RemoteMetrics,
@@ -95,9 +95,9 @@ impl Supervisor {
     async fn feed(&self, mut process: Connection) -> io::Result<std::convert::Infallible> {
         let (Caches { services, slices, .. }, mut corefile) = (&self.caches, self.corefile.clone());
         let data = corefile.borrow_and_update().clone();
-        process
-            .send(&Settings { zone: self.zone.clone(), upstream: self.upstream.clone(), corefile: data })
-            .await?;
+        let mut servers = self.upstream.clone();
+        let upstream = servers.borrow_and_update().clone();
+        process.send(&Settings { zone: self.zone.clone(), upstream, corefile: data }).await?;
         let of_slices = slices.later_changes().flat_map(|change| stream::iter(affected_services(&change)));
         let mut changes = stream::select(services.later_changes().map(|change| change.key), of_slices);
         let mut is_loaded = services.is_synced() && slices.is_synced();
@@ -125,6 +125,10 @@ impl Supervisor {
                 Ok(()) = corefile.changed() => {
                     let data = corefile.borrow_and_update().clone();
                     process.send(&Update::Corefile(data)).await?;
+                }
+                Ok(()) = servers.changed() => {
+                    let upstream = servers.borrow_and_update().clone();
+                    process.send(&Update::Upstream(upstream)).await?;
                 }
                 _ = pings.tick() => process.ping().await?,
                 // It sends nothing without a ping.

@@ -4,8 +4,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use hickory_server::net::xfer::Protocol;
-use hickory_server::server::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -14,10 +12,11 @@ use tokio_util::task::TaskTracker;
 
 use super::handler::Handler;
 use super::limiter::ClientLimiter;
+use super::upstream::Transport;
 
 /// Limits of open connections, in total and per client.
-const MAX_CONNECTIONS: usize = 500;
-const MAX_CONNECTIONS_PER_CLIENT: usize = 50;
+const MAX_CONNECTIONS: usize = 2000;
+const MAX_CONNECTIONS_PER_CLIENT: usize = 500;
 /// A client that sends no query for this long is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same after a response during a shutdown.
@@ -63,8 +62,7 @@ async fn serve_connection(
     loop {
         let Ok(query) = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await else { return Ok(()) };
         let Some(query) = query? else { return Ok(()) };
-        let request = Request::from_bytes(query, client, Protocol::Tcp).map_err(io::Error::other)?;
-        let Some(response) = handler.respond(&request).await else { return Ok(()) };
+        let Some(response) = handler.respond(&query, client, Transport::Tcp).await else { return Ok(()) };
         let len = u16::try_from(response.len()).map_err(io::Error::other)?;
         timeout(IDLE_TIMEOUT, stream.write_all(&[&len.to_be_bytes(), &response[..]].concat())).await??;
         // A client may have sent several queries at once, such as those for A and AAAA.

@@ -107,7 +107,10 @@ fn queries_are_answered_from_the_zone() {
         ("web.shop.svc.cluster.local.", A, "10.96.0.20"),
         ("web.shop.svc.cluster.local.", SRV, "0 100 80 web.shop.svc.cluster.local."),
         ("_http._tcp.web.shop.svc.cluster.local.", SRV, "0 100 80 web.shop.svc.cluster.local."),
-        ("_http._tcp.web.shop.svc.cluster.local.", A, "NODATA"),
+        ("_http._tcp.web.shop.svc.cluster.local.", A, "10.96.0.20"),
+        ("http.tcp.web.shop.svc.cluster.local.", SRV, "0 100 80 web.shop.svc.cluster.local."),
+        ("_http._tcp.db.shop.svc.cluster.local.", A, "10.244.1.2 | 10.244.2.3 | 10.244.2.5"),
+        ("db-0.db.shop.svc.cluster.local.", SRV, "0 100 8080 db-0.db.shop.svc.cluster.local."),
         ("_http._udp.web.shop.svc.cluster.local.", SRV, "NXDOMAIN"),
         ("_missing._tcp.web.shop.svc.cluster.local.", SRV, "NXDOMAIN"),
         ("_tcp.web.shop.svc.cluster.local.", A, "NODATA"),
@@ -169,7 +172,7 @@ fn removed_services_have_no_records() {
 }
 
 /// Starts a server on the loopback interface whose only upstream is `upstream`.
-async fn serve(upstream: Vec<SocketAddr>) -> (SocketAddr, CancellationToken) {
+pub(super) async fn serve(upstream: Vec<SocketAddr>) -> (SocketAddr, CancellationToken) {
     serve_zone(Arc::new(RwLock::new(zone())), watch::channel(true).1, upstream, "").await
 }
 
@@ -223,6 +226,15 @@ async fn query_udp(server: SocketAddr, message: &Message) -> Message {
     Message::from_vec(&answer[..len]).unwrap()
 }
 
+async fn query_tcp(server: SocketAddr, message: &Message) -> Message {
+    let mut stream = TcpStream::connect(server).await.unwrap();
+    let bytes = message.to_vec().unwrap();
+    stream.write_all(&[&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()).await.unwrap();
+    let mut answer = vec![0; usize::from(stream.read_u16().await.unwrap())];
+    stream.read_exact(&mut answer).await.unwrap();
+    Message::from_vec(&answer).unwrap()
+}
+
 #[tokio::test]
 async fn the_server_answers_over_udp_and_tcp() {
     let (server, shutdown) = serve(vec![]).await;
@@ -230,20 +242,34 @@ async fn the_server_answers_over_udp_and_tcp() {
     let answer = query_udp(server, &message).await;
     assert_eq!((answer.metadata.id, answer.answers.len()), (message.metadata.id, 1));
     assert!(answer.metadata.authoritative && answer.metadata.recursion_available);
-
-    let mut stream = TcpStream::connect(server).await.unwrap();
-    let bytes = message.to_vec().unwrap();
-    stream.write_all(&[&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()).await.unwrap();
-    let mut answer = vec![0; usize::from(stream.read_u16().await.unwrap())];
-    stream.read_exact(&mut answer).await.unwrap();
-    assert_eq!(Message::from_vec(&answer).unwrap().answers.len(), 1);
+    assert_eq!(query_tcp(server, &message).await.answers.len(), 1);
 
     let negative = query_udp(server, &query("missing.shop.svc.cluster.local.", RecordType::A)).await;
     assert_eq!(negative.metadata.response_code, ResponseCode::NXDomain);
     assert_eq!(negative.authorities.len(), 1);
-    let refused = query_udp(server, &query("example.org.", RecordType::A)).await;
-    assert_eq!(refused.metadata.response_code, ResponseCode::Refused);
+    for refused in [query("example.org.", RecordType::A), query("cluster.local.", RecordType::AXFR)] {
+        assert_eq!(query_udp(server, &refused).await.metadata.response_code, ResponseCode::Refused);
+    }
     shutdown.cancel();
+}
+
+#[tokio::test]
+async fn a_large_headless_service_is_truncated_over_udp_and_complete_over_tcp() {
+    let endpoints: Vec<Value> =
+        (0..3000).map(|n| json!({"addresses": [format!("10.244.{}.{}", n / 256, n % 256)]})).collect();
+    let slice = serde_json::from_value(json!({"addressType": "IPv4", "endpoints": endpoints})).unwrap();
+    let mut zone = zone();
+    zone.set("shop", "many", Some(entry(&Service::default(), &[&slice])));
+    let (server, _shutdown) =
+        serve_zone(Arc::new(RwLock::new(zone)), watch::channel(true).1, vec![], "").await;
+    let mut message = query("many.shop.svc.cluster.local.", RecordType::A);
+    // A record has 16 bytes.
+    for expected in [29, 252] {
+        let answer = query_udp(server, &message).await;
+        assert_eq!((answer.metadata.truncation, answer.answers.len()), (true, expected));
+        message.edns.get_or_insert_default().set_max_payload(4096);
+    }
+    assert_eq!(query_tcp(server, &message).await.answers.len(), 3000);
 }
 
 #[tokio::test]
@@ -419,7 +445,7 @@ async fn lost_packets_are_sent_again_and_responses_cached() {
 
 #[tokio::test]
 async fn forwarded_queries_are_limited_per_client() {
-    const QUERIES: u16 = 400;
+    const QUERIES: u16 = 1200;
     let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = upstream.local_addr().unwrap();
     let forwarded = Arc::new(std::sync::atomic::AtomicU16::new(0));

@@ -10,7 +10,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::op::{Header, MessageType, ResponseCode};
+use hickory_proto::serialize::binary::BinDecodable;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::cache::{Cache, Key};
+use super::message::{Message, MessageError, Question};
 use crate::metrics::DnsMetrics;
 
 /// Time limit of a query; the usual timeout of clients.
@@ -66,6 +68,15 @@ pub struct UpstreamConfig {
     pub forces_tcp: bool,
 }
 
+/// Queries that get the same response, which can be a truncated one.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Exchange {
+    key: Key,
+    transport: Transport,
+    /// Payload size of a query with EDNS.
+    payload: Option<u16>,
+}
+
 type Outcome = Result<Message, Arc<UpstreamError>>;
 /// Passes the outcome of a query to the equal ones that wait for it.
 type Waiters = watch::Sender<Option<Outcome>>;
@@ -76,7 +87,7 @@ pub struct Upstreams {
     /// Servers that failed, with the time of the last failure.
     failed: Mutex<HashMap<SocketAddr, Instant>>,
     cache: Mutex<Cache>,
-    in_flight: Mutex<HashMap<(Key, Transport), Waiters>>,
+    in_flight: Mutex<HashMap<Exchange, Waiters>>,
     metrics: DnsMetrics,
 }
 
@@ -94,19 +105,25 @@ impl Upstreams {
     /// Answers a query of `client` from the cache, or forwards it. The ID of the response is not that of the query.
     pub async fn query(
         self: &Arc<Self>,
-        query: Message,
+        mut query: Message,
         (client, transport): (IpAddr, Transport),
         cache_seconds: u32,
     ) -> Outcome {
         let key = Key::new(&query).ok_or(UpstreamError::Encoding)?;
         if cache_seconds > 0 {
             let known = self.cache.lock().get(&key, Instant::now());
-            self.metrics.observe_cache(known.as_ref());
+            self.metrics.observe_cache(known.as_ref().map(|response| !response.answers.is_empty()));
             if let Some(known) = known {
                 return Ok(known);
             }
         }
-        let key = (key, if self.config.forces_tcp { Transport::Tcp } else { transport });
+        // The response also serves clients that ask whether it is validated.
+        query.metadata.authentic_data = true;
+        if let Some(edns) = &mut query.edns {
+            edns.payload = edns.payload.min(MAX_UDP_RESPONSE_BYTES);
+        }
+        let transport = if self.config.forces_tcp { Transport::Tcp } else { transport };
+        let key = Exchange { key, transport, payload: query.edns.as_ref().map(|edns| edns.payload) };
         let mut outcome = {
             let mut in_flight = self.in_flight.lock();
             match in_flight.get(&key) {
@@ -131,13 +148,13 @@ impl Upstreams {
     async fn fetch(
         self: Arc<Self>,
         query: Message,
-        key: (Key, Transport),
+        key: Exchange,
         cache_seconds: u32,
         waiting: watch::Sender<Option<Outcome>>,
     ) {
-        let result = self.forward(&query, key.1).await;
-        if let Ok(response) = &result {
-            self.cache.lock().insert(key.0.clone(), response, cache_seconds, Instant::now());
+        let mut result = self.forward(&query, key.transport).await;
+        if let Ok(response) = &mut result {
+            self.cache.lock().insert(key.key.clone(), response, cache_seconds, Instant::now());
         }
         if matches!(result, Err(UpstreamError::Timeout { .. })) && waiting.receiver_count() > 1 {
             waiting.send_replace(Some(result.map_err(Arc::new)));
@@ -211,10 +228,7 @@ async fn query_server(
 ) -> Result<Message, UpstreamError> {
     let mut query = query.clone();
     query.metadata.id = rand::random();
-    if let Some(edns) = &mut query.edns {
-        edns.set_max_payload(edns.max_payload().min(MAX_UDP_RESPONSE_BYTES));
-    }
-    let bytes = query.to_vec().map_err(|_| UpstreamError::Encoding)?;
+    let bytes = query.encode(u16::MAX).map_err(|_| UpstreamError::Encoding)?;
     let attempt = async {
         match transport {
             Transport::Udp => query_udp(server, &bytes).await,
@@ -225,9 +239,37 @@ async fn query_server(
         Err(_) => return Err(UpstreamError::Timeout { server }),
         Ok(result) => result.map_err(|source| UpstreamError::Io { server, source })?,
     };
-    let response = Message::from_vec(&response).map_err(|_| UpstreamError::InvalidResponse { server })?;
-    let is_match = response.metadata.id == query.metadata.id && response.queries == query.queries;
-    if is_match { Ok(response) } else { Err(UpstreamError::InvalidResponse { server }) }
+    let response = decode_response(&response, &query, transport);
+    response
+        .filter(|response| is_response_to(response, &query))
+        .ok_or(UpstreamError::InvalidResponse { server })
+}
+
+/// Decodes a response. A datagram that was cut, by its sender or by our buffer, becomes an empty response with the flag TC.
+fn decode_response(bytes: &[u8], query: &Message, transport: Transport) -> Option<Message> {
+    let is_oversized = transport == Transport::Udp && bytes.len() > MAX_UDP_RESPONSE_BYTES.into();
+    match Message::decode(bytes) {
+        Ok(response) if !is_oversized => Some(response),
+        Ok(_) | Err(MessageError::Incomplete) if transport == Transport::Udp => {
+            let mut metadata = Header::from_bytes(bytes).ok()?.metadata;
+            metadata.truncation = true;
+            Some(Message { question: query.question.clone(), ..Message::new(metadata) })
+        }
+        _ => None,
+    }
+}
+
+fn is_response_to(response: &Message, query: &Message) -> bool {
+    let header = &response.metadata;
+    let is_same_question = match &response.question {
+        Some(question) => {
+            Some(question.to_lowercase()) == query.question.as_ref().map(Question::to_lowercase)
+        }
+        // Servers may leave the question out of a response that says nothing about the name.
+        None if header.truncation => response.records().next().is_none(),
+        None => !matches!(header.response_code, ResponseCode::NoError | ResponseCode::NXDomain),
+    };
+    header.id == query.metadata.id && header.message_type == MessageType::Response && is_same_question
 }
 
 /// Each query uses a new socket, and so a random source port: an attacker must guess more than the query ID
@@ -240,10 +282,10 @@ async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind(local).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
-    let mut response = vec![0; usize::from(MAX_UDP_RESPONSE_BYTES)];
+    let mut response = vec![0; usize::from(MAX_UDP_RESPONSE_BYTES) + 1];
     loop {
         let len = socket.recv(&mut response).await?;
-        if response[..len].get(..2) == query.get(..2) {
+        if Header::from_bytes(&response[..len]).is_ok() && response[..2] == query[..2] {
             response.truncate(len);
             return Ok(response);
         }
@@ -258,4 +300,19 @@ async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut response = vec![0; usize::from(len)];
     stream.read_exact(&mut response).await?;
     Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_datagram_that_fills_the_buffer_is_truncated() {
+        let query = Message::decode(b"\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\x01\0\x01").unwrap();
+        let mut bytes = query.encode(512).unwrap();
+        bytes.resize(usize::from(MAX_UDP_RESPONSE_BYTES) + 1, 0);
+        let is_truncated =
+            |transport| decode_response(&bytes, &query, transport).unwrap().metadata.truncation;
+        assert_eq!([Transport::Udp, Transport::Tcp].map(is_truncated), [true, false]);
+    }
 }

@@ -205,7 +205,7 @@ impl Zone {
         match host {
             // The specification requires NXDOMAIN: some resolvers would not try the next search domain after NODATA.
             _ if entry.is_headless() && entry.endpoints.is_empty() => Answer::NxDomain,
-            [] if kind == RecordType::SRV => self.answer_srv(name, service, entry, |_| true),
+            [] if kind == RecordType::SRV => self.answer_srv(name, service, entry, None, |_| true),
             [] if entry.is_headless() => addresses(name, kind, entry.endpoints.iter().map(|e| e.address)),
             [] => addresses(name, kind, entry.cluster_ips.iter().copied()),
             [protocol] if protocol.starts_with('_') => {
@@ -217,32 +217,45 @@ impl Zone {
             [host] => {
                 let found: BTreeSet<IpAddr> =
                     entry.endpoints.iter().filter(|e| e.host == *host).map(|e| e.address).collect();
-                if found.is_empty() { Answer::NxDomain } else { addresses(name, kind, found) }
+                match kind {
+                    _ if found.is_empty() => Answer::NxDomain,
+                    RecordType::SRV => self.answer_srv(name, service, entry, Some(host), |_| true),
+                    _ => addresses(name, kind, found),
+                }
             }
-            [port, protocol] if port.starts_with('_') && protocol.starts_with('_') => {
-                let matches = |p: &PortName| p.name == port[1..] && p.protocol == protocol[1..];
+            // As in CoreDNS, the underscores are optional, and the name also has the addresses.
+            [port, protocol] => {
+                let [port, protocol] = [port, protocol].map(|label| label.strip_prefix('_').unwrap_or(label));
+                let matches = |p: &PortName| p.name == port && p.protocol == protocol;
                 match all_ports(entry).any(matches) {
                     false => Answer::NxDomain,
-                    true if kind != RecordType::SRV => Answer::NoData,
-                    true => self.answer_srv(name, service, entry, matches),
+                    true if kind == RecordType::SRV => self.answer_srv(name, service, entry, None, matches),
+                    true if entry.is_headless() => {
+                        let serving = entry.endpoints.iter().filter(|e| e.ports.iter().any(matches));
+                        addresses(name, kind, serving.map(|e| e.address))
+                    }
+                    true => addresses(name, kind, entry.cluster_ips.iter().copied()),
                 }
             }
             _ => Answer::NxDomain,
         }
     }
 
+    /// `only`: the host name of one endpoint.
     fn answer_srv(
         &self,
         name: &Name,
         service: &str,
         entry: &Entry,
+        only: Option<&str>,
         matches: impl Fn(&PortName) -> bool,
     ) -> Answer {
         let base = format!("{service}.svc.{}", self.config.domain);
         let mut found: BTreeSet<(String, u16)> = BTreeSet::new();
         let mut additionals: BTreeSet<(String, IpAddr)> = BTreeSet::new();
-        if entry.is_headless() {
-            for EndpointName { host, address, ports } in &entry.endpoints {
+        if entry.is_headless() || only.is_some() {
+            let endpoints = entry.endpoints.iter().filter(|e| only.is_none_or(|host| e.host == host));
+            for EndpointName { host, address, ports } in endpoints {
                 let target = format!("{host}.{base}");
                 for port in ports.iter().filter(|p| matches(p)) {
                     found.insert((target.clone(), port.number));

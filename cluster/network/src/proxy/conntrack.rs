@@ -14,6 +14,7 @@ use super::state::{Scope, State};
 use crate::Protocol;
 use crate::family::{Address, Family};
 use crate::netlink::{Attributes, Message, RequestError, Socket};
+use crate::ports::DNS_PORT;
 
 const NLM_F_REQUEST: u16 = 0x1;
 const NLM_F_ACK: u16 = 0x4;
@@ -58,8 +59,8 @@ pub struct StaleFlowFilter<'a> {
     /// Frontends that have just been removed.
     pub removed: &'a BTreeSet<Frontend>,
     pub service_ranges: &'a [IpNet],
-    /// Address of the cluster DNS, whose port may be translated.
-    pub dns_ip: Option<IpAddr>,
+    /// Socket address on which the cluster DNS listens.
+    pub dns: Option<SocketAddr>,
     /// Addresses at which node ports are reachable.
     pub node_addresses: &'a [IpAddr],
 }
@@ -86,10 +87,11 @@ pub fn reconcile(socket: &Socket, family: Family, filter: &StaleFlowFilter) -> R
 impl StaleFlowFilter<'_> {
     /// Returns whether a new flow with the same first packet would be translated differently. Pure.
     pub fn is_stale(&self, flow: &Flow) -> bool {
-        if flow.original.protocol != libc::IPPROTO_UDP as u8
-            || Some(flow.original.destination.ip()) == self.dns_ip
-        {
+        if flow.original.protocol != libc::IPPROTO_UDP as u8 {
             return false;
+        }
+        if let Some(dns) = self.dns.filter(|dns| dns.ip() == flow.original.destination.ip()) {
+            return flow.original.destination.port() == DNS_PORT && flow.reply.source != dns;
         }
         let address = flow.original.destination.ip();
         let port = flow.original.destination.port();

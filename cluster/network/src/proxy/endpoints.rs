@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::Protocol;
-use crate::family::Address;
+use crate::family::{Address, Family};
+use crate::ports::DNS_PORT;
 
 /// Endpoint of a Service port, ready or not.
 #[derive(Clone, Debug)]
@@ -112,6 +115,26 @@ pub(super) fn apply_topology_hints(
         Some(zones.iter().any(|z| Some(z.name.as_str()) == zone))
     };
     select(&for_node).or_else(|| select(&for_zone)).unwrap_or_else(|| cluster_endpoints.to_vec())
+}
+
+/// Returns the socket address `dns` of the cluster DNS if the port of this Service would lead to the pods of CoreDNS.
+pub(super) fn dns_endpoint(
+    service: &Service,
+    port: &ServicePort,
+    family: Family,
+    dns: Option<SocketAddr>,
+) -> Option<SocketAddr> {
+    let metadata = Some(&service.metadata).filter(|m| m.namespace.as_deref() == Some("kube-system"))?;
+    let is_selected = match service.spec.as_ref()?.selector.as_ref().filter(|labels| !labels.is_empty()) {
+        Some(labels) => labels.iter().all(|(key, value)| key == "k8s-app" && value == "kube-dns"),
+        None => metadata.name.as_deref() == Some("kube-dns"),
+    };
+    let is_dns_port = match port.target_port.as_ref().unwrap_or(&IntOrString::Int(port.port)) {
+        IntOrString::Int(number) => *number == i32::from(DNS_PORT),
+        IntOrString::String(name) => name == "dns" || name == "dns-tcp",
+    };
+    // Responses from port 53 bypass connection tracking, and would not be translated back.
+    dns.filter(|dns| is_selected && is_dns_port && dns.ip().family() == family && dns.port() != DNS_PORT)
 }
 
 /// Returns the number of endpoints in the slices, ready or not.

@@ -201,8 +201,9 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
         E::SetMark { from: r },
     ];
     batch.add_rule(name, &join([&marked, &unmark, &[E::Masquerade]]));
-    let to_cluster_ip =
-        [E::OriginalDestination { into: r }, E::Contains { set: SERVICE_RANGES.into(), key: r }];
+    let mut to_cluster_ip =
+        vec![E::OriginalDestination { into: r }, E::Contains { set: SERVICE_RANGES.into(), key: r }];
+    to_cluster_ip.extend(config.dns.map(|dns| E::not_equal(r, dns.ip().bytes())));
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
     batch.add_rule(name, &join([&to_cluster_ip, &from_outside, &[E::Masquerade]]));
     let addresses = [

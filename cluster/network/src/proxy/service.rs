@@ -11,7 +11,9 @@ use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 
-use super::endpoints::{apply_topology_hints, candidates, count_endpoints, index_ports, usable};
+use super::endpoints::{
+    apply_topology_hints, candidates, count_endpoints, dns_endpoint, index_ports, usable,
+};
 use crate::family::{Address, Family};
 use crate::{HostPort, Protocol};
 
@@ -108,9 +110,8 @@ pub struct NodeContext {
     pub node_ips: Vec<IpAddr>,
     /// Value of the label `topology.kubernetes.io/zone`.
     pub zone: Option<String>,
-    /// Address of the cluster DNS. Frontends with this address are omitted, because the node itself serves
-    /// it.
-    pub dns_ip: Option<IpAddr>,
+    /// Socket address of the cluster DNS. Frontends with its address are omitted, because the node itself serves it.
+    pub dns: Option<SocketAddr>,
     /// Ranges of cluster IPs. External addresses in them are omitted, because they may be the cluster IP of another
     /// Service.
     pub service_ranges: Vec<IpNet>,
@@ -178,7 +179,7 @@ impl Addresses {
         let external =
             external.filter(|ip| !context.reserved.networks.iter().any(|range| range.contains(ip)));
         let mut external_ips: BTreeSet<IpAddr> = external.chain(balancer_ips.iter().copied()).collect();
-        let is_allowed = |address: &IpAddr| Some(*address) != context.dns_ip;
+        let is_allowed = |address: &IpAddr| Some(*address) != context.dns.map(|dns| dns.ip());
         cluster_ips.retain(is_allowed);
         let is_in_service_cidr =
             |address: &IpAddr| context.service_ranges.iter().any(|range| range.contains(address));
@@ -254,6 +255,14 @@ impl PortEndpoints {
         let internal = if is_internal_local { local.clone() } else { cluster.clone() };
         PortEndpoints { internal, cluster, local }
     }
+
+    /// Gives a port without endpoints one on this node.
+    fn or(self, other: Option<SocketAddr>) -> PortEndpoints {
+        match other.filter(|_| self.cluster.is_empty()) {
+            Some(other) => PortEndpoints { internal: vec![other], cluster: vec![other], local: vec![other] },
+            None => self,
+        }
+    }
 }
 
 /// Computes the rules of `service` from its EndpointSlices.
@@ -304,6 +313,7 @@ fn add_family(
         readable = left;
         let endpoints = PortEndpoints::new(spec, protocol, slices, context);
         rules.local_endpoints.extend(endpoints.local.iter().map(|e| e.ip()));
+        let endpoints = endpoints.or(dns_endpoint(service, port, family, context.dns));
         let fitting = own_budget.take(addresses.cluster_ips.len(), endpoints.internal.len());
         for &address in addresses.cluster_ips.iter().take(fitting) {
             let frontend = Frontend { address, protocol, port: port.port as u16 };

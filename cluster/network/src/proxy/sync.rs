@@ -240,7 +240,7 @@ impl Proxy {
             state: &inner.state,
             removed: &removed,
             service_ranges: &inner.service_ranges,
-            dns_ip: self.configs[0].dns.map(|dns| dns.ip()),
+            dns: self.configs[0].dns,
             node_addresses: &self.node_addresses,
         };
         for config in &self.configs {

@@ -28,7 +28,7 @@ fn context() -> NodeContext {
         node_name: "n1".into(),
         node_ips: vec![IpAddr::from([192, 0, 2, 1])],
         zone: Some("z1".into()),
-        dns_ip: Some(IpAddr::from([10, 96, 0, 10])),
+        dns: Some(address("10.96.0.10:10053")),
         service_ranges: vec!["10.96.0.0/16".parse().unwrap()],
         reserved: Reserved {
             frontends: [
@@ -124,6 +124,26 @@ fn terminating_endpoints_serve_only_when_nothing_is_ready() {
     for (given, expected) in cases {
         let found = rules(spec.clone(), &[slice(given)]);
         assert_eq!(endpoints(found.inside.get(&tcp("10.96.0.20", 80))), expected, "{given:?}");
+    }
+}
+
+#[test]
+fn only_services_for_the_pods_of_coredns_lead_to_the_cluster_dns() {
+    let selector = json!({"k8s-app": "kube-dns"});
+    for (namespace, name, selector, target, expected) in [
+        ("kube-system", "outside", &selector, json!(53), true),
+        ("kube-system", "outside", &selector, json!("dns-tcp"), true),
+        ("kube-system", "kube-dns", &Value::Null, json!(53), true),
+        ("kube-system", "outside", &selector, json!(9153), false),
+        ("kube-system", "outside", &Value::Null, json!(53), false),
+        ("kube-system", "kube-dns", &json!({"k8s-app": "other"}), json!(53), false),
+        ("default", "kube-dns", &selector, json!(53), false),
+    ] {
+        let ports = json!([{"port": 53, "targetPort": target}]);
+        let mut service = service(json!({"clusterIP": "10.96.0.20", "selector": selector, "ports": ports}));
+        service.metadata.namespace = Some(namespace.into());
+        service.metadata.name = Some(name.into());
+        assert_eq!(!service_rules(&service, &[], &context()).inside.is_empty(), expected, "{service:?}");
     }
 }
 
@@ -568,7 +588,7 @@ fn stale_udp_flows() {
         state: &state,
         removed: &removed,
         service_ranges: &["10.96.0.0/16".parse().unwrap()],
-        dns_ip: Some(IpAddr::from([10, 96, 0, 10])),
+        dns: Some(address("10.96.0.10:10053")),
         node_addresses: &[IpAddr::from([192, 0, 2, 1])],
     };
     let cases = [
@@ -585,7 +605,8 @@ fn stale_udp_flows() {
         ("a host port with the address of another host", "198.51.100.1:54", "198.51.100.1:54", false),
         ("a deleted external address", "203.0.113.5:53", "10.244.1.2:5353", true),
         ("translated by another program", "203.0.113.9:53", "172.17.0.2:53", false),
-        ("the cluster DNS", "10.96.0.10:53", "10.96.0.10:53", false),
+        ("the cluster DNS", "10.96.0.10:53", "10.96.0.10:10053", false),
+        ("started before the cluster DNS was redirected", "10.96.0.10:53", "10.96.0.10:53", true),
     ];
     let client = address("10.244.1.7:4000");
     for (what, to, from, stale) in cases {

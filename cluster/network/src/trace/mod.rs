@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 
 use crate::family::Address;
 use crate::policy::Direction;
-use crate::ports::{DNS_PORT, Protocol};
+use crate::ports::{DNS_PORT, Protocol, REDIRECTED_DNS_PORT};
 use translation::{Client, translate};
 
 pub use crate::node_network::{AddOn, NodeNetwork};
@@ -60,16 +60,21 @@ pub fn trace<'a>(
 ) -> Result<Vec<Path<'a>>, (&'a Service, Obstacle)> {
     let node = node_of(source);
     let is_host = uses_host_network(source);
-    let is_dns = objects.dns(node).is_some_and(|(ip, _)| SocketAddr::new(ip, DNS_PORT) == destination);
-    if is_dns && protocol != Protocol::Sctp {
+    let dns = |port| objects.dns(node).map(|(ip, _)| SocketAddr::new(ip, port));
+    let to_dns = |service, address| {
         let egress = dns_ruling(objects, source, protocol);
-        let server = Server::ClusterDns;
-        return Ok(vec![Path { service: None, address: destination, server, client, egress, ingress: None }]);
+        Path { service, address, server: Server::ClusterDns, client, egress, ingress: None }
+    };
+    if dns(DNS_PORT) == Some(destination) && protocol != Protocol::Sctp {
+        return Ok(vec![to_dns(None, destination)]);
     }
     let routes = routes(objects, Client { node, address: client, is_host }, destination, protocol)?;
     let servers = routes.iter().filter_map(|route| objects.pod_at(route.address.ip()));
     let plan = objects.plan(servers.chain([source]), client.family(), None);
     let path = |route: Route<'a>| {
+        if dns(REDIRECTED_DNS_PORT) == Some(route.address) {
+            return to_dns(route.service, route.address);
+        }
         let server = objects.server(route.address.ip(), node);
         // A connection that another node sends back is forwarded like any other.
         let is_direct = is_host && route.first_hop == route.address;

@@ -8,7 +8,7 @@ use kube::ResourceExt;
 
 use super::objects::{Objects, addresses, node_of, uses_host_network};
 use crate::family::Address;
-use crate::ports::{HostPort, Protocol};
+use crate::ports::{HostPort, Protocol, REDIRECTED_DNS_PORT};
 use crate::proxy::{
     Frontend, Masquerade, NodeContext, PROXY_NAME_LABEL, Reserved, ServiceRules, Target, host_port_rules,
     service_rules,
@@ -135,7 +135,7 @@ fn context(objects: &Objects, client: Client) -> NodeContext {
         node_name: client.node.to_owned(),
         node_ips: vec![objects.node_address(client.node, client.address.family()).unwrap_or(client.address)],
         zone: labels.and_then(|labels| labels.get("topology.kubernetes.io/zone").cloned()),
-        dns_ip: objects.dns(client.node).map(|(address, _)| address),
+        dns: objects.dns(client.node).map(|(address, _)| SocketAddr::new(address, REDIRECTED_DNS_PORT)),
         service_ranges,
         reserved: Reserved::new(objects.api_servers(), &objects.all_nodes(), &pod_cidrs),
     }

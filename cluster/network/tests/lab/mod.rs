@@ -203,6 +203,7 @@ pub struct Node {
     pub state: tempfile::TempDir,
     /// Changes the configuration at each start.
     pub configure: fn(&mut NetworkConfig),
+    pub upstream_dns: tokio::sync::watch::Sender<Vec<SocketAddr>>,
     running: Option<Running>,
 }
 
@@ -273,6 +274,7 @@ impl Lab {
                 namespace,
                 state: tempfile::tempdir().unwrap(),
                 configure: |_| (),
+                upstream_dns: Default::default(),
                 running: None,
             };
             node.start(&api);
@@ -385,7 +387,7 @@ impl Node {
             },
             encryption: network::Encryption::Off,
             bgp: None,
-            upstream_dns: vec![],
+            upstream_dns: self.upstream_dns.subscribe(),
             healthz_address: Some("0.0.0.0:10256".parse().unwrap()),
             registry: prometheus::Registry::new(),
         };
@@ -438,7 +440,9 @@ impl Node {
     /// Ends the DNS process of a stopped node, as a reboot would.
     pub fn kill_dns(&self) {
         kill_process(self.dns_process(), Signal::KILL).unwrap();
-        eventually("the DNS process has ended", || self.namespace.run(|| UdpSocket::bind("0.0.0.0:53").ok()));
+        eventually("the DNS process has ended", || {
+            self.namespace.run(|| UdpSocket::bind("0.0.0.0:10053").ok())
+        });
     }
 
     pub fn network(&self) -> Arc<dyn PodNetwork> {

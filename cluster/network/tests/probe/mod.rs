@@ -46,7 +46,7 @@ fn block(node: &Node, hook: &str, rules: &str) {
 fn closed_ports_fail_the_trials_until_they_are_opened() {
     let lab = pair();
     let node = &lab.nodes[0];
-    block(node, "input", "ct state established accept; udp dport { 53, 8472 } drop");
+    block(node, "input", "ct state established accept; udp dport { 10053, 8472 } drop");
     let trials = expect(node, [Failed, Passed, Failed]);
     assert!(trials[0].remedy.contains("10.244.0.0/16") && trials[2].remedy.contains("8472"), "{trials:?}");
     assert_eq!(trials[2].name, rules::trials::ONE_NODE);

@@ -218,7 +218,7 @@ impl Node {
             start_pods_offline: false,
             neighbours: self.neighbours.clone(),
             servers: None,
-            resolv_conf: "/etc/resolv.conf".into(),
+            resolv_conf: agent::ResolvConf::File("/etc/resolv.conf".into()),
             security: Default::default(),
             runtime_handlers: Vec::new(),
             images: agent::ImageSettings::default(),

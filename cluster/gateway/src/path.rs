@@ -18,8 +18,8 @@ pub const ENCODED: &AsciiSet = &{
     set
 };
 
-/// Returns the path that backends receive: unreserved characters decoded and dot segments resolved (RFC 3986,
-/// section 6.2.2). `None` if it is malformed, or hides a dot segment that only some servers resolve.
+/// Returns a path with unreserved characters decoded and dot segments resolved (RFC 3986, section 6.2.2). `None` if it is
+/// malformed, has a null byte, or hides a dot segment that only some servers resolve.
 pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
     if !path.starts_with('/') {
         return None;
@@ -27,7 +27,7 @@ pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
     if !path.contains(['%', '\\']) && !path.contains("/.") {
         return Some(path.into());
     }
-    let decoded = decode_unreserved(path)?;
+    let decoded = decode_unreserved(path).filter(|decoded| !decoded.contains("%00"))?;
     let mut segments = Vec::new();
     for segment in decoded[1..].split('/') {
         match segment {
@@ -43,6 +43,12 @@ pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
     let separated = resolved.replace("%2F", "/").replace("%5C", "/").replace('\\', "/");
     let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
     (!separated.split('/').any(is_dots)).then(|| resolved.into())
+}
+
+/// Returns whether a path has the segment `.` or `..`, in any encoding of the dots.
+pub fn has_dot_segment(path: &str) -> bool {
+    let is_dots = |segment: &str| matches!(&*Cow::from(percent_decode_str(segment)), b"." | b"..");
+    path.split('/').any(is_dots)
 }
 
 fn decode_unreserved(path: &str) -> Option<String> {

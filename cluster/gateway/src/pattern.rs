@@ -238,6 +238,16 @@ impl Pattern {
     }
 }
 
+impl Location {
+    /// Returns an expression that matches anywhere in its input, as those of nginx's directives do.
+    pub fn anywhere(text: &str, ignores_case: bool) -> Result<Self, String> {
+        let start = if text.starts_with('^') && !text.contains('|') { "" } else { ".*?" };
+        // Only in the paths of Ingresses does `%` begin an encoded byte.
+        let text = text.replace(r"\%", "%").replace('%', r"\x25");
+        Self::new(&format!("{start}(?{}:{text})", if ignores_case { "" } else { "-i" }))
+    }
+}
+
 impl Deref for Re2 {
     type Target = Matcher;
 

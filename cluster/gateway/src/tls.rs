@@ -95,6 +95,7 @@ pub fn client(settings: &UpstreamTls, identity: Option<&KeyPair>) -> Result<Clie
         Trust::PublicCas => verifying(Roots::machine(), settings),
         Trust::Cas(pem) => verifying(roots(pem)?, settings),
     };
+    let identity = settings.identity.as_ref().or(identity);
     let plain =
         https::with_identity(builder, identity.map(|pair| (pair.chain.as_bytes(), pair.key.as_bytes())))?;
     let mut http2 = plain.clone();

@@ -10,6 +10,8 @@ pub enum Variable<'a> {
     Scheme,
     /// Without the port.
     Host,
+    /// The host or, for an alias, the host whose paths it has.
+    ServerName,
     /// As the client sent it.
     Authority,
     Port,
@@ -34,31 +36,54 @@ pub enum Variable<'a> {
     AuthHeader(&'a str),
     Cookie(&'a str),
     Parameter(&'a str),
+    /// Set by a script.
+    Own(&'a str),
+    /// The user name of basic authentication.
+    User,
+    /// Seconds since 1970, with milliseconds.
+    Time,
+    /// `on` for HTTPS.
+    Https,
+    Dollar,
+    /// The client's address, or the addresses that a trusted proxy has listed.
+    ForwardedFor,
+    /// Of the client's certificate: the result of its verification, its subject, its issuer, or itself.
+    Certificate(usize),
 }
 
 impl<'a> Variable<'a> {
-    fn named(name: &'a str) -> Option<Self> {
+    pub fn named(name: &'a str) -> Option<Self> {
         Some(match name {
             "scheme" | "pass_access_scheme" => Self::Scheme,
-            "host" | "server_name" => Self::Host,
+            "host" => Self::Host,
+            "server_name" => Self::ServerName,
             "http_host" | "best_http_host" => Self::Authority,
             "server_port" | "pass_port" => Self::Port,
             "request_method" => Self::Method,
             "request_uri" => Self::Target,
             "escaped_request_uri" => Self::EscapedTarget,
-            "uri" => Self::Path,
+            "uri" | "document_uri" => Self::Path,
             "args" | "query_string" => Self::Query,
             "is_args" => Self::QueryMark,
-            "remote_addr" | "binary_remote_addr" => Self::Client,
+            "remote_addr" | "binary_remote_addr" | "the_real_ip" => Self::Client,
             "namespace" => Self::Namespace,
             "ingress_name" => Self::Ingress,
             "service_name" => Self::Service,
             "service_port" => Self::ServicePort,
-            "proxy_add_x_forwarded_for" => Self::Header("x_forwarded_for"),
+            "proxy_add_x_forwarded_for" => Self::ForwardedFor,
+            "remote_user" => Self::User,
+            "msec" => Self::Time,
+            "https" => Self::Https,
+            "literal_dollar" => Self::Dollar,
+            "ssl_client_verify" => Self::Certificate(0),
+            "ssl_client_s_dn" => Self::Certificate(1),
+            "ssl_client_i_dn" => Self::Certificate(2),
+            "ssl_client_escaped_cert" => Self::Certificate(3),
             "req_id" | "request_id" => Self::Header("x_request_id"),
             _ => match name.split_once('_') {
                 Some(("http", rest)) => Self::Header(rest),
                 Some(("authheader", rest)) => Self::AuthHeader(rest),
+                Some(("own", rest)) => Self::Own(rest),
                 Some(("cookie", rest)) => Self::Cookie(rest),
                 Some(("arg", rest)) => Self::Parameter(rest),
                 _ => Self::Group(name.parse().ok().filter(|group| *group < 10)?),

@@ -108,6 +108,7 @@ impl Watches {
                 ingress_classes: self.classes.list(),
                 ingresses: self.ingresses.list(),
                 custom: self.custom.iter().map(|(kind, (_, cache))| (*kind, cache.list())).collect(),
+                has_older_nodes: self.has_older_nodes(),
                 now: Timestamp::now(),
                 ..Snapshot::default()
             };
@@ -184,6 +185,12 @@ impl Watches {
         let mut lookup = CacheLookup::new(self.shared.clone());
         (lookup.secrets, lookup.config_maps) = (self.secrets.clone(), self.config_maps.clone());
         lookup
+    }
+
+    fn has_older_nodes(&self) -> bool {
+        let nodes = self.shared.nodes.list();
+        let mut versions = nodes.iter().filter_map(|node| api::trireme_version(release(node)?));
+        versions.any(|version| Some(version) < base::Version::parse("0.5"))
     }
 
     /// Returns the release of the nodes, if all have the same.

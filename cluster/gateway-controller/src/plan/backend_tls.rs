@@ -116,6 +116,7 @@ fn settings(
         validation.subject_alt_names.iter().partition(|name| name.r#type == "URI");
     let names = names.into_iter().map(|name| name.hostname.clone()).collect();
     Ok(UpstreamTls {
+        identity: None,
         server_name,
         trust,
         names,

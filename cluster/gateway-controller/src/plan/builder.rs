@@ -3,7 +3,8 @@
 use super::objects::{Lookup, name, namespace};
 use gateway::{
     config::{
-        Address, Config, Filter, Listener, Port, Protocol, Rule, Table, Termination, Upstream, UpstreamTls,
+        Address, Config, Filter, Listener, Port, Protocol, Rule, Step, Table, Termination, Upstream,
+        UpstreamTls,
     },
     hosts::Flavor,
 };
@@ -56,6 +57,10 @@ impl Builder {
         Filter::Shared(
             *self.filters.entry(json).or_insert_with(|| push(&mut self.config.shared_filters, filter)),
         )
+    }
+
+    pub fn script(&mut self, steps: &[Step]) -> usize {
+        push(&mut self.config.scripts, steps.to_vec())
     }
 
     pub fn table(&mut self, table: Table) -> usize {

@@ -32,7 +32,7 @@ async fn restricted_paths_do_not_fall_through_to_open_ones() {
         ingress("colon", "plain.test", ("Prefix", "/wiki/Special:Users"), "a", &[OFFICE]),
         ingress("space", "plain.test", ("Exact", "/my%20files/"), "a", &[OFFICE]),
         site("snippet", &[]),
-        ingress("denying", "snippet.test", ("Prefix", "/x"), "a", &[("server-snippet", "deny all;")]),
+        ingress("denying", "snippet.test", ("Prefix", "/x"), "a", &[("server-snippet", "auth_jwt realm;")]),
         site("through", &[("ssl-passthrough", "true")]),
         ingress("bypassed", "through.test", ("Prefix", "/admin"), "a", &[OFFICE]),
     ]);

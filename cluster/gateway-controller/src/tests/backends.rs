@@ -11,7 +11,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use std::{collections::BTreeSet, convert::Infallible, io::Read};
-use tokio::{io::AsyncWriteExt, net::TcpListener};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 const ROOT: (&str, &str) = ("Prefix", "/");
 
@@ -207,6 +210,68 @@ async fn clients_that_do_not_read_leave_an_http2_backend_to_others() {
             }
         };
         tokio::time::timeout(test_support::wait::TIMEOUT, others).await.expect("requests are not blocked");
+    }
+}
+
+#[test]
+fn an_external_name_is_reached_at_its_target_port() {
+    let ports = json!([{"port": 80, "targetPort": 8123}, {"port": 81, "targetPort": "web"}]);
+    let mut objects = Objects::new("");
+    objects.add(json!({"kind": "Service", "name": "a", "spec": {"type": "ExternalName", "externalName": "nas.test", "ports": ports}}));
+    for number in [80, 81, 82] {
+        objects.add(with(
+            site(&format!("s{number}"), &[]),
+            "/spec/rules/0/http/paths/0/backend/service/port/number",
+            json!(number),
+        ));
+    }
+    let upstreams = objects.plan().workloads.remove(0).config.upstreams;
+    assert_eq!(
+        Vec::from_iter(upstreams.iter().map(|upstream| &*upstream.name)),
+        ["nas.test:8123", "nas.test:81", "nas.test:82"]
+    );
+}
+
+#[tokio::test]
+async fn a_body_of_unknown_length_is_collected_up_to_a_limit() {
+    let (objects, _a, _b) = with_backends(Objects::new("").and([site("upload", &[])])).await;
+    let proxy = Proxy::start(&objects).await;
+    for (bytes, framing) in
+        [(3 << 20, "> content-length: 3145728"), (17 << 20, "> transfer-encoding: chunked")]
+    {
+        let data = "x".repeat(bytes);
+        let body = format!("{bytes:x}\r\n{data}\r\n0\r\n\r\n");
+        let response =
+            send(proxy.connect(80).await, "PUT upload.test/|transfer-encoding: chunked", &body).await;
+        assert!(
+            response[..1000].contains(framing) && response.ends_with(&format!("body={data}.")),
+            "{response:.1000}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_backend_that_answers_first_gets_the_whole_body() {
+    const BYTES: usize = 20 << 20;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let objects = Objects::new("").service("a", "TCP", &[listener.local_addr().unwrap()]);
+    let proxy = Proxy::start(&objects.and([site("early", &[])])).await;
+    let (request, data) = (format!("PUT early.test/|content-length: {BYTES}"), "x".repeat(BYTES));
+    // The client reads only after it has sent all, so the large response fills its buffers.
+    for answer in ["", &data] {
+        let backend = async {
+            let mut stream: Stream = Box::new(listener.accept().await.unwrap().0);
+            read_until(&mut stream, "\r\n\r\n").await;
+            let (mut reader, mut writer) = tokio::io::split(stream);
+            let response =
+                format!("HTTP/1.1 202 Accepted\r\nContent-Length: {}\r\n\r\n{answer}", answer.len());
+            let mut body = vec![0; BYTES];
+            tokio::try_join!(writer.write_all(response.as_bytes()), reader.read_exact(&mut body)).unwrap();
+        };
+        let both = async { tokio::join!(send_raw(proxy.connect(80).await, &request, &data), backend) };
+        let (response, ()) =
+            tokio::time::timeout(test_support::wait::TIMEOUT, both).await.expect("no deadlock");
+        assert!(response.starts_with(b"HTTP/1.1 202") && response.ends_with(answer.as_bytes()));
     }
 }
 

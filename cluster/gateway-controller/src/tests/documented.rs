@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 
 /// Values that are valid, where `1` is not. Annotations that others depend on come first.
 const VALUES: &str = "enable-cors=true canary=true canary-by-header=x affinity=cookie auth-url=http://a/ auth-type=basic auth-secret=s \
-    auth-tls-secret=s default-backend=a global-auth-url=http://a/ \
+    auth-tls-secret=s proxy-ssl-secret=s default-backend=a global-auth-url=http://a/ \
     affinity-mode=balanced affinity-canary-behavior=sticky auth-secret-type=auth-map auth-tls-verify-client=on \
-    auth-method=GET global-auth-method=GET auth-snippet=; global-auth-snippet=; configuration-snippet=; satisfy=any \
+    auth-method=GET global-auth-method=GET server-snippet=break; proxy-ssl-verify=on proxy-ssl-server-name=on proxy-request-buffering=off proxy-cookie-path=off \
+    proxy-cookie-domain=off auth-snippet=; global-auth-snippet=; configuration-snippet=; satisfy=any \
     backend-protocol=HTTP custom-http-errors=404 proxy-next-upstream=off permanent-redirect-code=308 \
     temporal-redirect-code=307 ssl-passthrough=false limit-req-status-code=429 limit-conn-status-code=429";
-const ENABLING: usize = 10;
+const ENABLING: usize = 11;
 
 /// Returns the names in the tables of a section, each with the effect in its first column.
 fn documented(heading: &str) -> Vec<(String, Effect)> {

@@ -133,7 +133,13 @@ impl Proxy {
         is_http2: bool,
     ) -> Option<Stream> {
         let trust = ca.map_or(Trust::Anyone, |ca| Trust::Cas(ca.chain));
-        let settings = UpstreamTls { server_name: name.into(), trust, names: Vec::new(), uris: Vec::new() };
+        let settings = UpstreamTls {
+            server_name: name.into(),
+            trust,
+            names: Vec::new(),
+            uris: Vec::new(),
+            identity: None,
+        };
         let client = tls::client(&settings, identity.as_ref()).unwrap();
         let connector = if is_http2 { client.http2 } else { client.plain };
         Some(Box::new(connector.connect(client.name, self.connect(443).await).await.ok()?))

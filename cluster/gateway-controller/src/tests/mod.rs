@@ -2,14 +2,16 @@
 
 mod access;
 mod acme;
+mod applications;
 mod backends;
-mod differential;
 mod documented;
 mod gateways;
 mod ingresses;
 mod lab;
 mod local;
+mod nginx;
 mod objects;
+mod snippets;
 mod tables;
 mod tenants;
 mod traffic;

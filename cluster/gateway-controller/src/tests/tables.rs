@@ -216,6 +216,10 @@ fn with_many_features() -> Objects {
             "a",
             &[("rewrite-target", "/$2")],
         ),
+        site("tuned", &[("proxy-request-buffering", "off"), ("proxy-cookie-path", "/ /a/")]),
+        site("added", &[("configuration-snippet", "add_header X-Added 1; expires 1d;")]),
+        site("script", &[("server-snippet", "if ($arg_a) { return 403; } location /a { return 200; }")]),
+        site("public", &[("auth-url", "http://b.app.svc/"), ("auth-snippet", "if ($arg_a) { return 200; }")]),
         ingress("ahead", "regex.test", ("ImplementationSpecific", "/app/secret(?!s)"), "a", &[ranges]),
     ])
 }
@@ -224,7 +228,8 @@ fn with_many_features() -> Objects {
 #[ignore = "ci: builds the previous release from the git history"]
 async fn proxies_of_the_previous_release_serve_the_table() {
     let (objects, _a, _b) = with_backends(with_many_features()).await;
-    let file = table_file(objects.plan().workloads.remove(0).config);
+    let snapshot = crate::plan::Snapshot { has_older_nodes: true, ..objects.snapshot() };
+    let file = table_file(crate::plan::plan(&snapshot, &objects.lookup()).workloads.remove(0).config);
     let address = own_address();
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("routes"), &file).unwrap();
@@ -241,6 +246,10 @@ async fn proxies_of_the_previous_release_serve_the_table() {
             ("GET login.test/|status-b: 401", "https://login.test/start?rd=http://login.test%2F"),
             ("GET basic.test/", "401"),
             ("GET header.test/", "a HTTP"),
+            ("GET tuned.test/", "a HTTP"),
+            ("GET added.test/", "x-added: 1"),
+            ("GET script.test/?a=1", "503"),
+            ("GET public.test/", "503"),
             ("GET regex.test/App/x", "GET /x\n"),
             ("GET regex.test/app/secret", "403"),
         ] {

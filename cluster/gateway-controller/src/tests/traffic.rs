@@ -230,7 +230,7 @@ async fn connections_survive_new_tables_and_are_drained() {
     proxy.stop.cancel();
     while tokio::net::TcpStream::connect((proxy.address, 80 + PORT_OFFSET)).await.is_ok() {}
     b.release.notify_one();
-    assert!(read_until(&mut plain, "body=.").await.contains("connection: close"));
+    assert!(read_until(&mut plain, "body=.").await.contains("Connection: close"));
     upgraded.write_all(b"still open").await.unwrap();
     read_until(&mut upgraded, "still open").await;
     assert!(!proxy.task.is_finished());

@@ -2,7 +2,7 @@
 
 use crate::{
     client_certificates::Authorities,
-    pattern::Pattern,
+    pattern::{Location, Pattern},
     text::{Name, Text, Value},
 };
 use ipnet::IpNet;
@@ -46,6 +46,8 @@ pub enum Filter {
     Any(Vec<Filter>),
     Limit(Limit),
     Headers(HeaderTemplates),
+    /// Changes the responses of backends. Of those for the same place, the first that matches applies.
+    Replace(Vec<Replacement>),
     /// Index of a shared filter.
     Shared(usize),
 }
@@ -112,6 +114,43 @@ pub struct HeaderTemplates {
     pub request: Vec<(Name, String)>,
     pub response: Vec<(Name, String)>,
     pub added_to_response: Vec<(Name, String)>,
+    /// Like the last two, but not for errors.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_on_success: Vec<(Name, String)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub added_on_success: Vec<(Name, String)>,
+}
+
+impl HeaderTemplates {
+    pub fn count(&self) -> usize {
+        let lists = [&self.response, &self.added_to_response, &self.set_on_success, &self.added_on_success];
+        self.request.len() + lists.into_iter().map(Vec::len).sum::<usize>()
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replacement {
+    pub place: Place,
+    pub original: Original,
+    /// A template.
+    pub new: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub enum Place {
+    /// The URL in `Location` and `Refresh`.
+    Redirect,
+    CookiePath,
+    CookieDomain,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Original {
+    /// A template for a whole domain, or for the beginning of a URL or path.
+    Text(String),
+    /// If it matches, the whole value is replaced.
+    Pattern(Location),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -180,5 +219,8 @@ pub enum AuthRequest {
         method: Option<String>,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         headers: Vec<(Name, String)>,
+        /// Index of a script. If that responds, its status counts as the server's.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        script: Option<usize>,
     },
 }

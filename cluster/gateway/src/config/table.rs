@@ -1,6 +1,9 @@
 //! Listeners, rules and upstreams.
 
-use super::filters::Filter;
+use super::{
+    filters::{AuthRequest, Filter},
+    script::Step,
+};
 use crate::{
     certificates::KeyPair,
     hosts::Flavor,
@@ -28,6 +31,8 @@ pub struct Config {
     /// Large filters, which many rules may have.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_filters: Vec<Filter>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scripts: Vec<Vec<Step>>,
     /// Keys of hosts without entries of their own, and those of the hosts whose entries they use.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<String, String>,
@@ -57,6 +62,7 @@ impl Config {
             .all(|l| l.table < self.tables.len() && l.tls.is_none_or(|tls| tls < self.terminations.len()))
             && entries.all(|entry| entry.rule < self.rules.len())
             && upstreams.flatten().all(|index| index < self.upstreams.len())
+            && self.rules.iter().all(|rule| rule.script.map_or(!rule.is_preamble, |i| i < self.scripts.len()))
             && filters.all(|filter| self.is_valid(filter, self.shared_filters.len()))
             && self.shared_filters.iter().all(|filter| self.is_valid(filter, 0))
     }
@@ -65,7 +71,10 @@ impl Config {
     fn is_valid(&self, filter: &Filter, shared: usize) -> bool {
         match filter {
             Filter::Mirror { upstream, .. } => *upstream < self.upstreams.len(),
-            Filter::Auth(auth) => auth.upstream < self.upstreams.len(),
+            Filter::Auth(auth) => {
+                let script = if let AuthRequest::Fixed { script, .. } = auth.request { script } else { None };
+                auth.upstream < self.upstreams.len() && script.is_none_or(|index| index < self.scripts.len())
+            }
             Filter::Shared(index) => *index < shared,
             Filter::Any(filters) => filters
                 .iter()
@@ -217,6 +226,18 @@ pub struct Rule {
     pub default_backend: Option<usize>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub error_codes: Vec<u16>,
+    /// Index of a script that runs before the filters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub script: Option<usize>,
+    /// It is the first rule of a host. Unless its script responds, the request continues at the other entries.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_preamble: bool,
+    /// For a preamble: headers with `_` or `.` in their names are passed on.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub keeps_unusual_names: bool,
+    /// For an Ingress: a body of unknown length is not collected.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub streams_requests: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -316,6 +337,9 @@ pub struct UpstreamTls {
     /// Host names and URIs of which the certificate needs one, in place of `server_name`.
     pub names: Vec<String>,
     pub uris: Vec<String>,
+    /// Presented instead of the table's client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<KeyPair>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -15,13 +15,11 @@ use crate::{
 };
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use ipnet::IpNet;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{net::IpAddr, sync::Arc};
 
 /// Headers that describe the client's certificate: the result, its subject, its issuer, and itself.
 const CERTIFICATE_HEADERS: [&str; 4] =
     ["ssl-client-verify", "ssl-client-subject-dn", "ssl-client-issuer-dn", "ssl-client-cert"];
-const ENCODED_IN_PEM: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 
 pub fn is_admitted(allow: &[IpNet], deny: &[IpNet], client: IpAddr) -> bool {
     let is_in = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&client));
@@ -78,6 +76,21 @@ async fn check(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoin
     }
 }
 
+/// Sets the variables that describe the client's certificate. Returns whether the client is admitted with it.
+pub fn describe_certificate(context: &mut Context<'_>, wanted: &ClientCertificate) -> bool {
+    let presented = context.client.tls.as_ref().filter(|handshake| !handshake.certificates.is_empty());
+    let (status, is_admitted) = match presented.map(|handshake| verify(handshake, wanted)) {
+        None => ("NONE".to_owned(), wanted.admits_missing),
+        Some(Ok(())) => ("SUCCESS".to_owned(), true),
+        Some(Err(why)) => (format!("FAILED:{why}"), wanted.admits_invalid),
+    };
+    let parsed = presented.and_then(|handshake| certificates::parse(&handshake.certificates[0]).ok());
+    let [subject, issuer] =
+        parsed.map(|parsed| [parsed.subject(), parsed.issuer()].map(distinguished_name)).unwrap_or_default();
+    context.certificate = Some([status, subject, issuer].into());
+    is_admitted
+}
+
 pub fn check_certificate(
     context: &mut Context<'_>,
     wanted: &ClientCertificate,
@@ -85,13 +98,9 @@ pub fn check_certificate(
 ) -> Option<Response> {
     let names = CERTIFICATE_HEADERS.map(HeaderName::from_static);
     names.iter().for_each(|name| request.remove(name));
-    let presented = context.client.tls.as_ref().filter(|handshake| !handshake.certificates.is_empty());
-    let result = presented.map(|handshake| verify(handshake, wanted));
-    let (status, is_admitted) = match &result {
-        None => ("NONE".to_owned(), wanted.admits_missing),
-        Some(Ok(())) => ("SUCCESS".to_owned(), true),
-        Some(Err(why)) => (format!("FAILED:{why}"), wanted.admits_invalid),
-    };
+    let is_admitted = describe_certificate(context, wanted);
+    let properties @ [status, subject, _] =
+        context.certificate.as_deref().expect("it has just been described");
     if !is_admitted {
         context.error = Some(format!("client certificate: {status}"));
         return Some(match &wanted.error_page {
@@ -102,10 +111,6 @@ pub fn check_certificate(
             ),
         });
     }
-    let leaf = presented.map_or(&[][..], |handshake| &handshake.certificates[..1]);
-    let parsed = leaf.first().and_then(|der| certificates::parse(der).ok());
-    let [subject, issuer] =
-        parsed.map(|parsed| [parsed.subject(), parsed.issuer()].map(distinguished_name)).unwrap_or_default();
     if wanted
         .subject
         .as_ref()
@@ -113,10 +118,8 @@ pub fn check_certificate(
     {
         return Some(local(StatusCode::FORBIDDEN));
     }
-    let pem = wanted
-        .is_passed
-        .then(|| utf8_percent_encode(&certificates::chain_pem(leaf), ENCODED_IN_PEM).to_string());
-    for (name, value) in names.into_iter().zip([status, subject, issuer, pem.unwrap_or_default()]) {
+    let pem = wanted.is_passed.then(|| context.certificate_pem()).flatten();
+    for (name, value) in names.into_iter().zip(properties.iter().chain(&pem)) {
         let value = HeaderValue::try_from(value).ok().filter(|value| !value.is_empty());
         request.headers.extend(value.map(|value| (name, value)));
     }

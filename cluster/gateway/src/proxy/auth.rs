@@ -4,8 +4,10 @@ use super::{
     context::Context,
     exchange::{Outgoing, remove_hop_by_hop},
     forward::{Failure, Forward},
+    http1::head::is_valid_target,
     origin::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO},
     response::{self, Response},
+    script::{self, Outcome},
 };
 use crate::config::{Auth, AuthRequest};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
@@ -41,21 +43,18 @@ pub async fn check(
     context: &mut Context<'_>,
     request: &mut Outgoing,
 ) -> Result<Option<Response>, Failure> {
-    let invalid =
-        || Failure::Request(StatusCode::BAD_REQUEST, "invalid URL for the authorization server".into());
-    let mut question = question(&auth.request, context, request).ok_or_else(invalid)?;
-    let pool = context.routing.pool(auth.upstream);
-    let mut answer =
-        Forward::within(TIMEOUT, &pool, &context.client.state.metrics).send(&mut question).await?;
+    let mut answer = ask(auth, context, request).await?;
     remove_hop_by_hop(answer.headers_mut());
     let status = answer.status();
     let headers = answer.headers();
     match &auth.request {
         AuthRequest::Prefixed { .. } if status == StatusCode::OK => {}
+        AuthRequest::Prefixed { .. } if status.is_informational() => {
+            return Ok(Some(response::with_code(502)));
+        }
         AuthRequest::Prefixed { .. } => return Ok(Some(answer)),
         AuthRequest::Fixed { .. } if status.is_success() => {
-            let cookies = headers.get_all(header::SET_COOKIE).iter().cloned();
-            context.response_headers.extend(cookies.map(|cookie| (header::SET_COOKIE, Some(cookie))));
+            context.cookies.extend(headers.get_all(header::SET_COOKIE).iter().cloned());
         }
         // The server can be anywhere: its response is not for the client.
         AuthRequest::Fixed { sign_in, .. } => {
@@ -84,19 +83,40 @@ pub async fn check(
     Ok(None)
 }
 
+/// Returns the response of the server, or that of the script which stands in for it.
+async fn ask(auth: &Auth, context: &mut Context<'_>, request: &mut Outgoing) -> Result<Response, Failure> {
+    if let AuthRequest::Fixed { script: Some(script), .. } = auth.request {
+        let block_headers = context.block_headers;
+        let outcome = script::run(context, script, request);
+        context.block_headers = block_headers;
+        let outcome = outcome.map_err(|status| Failure::Request(status, "the snippet has failed".into()))?;
+        if let Outcome::Answered(response) = outcome {
+            return Ok(*response);
+        }
+    }
+    let invalid =
+        || Failure::Request(StatusCode::BAD_REQUEST, "invalid URL for the authorization server".into());
+    let question =
+        question(&auth.request, context, request).filter(|question| is_valid_target(&question.target));
+    let pool = context.routing.pool(auth.upstream);
+    Forward::within(TIMEOUT, &pool, &context.client.state.metrics)
+        .send(&mut question.ok_or_else(invalid)?)
+        .await
+}
+
 fn question(style: &AuthRequest, context: &Context<'_>, request: &Outgoing) -> Option<Outgoing> {
     match style {
         AuthRequest::Prefixed { prefix, headers: names } => {
             let mut headers = HeaderMap::new();
             copy(&request.headers, &mut headers, ALWAYS_SENT.iter().chain(names.iter().map(|name| &**name)));
-            let target = format!("{prefix}{}", request.target).try_into().ok()?;
+            let target = [prefix.as_bytes(), &request.target].concat().into();
             Some(Outgoing::without_body(request.method.clone(), target, headers))
         }
         AuthRequest::Fixed { host, target, method, headers, .. } => {
             let method = method.as_ref().map_or(Some(Method::GET), |method| method.parse().ok())?;
-            let target = context.expand(target, request)?.try_into().ok()?;
+            let target = context.expand(target, request)?.into();
             let mut question = Outgoing::without_body(method, target, request.headers.clone());
-            [header::CONTENT_LENGTH, header::EXPECT].iter().for_each(|name| question.remove(name));
+            question.remove(&header::CONTENT_LENGTH);
             question.headers.insert(header::HOST, HeaderValue::clone(host));
             let descriptions =
                 DESCRIPTIONS.into_iter().map(|(name, text)| (HeaderName::from_static(name), text));

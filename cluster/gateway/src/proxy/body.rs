@@ -1,16 +1,27 @@
 //! The body of a request, on its way to a backend and to mirrors.
 
-use bytes::Bytes;
+use super::http1::incoming::IncomingBody;
+use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use std::{
+    future::poll_fn,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::{Instant, timeout_at},
+};
 
 /// Chunks that wait for a mirror. One that is slower loses the request.
 const MIRROR_CHUNKS: usize = 64;
+/// Limits of collecting a body of unknown length. The rest of a longer or slower one is streamed.
+const COLLECTED_BYTES: usize = 16 << 20;
+const COLLECTING_TIME: Duration = Duration::from_secs(10);
+pub const UNIT_BYTES: usize = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
@@ -28,8 +39,16 @@ pub enum RequestBody {
     Mirrored(mpsc::Receiver<Option<Bytes>>),
 }
 
+/// The body that a client sends.
+pub enum Source {
+    Http1(IncomingBody),
+    Http2(Incoming),
+}
+
 pub struct Streamed {
-    incoming: Incoming,
+    incoming: Source,
+    /// Data that was read in advance.
+    collected: Option<Bytes>,
     /// Bytes that the client may still send.
     allowance: u64,
     mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
@@ -40,12 +59,46 @@ pub struct Streamed {
 impl RequestBody {
     pub const EMPTY: Self = Self::Whole(None);
 
-    pub fn new(incoming: Incoming, limit: Option<u64>) -> Self {
-        if incoming.is_end_stream() {
-            return Self::EMPTY;
+    pub fn new(source: Option<Source>) -> Self {
+        source.map_or(Self::EMPTY, |incoming| {
+            let mirrors = Vec::new();
+            Self::Streamed(
+                Streamed { incoming, collected: None, allowance: u64::MAX, mirrors, in_progress: None }
+                    .into(),
+            )
+        })
+    }
+
+    pub fn set_limit(&mut self, limit: Option<u64>) {
+        if let (Self::Streamed(streamed), Some(limit)) = (self, limit) {
+            streamed.allowance = limit;
         }
-        let allowance = limit.unwrap_or(u64::MAX);
-        Self::Streamed(Box::new(Streamed { incoming, allowance, mirrors: Vec::new(), in_progress: None }))
+    }
+
+    /// Reads a body of unknown length into memory, because many servers do not understand chunks. `memory` has a permit
+    /// for each unit after the first.
+    pub async fn collect_for_length(
+        &mut self,
+        memory: &Arc<Semaphore>,
+    ) -> Result<Vec<OwnedSemaphorePermit>, BodyError> {
+        let mut permits = Vec::new();
+        let Self::Streamed(streamed) = self else { return Ok(permits) };
+        let mut data = BytesMut::new();
+        let deadline = Instant::now() + COLLECTING_TIME;
+        while let Ok(frame) = timeout_at(deadline, poll_fn(|cx| streamed.poll(cx))).await {
+            let Some(Ok(chunk)) = frame.transpose()?.map(Frame::into_data) else {
+                *self = Self::Whole(Some(data.freeze()).filter(|data| !data.is_empty()));
+                return Ok(permits);
+            };
+            data.extend_from_slice(&chunk);
+            let needed = (data.len() / UNIT_BYTES).saturating_sub(permits.len());
+            permits.extend((0..needed).map_while(|_| memory.clone().try_acquire_owned().ok()));
+            if data.len() > COLLECTED_BYTES || permits.len() < data.len() / UNIT_BYTES {
+                break;
+            }
+        }
+        streamed.collected = Some(data.freeze());
+        Ok(permits)
     }
 
     pub fn is_repeatable(&self) -> bool {
@@ -77,10 +130,32 @@ impl RequestBody {
     }
 }
 
+impl Source {
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Http1(body) => body.size_hint(),
+            Self::Http2(body) => body.size_hint(),
+        }
+    }
+}
+
 impl Streamed {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let frame = ready!(Pin::new(&mut self.incoming).poll_frame(cx)).transpose();
-        let frame = frame.map_err(|_| BodyError::Incomplete)?;
+        if let Some(data) = self.collected.take() {
+            return Poll::Ready(Some(Ok(Frame::data(data))));
+        }
+        let frame = match &mut self.incoming {
+            Source::Http1(body) => ready!(body.poll_frame(cx)).transpose().ok(),
+            Source::Http2(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().ok(),
+        };
+        let frame = frame.ok_or(BodyError::Incomplete)?;
         let data = frame.as_ref().and_then(Frame::data_ref);
         if let Some(data) = data {
             self.allowance = self.allowance.checked_sub(data.len() as u64).ok_or(BodyError::TooLarge)?;
@@ -116,7 +191,7 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(bytes) => bytes.is_none(),
-            Self::Streamed(streamed) => streamed.incoming.is_end_stream(),
+            Self::Streamed(streamed) => streamed.collected.is_none() && streamed.incoming.is_end_stream(),
             Self::Mirrored(_) => false,
         }
     }
@@ -124,8 +199,8 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
-            Self::Streamed(streamed) => streamed.incoming.size_hint(),
-            Self::Mirrored(_) => SizeHint::default(),
+            Self::Streamed(streamed) if streamed.collected.is_none() => streamed.incoming.size_hint(),
+            Self::Streamed(_) | Self::Mirrored(_) => SizeHint::default(),
         }
     }
 }

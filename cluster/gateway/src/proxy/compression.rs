@@ -1,6 +1,6 @@
 //! Decides which responses are compressed, as nginx does.
 
-use super::response::Response;
+use super::{http1::head::tokens, response::Response};
 use crate::config::Gzip;
 use http::{HeaderMap, HeaderValue, Method, header};
 use http_body::Body;
@@ -9,7 +9,7 @@ pub fn accepts_gzip(method: &Method, request: &HeaderMap) -> bool {
     let is_refused =
         |parameter: &str| parameter.trim().strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0));
     method != Method::HEAD
-        && super::exchange::tokens(request, &header::ACCEPT_ENCODING).any(|token| {
+        && tokens(request, &header::ACCEPT_ENCODING).any(|token| {
             let (name, parameter) = token.split_once(';').unwrap_or((token, ""));
             name.trim().eq_ignore_ascii_case("gzip") && !is_refused(parameter)
         })

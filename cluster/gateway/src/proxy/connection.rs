@@ -3,39 +3,25 @@
 use super::{
     origin::read_proxy_header,
     record::{Client, Handshake},
-    request,
+    serve_http1, serve_http2,
     socket::Stream,
     state::State,
     tunnel::Tunnel,
 };
-use crate::{config::Protocol, hosts::Flavor};
-use hyper::service::service_fn;
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo},
-    server::conn::auto,
-};
+use crate::config::Protocol;
 use rustls::server::Acceptor;
 use std::{
-    convert::Infallible,
     io::{self, Cursor},
     net::IpAddr,
-    pin::pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::Duration,
 };
-use tokio::{
-    io::AsyncReadExt,
-    net::TcpStream,
-    time::{Instant, interval_at, timeout},
-};
+use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 const CLIENT_HELLO_BYTES: usize = 64 << 10;
-/// An HTTP connection is closed after a whole interval without a request. That also limits the time for headers.
-const IDLE_INTERVAL: Duration = Duration::from_secs(75);
-const HEADER_BYTES: u32 = 64 << 10;
 
 /// Protocol of a connection.
 enum Payload {
@@ -141,41 +127,7 @@ async fn read_hello(stream: &mut TcpStream) -> io::Result<(String, Vec<u8>)> {
 }
 
 async fn serve_http(client: Arc<Client>, stream: Stream, close: CancellationToken) {
-    let for_requests = client.clone();
-    let service = service_fn(move |request| {
-        let response = request::handle(for_requests.clone(), request);
-        // Boxed: idle connections would reserve its memory.
-        Box::pin(futures::FutureExt::map(response, Ok::<_, Infallible>))
-    });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    // Some old clients and servers need the usual spelling of names, which nginx keeps.
-    let keeps_case = client.state.routing.load().config.flavor == Flavor::Ingress;
-    builder
-        .http1()
-        .max_headers(request::HEADERS)
-        .preserve_header_case(keeps_case)
-        .title_case_headers(keeps_case);
-    builder.http2().max_header_list_size(HEADER_BYTES);
-    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    let mut closed = pin!(close.cancelled());
-    let mut checks = interval_at(Instant::now() + IDLE_INTERVAL, IDLE_INTERVAL);
-    let mut ended_before = 0;
-    let mut is_closing = false;
-    loop {
-        tokio::select! {
-            biased;
-            _ = &mut connection => return,
-            () = &mut closed, if !is_closing => {}
-            _ = checks.tick() => {
-                let ended = std::mem::replace(&mut ended_before, client.ended_requests.load(Relaxed));
-                if client.started_requests.load(Relaxed) != ended {
-                    continue;
-                } else if is_closing {
-                    return;
-                }
-            }
-        }
-        is_closing = true;
-        connection.as_mut().graceful_shutdown();
+    if let Some(stream) = serve_http1::serve(client.clone(), stream, close.clone()).await {
+        Box::pin(serve_http2::serve(client, stream, close)).await;
     }
 }

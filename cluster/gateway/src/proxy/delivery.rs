@@ -2,25 +2,27 @@
 
 use super::{
     context::Context,
-    exchange::{Outgoing, remove_hop_by_hop, set_upgrade},
+    exchange::{Outgoing, may_switch_to, remove_hop_by_hop, set_upgrade},
     filters,
-    forward::Forward,
-    limits::Permit,
+    forward::{Failure, Forward},
     pool::Endpoint,
     record::Record,
+    replacements,
     response::{Response, local},
     session,
 };
-use crate::config::Backend;
-use http::{HeaderValue, Method, StatusCode, Uri, header};
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
+use crate::{
+    config::{Backend, Filter},
+    hosts::Flavor,
+};
+use http::{HeaderValue, Method, StatusCode, header};
+use http_body::Body;
 use std::{sync::Arc, time::Duration};
 
 const ERROR_PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A request to switch protocols, and the client's connection afterwards.
-pub type Upgrade = Option<(HeaderValue, OnUpgrade)>;
+/// The protocol to which the client wants to switch.
+pub type Upgrade = Option<HeaderValue>;
 
 pub async fn deliver(
     context: &mut Context<'_>,
@@ -62,7 +64,7 @@ async fn send(
             StatusCode::INTERNAL_SERVER_ERROR
         });
     };
-    if let Some((protocol, _)) = &upgrade {
+    if let Some(protocol) = &upgrade {
         set_upgrade(&mut request.headers, protocol.clone());
     }
     let hashed = || pool.choose_by_key(&context.expand(rule.hash_by.as_ref()?, request)?);
@@ -71,7 +73,7 @@ async fn send(
     let retry = rule.retry.as_ref();
     let mut forward =
         Forward { pool: &pool, metrics, timeouts, retry, endpoint: pinned.as_ref().or_else(hashed) };
-    let result = forward.send(request).await;
+    let result = send_body(context, &mut forward, request).await;
     record.endpoint = forward.endpoint.cloned();
     let mut response = match result {
         Ok(response) => response,
@@ -80,15 +82,10 @@ async fn send(
             return local(failure.status());
         }
     };
-    remove_hop_by_hop(response.headers_mut());
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let Some((protocol, upgraded)) = upgrade else { return local(StatusCode::BAD_GATEWAY) };
-        set_upgrade(response.headers_mut(), protocol);
-        client.state.connections.spawn(join(
-            upgraded,
-            hyper::upgrade::on(&mut response),
-            context.permit.take(),
-        ));
+    if adapt(context, request, upgrade, &mut response).is_none() {
+        context.error =
+            Some("the backend has switched to a protocol that the client has not asked for".into());
+        return local(StatusCode::BAD_GATEWAY);
     }
     if let (Some(session), Some(endpoint)) = (&rule.session, forward.endpoint)
         && !pinned.as_ref().is_some_and(|pinned| Arc::ptr_eq(pinned, endpoint))
@@ -98,19 +95,64 @@ async fn send(
     response
 }
 
+/// For an Ingress, a body of unknown length is collected first.
+async fn send_body(
+    context: &Context<'_>,
+    forward: &mut Forward<'_>,
+    request: &mut Outgoing,
+) -> Result<Response, Failure> {
+    request.body.set_limit(context.rule.max_body_bytes);
+    let is_streamed = context.routing.config.flavor != Flavor::Ingress
+        || context.rule.streams_requests
+        || forward.pool.is_http2;
+    let mut _memory = Vec::new();
+    if !is_streamed && request.body.size_hint().exact().is_none() {
+        let collecting = Box::pin(request.body.collect_for_length(&context.client.state.body_memory));
+        _memory = collecting.await.map_err(|error| Failure::from(&error))?;
+        request
+            .headers
+            .extend(request.body.size_hint().exact().map(|bytes| (header::CONTENT_LENGTH, bytes.into())));
+    }
+    forward.send(request).await
+}
+
+/// Changes the headers of a backend's response for the client. Returns `None` for a change of protocol that is not allowed.
+fn adapt(context: &Context<'_>, request: &Outgoing, upgrade: Upgrade, response: &mut Response) -> Option<()> {
+    let protocol = match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => {
+            let requested = upgrade?;
+            Some(
+                Some(response.headers_mut().remove(header::UPGRADE).unwrap_or(requested))
+                    .filter(may_switch_to)?,
+            )
+        }
+        _ => None,
+    };
+    remove_hop_by_hop(response.headers_mut());
+    protocol.into_iter().for_each(|protocol| set_upgrade(response.headers_mut(), protocol));
+    for filter in &context.rule.filters {
+        if let Filter::Replace(all) = context.routing.config.filter(filter) {
+            replacements::apply(context, request, all, response.headers_mut());
+        }
+    }
+    Some(())
+}
+
 /// Replaces an error response by the page of the default backend, if that answers.
 pub async fn replace_error(context: &Context<'_>, request: &Outgoing, response: &mut Response) {
     let Some(pool) = context.rule.default_backend.map(|upstream| context.routing.pool(upstream)) else {
         return;
     };
     let mut headers = request.headers.clone();
-    for name in [header::CONTENT_LENGTH, header::EXPECT, header::UPGRADE, header::CONNECTION] {
+    for name in [header::CONTENT_LENGTH, header::UPGRADE, header::CONNECTION] {
         headers.remove(name);
     }
-    let mut question = Outgoing::without_body(Method::GET, Uri::from_static("/"), headers);
+    let mut question = Outgoing::without_body(Method::GET, "/".into(), headers);
     describe_error(context, response.status(), &mut question);
     let mut forward = Forward::within(ERROR_PAGE_TIMEOUT, &pool, &context.client.state.metrics);
-    if let Ok(mut page) = forward.send(&mut question).await {
+    if let Ok(mut page) = forward.send(&mut question).await
+        && !page.status().is_informational()
+    {
         remove_hop_by_hop(page.headers_mut());
         let challenge = response.headers_mut().remove(header::WWW_AUTHENTICATE);
         page.headers_mut().extend(challenge.map(|challenge| (header::WWW_AUTHENTICATE, challenge)));
@@ -131,12 +173,5 @@ fn describe_error(context: &Context<'_>, status: StatusCode, request: &mut Outgo
     ] {
         let value = context.header_value(template, request).flatten();
         request.headers.insert(name, value.unwrap_or(HeaderValue::from_static("")));
-    }
-}
-
-/// Copies between two upgraded connections until they end.
-async fn join(client: OnUpgrade, backend: OnUpgrade, _permit: Option<Permit>) {
-    if let Ok((client, backend)) = tokio::try_join!(client, backend) {
-        _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{
     access,
-    context::Context,
+    context::{Context, HeaderChange},
     cors,
-    exchange::Outgoing,
+    exchange::{Outgoing, checked_target},
     forward::Forward,
     host_ports::is_localhost,
     response::{self, Response},
@@ -20,13 +20,14 @@ use std::time::{Duration, Instant};
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the response if a filter ends the request.
-pub async fn on_request(
-    context: &mut Context<'_>,
-    filters: &[Filter],
+pub async fn on_request<'a>(
+    context: &mut Context<'a>,
+    filters: &'a [Filter],
     request: &mut Outgoing,
 ) -> Option<Response> {
     let config = &context.routing.config;
-    for filter in filters.iter().map(|filter| config.filter(filter)) {
+    let mut filters = filters.iter().map(|filter| config.filter(filter));
+    while let Some(filter) = filters.next() {
         let response = match filter {
             Filter::Auth(_) | Filter::BasicAuth(_) | Filter::Any(_) => {
                 Box::pin(access::authorize(context, filter, request)).await
@@ -34,14 +35,49 @@ pub async fn on_request(
             _ => apply(context, filter, request),
         };
         if response.is_some() {
+            context.is_refused = filter.is_restriction() || matches!(filter, Filter::RequireTls);
+            // A refusal has the headers that are set for all statuses, such as those for CORS.
+            for filter in filters {
+                if let Filter::Headers(templates) = filter {
+                    note_headers(context, templates, request);
+                }
+            }
             return response;
         }
     }
     None
 }
 
-fn apply(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoing) -> Option<Response> {
-    let target = context.target;
+/// Prepares the variables for the rule's script. Returns false for a preflight request, which the filter for CORS answers.
+pub fn before_script(context: &mut Context<'_>, request: &Outgoing) -> bool {
+    let config = &context.routing.config;
+    for filter in &context.rule.filters {
+        match config.filter(filter) {
+            Filter::ClientCertificate(wanted) => _ = access::describe_certificate(context, wanted),
+            Filter::Cors(cors) if cors::preflight(cors, &request.method, &request.headers).is_some() => {
+                return false;
+            }
+            _ => {}
+        }
+    }
+    true
+}
+
+/// Applies the filters that also concern the response of a script. Returns another response if one of them refuses.
+pub fn on_answer(context: &mut Context<'_>, request: &mut Outgoing) -> Option<Response> {
+    let config = &context.routing.config;
+    let filters = context.rule.filters.iter().map(|filter| config.filter(filter));
+    let needs_certificate = filters.clone().any(|filter| matches!(filter, Filter::ClientCertificate(_)));
+    let mut relevant = filters.filter(|filter| match filter {
+        Filter::Headers(_) | Filter::ClientCertificate(_) => true,
+        Filter::RequireTls => needs_certificate,
+        _ => false,
+    });
+    relevant.find_map(|filter| apply(context, filter, request))
+}
+
+fn apply<'a>(context: &mut Context<'a>, filter: &'a Filter, request: &mut Outgoing) -> Option<Response> {
+    let target = &context.target;
     match filter {
         Filter::Refuse(code) => {
             let is_error = *code >= 500;
@@ -78,10 +114,10 @@ fn apply(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoing) -> 
                 .then(|| response::local(StatusCode::BAD_REQUEST));
         }
         Filter::Rewrite { host, path } => {
-            if let Some(change) = path {
-                let uri = changed_target(context, change, request).and_then(|target| target.try_into().ok());
-                let Some(uri) = uri else { return Some(response::local(StatusCode::BAD_REQUEST)) };
-                request.target = uri;
+            if let Some(change) = path.as_ref().filter(|_| !context.keeps_path) {
+                let changed = changed_target(context, change, request);
+                let Some(changed) = changed else { return Some(response::local(StatusCode::BAD_REQUEST)) };
+                request.target = changed.into();
             }
             if let Some(host) = host {
                 request.headers.insert(header::HOST, HeaderValue::clone(host));
@@ -92,7 +128,7 @@ fn apply(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoing) -> 
                 mirror(context, *upstream, request);
             }
         }
-        Filter::Sources { .. } | Filter::RequireTls | Filter::ResponseHeaders(_) => {}
+        Filter::Sources { .. } | Filter::RequireTls | Filter::ResponseHeaders(_) | Filter::Replace(_) => {}
         Filter::Auth(_) | Filter::BasicAuth(_) | Filter::Any(_) | Filter::Shared(_) => {
             unreachable!("on_request handles these")
         }
@@ -128,16 +164,58 @@ fn check_limit(context: &mut Context<'_>, limit: &Limit) -> Option<Response> {
     Some(response::with_code(code))
 }
 
-/// Returns `None` if the values are too long.
-fn set_headers(context: &mut Context<'_>, templates: &HeaderTemplates, request: &mut Outgoing) -> Option<()> {
-    for (list, is_replacing) in [(&templates.response, true), (&templates.added_to_response, false)] {
+/// Notes the changes of the response. As in nginx, added headers replace those that an outer scope adds.
+fn note_headers<'a>(
+    context: &mut Context<'a>,
+    templates: &'a HeaderTemplates,
+    request: &Outgoing,
+) -> Option<()> {
+    if !templates.added_to_response.is_empty() || !templates.added_on_success.is_empty() {
+        context.response_headers.retain(|change| change.is_replacing);
+    }
+    for (list, is_replacing, needs_success) in [
+        (&templates.set_on_success, true, true),
+        (&templates.response, true, false),
+        (&templates.added_to_response, false, false),
+        (&templates.added_on_success, false, true),
+    ] {
         for (name, template) in list {
-            let value = context.header_value(template, request)?.map(|value| ((**name).clone(), Some(value)));
-            context
-                .response_headers
-                .extend(is_replacing.then(|| ((**name).clone(), None)).into_iter().chain(value));
+            let value = context.header_value(template, request)?;
+            context.response_headers.push(HeaderChange { name, value, is_replacing, needs_success });
         }
     }
+    Some(())
+}
+
+/// Applies the noted changes to the response.
+pub fn add_headers(context: &mut Context<'_>, request: &Outgoing, response: &mut Response) {
+    if context.block_headers.is_some_and(|headers| note_headers(context, headers, request).is_none()) {
+        *response = response::local(StatusCode::BAD_REQUEST);
+    }
+    for cookie in context.cookies.drain(..) {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    let is_success = !context.is_refused
+        && matches!(response.status().as_u16(), 200 | 201 | 204 | 206 | 301..=304 | 307 | 308);
+    context.response_headers.sort_by_key(|change| !change.is_replacing);
+    for change in context.response_headers.drain(..).filter(|change| is_success || !change.needs_success) {
+        if change.is_replacing {
+            response.headers_mut().remove(&**change.name);
+        }
+        if let Some(value) = change.value {
+            response.headers_mut().append(&**change.name, value);
+            response.body_mut().spellings.add(change.name.text().to_owned().into());
+        }
+    }
+}
+
+/// Returns `None` if the values are too long.
+fn set_headers<'a>(
+    context: &mut Context<'a>,
+    templates: &'a HeaderTemplates,
+    request: &mut Outgoing,
+) -> Option<()> {
+    note_headers(context, templates, request)?;
     let values: Vec<_> = templates
         .request
         .iter()
@@ -146,12 +224,13 @@ fn set_headers(context: &mut Context<'_>, templates: &HeaderTemplates, request: 
     for ((name, _), value) in templates.request.iter().zip(values) {
         request.remove(name);
         request.headers.extend(value.map(|value| ((**name).clone(), value)));
+        request.spellings.add(name.text().to_owned().into());
     }
     Some(())
 }
 
 fn location(context: &Context<'_>, redirect: &Redirect, request: &Outgoing) -> Option<String> {
-    let target = context.target;
+    let target = &context.target;
     let scheme = redirect.scheme.as_deref().unwrap_or(target.origin.scheme());
     let usual = if scheme == "https" { 443 } else { 80 };
     let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { usual } else { target.origin.port });
@@ -163,7 +242,7 @@ fn location(context: &Context<'_>, redirect: &Redirect, request: &Outgoing) -> O
 
 /// Returns the new path and query; `None` if the client's part would form a dot segment.
 fn changed_target(context: &Context<'_>, change: &PathChange, request: &Outgoing) -> Option<String> {
-    let target = context.target;
+    let target = &context.target;
     let changed = match (change, &context.entry.path) {
         (PathChange::Prefix(new), PathMatch::Prefix(old)) => {
             // The path as it was sent keeps its encoded slashes; the rule may have matched only the other form.
@@ -175,13 +254,7 @@ fn changed_target(context: &Context<'_>, change: &PathChange, request: &Outgoing
         (PathChange::Full(new) | PathChange::Prefix(new), _) => return Some(target.with_query(new)),
         (PathChange::Template(template), _) => context.expand(template.trim_end_matches('?'), request)?,
     };
-    let changed = if changed.starts_with('/') { changed } else { format!("/{changed}") };
-    let path = changed.split('?').next().unwrap_or_default();
-    if path::comparable(path).split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")))
-        || path::canonical(path).is_none()
-    {
-        return None;
-    }
+    let changed = checked_target(changed)?;
     let drops_query = matches!(change, PathChange::Template(template) if template.ends_with('?'));
     Some(if drops_query { changed } else { target.with_query(&changed) })
 }

@@ -1,23 +1,28 @@
 //! Sends a request to an upstream: failover, retries and time limits.
 
 use super::{
+    backend_http1::{ExchangeError, ResponseHead},
     body::{BodyError, RequestBody},
     exchange::Outgoing,
+    http1::reader::ReadError,
     metrics::Metrics,
-    pool::{CONNECT_TIMEOUT, Connect, Endpoint, Pool, Sender},
-    response::{Response, ResponseBody},
+    pool::{CONNECT_TIMEOUT, Connect, Endpoint, Lease, Multiplexed, Pool, Sender},
+    response::{Backend, Response, ResponseBody},
 };
 use crate::config::{Retry, Timeouts};
 use http::{Request, StatusCode, Uri, header};
 use http_body::Body;
 use http_body_util::BodyExt;
-use std::{error::Error, io, sync::Arc, time::Duration};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use std::{error::Error, future::poll_fn, io, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Further attempts that need no `retry` in the rule, because the request was not sent or is idempotent.
 pub const FAILOVERS: u32 = 2;
 /// Bodies up to this length are kept for retries. Requests with others are sent only once.
 const RETRY_BODY_BYTES: u64 = 64 << 10;
+/// Bytes that the library for HTTP/2 does not send in a target.
+const ENCODED_FOR_HTTP2: &AsciiSet = &CONTROLS.add(b'"').add(b'#').add(b'<').add(b'>').add(b'`');
 
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -26,10 +31,10 @@ pub enum Failure {
     #[error("cannot connect: {}", https::explain(.0))]
     Connect(io::Error),
     /// A connection from the pool was closed, and the request can be repeated.
-    #[error("the backend closed the connection: {}", https::explain(.0))]
-    Stale(hyper::Error),
-    #[error("invalid or missing response: {}", https::explain(.0))]
-    Response(hyper::Error),
+    #[error("the backend closed the connection: {}", https::explain(&**.0))]
+    Stale(Box<dyn Error + Send + Sync>),
+    #[error("invalid or missing response: {}", https::explain(&**.0))]
+    Response(Box<dyn Error + Send + Sync>),
     #[error("timed out")]
     Timeout,
     #[error("{1}")]
@@ -186,77 +191,87 @@ impl<'a> Forward<'a> {
                 Box::pin(self.pool.handshake(endpoint, options)).await.map_err(Failure::Connect)?
             }
         };
-        let is_repeatable = request.body.is_repeatable() && request.method.is_idempotent();
-        let mut message = self.message(request, is_http2)?;
-        let result = match self.timeouts.read_ms {
-            None => exchange(sender, message).await,
-            Some(limit) => {
-                let end = message.body_mut().on_end();
-                let silence = async {
-                    _ = futures::future::OptionFuture::from(end).await;
-                    sleep(Duration::from_millis(limit)).await;
-                };
-                tokio::select! {
-                    result = Box::pin(exchange(sender, message)) => result,
-                    () = silence => return Err(Failure::Timeout),
+        let may_repeat = is_reused && request.body.is_repeatable() && request.method.is_idempotent();
+        let end = self.timeouts.read_ms.and_then(|_| request.body.on_end());
+        let exchange = async {
+            match sender {
+                Sender::Http1(lease) => exchange_http1(lease, request, may_repeat).await,
+                Sender::Http2(connection) => {
+                    Box::pin(self.exchange_http2(connection, request, (is_reused, may_repeat))).await
                 }
             }
         };
-        result.map_err(|(error, unsent)| {
-            let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
-            if let Some(error) = causes.find_map(|cause| cause.downcast_ref::<BodyError>()) {
-                return error.into();
-            }
-            let is_stale = is_reused && !error.is_parse() && (is_repeatable || unsent.is_some());
-            if let Some(body) = unsent {
-                request.body = body;
-            }
-            if is_stale { Failure::Stale(error) } else { Failure::Response(error) }
-        })
+        let Some(limit) = self.timeouts.read_ms else { return exchange.await };
+        let silence = async {
+            _ = futures::future::OptionFuture::from(end).await;
+            sleep(Duration::from_millis(limit)).await;
+        };
+        tokio::select! {
+            result = exchange => result,
+            () = silence => Err(Failure::Timeout),
+        }
     }
 
-    fn message(&self, request: &mut Outgoing, is_http2: bool) -> Result<Request<RequestBody>, Failure> {
+    async fn exchange_http2(
+        &self,
+        connection: Arc<Multiplexed>,
+        request: &mut Outgoing,
+        (is_reused, may_repeat): (bool, bool),
+    ) -> Result<Response, Failure> {
         let mut headers = request.headers.clone();
-        let mut uri = request.target.clone();
-        if is_http2 {
-            let invalid = |error: http::Error| Failure::Request(StatusCode::BAD_REQUEST, error.to_string());
-            let host = headers.remove(header::HOST);
-            let builder = Uri::builder().scheme(if self.pool.has_tls() { "https" } else { "http" });
-            let builder = builder.authority(host.as_ref().map_or(&b""[..], |host| host.as_bytes()));
-            uri = builder
-                .path_and_query(uri.path_and_query().map_or("/", |p| p.as_str()))
-                .build()
-                .map_err(invalid)?;
-        } else if request.body.size_hint().exact().is_none() && !headers.contains_key(header::CONTENT_LENGTH)
-        {
-            // Otherwise the library would drop the body of a GET.
-            headers.insert(header::TRANSFER_ENCODING, header::HeaderValue::from_static("chunked"));
-        }
+        let host = headers.remove(header::HOST);
+        let builder = Uri::builder()
+            .scheme(if self.pool.has_tls() { "https" } else { "http" })
+            .authority(host.as_ref().map_or(&b""[..], |host| host.as_bytes()))
+            .path_and_query(percent_encode(&request.target, ENCODED_FOR_HTTP2).to_string());
+        let uri =
+            builder.build().map_err(|error| Failure::Request(StatusCode::BAD_REQUEST, error.to_string()))?;
         let mut message = Request::new(request.body.for_attempt());
         (*message.method_mut(), *message.uri_mut(), *message.headers_mut()) =
             (request.method.clone(), uri, headers);
-        if !is_http2 && self.pool.keeps_case {
-            message.extensions_mut().clone_from(&request.extensions);
+        let mut failed = match connection.sender.clone().try_send_request(message).await {
+            Ok(response) => {
+                return Ok(response.map(|body| ResponseBody::new(Backend::Http2(body, connection))));
+            }
+            Err(failed) => failed,
+        };
+        let unsent = failed.take_message().map(Request::into_body);
+        let error = failed.into_error();
+        let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+        if let Some(error) = causes.find_map(|cause| cause.downcast_ref::<BodyError>()) {
+            return Err(error.into());
         }
-        Ok(message)
+        let is_stale = may_repeat || (is_reused && unsent.is_some());
+        if let Some(body) = unsent {
+            request.body = body;
+        }
+        Err(if is_stale { Failure::Stale(error.into()) } else { Failure::Response(error.into()) })
     }
 }
 
-/// On failure, returns the body if nothing was sent.
-async fn exchange(
-    mut sender: Sender,
-    message: Request<RequestBody>,
-) -> Result<Response, (hyper::Error, Option<RequestBody>)> {
-    let result = match &mut sender {
-        Sender::Http1(lease) => lease.sender().try_send_request(message).await,
-        Sender::Http2(multiplexed) => multiplexed.sender.clone().try_send_request(message).await,
-    };
-    match result {
-        Ok(response) => Ok(response.map(|body| ResponseBody::from_backend(body, sender))),
-        Err(mut error) => {
-            let unsent = error.take_message().map(Request::into_body);
-            Err((error.into_error(), unsent))
+/// `may_repeat`: the connection was idle, and the request can be sent again.
+async fn exchange_http1(
+    mut lease: Lease,
+    request: &mut Outgoing,
+    may_repeat: bool,
+) -> Result<Response, Failure> {
+    let body = request.body.for_attempt();
+    lease.start((&request.method, &request.target), (&request.headers, &request.spellings), body);
+    match poll_fn(|cx| lease.poll_response(cx)).await {
+        Ok(ResponseHead { status, reason, headers, spellings }) => {
+            let mut body = ResponseBody::new(Backend::Http1(lease));
+            (body.reason, body.spellings) = (reason, spellings);
+            let mut response = Response::new(body);
+            (*response.status_mut(), *response.headers_mut()) = (status, headers);
+            Ok(response)
         }
+        Err(ExchangeError::Request(error)) => Err((&error).into()),
+        Err(ExchangeError::Response(error @ (ReadError::Closed | ReadError::Io(_))))
+            if may_repeat && !lease.has_input() =>
+        {
+            Err(Failure::Stale(error.into()))
+        }
+        Err(ExchangeError::Response(error)) => Err(Failure::Response(error.into())),
     }
 }
 

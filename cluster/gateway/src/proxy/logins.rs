@@ -2,7 +2,7 @@
 //! namespace, and right passwords are remembered.
 
 use crate::{config::BasicAuth, passwords};
-use base64::{Engine, prelude::BASE64_STANDARD};
+use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use http::HeaderValue;
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -63,10 +63,11 @@ impl Logins {
     }
 }
 
-fn credentials(authorization: &HeaderValue) -> Option<(String, Vec<u8>)> {
+/// Returns the user and the password.
+pub fn credentials(authorization: &HeaderValue) -> Option<(String, Vec<u8>)> {
     let (_, encoded) =
         authorization.to_str().ok()?.split_once(' ').filter(|(s, _)| s.eq_ignore_ascii_case("basic"))?;
-    let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let decoded = BASE64_STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()?;
     let (user, password) = decoded.split_at(decoded.iter().position(|byte| *byte == b':')?);
     Some((String::from_utf8(user.to_vec()).ok()?, password[1..].to_vec()))
 }

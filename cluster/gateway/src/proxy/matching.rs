@@ -1,20 +1,42 @@
 //! Finds the rule of a request.
 
-use super::{exchange::Target, record::Client, routing::Routing};
+use super::{
+    exchange::{Outgoing, Target},
+    record::Client,
+    routing::Routing,
+};
 use crate::{
     config::{Entry, Listener, PathMatch, ValueMatch},
     path,
     pattern::{Meter, TooCostly},
 };
-use http::{HeaderValue, StatusCode, request::Parts};
+use http::{HeaderValue, StatusCode};
 use std::borrow::Cow;
 
+/// Returns the preamble of the request's host, or else the entry of the request.
+pub fn first<'r>(
+    routing: &'r Routing,
+    client: &Client,
+    target: &Target,
+    request: &Outgoing,
+) -> Result<&'r Entry, StatusCode> {
+    let entries = routing.entries(listener(routing, client, target)?, &target.host);
+    matching(entries, target, request, &mut Meter::default())
+}
+
+/// Returns the entry of a request whose scripts have run.
 pub fn find<'r>(
     routing: &'r Routing,
     client: &Client,
     target: &Target,
-    parts: &Parts,
+    request: &Outgoing,
+    meter: &mut Meter,
 ) -> Result<&'r Entry, StatusCode> {
+    let entries = routing.entries(listener(routing, client, target)?, &target.host);
+    matching(entries.filter(|entry| !routing.config.rules[entry.rule].is_preamble), target, request, meter)
+}
+
+fn listener(routing: &Routing, client: &Client, target: &Target) -> Result<Listener, StatusCode> {
     let listener = |host: &str| routing.listener(client.port, client.protocol(), host);
     let of_host = listener(&target.host).ok_or(StatusCode::NOT_FOUND)?;
     if let Some(handshake) = &client.tls {
@@ -27,8 +49,18 @@ pub fn find<'r>(
             return Err(StatusCode::MISDIRECTED_REQUEST);
         }
     }
-    let mut request = Compared { path: PathForms::new(&target.path), parts, meter: Meter::default() };
-    for entry in routing.entries(of_host, &target.host) {
+    Ok(of_host)
+}
+
+fn matching<'r>(
+    entries: impl Iterator<Item = &'r Entry>,
+    target: &Target,
+    request: &Outgoing,
+    meter: &mut Meter,
+) -> Result<&'r Entry, StatusCode> {
+    let query = target.query.as_deref().unwrap_or_default();
+    let mut request = Compared { path: PathForms::new(&target.path), query, request, meter };
+    for entry in entries {
         if request.matches(entry).map_err(|TooCostly| StatusCode::URI_TOO_LONG)? {
             return Ok(entry);
         }
@@ -96,25 +128,26 @@ impl<'a> PathForms<'a> {
 /// A request in the forms that entries are compared with.
 struct Compared<'a> {
     path: PathForms<'a>,
-    parts: &'a Parts,
-    meter: Meter,
+    query: &'a str,
+    request: &'a Outgoing,
+    meter: &'a mut Meter,
 }
 
 impl Compared<'_> {
     fn matches(&mut self, entry: &Entry) -> Result<bool, TooCostly> {
-        if !self.path.matches(&entry.path, &mut self.meter)?
-            || entry.method.as_ref().is_some_and(|method| method != self.parts.method.as_str())
+        if !self.path.matches(&entry.path, self.meter)?
+            || entry.method.as_ref().is_some_and(|method| method != self.request.method.as_str())
         {
             return Ok(false);
         }
-        let parts = self.parts;
+        let request = self.request;
         for (name, wanted) in &entry.headers {
-            if !self.has_value(wanted, parts.headers.get_all(&**name).iter().map(HeaderValue::as_bytes))? {
+            if !self.has_value(wanted, request.headers.get_all(&**name).iter().map(HeaderValue::as_bytes))? {
                 return Ok(false);
             }
         }
         for (name, wanted) in &entry.query {
-            let mut parameters = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
+            let mut parameters = form_urlencoded::parse(self.query.as_bytes());
             let first = parameters.find(|(key, _)| key == name);
             if !self.has_value(wanted, first.iter().map(|(_, value)| value.as_bytes()))? {
                 return Ok(false);
@@ -130,7 +163,7 @@ impl Compared<'_> {
     ) -> Result<bool, TooCostly> {
         values.try_fold(false, |found, value| match wanted {
             ValueMatch::Exact(exact) => Ok(found || value == exact.as_bytes()),
-            ValueMatch::Regex(pattern) => Ok(found || pattern.is_match(value, &mut self.meter)?),
+            ValueMatch::Regex(pattern) => Ok(found || pattern.is_match(value, self.meter)?),
         })
     }
 }

@@ -2,16 +2,18 @@
 //!
 //! - process: `state` is shared by all connections; `routing` is one loaded table; `reload` follows the file;
 //!   `ports` listens; `admin` serves health, metrics and the endpoints in use; `metrics`, `access_log`, `record` observe requests
-//! - connections: `socket`, `connection` (TLS and HTTP of clients), `origin` (proxies in front), `tunnel`, `udp`
-//! - requests: `request` runs the steps `matching`, `filters`, `delivery` and `compression` on an `exchange` in its `context`
+//! - connections: `socket`, `connection` (TLS of clients), `origin` (proxies in front), `tunnel`, `udp`
+//! - HTTP: `serve_http1` and `backend_http1` with the messages of `http1/`; `serve_http2` with `http2_targets`
+//! - requests: `request` runs the steps `matching`, `script`, `filters`, `delivery` and `compression` on an `exchange` in its `context`
 //! - `host_ports` adapts requests and redirects to the host of a local cluster
-//! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`
+//! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`; `replacements`
 //! - delivery: `session` pins clients; `forward` retries; `pool` has the connections; `body` and `response` stream
 
 mod access;
 mod access_log;
 mod admin;
 mod auth;
+mod backend_http1;
 mod body;
 mod compression;
 mod connection;
@@ -22,6 +24,8 @@ mod exchange;
 mod filters;
 mod forward;
 mod host_ports;
+mod http1;
+mod http2_targets;
 mod limits;
 mod logins;
 mod matching;
@@ -31,9 +35,13 @@ mod pool;
 mod ports;
 mod record;
 mod reload;
+mod replacements;
 mod request;
 mod response;
 mod routing;
+mod script;
+mod serve_http1;
+mod serve_http2;
 mod session;
 pub mod socket;
 mod state;

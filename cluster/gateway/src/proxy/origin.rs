@@ -19,6 +19,7 @@ pub const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const SCHEMES: [HeaderName; 2] =
     [HeaderName::from_static("x-scheme"), HeaderName::from_static("x-forwarded-scheme")];
 const ORIGINAL_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+const ORIGINAL_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-original-forwarded-host");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// CGI servers would pass it to programs as `HTTP_PROXY`.
 const PROXY: HeaderName = HeaderName::from_static("proxy");
@@ -87,7 +88,6 @@ impl Origin {
         let (scheme, (flavor, settings)) = (HeaderValue::from_static(self.scheme()), class);
         let mut forwarded_for = address.clone();
         headers.remove(header::FORWARDED);
-        headers.reserve(9);
         if flavor == Flavor::Ingress {
             let hops: Vec<_> = headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
             let earlier =
@@ -103,7 +103,13 @@ impl Origin {
             }
             headers.remove(PROXY);
             SCHEMES.into_iter().for_each(|name| drop(headers.insert(name, scheme.clone())));
-            headers.entry(REQUEST_ID).or_insert_with(|| text(format!("{:032x}", rand::random::<u128>())));
+            match headers.get(FORWARDED_HOST).cloned() {
+                Some(earlier) => headers.insert(ORIGINAL_FORWARDED_HOST, earlier),
+                None => headers.remove(ORIGINAL_FORWARDED_HOST),
+            };
+            if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty) {
+                headers.insert(REQUEST_ID, new_request_id());
+            }
         }
         if !self.is_forwarded || !headers.contains_key(FORWARDED_HOST) {
             headers.insert(FORWARDED_HOST, authority.clone());
@@ -113,6 +119,12 @@ impl Origin {
         headers.insert(FORWARDED_PORT, port);
         headers.insert(FORWARDED_PROTO, scheme);
     }
+}
+
+fn new_request_id() -> HeaderValue {
+    let mut digits = [0; 32];
+    hex::encode_to_slice(rand::random::<[u8; 16]>(), &mut digits).expect("two digits for each byte");
+    HeaderValue::from_bytes(&digits).expect("digits are valid in headers")
 }
 
 /// Reads a header of the PROXY protocol, and nothing behind it. Returns the client and the port that it has connected to;

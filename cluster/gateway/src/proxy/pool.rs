@@ -1,6 +1,7 @@
 //! The endpoints of an upstream, and the connections to them.
 
 use super::{
+    backend_http1::Connection,
     body::RequestBody,
     socket::{self, Stream},
 };
@@ -9,7 +10,7 @@ use crate::{
     config::{Address, Upstream, is_outside},
     tls,
 };
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ipnet::IpNet;
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
     io,
     net::SocketAddr,
+    ops::{Deref, DerefMut},
     pin::Pin,
     sync::{
         Arc,
@@ -41,15 +43,11 @@ const AVOIDANCE: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = 512 << 10;
 const STREAMS: usize = 2000;
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * (STREAMS as u32 + 1);
-/// Most header fields of a response.
-const HEADERS: usize = 1024;
 
 pub struct Pool {
     pub endpoints: Vec<Arc<Endpoint>>,
     pub is_http2: bool,
     tls: Option<tls::Client>,
-    /// Preserves the case of header names.
-    pub keeps_case: bool,
     /// See [`Upstream::external`].
     external: Option<Vec<IpNet>>,
     next: AtomicUsize,
@@ -62,7 +60,7 @@ pub struct Endpoint {
     pub id: String,
     failed_at: Mutex<Option<Instant>>,
     /// The most recently used one is last.
-    idle: Mutex<Vec<(http1::SendRequest<RequestBody>, Instant)>>,
+    idle: Mutex<Vec<(Box<Connection>, Instant)>>,
     multiplexed: Mutex<Vec<Arc<Multiplexed>>>,
 }
 
@@ -80,18 +78,18 @@ pub enum Sender {
 
 /// An HTTP/1 connection in use. It returns to its endpoint when it is dropped and its exchange is complete.
 pub struct Lease {
-    sender: Option<http1::SendRequest<RequestBody>>,
+    connection: Option<Box<Connection>>,
     endpoint: Arc<Endpoint>,
 }
 
 impl Pool {
-    pub fn new(upstream: &Upstream, identity: Option<&KeyPair>, keeps_case: bool) -> Result<Self, String> {
+    pub fn new(upstream: &Upstream, identity: Option<&KeyPair>) -> Result<Self, String> {
         let tls = upstream.tls.as_ref().map(|settings| tls::client(settings, identity)).transpose()?;
         let endpoints =
             upstream.endpoints.iter().map(|address| Endpoint::new(address, &upstream.salt).into());
         let is_http2 = upstream.is_http2;
         let external = upstream.external.clone();
-        Ok(Self { endpoints: endpoints.collect(), is_http2, tls, keeps_case, external, next: 0.into() })
+        Ok(Self { endpoints: endpoints.collect(), is_http2, tls, external, next: 0.into() })
     }
 
     /// Returns a pool with the same settings. Endpoints that stay keep their connections.
@@ -171,14 +169,14 @@ impl Pool {
 
     /// Opens a connection for HTTP.
     pub async fn handshake(&self, endpoint: &Arc<Endpoint>, options: Connect) -> io::Result<Sender> {
-        let stream = TokioIo::new(self.open(endpoint, options).await?);
+        let stream = self.open(endpoint, options).await?;
         if options.is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder
                 .initial_stream_window_size(STREAM_WINDOW)
                 .initial_connection_window_size(CONNECTION_WINDOW);
             // Until the server has stated its limit.
-            let handshake = builder.initial_max_send_streams(1).handshake(stream);
+            let handshake = builder.initial_max_send_streams(1).handshake(TokioIo::new(stream));
             let (sender, connection) = handshake.await.map_err(io::Error::other)?;
             let multiplexed = Arc::new(Multiplexed { sender, connection: Mutex::new(connection).into() });
             let connection = multiplexed.connection.clone();
@@ -186,14 +184,7 @@ impl Pool {
             endpoint.multiplexed.lock().push(multiplexed.clone());
             return Ok(Sender::Http2(multiplexed));
         }
-        let mut builder = http1::Builder::new();
-        builder
-            .max_headers(HEADERS)
-            .preserve_header_case(self.keeps_case)
-            .title_case_headers(self.keeps_case);
-        let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Sender::Http1(Lease { sender: Some(sender), endpoint: endpoint.clone() }))
+        Ok(Sender::Http1(Lease { connection: Some(Connection::new(stream)), endpoint: endpoint.clone() }))
     }
 
     pub fn close_idle(&self) {
@@ -262,34 +253,42 @@ impl Endpoint {
                 .cloned()
                 .map(Sender::Http2);
         }
-        let mut idle = self.idle.lock();
-        let (sender, _) = std::iter::from_fn(|| idle.pop())
-            .find(|(s, since)| s.is_ready() && since.elapsed() < IDLE_TIME)?;
-        Some(Sender::Http1(Lease { sender: Some(sender), endpoint: self.clone() }))
-    }
-
-    fn keep(&self, sender: http1::SendRequest<RequestBody>) {
-        let mut idle = self.idle.lock();
-        if idle.len() < IDLE_CONNECTIONS {
-            idle.push((sender, Instant::now()));
+        loop {
+            let (mut connection, since) = self.idle.lock().pop()?;
+            if since.elapsed() < IDLE_TIME && connection.is_silent() {
+                return Some(Sender::Http1(Lease { connection: Some(connection), endpoint: self.clone() }));
+            }
         }
     }
 }
 
 impl Lease {
-    pub fn sender(&mut self) -> &mut http1::SendRequest<RequestBody> {
-        self.sender.as_mut().expect("only drop takes the sender")
+    /// Takes the connection after a change of the protocol.
+    pub fn into_stream(mut self) -> Option<Stream> {
+        self.connection.take()?.into_stream()
+    }
+}
+
+impl Deref for Lease {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.connection.as_ref().expect("the connection is taken only at the end")
+    }
+}
+
+impl DerefMut for Lease {
+    fn deref_mut(&mut self) -> &mut Connection {
+        self.connection.as_mut().expect("the connection is taken only at the end")
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some(mut sender) = self.sender.take().filter(|sender| !sender.is_closed()) else { return };
-        if sender.is_ready() {
-            return self.endpoint.keep(sender);
+        let Some(connection) = self.connection.take_if(|connection| connection.finish()) else { return };
+        let mut idle = self.endpoint.idle.lock();
+        if idle.len() < IDLE_CONNECTIONS {
+            idle.push((connection, Instant::now()));
         }
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let endpoint = self.endpoint.clone();
-        runtime.spawn(async move { sender.ready().await.map(|()| endpoint.keep(sender)) });
     }
 }

@@ -11,7 +11,8 @@ use crate::{
     client_certificates::Authorities,
     config::{ClientValidation, Protocol},
 };
-use http::{HeaderValue, Method, StatusCode, Uri};
+use bytes::Bytes;
+use http::{HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use std::{
@@ -82,7 +83,7 @@ pub struct Record {
     client: Arc<Client>,
     started: Instant,
     method: Method,
-    uri: Uri,
+    target: Bytes,
     pub address: IpAddr,
     pub authority: Option<HeaderValue>,
     pub route: Option<Arc<RouteMetrics>>,
@@ -94,7 +95,7 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn new(client: Arc<Client>, method: Method, uri: Uri) -> Self {
+    pub fn new(client: Arc<Client>, method: Method, target: Bytes) -> Self {
         client.started_requests.fetch_add(1, Relaxed);
         let started = Instant::now();
         let bytes_sent = 0;
@@ -108,7 +109,7 @@ impl Record {
             client,
             started,
             method,
-            uri,
+            target,
             address,
             authority,
             route,
@@ -130,11 +131,16 @@ impl Drop for Record {
         state.metrics.observe(route, self.status.unwrap_or(StatusCode::BAD_REQUEST), duration);
         let Some(log) = &state.access_log else { return };
         let status = self.status.map_or(CLIENT_CLOSED, |status| status.as_u16());
+        let path = self.target.split(|byte| *byte == b'?').next().unwrap_or_default();
         log.write(&Line {
             time: jiff::Timestamp::now(),
             client: self.address,
             host: self.authority.as_ref().and_then(|authority| authority.to_str().ok()).unwrap_or_default(),
-            request: Some(RequestLine { method: self.method.as_str(), path: self.uri.path(), status }),
+            request: Some(RequestLine {
+                method: self.method.as_str(),
+                path: &String::from_utf8_lossy(path),
+                status,
+            }),
             bytes_sent: self.bytes_sent,
             duration_ms: milliseconds(duration),
             route: &route.name,

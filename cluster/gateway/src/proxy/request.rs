@@ -1,114 +1,137 @@
 //! The steps of one HTTP request.
 
 use super::{
-    body::RequestBody,
+    body::Source,
     compression,
     context::Context,
     delivery,
     exchange::{Outgoing, Target, requested_upgrade},
-    filters, host_ports, matching,
+    filters, host_ports,
+    http1::{head::HEADERS, incoming::Head},
+    matching,
     origin::Origin,
     record::{Client, Record},
     response::{self, Response, local},
+    routing::Routing,
+    script::{self, Outcome},
 };
-use crate::{config::Config, path::ACME_CHALLENGES};
-use http::{HeaderValue, Method, Request, StatusCode, Version, header};
+use crate::{config::Config, hosts::Flavor, path::ACME_CHALLENGES};
+use http::{Method, StatusCode, header};
 use http_body::Body;
-use hyper::body::Incoming;
 use std::sync::{Arc, atomic::Ordering};
 
-/// Most header fields of a request. Header maps panic at 32,768.
-pub const HEADERS: usize = 1024;
+/// Most changes of a request's rule by scripts.
+const MOVES: usize = 10;
+/// With this status, nginx closes the connection.
+const NO_RESPONSE: u16 = 444;
 
-pub async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Response {
-    let mut record = Record::new(client.clone(), request.method().clone(), request.uri().clone());
-    let is_http1 = request.version() != Version::HTTP_2;
-    let mut response = route(&client, request, &mut record).await.unwrap_or_else(local);
-    // The protocol of the backend must not change that of the client.
-    *response.version_mut() = Version::HTTP_11;
+pub async fn handle(client: Arc<Client>, head: Head, body: Option<Source>) -> Response {
+    let mut record = Record::new(client.clone(), head.method.clone(), head.target.clone());
+    let is_head = head.method == Method::HEAD;
+    let routing = client.state.routing.load_full();
+    let mut response = route(&client, &routing, (head, body), &mut record).await.unwrap_or_else(local);
     let status = response.status();
-    let is_last =
-        client.state.is_draining.load(Ordering::Relaxed) || status == StatusCode::MISDIRECTED_REQUEST;
-    if is_last && is_http1 && status != StatusCode::SWITCHING_PROTOCOLS {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    if is_head
+        && !status.is_informational()
+        && let Some(length) = response.body_mut().omit_content()
+    {
+        response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     }
     record.status = Some(status);
-    response.body_mut().record = Some(record);
+    let body = response.body_mut();
+    body.closes_connection = client.state.is_draining.load(Ordering::Relaxed)
+        || status == StatusCode::MISDIRECTED_REQUEST
+        || status == NO_RESPONSE;
+    body.record = Some(record);
     response
 }
 
 async fn route(
     client: &Client,
-    request: Request<Incoming>,
+    routing: &Routing,
+    (head, body): (Head, Option<Source>),
     record: &mut Record,
 ) -> Result<Response, StatusCode> {
-    let (mut parts, body) = request.into_parts();
-    if parts.method == Method::CONNECT {
-        return Err(StatusCode::METHOD_NOT_ALLOWED);
-    }
-    if parts.headers.len() > HEADERS {
-        return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
-    }
-    let routing = client.state.routing.load_full();
     let config = &routing.config;
-    let target = Target::new(&parts, Origin::new(client, &config.settings, &parts.headers));
-    let mut target = target.ok_or(StatusCode::BAD_REQUEST)?;
+    let mut target = target(client, config, &head)?;
     let host_port = host_ports::used_by(&target, &client.state.host_ports.load());
     target.origin.port = host_port.unwrap_or(target.origin.port);
     (record.authority, record.address) = (Some(target.authority.clone()), target.origin.address);
     if let Some(answer) = acme_answer(config, &target) {
         return Ok(response::with_text(StatusCode::OK, answer));
     }
-    let entry = matching::find(&routing, client, &target, &parts)?;
-    let rule = &config.rules[entry.rule];
-    record.route = Some(routing.routes[entry.rule].clone());
-    if rule.max_body_bytes.is_some_and(|limit| body.size_hint().lower() > limit) {
-        return Err(StatusCode::PAYLOAD_TOO_LARGE);
-    }
-    let upgrade = requested_upgrade(&parts).and_then(|protocol| Some((protocol, parts.extensions.remove()?)));
-    let gzip = config
-        .settings
-        .gzip
-        .as_ref()
-        .map(|gzip| (gzip, compression::accepts_gzip(&parts.method, &parts.headers)));
-    let mut context = Context {
-        routing: &routing,
-        client,
-        target: &target,
-        entry,
-        rule,
-        origin: parts.headers.get(header::ORIGIN).cloned(),
-        approval: None,
-        response_headers: Vec::new(),
-        permit: None,
-        error: None,
-        authorization: None,
-        expansions: Default::default(),
-    };
-    let body = RequestBody::new(body, rule.max_body_bytes);
-    let mut request = Outgoing::new(parts, body, &target, client, config).ok_or(StatusCode::BAD_REQUEST)?;
-    let mut response = match filters::on_request(&mut context, &rule.filters, &mut request).await {
-        Some(response) => response,
-        None => delivery::deliver(&mut context, &mut request, upgrade, record).await,
+    let upgrade = requested_upgrade(&head, config.flavor);
+    let accepts_gzip =
+        config.settings.gzip.is_some() && compression::accepts_gzip(&head.method, &head.headers);
+    let mut request = Outgoing::new(head, body, &target);
+    let entry = matching::first(routing, client, &target, &request)?;
+    let mut context = Context::new(routing, client, target, entry, &mut request);
+    let answer = run_scripts(&mut context, &mut request);
+    let rule = context.rule;
+    record.route = Some(routing.routes[context.entry.rule].clone());
+    let mut response = match answer? {
+        Some(answer) => filters::on_answer(&mut context, &mut request).unwrap_or(*answer),
+        None if rule.max_body_bytes.is_some_and(|limit| request.body.size_hint().lower() > limit) => {
+            return Err(StatusCode::PAYLOAD_TOO_LARGE);
+        }
+        None => match filters::on_request(&mut context, &rule.filters, &mut request).await {
+            Some(response) => response,
+            None => delivery::deliver(&mut context, &mut request, upgrade, record).await,
+        },
     };
     if rule.error_codes.contains(&response.status().as_u16()) {
         Box::pin(delivery::replace_error(&context, &request, &mut response)).await;
     }
     filters::on_response(&context, &rule.filters, response.headers_mut());
-    for (name, value) in context.response_headers {
-        match value {
-            Some(value) => _ = response.headers_mut().append(name, value),
-            None => _ = response.headers_mut().remove(name),
-        }
-    }
+    filters::add_headers(&mut context, &request, &mut response);
     if host_port.is_some() {
-        host_ports::correct_location(response.headers_mut(), &target, &client.state.host_ports.load());
+        host_ports::correct_location(
+            response.headers_mut(),
+            &context.target,
+            &client.state.host_ports.load(),
+        );
     }
-    if let Some((settings, is_accepted)) = gzip {
-        compression::compress(settings, is_accepted, &mut response);
+    if let Some(settings) = &config.settings.gzip {
+        compression::compress(settings, accepts_gzip, &mut response);
     }
     (record.error, record.permit) = (context.error, context.permit);
     Ok(response)
+}
+
+fn target(client: &Client, config: &Config, head: &Head) -> Result<Target, StatusCode> {
+    if head.method == Method::CONNECT {
+        return Err(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    if head.headers.len() > HEADERS {
+        return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
+    }
+    let target = Target::new(head, Origin::new(client, &config.settings, &head.headers))
+        .ok_or(StatusCode::BAD_REQUEST)?;
+    let is_refused = head.method == Method::TRACE && config.flavor == Flavor::Ingress;
+    if is_refused { Err(StatusCode::METHOD_NOT_ALLOWED) } else { Ok(target) }
+}
+
+/// Follows the scripts to the rule of the request. Returns the response if one of them answers.
+fn run_scripts(
+    context: &mut Context<'_>,
+    request: &mut Outgoing,
+) -> Result<Option<Box<Response>>, StatusCode> {
+    for _ in 0..=MOVES {
+        let Some(script) = context.rule.script else { return Ok(None) };
+        if !filters::before_script(context, request) {
+            return Ok(None);
+        }
+        match script::run(context, script, request)? {
+            Outcome::Answered(response) => return Ok(Some(response)),
+            Outcome::Stays if !context.rule.is_preamble => return Ok(None),
+            Outcome::Stays | Outcome::Moved => {}
+        }
+        let entry =
+            matching::find(context.routing, context.client, &context.target, request, &mut context.meter)?;
+        context.move_to(entry);
+    }
+    context.error = Some(format!("the snippets rewrite the path more than {MOVES} times"));
+    Ok(Some(local(StatusCode::INTERNAL_SERVER_ERROR).into()))
 }
 
 /// Returns the answer to an HTTP-01 challenge (RFC 8555, section 8.3).

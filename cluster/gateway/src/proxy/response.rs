@@ -1,6 +1,11 @@
 //! Responses: those of the proxy itself, and those that it streams from backends.
 
-use super::{pool::Sender, record::Record};
+use super::{
+    http1::head::Spellings,
+    pool::{Lease, Multiplexed},
+    record::Record,
+    socket::Stream,
+};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, StatusCode, header};
@@ -10,6 +15,7 @@ use std::{
     error::Error,
     io::Write,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -18,11 +24,16 @@ use tokio::time::{Instant, Sleep, sleep_until};
 pub type Response = http::Response<ResponseBody>;
 type BoxError = Box<dyn Error + Send + Sync>;
 
+/// The body of a backend, with its connection, which is in use until the end.
+pub enum Backend {
+    Http1(Lease),
+    Http2(Incoming, #[expect(dead_code, reason = "its references count the streams")] Arc<Multiplexed>),
+}
+
 #[derive(Default)]
 pub struct ResponseBody {
     text: Option<Bytes>,
-    /// With its connection, which is in use until the end.
-    backend: Option<(Incoming, Sender)>,
+    backend: Option<Backend>,
     encoder: Option<Box<GzEncoder<Vec<u8>>>>,
     pub deadline: Option<Instant>,
     /// Longest silence of the backend.
@@ -30,6 +41,10 @@ pub struct ResponseBody {
     /// Runs while the backend is silent.
     timer: Option<Pin<Box<Sleep>>>,
     pub record: Option<Record>,
+    /// The next three fields are for clients with HTTP/1.
+    pub reason: Option<Bytes>,
+    pub spellings: Spellings,
+    pub closes_connection: bool,
 }
 
 /// Returns a response with the status as its text.
@@ -38,7 +53,10 @@ pub fn local(status: StatusCode) -> Response {
 }
 
 pub fn with_text(status: StatusCode, text: String) -> Response {
-    let mut response = Response::new(ResponseBody { text: Some(text.into()), ..ResponseBody::default() });
+    let mut response = Response::new(ResponseBody {
+        text: (!text.is_empty()).then(|| text.into()),
+        ..ResponseBody::default()
+    });
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
@@ -60,8 +78,24 @@ pub fn redirect(code: u16, location: Option<String>) -> Response {
 }
 
 impl ResponseBody {
-    pub fn from_backend(body: Incoming, sender: Sender) -> Self {
-        Self { backend: Some((body, sender)), ..Self::default() }
+    pub fn new(backend: Backend) -> Self {
+        Self { backend: Some(backend), ..Self::default() }
+    }
+
+    /// Removes the content for a HEAD request. Returns its length if it was the proxy's own text.
+    pub fn omit_content(&mut self) -> Option<usize> {
+        self.backend = None;
+        self.text.take().map(|text| text.len())
+    }
+
+    /// After a change of the protocol, copies between the client and the backend until both have ended.
+    pub async fn join(mut self, mut client: Stream) {
+        let _permit = self.record.take().and_then(|mut record| record.permit.take());
+        if let Some(Backend::Http1(lease)) = self.backend
+            && let Some(mut backend) = lease.into_stream()
+        {
+            _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
+        }
     }
 
     pub fn compress(&mut self, level: u32) {
@@ -86,16 +120,20 @@ impl ResponseBody {
     }
 
     fn poll_backend(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let Some((body, _)) = &mut self.backend else {
+        let Some(backend) = &mut self.backend else {
             return Poll::Ready(self.text.take().map(Frame::data).map(Ok));
         };
         let timed_out = || Poll::Ready(Some(Err("the response timed out".into())));
         if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return timed_out();
         }
-        if let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) {
+        let frame = match backend {
+            Backend::Http1(connection) => connection.poll_body(cx).map_err(BoxError::from),
+            Backend::Http2(body, _) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
+        };
+        if frame.is_ready() {
             self.timer = None;
-            return Poll::Ready(frame.map(|frame| frame.map_err(BoxError::from)));
+            return frame;
         }
         if self.timer.is_none() {
             let limits =
@@ -129,14 +167,19 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.encoder.is_none()
-            && self.backend.as_ref().map_or(self.text.is_none(), |(body, _)| body.is_end_stream())
+        match &self.backend {
+            _ if self.encoder.is_some() => false,
+            Some(Backend::Http1(connection)) => connection.is_end_stream(),
+            Some(Backend::Http2(body, _)) => body.is_end_stream(),
+            None => self.text.is_none(),
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.backend {
             _ if self.encoder.is_some() => SizeHint::default(),
-            Some((body, _)) => body.size_hint(),
+            Some(Backend::Http1(connection)) => connection.size_hint(),
+            Some(Backend::Http2(body, _)) => body.size_hint(),
             None => SizeHint::with_exact(self.text.as_ref().map_or(0, Bytes::len) as u64),
         }
     }

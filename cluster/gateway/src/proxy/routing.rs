@@ -3,8 +3,7 @@
 use super::{metrics::RouteMetrics, pool::Pool};
 use crate::{
     config::{Address, Backend, Config, Entry, Listener, Protocol, Rule},
-    hosts::{self, Flavor},
-    tls,
+    hosts, tls,
 };
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
@@ -46,7 +45,7 @@ impl Routing {
         for u in &config.upstreams {
             let pool = match old.get(&(&u.name, &u.salt, u.is_http2, &u.tls, &u.external)) {
                 Some(pool) => pool.load().with_endpoints(&u.endpoints, &u.salt),
-                None => Pool::new(u, identity, config.flavor == Flavor::Ingress)?,
+                None => Pool::new(u, identity)?,
             };
             upstreams.entry(u.name.clone()).or_default().push(pools.len());
             pools.push(ArcSwap::from_pointee(pool));
@@ -121,6 +120,14 @@ impl Routing {
             let original = entries.is_empty().then(|| table.get(self.config.aliases.get(key)?));
             original.flatten().unwrap_or(entries)
         })
+    }
+
+    /// Returns the host whose paths an alias has, or else the host itself.
+    pub fn server_name<'a>(&'a self, host: &'a str) -> &'a str {
+        let has_paths = || self.config.tables.iter().any(|table| table.contains_key(host));
+        let of_wildcard = || self.config.aliases.get(hosts::wildcard(host)).filter(|_| !has_paths());
+        let original = self.config.aliases.get(host).or_else(of_wildcard);
+        original.filter(|name| !name.is_empty() && !name.starts_with('.')).map_or(host, String::as_str)
     }
 
     /// Chooses a backend by weight.

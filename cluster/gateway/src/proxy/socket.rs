@@ -4,6 +4,7 @@ use rustix::net::sockopt;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::fd::AsFd,
     time::Duration,
 };
 use tokio::{
@@ -22,8 +23,8 @@ const KEEP_ALIVE_PROBES: u32 = 3;
 
 /// A connection with or without TLS. The type is erased, so that HTTP is compiled once.
 pub type Stream = Box<dyn Io>;
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Io for T {}
 
 /// Binds to the address or, without one, to all addresses of both families that the kernel has.
 fn bind<T>(address: Option<IpAddr>, port: u16, bind: fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
@@ -39,6 +40,8 @@ pub fn listen(address: Option<IpAddr>, port: u16) -> io::Result<TcpListener> {
     bind(address, port, |address| {
         let socket = if address.is_ipv6() { TcpSocket::new_v6() } else { TcpSocket::new_v4() }?;
         socket.set_reuseaddr(true)?;
+        // Accepted connections inherit the settings.
+        tune(&socket)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)
     })
@@ -56,9 +59,7 @@ pub fn listen_udp(address: Option<IpAddr>, port: u16) -> io::Result<UdpSocket> {
 pub async fn accept(listener: &TcpListener) -> (TcpStream, IpAddr) {
     loop {
         match listener.accept().await {
-            Ok((stream, client)) if tune(&stream).is_ok() => return (stream, client.ip().to_canonical()),
-            // The client has reset the connection.
-            Ok(_) => {}
+            Ok((stream, client)) => return (stream, client.ip().to_canonical()),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -67,8 +68,8 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, IpAddr) {
     }
 }
 
-pub fn tune(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+pub fn tune(stream: &impl AsFd) -> io::Result<()> {
+    sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEP_ALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(stream, KEEP_ALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(stream, KEEP_ALIVE_PROBES)?;

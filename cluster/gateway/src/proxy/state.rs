@@ -1,6 +1,9 @@
 //! State that all connections of a proxy share.
 
-use super::{access_log::AccessLog, limits::Limiter, logins::Logins, metrics::Metrics, routing::Routing};
+use super::{
+    access_log::AccessLog, body::UNIT_BYTES, limits::Limiter, logins::Logins, metrics::Metrics,
+    routing::Routing,
+};
 use crate::config::HostPorts;
 use arc_swap::ArcSwap;
 use std::sync::{Arc, atomic::AtomicBool};
@@ -9,6 +12,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Mirrored requests in progress. Further requests are not mirrored.
 const MIRRORS: usize = 1024;
+/// Shared by the collected request bodies, beyond the first unit of each.
+const BODY_BYTES: usize = 128 << 20;
 
 pub struct State {
     pub routing: ArcSwap<Routing>,
@@ -24,6 +29,8 @@ pub struct State {
     /// Connections of clients, including upgraded ones.
     pub connections: TaskTracker,
     pub mirrors: Arc<Semaphore>,
+    /// Memory for collected request bodies, in units of [`UNIT_BYTES`].
+    pub body_memory: Arc<Semaphore>,
     pub limiter: Limiter,
     pub logins: Logins,
 }
@@ -41,6 +48,7 @@ impl State {
             closing: CancellationToken::new(),
             connections: TaskTracker::new(),
             mirrors: Arc::new(Semaphore::new(MIRRORS)),
+            body_memory: Arc::new(Semaphore::new(BODY_BYTES / UNIT_BYTES)),
             limiter: Limiter::new(),
             logins: Logins::new(),
         })

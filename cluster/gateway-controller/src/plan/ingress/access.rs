@@ -3,7 +3,7 @@
 use super::{
     annotations::{Annotations, Effect, boolean, list, number, one_of},
     class::{Class, ranges},
-    snippets,
+    snippets::{self, Scope, Snippet, Variables, headers},
 };
 use crate::plan::{
     filters::changeable,
@@ -36,12 +36,15 @@ pub struct Access<'a> {
     pub is_any: bool,
 }
 
+#[derive(Default)]
 pub struct ExternalAuth<'a> {
     url: &'a str,
     sign_in: Option<String>,
     method: Option<String>,
     pub headers: Vec<(Name, String)>,
     pub copied: Vec<Name>,
+    /// The headers of its `auth-snippet` are in `headers`.
+    pub snippet: Snippet,
 }
 
 /// The authorization server of one host.
@@ -53,19 +56,21 @@ pub struct Server {
 }
 
 impl<'a> Access<'a> {
-    pub fn read(a: &mut Annotations<'a>, class: &Class) -> Self {
+    /// `snippet` is the `configuration-snippet`. As in nginx, its allowed addresses count only without the annotation.
+    pub fn read(a: &mut Annotations<'a>, class: &Class, snippet: &Snippet, variables: &Variables) -> Self {
         let allowed =
             [a.require("allowlist-source-range", ranges), a.require("whitelist-source-range", ranges)];
         let has_global = a.flag("enable-global-auth").unwrap_or(true) && !a.has("auth-url");
-        let own = external(a, "auth");
+        let own = external(a, "auth", variables);
         Self {
-            allowed: allowed.into_iter().flatten().next().unwrap_or_default(),
-            denied: a.require("denylist-source-range", ranges).unwrap_or_default(),
+            allowed: allowed.into_iter().flatten().next().unwrap_or_else(|| snippet.allowed.clone()),
+            denied: [a.require("denylist-source-range", ranges).unwrap_or_default(), snippet.denied.clone()]
+                .concat(),
             certificate: certificate(a).map(Filter::ClientCertificate),
             limit: limit(a, class).map(Filter::Limit),
             basic: basic(a).map(Filter::BasicAuth),
-            external: own.or_else(|| has_global.then(|| external(a, "global-auth")).flatten()),
-            is_any: a.read("satisfy", one_of(&[("any", true), ("all", false)])).unwrap_or(false),
+            external: own.or_else(|| has_global.then(|| external(a, "global-auth", variables)).flatten()),
+            is_any: a.read("satisfy", one_of(&[("any", true), ("all", false)])).unwrap_or(snippet.is_any),
         }
     }
 
@@ -189,19 +194,18 @@ fn certificate(a: &mut Annotations<'_>) -> Option<ClientCertificate> {
 }
 
 /// Reads the annotations `PREFIX-url` and so on.
-fn external<'a>(a: &mut Annotations<'a>, prefix: &str) -> Option<ExternalAuth<'a>> {
+fn external<'a>(a: &mut Annotations<'a>, prefix: &str, variables: &Variables) -> Option<ExternalAuth<'a>> {
     let name = |rest: &str| format!("{prefix}-{rest}");
-    let plain =
-        |url| ExternalAuth { url, sign_in: None, method: None, headers: Vec::new(), copied: Vec::new() };
+    let plain = |url| ExternalAuth { url, ..ExternalAuth::default() };
     let mut auth =
         a.require(&name("url"), |url| plain(url).server("example.org", true).map(|_| plain(url)))?;
     let method = a.require(&name("method"), one_of(&METHODS.map(|method| (method, method))));
     auth.method = method.filter(|method| *method != "GET").map(str::to_owned);
     let copied =
-        |text| snippets::within_limit(list(text).count()).and_then(|()| list(text).map(changeable).collect());
+        |text| headers::within_limit(list(text).count()).and_then(|()| list(text).map(changeable).collect());
     auth.copied = a.require(&name("response-headers"), copied).unwrap_or_default();
     let parameter = a.read(&name("signin-redirect-param"), template).unwrap_or("rd".into());
-    auth.sign_in = a.require(&name("signin"), template).map(|url| {
+    auth.sign_in = a.require(&name("signin"), |url| Ok(variables.value(url)?)).map(|url| {
         let has_origin = ['?', '&'].iter().any(|separator| url.contains(&format!("{separator}{parameter}=")));
         let separator = if url.contains('?') { '&' } else { '?' };
         if has_origin {
@@ -214,8 +218,11 @@ fn external<'a>(a: &mut Annotations<'a>, prefix: &str) -> Option<ExternalAuth<'a
     auth.headers.extend(
         a.require(&name("request-redirect"), |url| Ok((Name::new(REDIRECT_HEADER)?, template(url)?))),
     );
-    auth.headers.extend(a.config_map(&name("proxy-set-headers"), snippets::from_values).unwrap_or_default());
-    auth.headers.extend(a.require(&name("snippet"), snippets::parse).unwrap_or_default().request);
+    auth.headers.extend(a.config_map(&name("proxy-set-headers"), headers::from_values).unwrap_or_default());
+    let snippet =
+        a.require(&name("snippet"), |text| Ok(snippets::parse(text, Scope::Authorization, variables)?));
+    auth.snippet = snippet.unwrap_or_default();
+    auth.headers.append(&mut auth.snippet.headers.request);
     Some(auth)
 }
 
@@ -265,7 +272,7 @@ impl ExternalAuth<'_> {
             host: authority.host().trim_matches(['[', ']']).to_owned(),
             port: url.port_u16().unwrap_or(if has_tls { 443 } else { 80 }),
             has_tls,
-            request: AuthRequest::Fixed { host, target, sign_in, method, headers },
+            request: AuthRequest::Fixed { host, target, sign_in, method, headers, script: None },
         })
     }
 }

@@ -12,7 +12,7 @@ const VALUE_BYTES: usize = 4096;
 const LONG_VALUES: [&str; 6] = ["range", "list", "cidr", "origin", "alias", "snippet"];
 const LINE_BYTES: usize = 32;
 /// Beginnings of names, and the annotation without which they are not read.
-const DEPENDENT: [(&str, &str); 13] = [
+const DEPENDENT: [(&str, &str); 14] = [
     ("canary-by-header-", "canary-by-header"),
     ("cors-", "enable-cors"),
     ("canary-", "canary"),
@@ -25,6 +25,7 @@ const DEPENDENT: [(&str, &str); 13] = [
     ("auth-re", "auth-url"),
     ("auth-method", "auth-url"),
     ("auth-snippet", "auth-url"),
+    ("proxy-ssl-verify", "proxy-ssl-secret"),
     ("custom-http-errors", "default-backend"),
 ];
 
@@ -270,12 +271,19 @@ impl<'a> Annotations<'a> {
     /// Judges the unread values, except for these.
     pub fn reject_unread(&mut self, is_kept: impl Fn(&str) -> bool) {
         for (name, value) in self.unread.extract_if(.., |name, _| !is_kept(name)) {
-            let needed =
-                DEPENDENT.iter().find(|(start, _)| name.starts_with(start) && !name.contains("conditional"));
-            let reason =
-                needed.map_or("is not supported".into(), |(_, needed)| format!("needs a valid {needed}"));
-            let effect =
-                if unsupported::nginx_may_restrict(name, value) { Effect::Closes } else { Effect::Ignored };
+            let needed = DEPENDENT.iter().find(|(start, _)| {
+                name.starts_with(start) && !name.contains("conditional") && *name != *"proxy-ssl-verify-depth"
+            });
+            let restricting = unsupported::restricting_annotation(name, value);
+            let reason = match (restricting.filter(|known| *known != name), needed) {
+                (Some(known), _) => format!("does not exist: correct it to {known}, or remove it"),
+                (_, Some((_, needed))) => format!("needs a valid {needed}"),
+                _ => "is not supported".into(),
+            };
+            let is_setting = self.prefix.is_empty();
+            let may_restrict =
+                if is_setting { unsupported::nginx_may_restrict(name, value) } else { restricting.is_some() };
+            let effect = if may_restrict { Effect::Closes } else { Effect::Ignored };
             self.verdicts.push(Verdict {
                 key: format!("{}{name}", self.prefix),
                 effect,

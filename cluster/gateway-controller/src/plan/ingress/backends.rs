@@ -3,12 +3,12 @@
 //! The proxy reaches the pods of all namespaces. So a name of a user's choice leads to a backend in another namespace only
 //! if that Service or the class allows it, and never to a local address.
 
-use super::{access::Server, annotations::list};
+use super::{access::Server, annotations::list, backend_protocol::Protocol};
 use crate::plan::{
     builder::{self, Builder},
     objects::{Cluster, Lookup, annotation, name, namespace},
 };
-use gateway::config::{Trust, UpstreamTls, is_outside};
+use gateway::config::is_outside;
 use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{Service, ServicePort},
@@ -26,19 +26,6 @@ pub struct Backends<'a> {
     pub allows_other_namespaces: bool,
     /// A measure of the work so far.
     pub ports_read: Cell<usize>,
-}
-
-/// Protocol flags of a backend: HTTP/2, TLS.
-pub type Protocol = (bool, bool);
-
-/// Returns TLS without verification, which is what ingress-nginx uses for backends and authorization servers.
-fn unverified_tls(has_tls: bool, server_name: &str) -> Option<UpstreamTls> {
-    has_tls.then(|| UpstreamTls {
-        server_name: server_name.into(),
-        trust: Trust::Anyone,
-        names: vec![],
-        uris: vec![],
-    })
 }
 
 impl Backends<'_> {
@@ -63,7 +50,7 @@ impl Backends<'_> {
         builder: &mut Builder,
         (namespace, name): (&str, &str),
         wanted: Option<&ServiceBackendPort>,
-        (is_http2, has_tls): Protocol,
+        protocol: &Protocol,
     ) -> Result<usize, String> {
         let service = self.lookup.service(namespace, name);
         let service = service.ok_or_else(|| format!("Service {namespace}/{name} does not exist"))?;
@@ -79,20 +66,29 @@ impl Backends<'_> {
         };
         let Some(host) = builder::external_name(&service) else {
             let port = port.or_else(|| self.by_target_port(&service, wanted?));
-            let tls = unverified_tls(has_tls, &format!("{name}.{namespace}.svc"));
-            return Ok(builder.service(self.lookup, &service, port.ok_or_else(no_port)?, is_http2, tls));
+            let tls = protocol.tls(&format!("{name}.{namespace}.svc"));
+            return Ok(builder.service(
+                self.lookup,
+                &service,
+                port.ok_or_else(no_port)?,
+                protocol.is_http2,
+                tls,
+            ));
         };
-        let number = port.map(|port| port.port).or(wanted.and_then(|wanted| wanted.number));
+        let target = |port: &ServicePort| match port.target_port {
+            Some(IntOrString::Int(number @ 1..)) => number,
+            _ => port.port,
+        };
+        let number = port.map(target).or(wanted.and_then(|wanted| wanted.number));
         let number = number.and_then(|number| u16::try_from(number).ok()).ok_or_else(no_port)?;
         let refused = self.refused_networks(host, namespace);
-        let upstream =
-            refused.and_then(|refused| self.address(builder, (host, number), refused, (is_http2, has_tls)));
+        let upstream = refused.and_then(|refused| self.address(builder, (host, number), refused, protocol));
         upstream.map_err(|error| format!("Service {namespace}/{name} is not allowed as a backend: {error}"))
     }
 
     /// An authorization server may be in any namespace: clients do not receive its responses.
     pub fn authorization(&self, builder: &mut Builder, server: &Server) -> Result<usize, String> {
-        self.address(builder, (&server.host, server.port), &[], (false, server.has_tls))
+        self.address(builder, (&server.host, server.port), &[], &Protocol::new(false, server.has_tls))
     }
 
     /// Returns the networks that an ExternalName of this namespace must not lead to.
@@ -132,9 +128,10 @@ impl Backends<'_> {
         builder: &mut Builder,
         (host, number): (&str, u16),
         refused: &[IpNet],
-        (is_http2, has_tls): Protocol,
+        protocol: &Protocol,
     ) -> Result<usize, String> {
-        let tls = unverified_tls(has_tls, host.trim_end_matches('.'));
+        let tls = protocol.tls(host.trim_end_matches('.'));
+        let is_http2 = protocol.is_http2;
         // The name of a Service with a cluster IP stands for its endpoints.
         let is_balanced = |service: &Service| {
             builder::external_name(service).is_none()

@@ -16,7 +16,7 @@ use std::{net::IpAddr, sync::Arc};
 /// Keys that are defaults for the annotations of the same name. So are those that begin with `global-auth-`.
 const DEFAULTS: &str = "ssl-redirect force-ssl-redirect whitelist-source-range denylist-source-range proxy-body-size \
     proxy-connect-timeout proxy-read-timeout proxy-next-upstream proxy-next-upstream-tries proxy-next-upstream-timeout \
-    upstream-hash-by";
+    upstream-hash-by proxy-request-buffering proxy-redirect-from proxy-redirect-to";
 const HSTS_SECONDS: u32 = 31_536_000;
 const GZIP_TYPES: &str = "application/atom+xml application/javascript application/json application/rss+xml \
     application/vnd.ms-fontobject application/x-font-ttf application/x-javascript application/x-web-app-manifest+json \
@@ -70,14 +70,20 @@ impl Class {
         let defaults = data.iter().filter(|(key, _)| is_default(key));
         let defaults = defaults.map(|(key, value)| (key.clone(), value.trim().to_owned()));
         let mut headers = HeaderTemplates {
-            request: a.config_map("proxy-set-headers", snippets::from_values).unwrap_or_default(),
-            response: a.config_map("add-headers", snippets::from_values).unwrap_or_default(),
-            added_to_response: Vec::new(),
+            request: a.config_map("proxy-set-headers", snippets::headers::from_values).unwrap_or_default(),
+            response: a.config_map("add-headers", snippets::headers::from_values).unwrap_or_default(),
+            ..HeaderTemplates::default()
         };
         let hidden = |text| {
             list(text).map(|name| Ok((changeable(name)?, String::new()))).collect::<Result<Vec<_>, String>>()
         };
         headers.response.extend(a.read("hide-headers", hidden).unwrap_or_default());
+        for name in ["http-snippet", "server-snippet", "location-snippet"] {
+            if a.peek(name).is_some_and(snippets::is_needless) {
+                a.read(name, Ok);
+                a.record(name, Effect::Ignored, "only tunes nginx".into());
+            }
+        }
         let public_paths = a.read("no-auth-locations", Ok).unwrap_or("/.well-known/acme-challenge");
         Self {
             settings: settings(a),

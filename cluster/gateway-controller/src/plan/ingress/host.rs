@@ -2,21 +2,25 @@
 
 use super::{
     balancing::Canary,
-    paths::{Path, Tier},
+    paths::{Path, Rank, Tier},
     prepared::Prepared,
+    snippets::{Modifier, Snippet, SnippetLocation},
 };
 use crate::plan::builder::Builder;
 use gateway::{
     config::{Backend, Entry, Filter, PathMatch, Rule, ValueMatch},
     text::{Name, quoted},
 };
-use std::collections::HashMap;
+use std::{cmp::Reverse, collections::HashMap};
 
 #[derive(Default)]
 pub struct Host<'a, 'p> {
     routes: Vec<Route<'a, 'p>>,
     /// Indexes of `routes` by the keys of their paths.
     by_key: HashMap<(String, bool), usize>,
+    /// The rule that runs the steps of its `server-snippet`, and the locations of that with their rules.
+    pub preamble: Option<usize>,
+    pub locations: Vec<(&'p SnippetLocation, usize)>,
     /// Entries that precede all paths.
     pub first: Vec<Entry>,
     /// Rules for requests that match no path: of a default backend, and of the oldest Ingress.
@@ -84,6 +88,17 @@ impl<'a, 'p> Host<'a, 'p> {
             )
         };
         let main = main.ok_or_else(missing)?;
+        let is_shared = |own: &Snippet| main.owner.settings.snippets().any(|other| other.text == own.text);
+        let is_lost = |own: &Snippet| own.restricts() && !is_shared(own);
+        let settings = &owner.settings;
+        if (settings.snippet.refuses_by_request() && is_lost(&settings.snippet))
+            || settings.server_snippet.iter().any(is_lost)
+        {
+            return Err(
+                "The canary gets no requests: only the snippets of the main Ingress can refuse requests"
+                    .into(),
+            );
+        }
         let own = main.rules[0].1;
         let rule = builder.config.rules[own].clone();
         // The restrictions of the canary apply in addition, unless the main Ingress has the same.
@@ -114,7 +129,12 @@ impl<'a, 'p> Host<'a, 'p> {
     /// `default` is the rule for other requests if the host has no default backend.
     pub fn entries(&self, default: Option<usize>) -> Vec<Entry> {
         let default = self.default.or(default);
-        let mut matches = Vec::new();
+        let own_rules = Vec::from_iter(self.locations.iter().map(|(_, rule)| [(None, *rule)]));
+        let locations = self.locations.iter().zip(&own_rules);
+        let mut matches = Vec::from_iter(
+            locations
+                .map(|((location, _), rules)| ((self.rank(location), location.path.clone()), &rules[..])),
+        );
         for route in &self.routes {
             let settings = &route.owner.settings;
             let is_plain = !settings.uses_regex
@@ -125,21 +145,43 @@ impl<'a, 'p> Host<'a, 'p> {
                     .path
                     .matches(settings.is_restricted, is_below_exact)
                     .into_iter()
-                    .map(|found| (found, route)),
+                    .map(|found| (found, &route.rules[..])),
             );
         }
         matches
             .retain(|((rank, _), _)| rank.0.0 != Tier::LastResort || (default.is_none() && !self.has_root()));
         matches.sort_by_key(|((rank, _), _)| *rank);
-        let entries = matches.iter().flat_map(|((_, path), route)| {
+        let entries = matches.iter().flat_map(|((_, path), rules)| {
             let entry = |(header, rule): &(Option<_>, _)| Entry {
                 headers: Vec::from_iter(header.clone()),
                 ..entry(path.clone(), *rule)
             };
-            route.rules.iter().map(entry)
+            rules.iter().map(entry)
         });
         let last = default.or(self.not_found).map(|rule| Entry { rule, ..Entry::default() });
-        self.first.iter().cloned().chain(entries).chain(last).collect()
+        let preamble = self.preamble.map(|rule| Entry { rule, ..Entry::default() });
+        preamble.into_iter().chain(self.first.iter().cloned()).chain(entries).chain(last).collect()
+    }
+
+    /// Ranks a location of the snippet as nginx does, except that no path of equal length and no expression hides a refusal.
+    fn rank(&self, location: &SnippetLocation) -> Rank<'a> {
+        let length = location.text.len();
+        let has_regex = || self.routes.iter().any(|route| route.path.is_regex());
+        let has_longer_prefix = || {
+            let own = self.locations.iter().filter(|(other, _)| other.modifier == Modifier::Prefix);
+            let paths =
+                self.routes.iter().map(|route| route.path).filter(|path| !path.is_regex() && !path.is_exact);
+            let mut all = own.map(|(other, _)| other.text.as_str()).chain(paths.map(|path| path.text));
+            all.any(|text| text.len() > length && text.starts_with(&location.text))
+        };
+        Reverse(match location.modifier {
+            Modifier::Exact => (Tier::Exact, length, "~", true),
+            Modifier::Regex => (Tier::Expression, 0, "", false),
+            Modifier::Preferred if !has_longer_prefix() => (Tier::Preferred, length, "", false),
+            _ if location.body.restricts() && !location.is_closed => (Tier::Usual, length, "~", true),
+            _ if has_regex() => (Tier::Usual, 0, "", false),
+            _ => (Tier::Usual, length, "", false),
+        })
     }
 }
 

@@ -2,12 +2,13 @@
 //!
 //! - `proxies`: classes, statuses, and one proxy for each class
 //! - reading: `annotations` is the reader, `unsupported` judges the rest; `class` has the settings of a class, `settings`
-//!   those of an Ingress, with `access`, `balancing` and `snippets`
+//!   those of an Ingress, with `access`, `backend_protocol`, `balancing` and `snippets/`
 //! - converting: `owners` of hosts; `prepared` has one Ingress with its `paths` and certificates; `backends`; `rules`;
-//!   `host` orders entries; `listeners` chooses certificates; `table` assembles all
+//!   `server_snippet`; `host` orders entries; `listeners` chooses certificates; `table` assembles all
 
 mod access;
 mod annotations;
+mod backend_protocol;
 mod backends;
 mod balancing;
 mod class;
@@ -18,6 +19,7 @@ mod paths;
 mod prepared;
 mod proxies;
 mod rules;
+mod server_snippet;
 mod settings;
 mod snippets;
 mod table;

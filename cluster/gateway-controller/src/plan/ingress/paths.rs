@@ -38,6 +38,9 @@ pub enum Tier {
     /// Only for requests that would otherwise get 404.
     LastResort,
     Usual,
+    /// The regular expressions of a snippet, and its prefixes that go before them.
+    Expression,
+    Preferred,
     Exact,
 }
 
@@ -68,6 +71,10 @@ impl<'a> Path<'a> {
             form: form.unwrap_or_else(|_| Form::Regex(all_below(text))),
             error,
         }
+    }
+
+    pub fn is_regex(&self) -> bool {
+        matches!(self.form, Form::Regex(_))
     }
 
     /// Returns what makes it the same path as another.

@@ -2,6 +2,7 @@
 
 use super::{
     annotations::{Annotations, Scope},
+    backend_protocol::Protocol,
     backends::Backends,
     class::Class,
     owners::{self, Owners},
@@ -80,7 +81,8 @@ impl<'a> Preparer<'a, '_> {
         };
         let annotations =
             Annotations::of_ingress(ingress.metadata.annotations.as_ref(), &class.defaults, scope);
-        let settings = Settings::read(annotations, class);
+        let mut settings = Settings::read(annotations, class);
+        settings.protocol.set_host(owners::rules(ingress).next().map_or("", |(host, _)| host));
         let mut prepared = Prepared {
             ingress,
             position,
@@ -90,6 +92,7 @@ impl<'a> Preparer<'a, '_> {
             warnings: Vec::new(),
         };
         prepared.warnings.extend(prepared.settings.access.expired_list_warning(self.now));
+        prepared.warnings.extend(prepared.settings.snippets().flat_map(|snippet| snippet.warnings.clone()));
         let mut patterns = Patterns::default();
         for (host, rule) in owners::rules(ingress).filter(|(host, _)| self.owners.may_route(host, namespace))
         {
@@ -189,17 +192,12 @@ impl<'a> Preparer<'a, '_> {
         for given in all.filter_map(|backend| backend.service.as_ref()).take_while(|_| has_room()) {
             let port = given.port.clone().unwrap_or_default();
             if seen.insert((&given.name, port.number, port.name.clone())) {
-                _ = backends.service(
-                    &mut builder,
-                    (namespace, &given.name),
-                    Some(&port),
-                    (settings.is_backend_http2, settings.is_backend_tls),
-                );
+                _ = backends.service(&mut builder, (namespace, &given.name), Some(&port), &settings.protocol);
             }
         }
         _ = settings
             .default_backend
-            .map(|name| backends.service(&mut builder, (namespace, name), None, (false, false)));
+            .map(|name| backends.service(&mut builder, (namespace, name), None, &Protocol::default()));
         if let Some(auth) = &settings.access.external {
             let hosts =
                 prepared.rules.iter().map(|(host, _)| *host).filter(|_| auth.depends_on_host()).chain([""]);
@@ -237,8 +235,13 @@ fn rule_bytes(prepared: &Prepared<'_>) -> usize {
     let annotations = prepared.ingress.metadata.annotations.iter().flatten();
     let annotations: usize =
         annotations.filter(|(key, _)| key.starts_with("nginx.")).map(|(_, value)| value.len()).sum();
-    let headers = rule.filters.iter().filter(|filter| matches!(filter, Filter::Headers(_)));
-    let referenced = prepared.settings.secret_bytes + headers.map(json_bytes).sum::<usize>();
+    let headers =
+        rule.filters.iter().filter(|filter| matches!(filter, Filter::Headers(_) | Filter::Replace(_)));
+    let snippets: usize = prepared.settings.snippets().map(|snippet| snippet.bytes).sum();
+    let for_hosts =
+        prepared.settings.server_snippet.as_ref().map_or(0, |own| own.bytes * prepared.rules.len());
+    let referenced =
+        prepared.settings.secret_bytes + headers.map(json_bytes).sum::<usize>() + snippets + for_hosts;
     let auth = access.external.as_ref().map_or(0, |auth| json_bytes(&auth.headers));
     let copies = if access.external.as_ref().is_some_and(|auth| auth.depends_on_host()) {
         prepared.rules.len()

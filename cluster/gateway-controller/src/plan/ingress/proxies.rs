@@ -127,7 +127,7 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
         ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
         let settings = settings(class, lookup, &mut plan.warnings);
         let none = Arc::default();
-        let (config, outcomes) = table::convert(&Input {
+        let (mut config, outcomes) = table::convert(&Input {
             ingresses: &Vec::from_iter(ingresses.iter().map(|ingress| &***ingress)),
             class: &settings,
             cluster: &snapshot.cluster,
@@ -135,6 +135,15 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
             lookup,
             now: snapshot.now,
         });
+        if snapshot.has_older_nodes {
+            let has_scripts = !config.scripts.is_empty();
+            config.reduce_for_previous_release();
+            plan.warnings.extend(has_scripts.then(|| Warning {
+                object: class.object_ref(&()),
+                reason: "RequestsRefused",
+                message: "Requests that need return, rewrite or if in a snippet get 503 until all nodes are upgraded".into(),
+            }));
+        }
         plan.owners.insert(proxy.clone(), config.owners.clone().into());
         let outcomes = || ingresses.iter().zip(&outcomes);
         plan.warnings.extend(outcomes().flat_map(|(ingress, outcome)| warnings(ingress, outcome, &settings)));

@@ -2,15 +2,17 @@
 
 use super::{
     annotations::{Effect, Verdict},
+    backend_protocol::Protocol,
     backends::Backends,
     class::Class,
     paths::Path,
     prepared::Prepared,
+    snippets::Snippet,
     unsupported::NGINX,
 };
 use crate::plan::builder::Builder;
 use gateway::{
-    config::{Auth, Backend, Filter, Rule},
+    config::{Auth, AuthRequest, Backend, Filter, Rule},
     path::ACME_CHALLENGES,
 };
 use k8s_openapi::api::networking::v1::IngressBackend;
@@ -25,6 +27,10 @@ pub struct HostSettings<'a> {
     pub is_closed: bool,
     /// Filters for client certificates.
     pub certificates: Vec<Filter>,
+    /// Filters of the host's `server-snippet`.
+    pub sources: Option<Filter>,
+    pub cleared: Option<Filter>,
+    pub headers: Option<Filter>,
 }
 
 /// The filters of an Ingress as they appear in rules: large ones are shared.
@@ -40,6 +46,8 @@ pub struct Rules<'a, 'p> {
     basic: Option<Filter>,
     /// By the host and its use of TLS, if the server depends on them.
     external: HashMap<(&'a str, bool), Filter>,
+    /// Index of the script of `auth-snippet`.
+    auth_script: Option<usize>,
     rewrite: Option<Filter>,
     /// By the name of the Service, and the number and name of its port.
     upstreams: HashMap<(String, Option<i32>, Option<String>), Option<usize>>,
@@ -66,27 +74,34 @@ impl<'a, 'p> Rules<'a, 'p> {
         let (alternative, required) = if is_alternative { (allowed, None) } else { (None, allowed) };
         let mut warnings = Vec::new();
         let default_backend = settings.default_backend.and_then(|name| {
-            let upstream = backends.service(builder, (prepared.namespace(), name), None, (false, false));
+            let upstream =
+                backends.service(builder, (prepared.namespace(), name), None, &Protocol::default());
             upstream
                 .map_err(|error| {
                     warnings.push(("BackendNotFound", format!("{error}. It is the default-backend")))
                 })
                 .ok()
         });
+        let mut script =
+            |snippet: &Snippet| (!snippet.steps.is_empty()).then(|| builder.script(&snippet.steps));
+        let auth_script = access.external.as_ref().and_then(|auth| script(&auth.snippet));
+        let script = script(&settings.snippet);
         let mut share =
             |filters: Vec<Filter>| Vec::from_iter(filters.into_iter().map(|filter| builder.share(filter)));
         Self {
-            sources: share(denied.chain(required).collect()),
+            sources: share(denied.chain(required).chain(settings.snippet.clearing_filter()).collect()),
             unauthenticated: share(settings.cors.iter().chain(&access.limit).cloned().collect()),
             alternative: share(Vec::from_iter(alternative)).pop(),
             basic: share(Vec::from_iter(access.basic.clone())).pop(),
             external: HashMap::new(),
+            auth_script,
             upstreams: HashMap::new(),
             rewrite: share(settings.rewrite.iter().map(|(_, filter)| filter.clone()).collect()).pop(),
             template: Rule {
                 route: prepared.route(),
                 filters: share(settings.rule.filters.clone()),
                 default_backend,
+                script,
                 ..settings.rule.clone()
             },
             prepared,
@@ -109,7 +124,14 @@ impl<'a, 'p> Rules<'a, 'p> {
         let needs_tls = self.needs_tls(host);
         let is_closed = settings.is_closed || host.is_closed || self.class.is_closed;
         let mut filters = Vec::from_iter(is_closed.then_some(Filter::Refuse(503)));
-        filters.extend(self.sources.iter().cloned().chain(needs_tls.then_some(Filter::RequireTls)));
+        filters.extend(
+            host.sources
+                .iter()
+                .chain(&host.cleared)
+                .chain(&self.sources)
+                .cloned()
+                .chain(needs_tls.then_some(Filter::RequireTls)),
+        );
         // A CA fetches its challenges with plain HTTP and without credentials.
         let begins = |start: &str| path.is_some_and(|path| path.text.starts_with(start));
         filters.extend(
@@ -124,7 +146,7 @@ impl<'a, 'p> Rules<'a, 'p> {
             all.extend(self.basic.clone().into_iter().chain(self.external(builder, host.host, needs_tls)));
         }
         filters.extend(if settings.access.is_any && all.len() > 1 { vec![Filter::Any(all)] } else { all });
-        filters.extend(self.template.filters.iter().cloned());
+        filters.extend(host.headers.iter().chain(&self.template.filters).cloned());
         let is_rewritten =
             path.zip(settings.rewrite.as_ref()).is_some_and(|(path, (target, _))| path.text != *target);
         filters.extend(
@@ -134,7 +156,9 @@ impl<'a, 'p> Rules<'a, 'p> {
                 .into_iter()
                 .chain(backend.is_none().then_some(Filter::Refuse(404))),
         );
-        let mut rule = Rule { filters, ..self.template.clone() };
+        let script =
+            self.template.script.filter(|_| !is_closed && path.is_none_or(|path| path.error.is_none()));
+        let mut rule = Rule { filters, script, ..self.template.clone() };
         if let Some(cookie) = rule.session.as_mut().and_then(|session| session.cookie.as_mut()) {
             *cookie = format!(
                 "Path={}; {cookie}",
@@ -153,7 +177,7 @@ impl<'a, 'p> Rules<'a, 'p> {
     }
 
     fn upstream(&mut self, builder: &mut Builder, backend: &IngressBackend) -> Option<usize> {
-        let protocol = (self.prepared.settings.is_backend_http2, self.prepared.settings.is_backend_tls);
+        let protocol = &self.prepared.settings.protocol;
         let Some(given) = &backend.service else {
             self.warnings.push((
                 "BackendNotFound",
@@ -185,7 +209,10 @@ impl<'a, 'p> Rules<'a, 'p> {
             match server
                 .and_then(|server| Ok((self.backends.authorization(builder, &server)?, server.request)))
             {
-                Ok((upstream, request)) => {
+                Ok((upstream, mut request)) => {
+                    if let AuthRequest::Fixed { script, .. } = &mut request {
+                        *script = self.auth_script;
+                    }
                     builder.share(Filter::Auth(Auth { upstream, request, copied: Some(auth.copied.clone()) }))
                 }
                 Err(error) => {

@@ -3,14 +3,15 @@
 use super::{
     access::Access,
     annotations::{Annotations, Effect, Scope, Values, Verdict, boolean, list, number, one_of, peek},
+    backend_protocol::Protocol,
     balancing::{self, Canary},
     class::{self, Class},
-    snippets,
+    snippets::{self, Snippet, Variables},
     unsupported::NGINX,
 };
 use crate::plan::{filters, objects::Lookup, spec};
 use gateway::{
-    config::{Filter, HeaderTemplates, PathChange, Rule, Timeouts},
+    config::{Filter, HeaderTemplates, PathChange, Place, Rule, Timeouts},
     hosts,
     text::{Name, Value, quoted},
     variables::{expand, template},
@@ -20,14 +21,7 @@ const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
 const ENCODED_IN_TARGET: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ');
-/// Values of `backend-protocol` with their flags: HTTP/2, TLS.
-const PROTOCOLS: [(&str, (bool, bool)); 5] = [
-    ("HTTP", (false, false)),
-    ("AUTO_HTTP", (false, false)),
-    ("HTTPS", (false, true)),
-    ("GRPC", (true, false)),
-    ("GRPCS", (true, true)),
-];
+const SNIPPETS: [&str; 3] = ["server-snippet", "configuration-snippet", "auth-snippet"];
 /// Annotations with which an Ingress restricts access by itself.
 const RESTRICTIONS: [&str; 6] = [
     "allowlist-source-range",
@@ -56,8 +50,10 @@ pub struct Settings<'a> {
     pub aliases: Vec<String>,
     pub redirects_www: bool,
     pub is_passthrough: bool,
-    pub is_backend_http2: bool,
-    pub is_backend_tls: bool,
+    pub protocol: Protocol,
+    pub server_snippet: Option<Snippet>,
+    /// Of the `configuration-snippet`, only the steps are not part of other fields.
+    pub snippet: Snippet,
     pub default_backend: Option<&'a str>,
     pub canary: Option<Canary>,
     pub cookie_path: Option<&'a str>,
@@ -83,19 +79,19 @@ impl<'a> Settings<'a> {
     pub fn read(mut annotations: Annotations<'a>, class: &Class) -> Self {
         let a = &mut annotations;
         let is_restricted = RESTRICTIONS.iter().any(|name| a.has(name));
-        let (is_backend_http2, is_backend_tls) =
-            match a.peek("backend-protocol").is_some_and(|name| name.eq_ignore_ascii_case("FCGI")) {
-                true => a.require("backend-protocol", one_of(&PROTOCOLS)),
-                false => a.read("backend-protocol", one_of(&PROTOCOLS)),
-            }
-            .unwrap_or_default();
+        let variables = Variables::defined_in(SNIPPETS.into_iter().filter_map(|name| a.peek(name)));
+        let mut snippet = |name, scope| a.require(name, |text| Ok(snippets::parse(text, scope, &variables)?));
+        let server_snippet = snippet("server-snippet", snippets::Scope::Server);
+        let snippet = snippet("configuration-snippet", snippets::Scope::Path).unwrap_or_default();
+        let backend_name =
+            [&snippet].into_iter().chain(&server_snippet).find_map(|own| own.backend_name.as_deref());
         let (session, cookie_path) = balancing::session(a).unzip();
         let default_backend = a.read("default-backend", Ok);
         let mut settings = Self {
             verdicts: Vec::new(),
             is_closed: false,
             closes_hosts: false,
-            is_restricted,
+            is_restricted: is_restricted || snippet.restricts(),
             secret_bytes: 0,
             uses_regex: a.require("use-regex", boolean).unwrap_or(false),
             rewrite: a.require("rewrite-target", |text| Ok((text, rewrite(text)?))),
@@ -103,27 +99,19 @@ impl<'a> Settings<'a> {
             aliases: a.read("server-alias", aliases).unwrap_or_default(),
             redirects_www: a.flag("from-to-www-redirect").unwrap_or(false),
             is_passthrough: a.require("ssl-passthrough", boolean).unwrap_or(false),
-            is_backend_http2,
-            is_backend_tls,
+            protocol: Protocol::read(a, backend_name),
             default_backend,
             canary: a.require("canary", boolean).unwrap_or(false).then(|| balancing::canary(a)),
             cookie_path: cookie_path.flatten(),
             ssl_redirect: a.flag("ssl-redirect").unwrap_or(true),
             force_ssl_redirect: a.require("force-ssl-redirect", boolean).unwrap_or(false) | a.read_foreign(),
-            access: Access::read(a, class),
+            access: Access::read(a, class, &snippet, &variables),
             cors: a.flag("enable-cors").unwrap_or(false).then(|| cors(a)).flatten(),
-            rule: Rule { session, ..rule(a, class, default_backend.is_some()) },
+            rule: Rule { session, ..rule(a, class, (&snippet, &variables), default_backend.is_some()) },
+            server_snippet,
+            snippet,
         };
-        let Access { basic, external, certificate, limit, .. } = &settings.access;
-        if settings.is_passthrough && (basic.is_some() || external.is_some() || certificate.is_some()) {
-            a.record(
-                "ssl-passthrough",
-                Effect::Closes,
-                "would bypass the authentication of this Ingress".into(),
-            );
-        } else if settings.is_passthrough && limit.is_some() {
-            a.record("limit-*", Effect::Ignored, "cannot be combined with ssl-passthrough".into());
-        }
+        settings.judge_passthrough(a);
         a.reject_unread(|_| false);
         let closing = || annotations.verdicts.iter().filter(|verdict| verdict.effect == Effect::Closes);
         let is_for_host = |name: &str| name == "server-snippet" || name.starts_with("auth-tls-");
@@ -132,6 +120,30 @@ impl<'a> Settings<'a> {
         settings.is_closed = closing().next().is_some();
         settings.is_restricted |= settings.is_closed;
         Self { verdicts: annotations.verdicts, secret_bytes: annotations.secret_bytes, ..settings }
+    }
+
+    fn judge_passthrough(&self, a: &mut Annotations<'_>) {
+        let Access { basic, external, certificate, limit, .. } = &self.access;
+        let authenticates = basic.is_some() || external.is_some() || certificate.is_some();
+        if self.is_passthrough && (authenticates || self.refuses_by_snippet()) {
+            a.record(
+                "ssl-passthrough",
+                Effect::Closes,
+                "would bypass the authentication or the snippets of this Ingress".into(),
+            );
+        } else if self.is_passthrough && limit.is_some() {
+            a.record("limit-*", Effect::Ignored, "cannot be combined with ssl-passthrough".into());
+        }
+    }
+
+    pub fn refuses_by_snippet(&self) -> bool {
+        self.snippet.refuses_by_request()
+            || self.server_snippet.as_ref().is_some_and(Snippet::refuses_by_request)
+    }
+
+    pub fn snippets(&self) -> impl Iterator<Item = &Snippet> {
+        let of_auth = self.access.external.as_ref().map(|auth| &auth.snippet);
+        [&self.snippet].into_iter().chain(&self.server_snippet).chain(of_auth)
     }
 }
 
@@ -197,16 +209,28 @@ fn cors(a: &mut Annotations<'_>) -> Option<Filter> {
     filters::cors(&given).ok().map(Filter::Cors)
 }
 
-fn headers(a: &mut Annotations<'_>, class: &Class) -> Option<Filter> {
-    let mut all = class.headers.clone();
-    let HeaderTemplates { request, response, added_to_response } =
-        a.require("configuration-snippet", snippets::parse).unwrap_or_default();
-    all.request.extend(request);
-    all.response.extend(
-        response.into_iter().chain(a.config_map("custom-headers", snippets::from_values).unwrap_or_default()),
-    );
-    all.added_to_response = added_to_response;
-    (all.request.len() + all.response.len() + all.added_to_response.len() > 0).then_some(Filter::Headers(all))
+fn headers(a: &mut Annotations<'_>, class: &Class, snippet: &Snippet) -> Option<Filter> {
+    let mut all = snippet.headers.clone();
+    all.request.splice(..0, class.headers.request.iter().cloned());
+    all.response.splice(..0, class.headers.response.iter().cloned());
+    all.response.extend(a.config_map("custom-headers", snippets::headers::from_values).unwrap_or_default());
+    (all.count() > 0).then_some(Filter::Headers(all))
+}
+
+/// Returns the filter that changes the redirects and cookies of backends.
+fn replacements(a: &mut Annotations<'_>, snippet: &Snippet, variables: &Variables) -> Option<Filter> {
+    let new = a.read("proxy-redirect-to", Ok).unwrap_or("off");
+    let mut all = Vec::new();
+    for (name, place, rest) in [
+        ("proxy-redirect-from", Place::Redirect, new),
+        ("proxy-cookie-path", Place::CookiePath, ""),
+        ("proxy-cookie-domain", Place::CookieDomain, ""),
+    ] {
+        let read = |text| Ok(snippets::replacement(place, &format!("{text} {rest}"), variables)?);
+        all.extend(a.read(name, read).flatten());
+    }
+    all.extend(snippet.replacements.iter().cloned());
+    (!all.is_empty()).then_some(Filter::Replace(all))
 }
 
 /// Returns the filter that sets a header of requests.
@@ -223,8 +247,14 @@ fn request_header(name: &str, text: &str) -> Result<Filter, String> {
     })
 }
 
-fn rule(a: &mut Annotations<'_>, class: &Class, has_default_backend: bool) -> Rule {
-    let mut filters = Vec::from_iter(headers(a, class));
+fn rule(
+    a: &mut Annotations<'_>,
+    class: &Class,
+    (snippet, variables): (&Snippet, &Variables),
+    has_default_backend: bool,
+) -> Rule {
+    let mut filters =
+        Vec::from_iter(headers(a, class, snippet).into_iter().chain(replacements(a, snippet, variables)));
     for (name, default) in [("temporal-redirect", 302), ("permanent-redirect", 301)] {
         let status =
             a.read(&format!("{name}-code"), |text| filters::redirect_status(text.parse().unwrap_or(0)));
@@ -252,7 +282,10 @@ fn rule(a: &mut Annotations<'_>, class: &Class, has_default_backend: bool) -> Ru
         timeouts: Timeouts { connect_ms, read_ms, ..Timeouts::default() },
         retry: balancing::retry(a, read_ms.is_some()),
         max_body_bytes: a.read("proxy-body-size", size).filter(|bytes| *bytes > 0),
-        hash_by: a.read("upstream-hash-by", template),
+        hash_by: a.read("upstream-hash-by", |text| Ok(variables.value(text)?)),
+        streams_requests: a
+            .read("proxy-request-buffering", one_of(&[("on", false), ("off", true)]))
+            .unwrap_or(false),
         error_codes: has_default_backend
             .then(|| a.read("custom-http-errors", codes))
             .flatten()

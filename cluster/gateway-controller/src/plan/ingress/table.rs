@@ -10,7 +10,9 @@ use super::{
     paths,
     prepared::{Prepared, Preparer},
     rules::{HostSettings, Rules},
+    server_snippet,
     settings::enforces_regex,
+    snippets::Snippet,
 };
 use crate::plan::{
     budget::Budget,
@@ -77,6 +79,7 @@ pub fn convert(input: &Input<'_>) -> (Config, Vec<Outcome>) {
         outcomes: ingresses.iter().map(|_| Outcome::default()).collect(),
         certificates: Certificates::default(),
         common: HashMap::new(),
+        snippets: HashMap::new(),
         hosts: BTreeMap::new(),
         further_hosts: Vec::new(),
         default: None,
@@ -123,6 +126,8 @@ struct Converter<'a, 'p> {
     certificates: Certificates<'p>,
     /// By namespace and host.
     common: HashMap<(&'a str, &'a str), Common>,
+    /// By host: the `server-snippet`, the position of its Ingress, and its shared filters for addresses and headers.
+    snippets: HashMap<&'a str, (&'p Snippet, usize, [Option<Filter>; 3])>,
     hosts: BTreeMap<&'a str, Host<'a, 'p>>,
     /// Aliases, and hosts with the rule of a redirect, each with its Ingress and that one's host.
     further_hosts: Vec<(String, Option<usize>, &'p Prepared<'a>, &'a str)>,
@@ -154,7 +159,40 @@ impl<'a, 'p> Converter<'a, 'p> {
             let common = self.common.entry((prepared.namespace(), host)).or_default();
             common.is_closed |= settings.closes_hosts;
             common.certificate = common.certificate.take().or(certificate.clone());
+            if let Some(snippet) = settings.server_snippet.as_ref().filter(|snippet| snippet.has_effect()) {
+                let warning = self.announce_snippet(prepared, host, snippet);
+                self.outcomes[prepared.position].warnings.extend(warning);
+            }
         }
+    }
+
+    /// As in ingress-nginx, a host has the snippet of its oldest Ingress. Returns an event if that is another one.
+    fn announce_snippet(
+        &mut self,
+        prepared: &Prepared<'a>,
+        host: &'a str,
+        snippet: &'p Snippet,
+    ) -> Option<(&'static str, String)> {
+        let name = hosts::name(host);
+        if !self.owners.is_free_for(host, prepared.namespace()) {
+            self.common.entry((prepared.namespace(), host)).or_default().is_closed = true;
+            let message = format!(
+                "Only the namespace that had the host {name} first can have a server-snippet for it, so all requests get 503"
+            );
+            return Some(("RequestsRefused", message));
+        }
+        let (first, position, _) = self.snippets.entry(host).or_insert_with(|| {
+            let filters = [snippet.sources(), snippet.clearing_filter(), snippet.header_filter()];
+            (
+                snippet,
+                prepared.position,
+                filters.map(|filter| filter.map(|filter| self.builder.share(filter))),
+            )
+        });
+        let message =
+            format!("server-snippet has no effect for the host {name}: an older Ingress has another one");
+        (*position != prepared.position && first.text != snippet.text)
+            .then_some(("AnnotationIgnored", message))
     }
 
     /// Settings for a host apply to the paths of their own namespace and, if that is the host's owner, to all.
@@ -173,7 +211,12 @@ impl<'a, 'p> Converter<'a, 'p> {
             .iter()
             .any(|namespace| !host.is_empty() && self.certificates.is_wanted(namespace, host));
         let has_certificate = has_certificate || (host.is_empty() && prepared.certificates.contains_key(""));
+        let [sources, cleared, headers] =
+            self.snippets.get(host).map(|(.., filters)| filters.clone()).unwrap_or_default();
         HostSettings {
+            sources,
+            cleared,
+            headers,
             host,
             has_certificate,
             is_closed: common().any(|common| common.is_closed),
@@ -274,6 +317,15 @@ impl<'a, 'p> Converter<'a, 'p> {
         let builder = &mut self.builder;
         let host = self.hosts.entry(settings.host).or_default();
         let is_owner = self.owners.is_free_for(settings.host, prepared.namespace());
+        let is_open = !settings.is_closed && !self.class.is_closed;
+        let has_no_rules = host.preamble.is_none() && host.locations.is_empty();
+        if let Some((snippet, position, _)) = self.snippets.get(settings.host)
+            && *position == prepared.position
+            && is_open
+            && has_no_rules
+        {
+            server_snippet::add_rules(builder, host, (prepared.route(), snippet), (self.class, settings));
+        }
         let backend = prepared.default_backend();
         let fallback = if backend.is_some() { &host.default } else { &host.not_found };
         if fallback.is_none() && !host.has_root() && (is_owner || backend.is_some()) {
@@ -406,7 +458,8 @@ impl<'a, 'p> Converter<'a, 'p> {
             let bypassed = host.paths().find(|(other, path)| {
                 let is_neighbour =
                     other.position != prepared.position && other.namespace() == prepared.namespace();
-                is_neighbour && other.settings.is_restricted && !path.text.starts_with(ACME_CHALLENGES)
+                let is_restricted = other.settings.is_restricted || other.settings.refuses_by_snippet();
+                is_neighbour && is_restricted && !path.text.starts_with(ACME_CHALLENGES)
             });
             if let Some((other, _)) = bypassed {
                 let message = format!(

@@ -24,6 +24,13 @@ const PERMISSIONS: &str = "allow public anonymous expose funnel enabled";
 /// Annotations that report a state instead of setting one.
 const STATUS: &str =
     "backends forwarding-rule https-forwarding-rule target-proxy https-target-proxy url-map ssl-cert";
+/// The annotations of ingress-nginx that may restrict access.
+const RESTRICTING_IN_NGINX: &str = "allowlist-source-range whitelist-source-range denylist-source-range auth-url auth-type \
+    auth-secret auth-snippet auth-proxy-set-headers auth-tls-secret auth-tls-verify-client auth-tls-match-cn \
+    configuration-snippet server-snippet stream-snippet enable-modsecurity enable-owasp-core-rules modsecurity-snippet \
+    modsecurity-transaction-id proxy-ssl-secret proxy-ssl-verify";
+/// A name with at most this many other characters is taken for a misspelling.
+const MISSPELLING: usize = 2;
 
 pub enum Judgement {
     /// It does not configure an Ingress controller.
@@ -38,7 +45,19 @@ fn any(words: &str, test: impl Fn(&str) -> bool) -> bool {
     words.split_whitespace().any(test)
 }
 
-/// Judges an annotation of ingress-nginx, or a key of its ConfigMap. `name` has no prefix.
+/// Returns the restricting annotation of ingress-nginx that a name without its prefix is, or misspells. ingress-nginx ignores
+/// all unknown names, and charts have snippets under such names.
+pub fn restricting_annotation(name: &str, value: &str) -> Option<&'static str> {
+    let is_misspelled = |known: &&str| {
+        let may_be_near = !known.ends_with("snippet") && known.len().abs_diff(name.len()) <= MISSPELLING;
+        may_be_near && strsim::levenshtein(known, name) <= MISSPELLING
+    };
+    let mut all = RESTRICTING_IN_NGINX.split_whitespace();
+    let found = all.clone().find(|known| *known == name).or_else(|| all.find(is_misspelled));
+    found.filter(|_| !matches!(value, "false" | "off"))
+}
+
+/// Judges a key of ingress-nginx's ConfigMap, or an annotation with its former prefix. `name` has no prefix.
 pub fn nginx_may_restrict(name: &str, value: &str) -> bool {
     any(RESTRICTIONS, |part| name.contains(part))
         && !any(HARMLESS_IN_NGINX, |start| name.starts_with(start))
@@ -49,7 +68,7 @@ pub fn judge(key: &str, value: &str) -> Judgement {
     let (prefix, name) = key.split_once('/').unwrap_or(("", key));
     let restricts_if = |condition| if condition { Judgement::MayRestrict } else { Judgement::Harmless };
     match (name, value) {
-        _ if key.starts_with(NGINX) => restricts_if(nginx_may_restrict(name, value)),
+        _ if key.starts_with(NGINX) => restricts_if(restricting_annotation(name, value).is_some()),
         ("ingress.allow-http", "false") if prefix == "kubernetes.io" => Judgement::RequiresTls,
         _ if !any(CONTROLLERS, |part| prefix.contains(part)) => Judgement::Unrelated,
         ("router.entrypoints", "websecure" | "https")

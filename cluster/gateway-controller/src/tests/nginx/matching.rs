@@ -1,21 +1,13 @@
-//! Compares the proxy with nginx, for generated Ingresses and requests.
-//!
-//! The configuration of nginx follows the rules of ingress-nginx, and shares no code with the plans. `TRIREME_SEED` selects
-//! other Ingresses.
+//! Compares the choice of the path, for generated Ingresses and requests.
 
-use super::{
+use super::{server::Nginx, setting};
+use crate::tests::{
     lab::{Backend, PORT_OFFSET, Proxy, own_address, send},
     objects::{Objects, ingress},
 };
 use percent_encoding::percent_decode_str;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
-use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
-    fmt::Write,
-    process::{Child, Command},
-};
-use test_support::wait;
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Write};
 use tokio::net::TcpStream;
 
 const SETS: usize = 120;
@@ -249,15 +241,7 @@ fn outcome(response: &str) -> String {
     format!("{status} {backend} {segments:?} {} {query}", path.ends_with('/') || path.is_empty())
 }
 
-struct Nginx(Child);
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        _ = (self.0.kill(), self.0.wait());
-    }
-}
-
-fn start_nginx(directory: &std::path::Path, listen: &str, backends: &[Backend], servers: &[String]) -> Nginx {
+async fn start_nginx(listen: &str, backends: &[Backend], servers: &[String]) -> Nginx {
     let mut text = format!("server {{ listen {listen} default_server; return 404; }}\n");
     for (name, backend) in BACKENDS.iter().zip(backends) {
         writeln!(text, "upstream {name} {{ server {}; }}", backend.address).unwrap();
@@ -269,28 +253,12 @@ fn start_nginx(directory: &std::path::Path, listen: &str, backends: &[Backend], 
             .unwrap();
         }
     }
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .map(|kind| format!("{kind}_temp_path tmp;"))
-        .concat();
-    let text = format!(
-        "daemon off; master_process off; pid pid; error_log stderr crit; events {{}}
-         http {{ access_log off; server_names_hash_max_size 4096; {paths}\n{text}{} }}",
-        servers.concat()
-    );
-    std::fs::write(directory.join("nginx.conf"), text).unwrap();
-    let program = test_support::debian::program("nginx", "nginx");
-    Nginx(
-        Command::new(program)
-            .args(["-p", ".", "-e", "stderr", "-c", "nginx.conf"])
-            .current_dir(directory)
-            .spawn()
-            .unwrap(),
-    )
+    Nginx::start(listen, &(text + &servers.concat()), &[]).await
 }
 
 #[tokio::test]
 async fn requests_go_where_nginx_sends_them() {
-    let seed = std::env::var("TRIREME_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = setting("TRIREME_SEED", 1);
     let mut random = StdRng::seed_from_u64(seed);
     let mut objects = Objects::new("").service("empty", "TCP", &[]);
     let mut backends = Vec::new();
@@ -304,15 +272,9 @@ async fn requests_go_where_nginx_sends_them() {
         .for_each(|(number, set)| set.iter().for_each(|given| given.add_to(&mut objects, number)));
     assert_eq!(objects.warnings(), [""; 0]);
     let address = format!("{}:{PORT_OFFSET}", own_address());
-    let directory = tempfile::tempdir().unwrap();
     let servers: Vec<_> =
         sets.iter().enumerate().map(|(number, set)| servers(set, number, &address)).collect();
-    let mut nginx = start_nginx(directory.path(), &address, &backends, &servers);
-    wait::until_async("nginx", async || {
-        assert!(nginx.0.try_wait().unwrap().is_none(), "nginx has refused its configuration");
-        TcpStream::connect(&address).await.is_ok()
-    })
-    .await;
+    let _nginx = start_nginx(&address, &backends, &servers).await;
     let ask_nginx = async |request: &str| {
         outcome(&send(Box::new(TcpStream::connect(&address).await.unwrap()), request, "").await)
     };

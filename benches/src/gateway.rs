@@ -1,6 +1,7 @@
 //! Benchmark of the proxy of Ingresses and Gateways: `wrk` through it, nginx and HAProxy to the same backend.
 //!
-//! Each proxy has one thread, sets `X-Forwarded-For`, keeps its connections to the backend, and writes no access log.
+//! Each proxy has one thread, sets `X-Forwarded-For`, keeps its connections to the backend, and writes no access log. For an
+//! Ingress, nginx and HAProxy also set the other headers of ingress-nginx, but nginx runs none of its Lua.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,16 @@ const WORKLOADS: [(&str, &str, bool, bool); 4] = [
     ("HTTP, a connection for each request", "small", false, false),
     ("HTTPS, 1 KiB", "small", true, true),
 ];
+/// The further headers of an Ingress, with their values in nginx and in HAProxy.
+const INGRESS_HEADERS: [(&str, &str, &str); 7] = [
+    ("X-Request-ID", "$request_id", "%[uuid]"),
+    ("X-Real-IP", "$remote_addr", "%[src]"),
+    ("X-Forwarded-Host", "$http_host", "%[req.hdr(host)]"),
+    ("X-Forwarded-Port", "$server_port", "%[dst_port]"),
+    ("X-Forwarded-Proto", "$scheme", "%[ssl_fc,iif(https,http)]"),
+    ("X-Forwarded-Scheme", "$scheme", "%[ssl_fc,iif(https,http)]"),
+    ("X-Scheme", "$scheme", "%[ssl_fc,iif(https,http)]"),
+];
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
@@ -39,7 +50,7 @@ pub struct Args {
     /// Concurrent connections of wrk.
     #[arg(long, default_value_t = 64)]
     connections: u32,
-    /// Serve an Ingress instead of a Gateway: names of headers keep their spelling, and requests get an ID.
+    /// Serve an Ingress instead of a Gateway: requests get an ID and further headers.
     #[arg(long)]
     ingress: bool,
 }
@@ -149,18 +160,23 @@ fn write_files(dir: &Path, address: Ipv4Addr, is_ingress: bool) -> Result<()> {
         )
     };
     let files = format!("sendfile on; open_file_cache max=8; server {{ listen {backend}; root .; }}");
+    let headers = || INGRESS_HEADERS.iter().filter(|_| is_ingress);
+    let in_nginx: String =
+        headers().map(|(name, value, _)| format!("proxy_set_header {name} {value};")).collect();
+    let in_haproxy: String =
+        headers().map(|(name, _, value)| format!(" http-request set-header {name} {value}\n")).collect();
     let proxy = format!(
         "upstream backend {{ server {backend}; keepalive 1024; keepalive_requests 1000000000; }}
          server {{ listen {address}:{nginx}; listen {address}:{} ssl; ssl_protocols TLSv1.3;
            ssl_certificate tls.pem; ssl_certificate_key tls.pem;
            location / {{ proxy_pass http://backend; proxy_http_version 1.1; proxy_max_temp_file_size 0;
-             proxy_set_header Connection ''; proxy_set_header X-Forwarded-For $remote_addr; }} }}",
+             proxy_set_header Connection ''; proxy_set_header X-Forwarded-For $remote_addr; {in_nginx} }} }}",
         nginx + 1
     );
     let haproxy = format!(
         "global\n nbthread 1\n maxconn 1000\nlisten bench\n mode http\n option forwardfor\n http-reuse always\n \
          timeout connect 5s\n timeout client 60s\n timeout server 60s\n bind {address}:{haproxy}\n \
-         bind {address}:{} ssl crt tls.pem\n server backend {backend}\n",
+         bind {address}:{} ssl crt tls.pem\n server backend {backend}\n{in_haproxy}",
         haproxy + 1
     );
     for (name, text) in [

@@ -32,6 +32,7 @@ impl Archive {
             if format != "docker save" && dice.habit("name with a digest", 6) {
                 names.push(format!("{repository}@{}", digest_of(&image.top)));
             }
+            dice.habits.extend(names.is_empty().then_some("no name"));
             if format != "OCI layout" {
                 archive.add_to_list(dice, &image, &names, format == "both formats");
             }

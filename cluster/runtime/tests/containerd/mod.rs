@@ -35,11 +35,23 @@ const DEFAULT_SEEDS: u64 = 45;
 type Kept = (&'static [&'static str], &'static str, &'static str);
 
 /// Only containerd accepts these.
-const STRICTER: &[Kept] = &[(
-    &["plain token service", "token"],
-    "it is not encrypted",
-    "a registry with TLS gets no password sent in plain text, unless --insecure-registry names its token service",
-)];
+const STRICTER: &[Kept] = &[
+    (
+        &["no name", "wrong digest of a layer"],
+        "digest mismatch",
+        "an archive's image without a name is unpacked, and so verified, at once",
+    ),
+    (
+        &["plain token service", "token"],
+        "it is not encrypted",
+        "a registry with TLS gets no password sent in plain text, unless --insecure-registry names its token service",
+    ),
+    (
+        &["wrong architecture", "wrong digest of a layer"],
+        "digest mismatch",
+        "an archive's image for another platform is unpacked, and so verified, at once",
+    ),
+];
 
 /// Only the runtime accepts these.
 const LAXER: &[Kept] = &[
@@ -51,6 +63,11 @@ const LAXER: &[Kept] = &[
     (&["no platform"], "not found", "an index may list an image without a platform beside others"),
     (&["no image for this platform"], "no match", "the other images of an archive are imported"),
     (&["no platform", "wrong architecture"], "no match", "an archive may have an image for another platform"),
+    (
+        &["wrong architecture", "docker save"],
+        "content digest",
+        "an archive may have an image for another platform",
+    ),
     (&["wrong architecture"], "filtered out", "an archive may have an image for another platform"),
     (&["wrong architecture"], "is not unpacked", "an archive may have an image for another platform"),
 ];

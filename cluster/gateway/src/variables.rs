@@ -71,6 +71,7 @@ impl<'a> Variable<'a> {
             "service_name" => Self::Service,
             "service_port" => Self::ServicePort,
             "proxy_add_x_forwarded_for" => Self::ForwardedFor,
+            "content_type" | "content_length" => Self::Header(name),
             "remote_user" => Self::User,
             "msec" => Self::Time,
             "https" => Self::Https,

@@ -237,7 +237,7 @@ async fn a_body_of_unknown_length_is_collected_up_to_a_limit() {
     let (objects, _a, _b) = with_backends(Objects::new("").and([site("upload", &[])])).await;
     let proxy = Proxy::start(&objects).await;
     for (bytes, framing) in
-        [(3 << 20, "> content-length: 3145728"), (17 << 20, "> transfer-encoding: chunked")]
+        [(3 << 20, "> content-length: 3145728"), (65 << 20, "> transfer-encoding: chunked")]
     {
         let data = "x".repeat(bytes);
         let body = format!("{bytes:x}\r\n{data}\r\n0\r\n\r\n");
@@ -248,6 +248,20 @@ async fn a_body_of_unknown_length_is_collected_up_to_a_limit() {
             "{response:.1000}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_body_above_the_limit_gets_413_with_an_http2_backend() {
+    let annotations = [("backend-protocol", "GRPC"), ("proxy-body-size", "4")];
+    let (objects, _a, _b) = with_backends(Objects::new("").and([site("grpc", &annotations)])).await;
+    let proxy = Proxy::start(&objects).await;
+    let response = send(
+        proxy.connect(80).await,
+        "POST grpc.test/|transfer-encoding: chunked",
+        "5\r\n12345\r\n0\r\n\r\n",
+    )
+    .await;
+    assert!(response.starts_with("HTTP/1.1 413"), "{response}");
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use super::http1::incoming::IncomingBody;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use std::{
     future::poll_fn,
@@ -13,14 +14,16 @@ use std::{
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 /// Chunks that wait for a mirror. One that is slower loses the request.
 const MIRROR_CHUNKS: usize = 64;
 /// Limits of collecting a body of unknown length. The rest of a longer or slower one is streamed.
-const COLLECTED_BYTES: usize = 16 << 20;
-const COLLECTING_TIME: Duration = Duration::from_secs(10);
+const COLLECTED_BYTES: usize = 64 << 20;
+const COLLECTING_TIME: Duration = Duration::from_secs(60);
+/// Time for which the unwanted rest of an HTTP/2 body is read. Clients lose the response if their stream is reset with it.
+const LINGER: Duration = Duration::from_secs(5);
 pub const UNIT_BYTES: usize = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +45,19 @@ pub enum RequestBody {
 /// The body that a client sends.
 pub enum Source {
     Http1(IncomingBody),
-    Http2(Incoming),
+    /// `None` only while it is dropped.
+    Http2(Option<Incoming>),
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        if let Self::Http2(body) = self
+            && let Some(mut body) = body.take().filter(|body| !body.is_end_stream())
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(timeout(LINGER, async move { while let Some(Ok(_)) = body.frame().await {} }));
+        }
+    }
 }
 
 pub struct Streamed {
@@ -51,6 +66,8 @@ pub struct Streamed {
     collected: Option<Bytes>,
     /// Bytes that the client may still send.
     allowance: u64,
+    /// Gets a message if the client sends more.
+    excess: Option<oneshot::Sender<()>>,
     mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
     /// Dropped at the end.
     in_progress: Option<oneshot::Sender<()>>,
@@ -63,16 +80,25 @@ impl RequestBody {
         source.map_or(Self::EMPTY, |incoming| {
             let mirrors = Vec::new();
             Self::Streamed(
-                Streamed { incoming, collected: None, allowance: u64::MAX, mirrors, in_progress: None }
-                    .into(),
+                Streamed {
+                    incoming,
+                    collected: None,
+                    allowance: u64::MAX,
+                    excess: None,
+                    mirrors,
+                    in_progress: None,
+                }
+                .into(),
             )
         })
     }
 
-    pub fn set_limit(&mut self, limit: Option<u64>) {
-        if let (Self::Streamed(streamed), Some(limit)) = (self, limit) {
-            streamed.allowance = limit;
-        }
+    /// Returns a channel for a message that the limit is exceeded: the library for HTTP/2 hides the errors of bodies.
+    pub fn set_limit(&mut self, limit: Option<u64>) -> Option<oneshot::Receiver<()>> {
+        let (Self::Streamed(streamed), Some(limit)) = (self, limit) else { return None };
+        let (sender, receiver) = oneshot::channel();
+        (streamed.allowance, streamed.excess) = (limit, Some(sender));
+        Some(receiver)
     }
 
     /// Reads a body of unknown length into memory, because many servers do not understand chunks. `memory` has a permit
@@ -134,14 +160,14 @@ impl Source {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Http1(body) => body.is_end_stream(),
-            Self::Http2(body) => body.is_end_stream(),
+            Self::Http2(body) => body.as_ref().is_none_or(Body::is_end_stream),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Http1(body) => body.size_hint(),
-            Self::Http2(body) => body.size_hint(),
+            Self::Http2(body) => body.as_ref().map(Body::size_hint).unwrap_or_default(),
         }
     }
 }
@@ -153,12 +179,17 @@ impl Streamed {
         }
         let frame = match &mut self.incoming {
             Source::Http1(body) => ready!(body.poll_frame(cx)).transpose().ok(),
-            Source::Http2(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().ok(),
+            Source::Http2(Some(body)) => ready!(Pin::new(body).poll_frame(cx)).transpose().ok(),
+            Source::Http2(None) => None,
         };
         let frame = frame.ok_or(BodyError::Incomplete)?;
         let data = frame.as_ref().and_then(Frame::data_ref);
         if let Some(data) = data {
-            self.allowance = self.allowance.checked_sub(data.len() as u64).ok_or(BodyError::TooLarge)?;
+            let Some(allowance) = self.allowance.checked_sub(data.len() as u64) else {
+                _ = self.excess.take().map(|excess| excess.send(()));
+                return Poll::Ready(Some(Err(BodyError::TooLarge)));
+            };
+            self.allowance = allowance;
             self.mirrors.retain(|mirror| mirror.try_send(Some(data.clone())).is_ok());
         }
         // There is no further call after the last byte of a known length.

@@ -1,6 +1,7 @@
 //! Chooses the backend and endpoint of an admitted request, and gets its response.
 
 use super::{
+    body::BodyError,
     context::Context,
     exchange::{Outgoing, may_switch_to, remove_hop_by_hop, set_upgrade},
     filters,
@@ -97,11 +98,11 @@ async fn send(
 
 /// For an Ingress, a body of unknown length is collected first.
 async fn send_body(
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     forward: &mut Forward<'_>,
     request: &mut Outgoing,
 ) -> Result<Response, Failure> {
-    request.body.set_limit(context.rule.max_body_bytes);
+    let excess = request.body.set_limit(context.rule.max_body_bytes);
     let is_streamed = context.routing.config.flavor != Flavor::Ingress
         || context.rule.streams_requests
         || forward.pool.is_http2;
@@ -109,11 +110,18 @@ async fn send_body(
     if !is_streamed && request.body.size_hint().exact().is_none() {
         let collecting = Box::pin(request.body.collect_for_length(&context.client.state.body_memory));
         _memory = collecting.await.map_err(|error| Failure::from(&error))?;
-        request
-            .headers
-            .extend(request.body.size_hint().exact().map(|bytes| (header::CONTENT_LENGTH, bytes.into())));
+        match request.body.size_hint().exact() {
+            Some(bytes) => _ = request.headers.insert(header::CONTENT_LENGTH, bytes.into()),
+            None => {
+                context.error = Some(
+                    "the request body was too large or too slow to collect, and was sent in chunks".into(),
+                )
+            }
+        }
     }
-    forward.send(request).await
+    let result = forward.send(request).await;
+    let is_too_large = excess.is_some_and(|mut excess| excess.try_recv().is_ok());
+    result.map_err(|failure| if is_too_large { Failure::from(&BodyError::TooLarge) } else { failure })
 }
 
 /// Changes the headers of a backend's response for the client. Returns `None` for a change of protocol that is not allowed.

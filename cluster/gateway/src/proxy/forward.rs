@@ -103,9 +103,7 @@ impl<'a> Forward<'a> {
         let only = self.retry.and_then(|retry| retry.only);
         let has_method = request.method.is_idempotent()
             || (self.retry.is_some() && only.is_none_or(|only| only.non_idempotent));
-        if self.retry.is_some()
-            && has_method
-            && request.body.size_hint().exact().is_some_and(|n| (1..=RETRY_BODY_BYTES).contains(&n))
+        if has_method && request.body.size_hint().exact().is_some_and(|n| (1..=RETRY_BODY_BYTES).contains(&n))
         {
             let body = request.body.for_attempt().collect().await.map_err(|error| Failure::from(&error))?;
             request.body = RequestBody::Whole(Some(body.to_bytes()));

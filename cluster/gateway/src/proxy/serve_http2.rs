@@ -22,6 +22,8 @@ use tokio::time::{Instant, interval_at};
 use tokio_util::sync::CancellationToken;
 
 const HEADER_BYTES: u32 = 64 << 10;
+/// Holds the windows of several streams, of 1 MiB each, so that an upload that waits does not stall the others.
+const CONNECTION_WINDOW: u32 = 8 << 20;
 
 /// `close` ends the connection after its current requests.
 pub async fn serve(client: Arc<Client>, stream: Stream, close: CancellationToken) {
@@ -31,7 +33,7 @@ pub async fn serve(client: Arc<Client>, stream: Stream, close: CancellationToken
         futures::FutureExt::map(request::handle(for_requests.clone(), head, body), Ok::<_, Infallible>)
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder.max_header_list_size(HEADER_BYTES);
+    builder.max_header_list_size(HEADER_BYTES).initial_connection_window_size(CONNECTION_WINDOW);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(MaskedTargets::new(stream)), service));
     let mut closed = pin!(close.cancelled());
     let mut checks = interval_at(Instant::now() + IDLE_INTERVAL, IDLE_INTERVAL);
@@ -67,5 +69,5 @@ fn convert(request: http::Request<Incoming>) -> (Head, Option<Source>) {
         headers: parts.headers,
         spellings: Default::default(),
     };
-    (head, (!body.is_end_stream()).then_some(Source::Http2(body)))
+    (head, (!body.is_end_stream()).then(|| Source::Http2(Some(body))))
 }

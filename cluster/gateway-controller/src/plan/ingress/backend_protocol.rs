@@ -51,7 +51,8 @@ impl Protocol {
         });
         let switch = || one_of(&[("on", true), ("off", false)]);
         a.read("proxy-ssl-server-name", switch());
-        let verifies = a.has("proxy-ssl-secret") && a.require("proxy-ssl-verify", switch()).unwrap_or(false);
+        let is_usable = a.has("proxy-ssl-secret") || a.peek("proxy-ssl-verify") == Some("off");
+        let verifies = is_usable && a.require("proxy-ssl-verify", switch()).unwrap_or(false);
         let lookup = a.scope.lookup;
         let credentials = a.secret("proxy-ssl-secret", Effect::Closes, |secret| {
             let authorities =

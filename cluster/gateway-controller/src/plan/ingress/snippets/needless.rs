@@ -13,7 +13,7 @@ const TUNING: &str = "proxy_http_version proxy_buffer* proxy_busy_buffers_size p
 const IGNORED: &str = "proxy_cache* gzip* brotli* sub_filter* charset* error_page proxy_intercept_errors limit_rate* \
     access_log client_max_body_size proxy_connect_timeout proxy_read_timeout proxy_send_timeout proxy_next_upstream* \
     grpc_connect_timeout grpc_read_timeout grpc_send_timeout grpc_next_upstream* proxy_cookie_* proxy_redirect \
-    proxy_ignore_client_abort proxy_ssl_ciphers proxy_ssl_protocols ssl_ciphers ssl_protocols ssl_ecdh_curve \
+    proxy_ignore_client_abort proxy_force_ranges proxy_ssl_ciphers proxy_ssl_protocols ssl_ciphers ssl_protocols ssl_ecdh_curve \
     ssl_prefer_server_ciphers merge_slashes opentelemetry* opentracing* root index autoindex underscores_in_headers \
     ignore_invalid_headers";
 
@@ -25,7 +25,8 @@ fn is_listed(list: &str, name: &str) -> bool {
 /// Returns whether an event should name the directive; `None` if it may restrict access.
 pub fn is_reported(words: &[&str]) -> Option<bool> {
     match words {
-        ["proxy_ssl_verify" | "grpc_ssl_verify" | "modsecurity", "off"] | ["satisfy", "all"] => Some(false),
+        ["proxy_ssl_verify" | "grpc_ssl_verify" | "modsecurity" | "auth_basic", "off"]
+        | ["satisfy", "all"] => Some(false),
         [name, ..] if is_listed(TUNING, name) => Some(false),
         [name, rest @ ..] if is_listed(IGNORED, name) => Some(!matches!(rest, ["off" | "0"])),
         _ => None,

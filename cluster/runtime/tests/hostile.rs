@@ -84,6 +84,7 @@ async fn hostile_responses_are_rejected() {
         ),
         ("a token realm there", challenged("http://[fe80::1]/token"), "not a valid registry address"),
         ("endless redirects", redirect("/again"), "more than 10 redirects"),
+        ("an unencrypted redirect", redirect("http://192.0.2.1/x"), "not encrypted"),
         ("another protocol", redirect("file:///etc/shadow"), "only http and https"),
         ("a huge manifest", manifest(&format!("\"x\":\"{}\"", "x".repeat(5 << 20))), "larger than"),
         ("a layer of the maximum size", manifest(&format!("\"layers\":[{layer},{layer}]")), "invalid size"),

@@ -1,6 +1,12 @@
 //! Classifies the addresses of registries: this machine itself, and addresses that cannot be a registry.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The metadata services that are not link-local: of Alibaba Cloud, and of AWS with IPv6.
+const METADATA: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+];
 
 /// Parses a host, with or without port, as an IP address.
 fn parse(host: &str) -> Option<IpAddr> {
@@ -26,6 +32,6 @@ pub fn is_never_a_registry(host: &str) -> bool {
             IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
             IpAddr::V6(v6) => v6.is_unicast_link_local(),
         };
-        link_local || address.is_unspecified() || address.is_multicast()
+        link_local || METADATA.contains(&address) || address.is_unspecified() || address.is_multicast()
     })
 }

@@ -22,8 +22,8 @@ const ENDINGS: [&str; 11] = [
 struct Imported {
     /// Path, size and time of change of each archive.
     archives: Vec<String>,
-    /// Each reference to an imported image, with the image's ID.
-    images: Vec<(String, String)>,
+    /// The names of the imported images, and the IDs of those without one.
+    images: Vec<String>,
 }
 
 /// Imports the archives in the order of their names, and returns the errors of those that fail. Does nothing if the file
@@ -34,8 +34,8 @@ pub fn import(store: &Store, dir: &Path, record: &Path) -> Result<Vec<ImageError
         format!("{path:?} {:?}", path.metadata().map(|m| (m.len(), m.ctime(), m.ctime_nsec())))
     };
     let archives: Vec<String> = paths.iter().map(version).collect();
-    let is_present =
-        |(name, id): &(String, String)| store.find(name).is_some_and(|image| image.info.id == *id);
+    // A later import may have given the name to another image, which must keep it.
+    let is_present = |name: &String| store.find(name).is_some();
     // A missing or damaged record only causes another import.
     let last: Option<Imported> =
         std::fs::read(record).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -57,12 +57,10 @@ pub fn import(store: &Store, dir: &Path, record: &Path) -> Result<Vec<ImageError
         }
     }
     if errors.is_empty() {
-        let references = images.into_iter().flat_map(|image| {
-            let names = if image.names.is_empty() { vec![image.id.clone()] } else { image.names };
-            names.into_iter().map(move |name| (name, image.id.clone()))
-        });
-        // A later archive may have taken a name.
-        let imported = Imported { archives, images: references.filter(is_present).collect() };
+        let references = images
+            .into_iter()
+            .flat_map(|image| if image.names.is_empty() { vec![image.id] } else { image.names });
+        let imported = Imported { archives, images: references.collect() };
         let bytes = serde_json::to_vec(&imported).map_err(|e| ImageError::Document(e.to_string()))?;
         atomic_file::write(record, bytes, FileMode::Ordinary, Durability::BestEffort)
             .map_err(io_error(record))?;

@@ -37,7 +37,13 @@ pub fn check(cfg: &RegistryConfig, from: &Url, to: &Url, content: Content) -> Re
     if !matches!(to.scheme(), "http" | "https") {
         return refuse("only http and https are supported");
     }
-    if matches!(content, Content::Tag | Content::Credentials) && is_downgrade(cfg, from, to) {
+    let is_harmless = match content {
+        Content::Verified => true,
+        // The registry gets the token, so it must not come from a service of the node's network.
+        Content::AnonymousToken => from.host_str() == to.host_str(),
+        Content::Tag | Content::Credentials => false,
+    };
+    if !is_harmless && is_downgrade(cfg, from, to) {
         return refuse(&format!(
             "it is not encrypted: to use it anyway, set --insecure-registry {}",
             host(to)
@@ -46,9 +52,11 @@ pub fn check(cfg: &RegistryConfig, from: &Url, to: &Url, content: Content) -> Re
     Ok(())
 }
 
-/// Returns whether a server with TLS refers to one without, which the node's configuration does not name.
+/// Returns whether a server that a pod can choose refers to one without TLS, which the node's configuration does not name.
+/// Pods can choose servers with TLS, and ports of this machine. The other plain registries are the administrator's.
 pub fn is_downgrade(cfg: &RegistryConfig, from: &Url, to: &Url) -> bool {
-    from.scheme() == "https" && to.scheme() == "http" && !hosts::is_plain(cfg, &host(to))
+    let leaves_machine = is_loopback(&host(from)) && !is_loopback(&host(to));
+    (from.scheme() == "https" || leaves_machine) && to.scheme() == "http" && !hosts::is_plain(cfg, &host(to))
 }
 
 /// Returns whether credentials for `from` may be sent to `to`: it is the same server, or has TLS and the same name or a
@@ -134,6 +142,9 @@ mod tests {
             ("http://m.lan:1/v2/a", "http://m.lan:1/b", ""),
             ("https://reg.example/v2/a", "http://cdn.example/a", "not encrypted"),
             ("http://m.lan:1/v2/a", "http://m.lan:2/b", ""),
+            ("http://127.0.0.1:5000/v2/a", "http://10.0.0.5/a", "not encrypted"),
+            ("https://reg.example/v2/a", "http://100.100.100.200/a", "not a valid registry address"),
+            ("https://reg.example/v2/a", "http://[fd00:ec2::254]/a", "not a valid registry address"),
             ("https://reg.example/v2/a", "https://127.0.0.1:10250/pods", "address of this machine"),
             ("https://reg.example/v2/a", "https://localhost/", "address of this machine"),
             ("https://reg.example/v2/a", "https://x.localhost./", "address of this machine"),
@@ -147,6 +158,7 @@ mod tests {
         ] {
             let url = |text: &str| Url::parse(text).expect(text);
             let reason = refusal(&cfg, &url(from), &url(to), Content::Tag);
+            assert_eq!(refusal(&cfg, &url(from), &url(to), Content::AnonymousToken), reason);
             let for_blob = refusal(&cfg, &url(from), &url(to), Content::Verified);
             assert_eq!(for_blob.is_empty(), matches!(expected, "" | "not encrypted"), "{from} {to}");
             assert!(

@@ -195,6 +195,7 @@ impl Repository<'_> {
             let is_own = redirects::is_same_service(registry, &at);
             let auth =
                 if is_own { self.auth } else { self.registries.configured_auth(&redirects::host(&at)) };
+            let auth = auth.filter(|_| !redirects::is_downgrade(&transport.cfg, registry, &at));
             secrets.extend(auth.into_iter().flat_map(token::secrets));
             let (value, lifetime) = Login { auth, ..login }.answer(&at, response.headers()).await?;
             if at.origin() == registry.origin() {

@@ -29,6 +29,14 @@ pub fn client(
 ) -> Result<reqwest::Client, String> {
     let proxy = cfg.proxy.as_ref().map(|url| url.expose().as_str());
     let proxies = https::Proxies::from_environment(proxy).map_err(|e| e.to_string())?;
+    // A proxy resolves names by itself.
+    let url = restricted.and_then(|name| reqwest::Url::parse(&format!("http://{name}")).ok());
+    if let Some(name) = url.as_ref().filter(|url| proxies.for_url(url).is_some()).and_then(|url| url.domain())
+    {
+        return Err(format!(
+            "{name} is not encrypted, and is behind a proxy: to use it, set --insecure-registry {name}"
+        ));
+    }
     let mut builder = reqwest::Client::builder()
         .proxy(proxies.into_reqwest())
         .connect_timeout(CONNECT_TIMEOUT)

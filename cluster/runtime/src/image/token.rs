@@ -81,8 +81,10 @@ impl Login<'_> {
         if realm.scheme() == "http" && at.scheme() == "https" && host(&realm) == host(at) {
             realm.set_scheme("https").expect("http and https are interchangeable");
         }
-        redirects::check(&self.transport.cfg, at, &realm, self.content())
-            .map_err(|e| e.at("token service"))?;
+        for from in [at, self.registry] {
+            redirects::check(&self.transport.cfg, from, &realm, self.content())
+                .map_err(|e| e.at("token service"))?;
+        }
         Ok(realm)
     }
 

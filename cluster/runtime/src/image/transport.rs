@@ -76,7 +76,9 @@ impl Transport {
             let Some(location) = location else { return Ok(response) };
             let to = request.url.join(&String::from_utf8_lossy(location.as_bytes()));
             let to = to.map_err(|error| RegistryError::Other(format!("invalid redirect: {error}")))?;
-            redirects::check(&self.cfg, &request.url, &to, request.content).map_err(|e| e.at("redirect"))?;
+            for from in [&request.url, registry] {
+                redirects::check(&self.cfg, from, &to, request.content).map_err(|e| e.at("redirect"))?;
+            }
             request.redirect(to, response.status());
         }
         Err(RegistryError::Other(format!("more than {MAX_REDIRECTS} redirects")))

@@ -198,7 +198,7 @@ fn may_need_tls(error: &PullError) -> bool {
 }
 
 /// Tries all credentials on an endpoint, because some registries answer wrong ones with 404 or 500. A mirror gets those of
-/// the pod only if it refuses the node.
+/// the pod only if it refuses the node, and if they do not cross the network without TLS.
 async fn pull_from(
     inner: &Arc<Inner>,
     name: &ImageName,
@@ -206,6 +206,8 @@ async fn pull_from(
     auth: &[RegistryAuth],
     progress: &watch::Sender<PullProgress>,
 ) -> Result<Pulled, PullError> {
+    let is_exposed = endpoint.base.starts_with("http:") && !super::address::is_loopback(&endpoint.host);
+    let auth = if endpoint.registry.is_some() && is_exposed { &[] } else { auth };
     let as_node = (endpoint.registry.is_some() || auth.is_empty()).then_some(None);
     let mut failure = PullError::NotFound { image: name.to_string() };
     for credential in as_node.into_iter().chain((0..auth.len()).map(Some)) {

@@ -130,11 +130,14 @@ impl Handler {
     /// Returns the encoded response to a query. Other messages get none: two servers would answer each other forever.
     pub async fn respond(&self, query: &[u8], client: SocketAddr, transport: Transport) -> Option<Vec<u8>> {
         let started = Instant::now();
-        let header = Header::from_bytes(query).ok()?.metadata;
+        let Header { metadata: header, counts } = Header::from_bytes(query).ok()?;
         if header.message_type != MessageType::Query {
             return None;
         }
-        let message = Message::decode(query).unwrap_or_else(|_| Message::new(header));
+        // As in CoreDNS. Compressed names would let many records take far more memory than their bytes.
+        let is_small = counts.answers <= 1 && counts.authorities <= 1 && counts.additionals <= 2;
+        let message =
+            is_small.then(|| Message::decode(query).ok()).flatten().unwrap_or_else(|| Message::new(header));
         let limit = match transport {
             Transport::Udp => message.edns.as_ref().map_or(0, |edns| edns.payload).min(MAX_UDP_BYTES),
             Transport::Tcp => u16::MAX,

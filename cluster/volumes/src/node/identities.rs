@@ -20,6 +20,9 @@ fn read(layout: &Layout, directory: &str) -> Option<Identity> {
 
 /// Records the identity of a directory, if that exists. A server that was restored does not make it forget its origin.
 pub fn write(layout: &Layout, directory: &str, identity: &Identity) -> io::Result<()> {
+    // Jobs and requests of servers can record the same directory at once.
+    static WRITER: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _writer = WRITER.lock();
     let old = read(layout, directory);
     let origins = [old.clone().and_then(|old| old.origin), identity.origin.clone()];
     let new = Identity { owner: identity.owner.clone(), origin: Origin::latest(origins) };

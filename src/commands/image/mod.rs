@@ -79,7 +79,7 @@ pub enum Action {
         #[command(flatten)]
         target: Target,
     },
-    /// Remove images that no pod uses.
+    /// Remove images that no pod uses, except pinned ones.
     Prune {
         /// Empty the cache of pulls that your local clusters share, and keep the images of the nodes.
         #[arg(long)]

@@ -26,7 +26,7 @@ const NOT_LOCAL: &str = "`trireme reset`, run by root, removes the server and th
 /// Options of `trireme reset`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Also delete local volumes, backups and manifests in the data directories.
+    /// Also delete local volumes, backups, manifests and image archives in the data directories.
     #[arg(long)]
     purge: bool,
     /// Maximum time in seconds for containers to stop before they are killed.
@@ -125,8 +125,11 @@ fn plan(server: Option<&Path>, agent: Option<&Path>, purge: bool) -> String {
         )
     }));
     lines.push(match purge {
-        true => "It deletes the LOCAL VOLUMES, BACKUPS and manifests in these directories.".to_owned(),
-        false => "Local volumes, backups and manifests stay; --purge deletes them.".to_owned(),
+        true => "It deletes the LOCAL VOLUMES, BACKUPS, manifests and image archives in these directories."
+            .to_owned(),
+        false => {
+            "Local volumes, backups, manifests and image archives stay; --purge deletes them.".to_owned()
+        }
     });
     lines.join("\n")
 }

@@ -67,12 +67,13 @@ const SETTINGS: &[&str] = &[
     "default_type application/json;",
     "proxy_hide_header X-Hidden;",
 ];
+/// No prefix lies below that of `^~`: the manual lists that difference.
 const LOCATIONS: &[&str] = &[
     "= /robots.txt",
     "= /.well-known/caldav",
     "/metrics",
     "^~ /api/",
-    "/api/v1/",
+    "/docs/",
     "/app/admin",
     "~ ^/(?:config|data)/",
     "~* \\.(env|JS)$",

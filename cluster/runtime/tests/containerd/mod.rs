@@ -42,9 +42,9 @@ const STRICTER: &[Kept] = &[
         "an archive's image without a name is unpacked, and so verified, at once",
     ),
     (
-        &["plain token service", "token"],
+        &["plain token service"],
         "it is not encrypted",
-        "a registry with TLS gets no password sent in plain text, unless --insecure-registry names its token service",
+        "a registry with TLS has no plain token service on another host, unless --insecure-registry names that",
     ),
     (
         &["wrong architecture", "wrong digest of a layer"],

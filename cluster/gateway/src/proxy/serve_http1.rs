@@ -57,7 +57,7 @@ struct Connection {
 
 /// The properties of a request that decide on the form of its response.
 #[derive(Clone, Copy, Default)]
-struct Wishes {
+struct RequestProperties {
     is_head: bool,
     is_http11: bool,
     keeps_connection: bool,
@@ -134,7 +134,7 @@ impl Connection {
             Err(fault) => return Box::pin(self.refuse(fault, bytes)).await,
         };
         drop(bytes);
-        let mut wishes = Wishes {
+        let mut properties = RequestProperties {
             is_head: head.method == Method::HEAD,
             is_http11: head.version == Version::HTTP_11,
             keeps_connection: head::keeps_connection(head.version, &head.headers),
@@ -156,8 +156,8 @@ impl Connection {
         let Some(response) = response.await else { return Next::Abort };
         drop(handling);
         // It is unknown whether a client that was not asked for its body sends it.
-        wishes.keeps_connection &= awaits_continue.is_none() && !self.input.lock().has_failed;
-        match self.respond(response, wishes).await {
+        properties.keeps_connection &= awaits_continue.is_none() && !self.input.lock().has_failed;
+        match self.respond(response, properties).await {
             next @ (Next::Request | Next::Close) if has_body => Box::pin(self.finish_body(next)).await,
             next => next,
         }
@@ -186,8 +186,8 @@ impl Connection {
         })
     }
 
-    async fn respond(&mut self, mut response: Response, wishes: Wishes) -> Next {
-        let next = self.write_head(&response, wishes);
+    async fn respond(&mut self, mut response: Response, properties: RequestProperties) -> Next {
+        let next = self.write_head(&response, properties);
         let sent = poll_fn(|cx| match self.writer.poll_send(cx, response.body_mut()) {
             Poll::Pending if self.has_left(cx) => Poll::Ready(Err(SendError::Io)),
             sent => sent,
@@ -204,15 +204,15 @@ impl Connection {
         }
     }
 
-    fn write_head(&mut self, response: &Response, wishes: Wishes) -> Next {
+    fn write_head(&mut self, response: &Response, properties: RequestProperties) -> Next {
         let (status, headers, body) = (response.status(), response.headers(), response.body());
-        let has_body = !wishes.is_head && !matches!(status.as_u16(), 101 | 204 | 304);
+        let has_body = !properties.is_head && !matches!(status.as_u16(), 101 | 204 | 304);
         let framing = has_body.then(|| match body.size_hint().exact() {
             Some(bytes) => Framing::Length(bytes),
-            None if wishes.is_http11 => Framing::Chunked { has_trailers: wishes.accepts_trailers },
+            None if properties.is_http11 => Framing::Chunked { has_trailers: properties.accepts_trailers },
             None => Framing::UntilClose,
         });
-        let is_kept = wishes.keeps_connection
+        let is_kept = properties.keeps_connection
             && framing != Some(Framing::UntilClose)
             && !body.closes_connection
             && !self.close.is_cancelled();
@@ -231,13 +231,13 @@ impl Connection {
         if !has_body && let Some(length) = headers.get(header::CONTENT_LENGTH) {
             head::write_field(output, &header::CONTENT_LENGTH, length.as_bytes(), &body.spellings);
         }
-        match (status.as_u16(), is_kept, wishes.is_http11) {
+        match (status.as_u16(), is_kept, properties.is_http11) {
             (101, ..) | (_, true, true) => {}
             (_, true, false) => output.put_slice(b"Connection: keep-alive\r\n"),
             (_, false, _) => output.put_slice(b"Connection: close\r\n"),
         }
         self.writer.end_head(framing, &body.spellings);
-        match (is_kept, wishes.keeps_connection) {
+        match (is_kept, properties.keeps_connection) {
             (true, _) => Next::Request,
             // Further requests may be on their way.
             (false, true) => Next::Linger,
@@ -270,7 +270,7 @@ impl Connection {
         (record.status, record.error) = (Some(fault.status()), Some(format!("invalid request: {fault}")));
         let mut response = response::with_text(fault.status(), format!("{}: {fault}\n", fault.status()));
         response.body_mut().record = Some(record);
-        self.respond(response, Wishes::default()).await;
+        self.respond(response, RequestProperties::default()).await;
         Next::Linger
     }
 

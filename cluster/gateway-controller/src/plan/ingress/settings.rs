@@ -20,7 +20,6 @@ use gateway::{
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
-const ENCODED_IN_TARGET: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ');
 const SNIPPETS: [&str; 3] = ["server-snippet", "configuration-snippet", "auth-snippet"];
 /// Annotations with which an Ingress restricts access by itself.
 const RESTRICTIONS: [&str; 6] = [
@@ -169,11 +168,11 @@ pub fn aliases(text: &str) -> Result<Vec<String>, String> {
 }
 
 fn rewrite(text: &str) -> Result<Filter, String> {
-    if ["http://", "https://", "$scheme"].iter().any(|start| text.starts_with(start)) {
+    if snippets::is_url(text) {
         let query = if text.contains('?') { "" } else { "$is_args$args" };
         return Ok(Filter::RedirectTo { url: template(text.trim_end_matches('?'))? + query, status: 302 });
     }
-    let encoded = percent_encoding::utf8_percent_encode(text, ENCODED_IN_TARGET).to_string();
+    let encoded = snippets::encode_target(text);
     filters::absolute(&expand(&encoded, |_, _| {})?)?;
     Ok(Filter::Rewrite { host: None, path: Some(PathChange::Template(encoded)) })
 }

@@ -182,7 +182,7 @@ fn case(random: &mut StdRng, host: &str) -> Case {
 fn summary(host: &str, observation: &Observation) -> Vec<String> {
     let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let response = observation.client.as_ref().expect("a response");
-    // Where nginx finds no file, some methods get 405.
+    // nginx answers some methods with 405 instead of 404.
     let mut all = vec![response.status().replace("405", "404")];
     for request in &observation.backend {
         all.push(format!(

@@ -13,4 +13,5 @@ mod variables;
 
 pub use reader::{Scope, is_needless, parse, replacement};
 pub use snippet::{Modifier, Snippet, SnippetLocation};
+pub use steps::{encode_target, is_url};
 pub use variables::Variables;

@@ -17,7 +17,13 @@ pub struct Steps<'a> {
     pub patterns: Patterns,
 }
 
-fn is_url(text: &str) -> bool {
+/// Encodes the bytes of a rewrite's replacement that a request line cannot contain.
+pub fn encode_target(text: &str) -> String {
+    percent_encoding::utf8_percent_encode(text, ENCODED_IN_TARGET).to_string()
+}
+
+/// Returns whether nginx takes a replacement for a redirect.
+pub fn is_url(text: &str) -> bool {
     ["http://", "https://", "$scheme"].iter().any(|start| text.starts_with(start))
 }
 
@@ -57,8 +63,7 @@ impl Steps<'_> {
                     ["break"] => RewriteEnd::Break,
                     _ => return Err(directive.unsupported()),
                 };
-                let replacement =
-                    percent_encoding::utf8_percent_encode(replacement, ENCODED_IN_TARGET).to_string();
+                let replacement = encode_target(replacement);
                 Step::Rewrite {
                     pattern: self.pattern(pattern, false)?,
                     replacement: variables.value(&replacement)?,

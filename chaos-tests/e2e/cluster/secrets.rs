@@ -8,6 +8,7 @@ use std::time::Instant;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pki::Pki;
+use test_support::wait;
 
 use crate::cluster::admin::{admin, data_path, succeeded};
 use crate::cluster::images::BUSYBOX;
@@ -149,8 +150,9 @@ impl RestoredServer {
         self.folder.path().join(name)
     }
 
-    /// Creates an administrator's kubeconfig with the server's own CA.
+    /// Creates an administrator's kubeconfig with the server's own CA. A server without keys creates them at its start.
     fn kubeconfig(&self) -> String {
+        wait::until("the server is ready", || self.file("data/admin.kubeconfig").exists());
         let pki = Pki::load(&self.file("data/pki")).expect("the server's keys");
         let path = self.file("admin.kubeconfig");
         std::fs::write(&path, pki.admin_kubeconfig(&self.url).expect("a kubeconfig")).expect("a file");

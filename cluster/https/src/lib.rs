@@ -5,10 +5,12 @@
 //! - `rsa`: signatures with the keys that ring refuses
 //! - `proxy`: `HTTPS_PROXY` and `NO_PROXY`; `url`: URLs, and their form in errors
 //! - `error`: failures in the words of Kubernetes; `client`: requests with a response of limited size
+//! - `dial`: connections, also through a proxy
 //! - `address`: addresses that users may not direct connections to
 
 mod address;
 mod client;
+pub mod dial;
 mod error;
 mod handshake;
 mod identity;
@@ -26,5 +28,6 @@ pub use handshake::{
 };
 pub use identity::{certified_key, parse_certificates, parse_identity, with_identity};
 pub use proxy::Proxies;
+pub use reqwest::Url;
 pub use url::{authority, host_and_port, redact_password};
 pub use x509::{Roots, Usage, verify_dates, verify_name, verify_signature};

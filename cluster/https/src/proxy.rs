@@ -31,7 +31,11 @@ impl Proxies {
         Self::from_variables(instead, |name| std::env::var(name).ok())
     }
 
-    fn from_variables(
+    /// Like [`Proxies::from_environment`], with the variables that `get` returns.
+    ///
+    /// # Errors
+    /// A proxy is not an HTTP or HTTPS URL.
+    pub fn from_variables(
         instead: Option<&str>,
         get: impl Fn(&str) -> Option<String>,
     ) -> Result<Proxies, HttpsError> {

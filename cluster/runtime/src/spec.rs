@@ -45,7 +45,7 @@ impl Enforcement {
 }
 
 /// Access to image registries.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RegistryConfig {
     /// Registry hosts (`host[:port]`) reached over plain HTTP. `localhost` and `127.0.0.1` always are.
     pub insecure_http: Vec<String>,

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 
 use rustls::DistinguishedName;
 use rustls_pki_types::pem::PemObject;
@@ -11,6 +12,14 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::chain::{self, Dates, Trusted, Usage};
 use super::{names, parse};
+
+/// Paths that the distributions' tools write when a CA is added.
+const USUAL_PATHS: [&str; 4] = [
+    "/etc/ssl/certs",
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+];
 
 /// Returns the directories that Go reads and `rustls_native_certs` does not, with these variables of the environment.
 fn further_directories(is_set: impl Fn(&str) -> bool) -> &'static [&'static str] {
@@ -31,28 +40,40 @@ pub struct Roots {
 
 impl Roots {
     /// Returns the machine's CAs, or those of `SSL_CERT_DIR`, and those of `SSL_CERT_FILE`; without any, as in a container, Mozilla's list.
-    /// They are read once.
+    /// They are read again when [`Roots::machine_version`] has changed.
     pub fn machine() -> Roots {
-        static ROOTS: LazyLock<Roots> = LazyLock::new(|| {
-            let mut found = rustls_native_certs::load_native_certs();
-            let further =
-                further_directories(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
-            for dir in further.iter().map(Path::new).filter(|dir| dir.is_dir()) {
-                let more = rustls_native_certs::load_certs_from_paths(None, Some(dir));
-                found.certs.extend(more.certs);
-                found.errors.extend(more.errors);
+        static KNOWN: Mutex<Option<(Vec<SystemTime>, Roots)>> = Mutex::new(None);
+        let version = Roots::machine_version();
+        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(read, _)| *read != version);
+        known.get_or_insert_with(|| (version, Roots::read_machine())).1.clone()
+    }
+
+    /// Returns the times at which the machine's files and directories of CAs were written.
+    pub fn machine_version() -> Vec<SystemTime> {
+        let given = ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().filter_map(std::env::var_os);
+        let paths = given.map(PathBuf::from).chain(USUAL_PATHS.map(PathBuf::from));
+        paths.filter_map(|path| path.metadata().ok()?.modified().ok()).collect()
+    }
+
+    fn read_machine() -> Roots {
+        let mut found = rustls_native_certs::load_native_certs();
+        let further =
+            further_directories(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
+        for dir in further.iter().map(Path::new).filter(|dir| dir.is_dir()) {
+            let more = rustls_native_certs::load_certs_from_paths(None, Some(dir));
+            found.certs.extend(more.certs);
+            found.errors.extend(more.errors);
+        }
+        for error in &found.errors {
+            tracing::warn!(%error, "cannot read CA certificates of this machine");
+        }
+        match Roots::default().with(found.certs) {
+            roots if roots.by_subject.is_empty() => {
+                roots.with(webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned())
             }
-            for error in &found.errors {
-                tracing::warn!(%error, "cannot read CA certificates of this machine");
-            }
-            match Roots::default().with(found.certs) {
-                roots if roots.by_subject.is_empty() => {
-                    roots.with(webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned())
-                }
-                roots => roots,
-            }
-        });
-        ROOTS.clone()
+            roots => roots,
+        }
     }
 
     /// Returns the CAs of a PEM bundle. As in Go, it skips entries that are not certificates.

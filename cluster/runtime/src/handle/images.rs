@@ -19,6 +19,11 @@ impl Runtime {
         self.puller.begin(image, auth, move || prepare::layers_in_use(&root))
     }
 
+    /// Makes each later pull take its mirrors, credentials and certificates from `source`.
+    pub fn follow_registries(&self, source: crate::image::RegistrySource) {
+        self.puller.follow(source);
+    }
+
     /// Pulls an image and waits for it.
     pub async fn pull(&self, image: &str, auth: &[RegistryAuth]) -> Result<ImageInfo, PullError> {
         Ok(self.begin_pull(image, auth)?.finish().await?.image)

@@ -52,7 +52,7 @@ pub use name::{is_digest, normalize, redact_credentials, repository};
 pub use program::NAME as GATEWAY_IMAGE;
 pub(crate) use program::{install as install_program, install_if_changed as install_changed_program};
 pub(crate) use pull::Puller;
-pub use pull::{PullProgress, Pulled, Pulling};
+pub use pull::{PullProgress, Pulled, Pulling, RegistrySource};
 pub(crate) use store::{Claim, Record, Store, UnfinishedPulls};
 pub use tls::check_registries;
 

@@ -12,8 +12,6 @@ pub const MAX_DOCUMENT: usize = 1 << 20;
 const MAX_MESSAGE: usize = 300;
 /// Longest `Retry-After` that is obeyed. The other pulls of the node wait meanwhile.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-/// Error text of the HTTP client when a proxy refuses to open a tunnel.
-const PROXY_REFUSED: &str = "tunnel error: unsuccessful";
 
 /// Failure of a request to a registry.
 #[derive(Debug)]
@@ -77,10 +75,7 @@ impl RegistryError {
 /// Formats an error with its causes, because the outermost one only says that something failed.
 pub fn connection_error(error: reqwest::Error) -> RegistryError {
     let error = error.without_url();
-    let mut text = https::explain(&error);
-    if text.ends_with(PROXY_REFUSED) {
-        text = "the HTTP proxy cannot connect to it".to_owned();
-    }
+    let text = https::explain(&error);
     match error.is_connect() || error.is_timeout() {
         true => RegistryError::Unreachable(text),
         false => RegistryError::Interrupted(text),

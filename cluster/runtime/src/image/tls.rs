@@ -8,7 +8,7 @@ use rustls::ClientConfig;
 use super::{hosts, redirects};
 use crate::spec::{HostConfig, RegistryConfig};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for a response, and for more of it, as in containerd. A mirror may fetch a whole layer before it responds.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -20,6 +20,11 @@ pub fn check_registries(cfg: &RegistryConfig) -> Result<(), String> {
         .try_for_each(|(name, host)| tls(host).map(drop).map_err(|why| format!("configs: {name:?}: {why}")))
 }
 
+/// Returns the configured proxy, or those of the environment.
+pub fn proxies(cfg: &RegistryConfig) -> Result<https::Proxies, https::HttpsError> {
+    https::Proxies::from_environment(cfg.proxy.as_ref().map(|url| url.expose().as_str()))
+}
+
 /// Creates a client that follows no redirects; the error contains the path of an unusable file. The name `restricted` must
 /// not have an address of this machine.
 pub fn client(
@@ -27,8 +32,7 @@ pub fn client(
     host: &HostConfig,
     restricted: Option<&str>,
 ) -> Result<reqwest::Client, String> {
-    let proxy = cfg.proxy.as_ref().map(|url| url.expose().as_str());
-    let proxies = https::Proxies::from_environment(proxy).map_err(|e| e.to_string())?;
+    let proxies = proxies(cfg).map_err(|e| e.to_string())?;
     // A proxy resolves names by itself.
     let url = restricted.and_then(|name| reqwest::Url::parse(&format!("http://{name}")).ok());
     if let Some(name) = url.as_ref().filter(|url| proxies.for_url(url).is_some()).and_then(|url| url.domain())

@@ -16,6 +16,8 @@ use super::{hosts, tls};
 use crate::spec::{HostConfig, RegistryConfig};
 
 const MAX_REDIRECTS: usize = 10;
+/// End of the HTTP client's error when a proxy refuses to open a tunnel.
+const PROXY_REFUSED: &str = "tunnel error: unsuccessful";
 
 /// A request, which a redirect changes.
 #[derive(Clone)]
@@ -101,7 +103,14 @@ impl Transport {
         if let Some(form) = &request.form {
             builder = builder.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.clone());
         }
-        let response = builder.header(ACCEPT_ENCODING, "identity").send().await.map_err(connection_error)?;
+        let response = match builder.header(ACCEPT_ENCODING, "identity").send().await {
+            Err(error) if https::describe(&error).ends_with(PROXY_REFUSED) => {
+                let reason = self.refusal_of_proxy(url).await;
+                let reason = reason.unwrap_or_else(|| "the HTTP proxy cannot connect to it".to_owned());
+                return Err(RegistryError::Unreachable(reason));
+            }
+            response => response.map_err(connection_error)?,
+        };
         let status = response.status();
         // The server may be any one of the node's network, whose pages must not appear in events.
         if is_restricted && status.as_u16() >= 400 {
@@ -110,12 +119,24 @@ impl Transport {
         Ok(response)
     }
 
+    /// Repeats a refused CONNECT request, because the HTTP client discards the response.
+    async fn refusal_of_proxy(&self, url: &Url) -> Option<String> {
+        let proxies = tls::proxies(&self.cfg).ok()?;
+        let target = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
+        let tunnel = https::dial::open_tunnel(proxies.for_url(url)?, &target);
+        let refusal = tokio::time::timeout(tls::CONNECT_TIMEOUT, tunnel).await.ok()?.err()?.to_string();
+        Some(match refusal.strip_prefix("502 Bad Gateway: ") {
+            Some(explanation) => explanation.to_owned(),
+            None => format!("the HTTP proxy answers {refusal}"),
+        })
+    }
+
     /// Returns the client with these settings. It is replaced when their certificates have been renewed.
     fn client(&self, settings: HostConfig) -> Result<Client, RegistryError> {
         let files =
             settings.ca_file.iter().chain(settings.identity.iter().flat_map(|(chain, key)| [chain, key]));
-        let written: Vec<SystemTime> =
-            files.filter_map(|path| path.metadata().ok()?.modified().ok()).collect();
+        let mut written = https::Roots::machine_version();
+        written.extend(files.filter_map(|path| path.metadata().ok()?.modified().ok()));
         let mut clients = self.clients.lock();
         if let Some((_, client)) = clients.get(&settings).filter(|(known, _)| *known == written) {
             return Ok(client.clone());

@@ -6,7 +6,7 @@ mod documents;
 mod layers;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
@@ -27,6 +27,9 @@ use crate::spec::{RegistryAuth, RegistryConfig};
 type Outcome = Result<Pulled, Arc<PullError>>;
 /// Key of a running pull: full name of the image, and the credentials.
 type Key = (String, Vec<RegistryAuth>);
+
+/// Returns the current settings for a pull from the registry with this host. It may block.
+pub type RegistrySource = Box<dyn Fn(&str) -> RegistryConfig + Send + Sync>;
 
 /// Result of a pull.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +76,9 @@ pub struct Puller {
 
 struct Inner {
     store: Arc<Store>,
-    registries: Registries,
+    /// Clients and tokens of the last settings.
+    registries: Mutex<Arc<Registries>>,
+    source: OnceLock<RegistrySource>,
     cache: Option<BlobCache>,
     /// Locks by layer digest, held while the layer is downloaded, because several images may share it.
     layer_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -91,8 +96,15 @@ impl Puller {
     /// Creates a puller for `store`.
     pub fn new(store: Arc<Store>, cfg: RegistryConfig) -> Puller {
         let cache = cfg.cache_dir.as_deref().map(BlobCache::below);
-        let inner = Inner { store, cache, registries: Registries::new(cfg), layer_locks: Mutex::default() };
+        let registries = Mutex::new(Arc::new(Registries::new(cfg)));
+        let inner =
+            Inner { store, cache, registries, source: OnceLock::new(), layer_locks: Mutex::default() };
         Puller { inner: Arc::new(inner), running: Arc::default() }
+    }
+
+    /// Makes each later pull take its settings from `source`. Only the first call has an effect.
+    pub fn follow(&self, source: RegistrySource) {
+        self.inner.source.get_or_init(|| source);
     }
 
     /// Starts to pull an image, or joins a running pull of it with the same credentials. `layers_in_use`
@@ -157,6 +169,19 @@ async fn collect_garbage(
     }
 }
 
+/// Returns the clients with the current settings for a registry.
+async fn current_registries(inner: &Arc<Inner>, registry: &str) -> Arc<Registries> {
+    let (shared, registry) = (inner.clone(), registry.to_owned());
+    let read = tokio::task::spawn_blocking(move || shared.source.get().map(|source| source(&registry))).await;
+    let mut registries = inner.registries.lock();
+    if let Ok(Some(current)) = read
+        && current != *registries.config()
+    {
+        *registries = Arc::new(Registries::new(current));
+    }
+    registries.clone()
+}
+
 /// Tries all endpoints, until the first success or a failure of this machine.
 async fn pull_from_endpoints(
     inner: &Arc<Inner>,
@@ -164,16 +189,19 @@ async fn pull_from_endpoints(
     auth: &[RegistryAuth],
     progress: &watch::Sender<PullProgress>,
 ) -> Result<Pulled, PullError> {
-    let endpoints = hosts::endpoints(inner.registries.config(), name).map_err(|reason| {
-        PullError::Registry { image: name.to_string(), registry: name.registry.clone(), reason }
+    let registries = &current_registries(inner, &name.registry).await;
+    let endpoints = hosts::endpoints(registries.config(), name).map_err(|reason| PullError::Registry {
+        image: name.to_string(),
+        registry: name.registry.clone(),
+        reason,
     })?;
     let mut errors = Vec::new();
     for endpoint in endpoints {
-        let mut outcome = pull_from(inner, name, &endpoint, auth, progress).await;
+        let mut outcome = pull_from(inner, registries, name, &endpoint, auth, progress).await;
         if let (Err(error), Some(secure)) = (&outcome, endpoint.with_local_tls())
             && may_need_tls(error)
         {
-            match pull_from(inner, name, &secure, auth, progress).await {
+            match pull_from(inner, registries, name, &secure, auth, progress).await {
                 Err(PullError::Unreachable { .. }) => {}
                 other => outcome = other,
             }
@@ -201,6 +229,7 @@ fn may_need_tls(error: &PullError) -> bool {
 /// the pod only if it refuses the node, and if they do not cross the network without TLS.
 async fn pull_from(
     inner: &Arc<Inner>,
+    registries: &Registries,
     name: &ImageName,
     endpoint: &Endpoint,
     auth: &[RegistryAuth],
@@ -211,7 +240,7 @@ async fn pull_from(
     let as_node = (endpoint.registry.is_some() || auth.is_empty()).then_some(None);
     let mut failure = PullError::NotFound { image: name.to_string() };
     for credential in as_node.into_iter().chain((0..auth.len()).map(Some)) {
-        let repository = inner.registries.repository(endpoint, credential.map(|i| &auth[i]));
+        let repository = registries.repository(endpoint, credential.map(|i| &auth[i]));
         progress.send_replace(PullProgress::default());
         failure = match (Attempt { inner, name, repository, progress }).run().await {
             Ok(image) => return Ok(Pulled { image, credential }),

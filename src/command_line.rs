@@ -173,7 +173,7 @@ impl Arguments {
     /// Runs the command.
     pub fn run(self) -> Result<()> {
         match self.command {
-            Command::Local(Local::Up(options)) | Command::Up(options) => up::run(&options),
+            Command::Local(Local::Up(options)) | Command::Up(options) => up::run(options),
             Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
             Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()),

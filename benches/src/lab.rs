@@ -51,6 +51,7 @@ pub fn execute(program: impl AsRef<Path>, line: &str, dir: &Path) -> Result<Stri
     let program = program.as_ref();
     let mut command = Command::new(program);
     command.args(line.split(' ')).current_dir(dir).env("TRIREME_CACHE_DIR", dir.join("cache"));
+    command.env("TRIREME_EGRESS", "false");
     let output = command.output().with_context(|| program.display().to_string())?;
     ensure!(
         output.status.success(),

@@ -51,7 +51,7 @@ pub fn mount_disk(root: &Path, host: &str) -> Result<()> {
 /// Runs `trireme local up`, which starts all daemons that do not run.
 pub fn up(program: &Program, root: &Path, options: &[String]) -> Result<()> {
     let mut command = program.command();
-    command.env("TRIREME_CACHE_DIR", root.join("run"));
+    command.env("TRIREME_CACHE_DIR", root.join("run")).env("TRIREME_EGRESS", "false");
     output(command.args(["local", "up", "--data-dir"]).arg(root).args(options)).map(drop)
 }
 

@@ -37,12 +37,16 @@ test_support::sandbox!(
     "kubelet::" => "create machines",
     "machine::" => "create machines",
     "matrix::" => "create machines";
-    rootless: ["cluster::", "dual_stack::", "foreground::", "names::", "own_images::", "sandbox::", "saved::", "undo::"]
+    rootless: ["cluster::", "dual_stack::", "foreground::", "laptop::", "names::", "own_images::", "sandbox::", "saved::", "undo::"]
 );
 
 fn main() -> std::process::ExitCode {
     // SAFETY: there is no other thread yet.
-    unsafe { std::env::set_var(cluster::tools::USE_WEBSOCKETS, "false") };
+    unsafe {
+        std::env::set_var(cluster::tools::USE_WEBSOCKETS, "false");
+        // No test may cause traffic outside of this machine.
+        std::env::set_var("TRIREME_EGRESS", "false");
+    }
     // One at a time and in order, because steps share a cluster. `cargo test` runs each group in a process of its own.
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     let mut tests = cluster::tests();

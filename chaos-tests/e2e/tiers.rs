@@ -25,6 +25,7 @@ const CI: &[&str] = &[
     "encrypted::",
     "faults::",
     "foreground::",
+    "laptop::",
     "names::",
     "passive::",
     "sandbox::",

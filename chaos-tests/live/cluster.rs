@@ -89,7 +89,7 @@ impl LiveCluster {
     /// `up` failed; contains its output.
     pub fn up(&self) -> Result<(), String> {
         let mut command = Command::new(&*self.program.lock());
-        command.arg("up").arg("--data-dir").arg(self.data());
+        command.arg("up").arg("--data-dir").arg(self.data()).env("TRIREME_EGRESS", "false");
         run(command.args([&format!("--port={}", self.port), &format!("--servers={SERVERS}"), "--nodes=0"]))
     }
 

@@ -1,5 +1,5 @@
 //! Interfaces to the host: its address, network namespaces, processes and their inherited state, capabilities, readiness
-//! notification, the caller of sudo, a private `/run`, the container around a local cluster.
+//! notification, the caller of sudo, a private `/run`, the container around a local cluster, the user's proxy and logins.
 
 pub mod address;
 pub mod caller;
@@ -15,3 +15,4 @@ pub mod process_record;
 pub mod reexec;
 pub mod server_access;
 pub mod services;
+pub mod user_settings;

@@ -58,7 +58,7 @@ impl OwnedCluster {
 
     fn trireme(&self, arguments: &[&str]) -> Result<()> {
         let mut command = Command::new(&self.program);
-        command.env("TRIREME_CACHE_DIR", self.dir.path().join("run"));
+        command.env("TRIREME_CACHE_DIR", self.dir.path().join("run")).env("TRIREME_EGRESS", "false");
         command.args(arguments).arg("--data-dir").arg(self.dir.path()).stdin(Stdio::null());
         let output = command.output().with_context(|| self.program.display().to_string())?;
         ensure!(

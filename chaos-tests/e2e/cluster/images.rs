@@ -11,22 +11,27 @@ use crate::cluster::oci;
 use crate::cluster::tools;
 
 /// htpasswd file with the user `captain` and the password `oar`.
-const PASSWORDS: &str = "captain:$2b$04$XJKFep1R9sjwos0FmZG0N.cfiHKUDERHOOdYYnyonb7mNaAKQHj86\n";
+pub const PASSWORDS: &str = "captain:$2b$04$XJKFep1R9sjwos0FmZG0N.cfiHKUDERHOOdYYnyonb7mNaAKQHj86\n";
 
 /// Name of the imported image.
 pub const BUSYBOX: &str = "docker.io/library/busybox:e2e";
 
 /// Running registry. Killed when dropped.
-struct Registry {
+pub struct Registry {
     process: Child,
 }
 
 impl Registry {
     /// Serves the images in `folder`; `extra` is added to the configuration.
-    fn start(folder: &Path, port: u16, extra: &str) -> Registry {
-        let configuration = folder.join(format!("{port}.yml"));
+    pub fn start(folder: &Path, port: u16, extra: &str) -> Registry {
+        Registry::start_on(folder, ([127, 0, 0, 1], port).into(), extra)
+    }
+
+    /// Like [`Registry::start`], on any address. Indented lines of `extra` continue the section `http`.
+    pub fn start_on(folder: &Path, address: std::net::SocketAddr, extra: &str) -> Registry {
+        let configuration = folder.join(format!("{}.yml", address.port()));
         let text = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: 127.0.0.1:{port}}}\n{extra}",
+            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp:\n  addr: {address}\n{extra}",
             folder.display()
         );
         std::fs::write(&configuration, text).expect("a file");
@@ -37,7 +42,7 @@ impl Registry {
             .stderr(Stdio::null())
             .spawn()
             .expect("the registry runs");
-        wait::until("the registry listens", || std::net::TcpStream::connect(("127.0.0.1", port)));
+        wait::until("the registry listens", || std::net::TcpStream::connect(address));
         Registry { process }
     }
 }

@@ -121,7 +121,13 @@ impl Cluster {
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
         if let Some(user) = self.user {
             let home = self.dir.path();
-            command.uid(user).gid(user).current_dir(home).env_clear().env("HOME", home);
+            command
+                .uid(user)
+                .gid(user)
+                .current_dir(home)
+                .env_clear()
+                .env("HOME", home)
+                .env("TRIREME_EGRESS", "false");
         }
         command
     }

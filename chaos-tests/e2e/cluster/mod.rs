@@ -26,6 +26,7 @@ mod images;
 mod interruption;
 mod kubectl;
 mod kubelet;
+mod laptop;
 mod load;
 mod local;
 mod names;
@@ -138,11 +139,12 @@ pub fn tests() -> Vec<Trial> {
     tests.extend(outages::tests());
     tests.push(steps::test("saved::reset_clone_and_copy", saved::reset_clone_and_copy));
     tests.push(steps::test("foreground::restarts_processes_and_stops_at_a_signal", foreground::all));
-    // In a thread of its own, which enters another network namespace.
-    let dual_stack = || {
-        std::thread::spawn(dual_stack::all).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    // These enter other namespaces.
+    let on_own_thread = |test: fn()| {
+        move || std::thread::spawn(test).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     };
-    tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", dual_stack));
+    tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", on_own_thread(dual_stack::all)));
+    tests.push(steps::test("laptop::a_cluster_follows_the_network_of_its_host", on_own_thread(laptop::all)));
     tests.extend(observability::tests());
     tests.extend(kubelet::tests());
     tests.push(steps::test("files::are_read_as_people_write_them", files::all));

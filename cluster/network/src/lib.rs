@@ -36,7 +36,7 @@
 //! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall/` rules in the machine's firewall
 //! - `requirements.rs` trials of kernel features before the first start
 //! - `placeholder.rs` the address of a machine without a network
-//! - `nat.rs` source NAT for traffic that leaves a local cluster
+//! - `nat.rs` rules for traffic that leaves a local cluster
 //! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses
 
 mod announce;

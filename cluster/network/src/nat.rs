@@ -1,38 +1,52 @@
-//! Source NAT for traffic that leaves a network: a local cluster needs it to reach other hosts.
+//! The rules of the network namespace in which a local cluster's egress relay answers for all outside addresses.
 
-use ipnet::Ipv4Net;
+use std::net::Ipv4Addr;
 
 use crate::RequestError;
 use crate::family::Family;
 use crate::netlink::Socket;
-use crate::nft::{Batch, Comparison, Expression, Field, Hook, hook};
+use crate::nft::{Batch, Expression, Hook, Register, Verdict, hook};
 
-/// `NF_IP_PRI_NAT_SRC`.
-const PRIORITY_SOURCE_NAT: i32 = 100;
-const CHAIN: &str = "postrouting";
+/// `NF_IP_PRI_NAT_DST`.
+const PRIORITY_DESTINATION_NAT: i32 = -100;
+const TABLE: &str = "trireme-egress";
 
-/// Masquerades packets from `source` to all other destinations as the address of this network namespace.
-///
-/// Creates the nftables table `table`, which contains nothing else; an existing one is replaced.
-pub fn masquerade(table: &'static str, source: Ipv4Net) -> Result<(), RequestError> {
-    let socket = Socket::open()?;
-    let mut batch = Batch::new(Family::V4, table);
+/// Returns the packet mark with which the first packet of a TCP connection is sent to `port`.
+pub fn mark_for_port(port: u16) -> u32 {
+    let [high, low] = port.to_be_bytes();
+    u32::from_ne_bytes([high, low, 0, 0])
+}
+
+/// Lets a connection in only if this namespace has sent its first packet itself, with a [mark](mark_for_port). The
+/// connection then leads to that port of `address`. Other packets from `interface` are dropped.
+pub fn redirect_marked(interface: &str, address: Ipv4Addr) -> Result<(), RequestError> {
+    let (first, second) = (Register(0), Register(1));
+    let tcp = [libc::IPPROTO_TCP as u8];
+    let mut batch = Batch::new(Family::V4, TABLE);
     batch.add_table();
     batch.delete_table();
     batch.add_table();
-    batch.add_chain(
-        CHAIN,
-        Some(Hook { kind: "nat", number: hook::POSTROUTING, priority: PRIORITY_SOURCE_NAT }),
-    );
-    let mut rule = Vec::new();
-    rule.extend(Expression::within(Field::SourceAddress, source.into(), Comparison::Equal));
-    rule.extend(Expression::within(Field::DestinationAddress, source.into(), Comparison::NotEqual));
-    rule.push(Expression::Masquerade);
-    batch.add_rule(CHAIN, &rule);
-    batch.commit(&socket)
+    let output = Hook { kind: "nat", number: hook::OUTPUT, priority: PRIORITY_DESTINATION_NAT };
+    batch.add_chain("output", Some(output));
+    let redirect = [
+        Expression::L4Protocol { into: first },
+        Expression::equal(first, tcp),
+        Expression::Mark { into: second },
+        Expression::not_equal(second, [0; 4]),
+        Expression::Immediate { into: first, value: address.octets().into() },
+        Expression::Dnat { address: first, port: second },
+    ];
+    batch.add_rule("output", &redirect);
+    batch.add_chain("input", Some(Hook { kind: "filter", number: hook::INPUT, priority: 0 }));
+    let arriving = [Expression::InputInterface { into: first }, Expression::equal(first, interface)];
+    let is_not_tcp = [Expression::L4Protocol { into: first }, Expression::not_equal(first, tcp)];
+    for condition in [&is_not_tcp[..], &Expression::is_new()] {
+        batch.add_rule("input", &[&arriving, condition, &[Expression::Verdict(Verdict::Drop)]].concat());
+    }
+    batch.commit(&Socket::open()?)
 }
 
-/// Removes a table created by [`masquerade`]; succeeds if it does not exist.
+/// Removes an IPv4 table; succeeds if it does not exist.
 pub fn remove(table: &'static str) -> Result<(), RequestError> {
     let socket = Socket::open()?;
     let mut batch = Batch::new(Family::V4, table);

@@ -29,6 +29,9 @@ pub struct ImageOptions {
     /// `trireme local up` sets it.
     #[arg(long, value_name = "DIR")]
     loaded_images_dir: Option<PathBuf>,
+    /// File with the settings of a local cluster's user, whose mirrors and logins the node uses. `trireme local up` sets it.
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub(super) user_settings: Option<PathBuf>,
     /// Directory of image archives that are imported at the start [default: images in the data directory].
     #[arg(long, value_name = "DIR")]
     image_import_dir: Option<PathBuf>,
@@ -76,6 +79,7 @@ impl ImageOptions {
         let allowed = [self, file].map(|options| &options.preloaded_images_verification_allowlist);
         Self {
             registries: path(&self.registries, &file.registries),
+            user_settings: path(&self.user_settings, &file.user_settings),
             image_cache_dir: path(&self.image_cache_dir, &file.image_cache_dir),
             image_import_dir: path(&self.image_import_dir, &file.image_import_dir),
             loaded_images_dir: path(&self.loaded_images_dir, &file.loaded_images_dir),

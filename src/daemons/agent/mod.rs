@@ -1,6 +1,7 @@
 //! `trireme agent`: runs one node with its containers, pod network, service proxy and DNS.
 //!
-//! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
+//! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`;
+//!   `registry_source`: the registry settings of each pull
 //! - `join`: credentials of the node; `member`: its connection; `registration`: checks that it can register; `dns`: the process of the cluster DNS
 //! - `prerequisites`: cgroups and file system of a new node; `resolvers`: the upstream name servers
 //! - `kubelet_dir`: the link from the kubelet's directory; `cni_plugin`: the plugin for the pods of a kubelet
@@ -18,7 +19,8 @@ mod member;
 mod options;
 mod prerequisites;
 mod registration;
-mod registries;
+pub mod registries;
+pub mod registry_source;
 mod resolvers;
 
 use std::net::SocketAddr;
@@ -236,7 +238,10 @@ async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {
             ..Default::default()
         })?,
     };
-    Ok(runtime::Runtime::open(config).await?)
+    let source = registry_source::follow(settings.images.clone(), config.registries.clone());
+    let runtime = runtime::Runtime::open(config).await?;
+    runtime.follow_registries(source);
+    Ok(runtime)
 }
 
 /// Returns the settings of the temporary runtime in which a container is tried.

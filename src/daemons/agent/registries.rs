@@ -86,7 +86,8 @@ pub fn read(given: Option<&Path>) -> Result<Registries> {
     parse(&text).with_context(|| format!("invalid registry configuration {}", path.display()))
 }
 
-fn parse(text: &str) -> Result<Registries> {
+/// Parses the text of such a file.
+pub fn parse(text: &str) -> Result<Registries> {
     let mut file = read_known_keys(base::config_file::parse(text)?)?;
     for (host, auth) in file.auths {
         file.configs.entry(host).or_default().auth.get_or_insert(auth);

@@ -1,30 +1,37 @@
-//! Image gateway: a forward proxy in the host's network for the nodes' image pulls. It requires a secret, so that
-//! pods cannot use it for egress.
+//! Gateway of a local cluster: a forward proxy for the image pulls of nodes, and for the HTTPS requests of servers. It requires
+//! a secret, so that pods cannot use it for egress.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use base64::Engine;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full, combinators::BoxBody};
+use https::Url;
 use hyper::body::Incoming;
-use hyper::header::{HOST, HeaderMap, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION};
-use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
+use super::outbound::{self, HOST_NAME, Outbound};
 use crate::support::http_server;
 
-type Body = BoxBody<Bytes, hyper::Error>;
+/// User with which servers connect. Without egress, they reach only the host.
+pub const SERVER_USER: &str = "server";
+pub const NODE_USER: &str = "trireme";
+
+pub type Body = BoxBody<Bytes, hyper::Error>;
 
 /// Accepts connections forever.
-pub async fn serve(listener: TcpListener, secret: Arc<str>) {
+pub async fn serve(listener: TcpListener, secret: Arc<str>, outbound: Arc<Outbound>) {
     loop {
         let (stream, _) = http_server::accept(&listener).await;
-        let secret = secret.clone();
+        let (secret, outbound) = (secret.clone(), outbound.clone());
         tokio::spawn(async move {
-            let service = hyper::service::service_fn(move |request| respond(request, secret.clone()));
+            let service = hyper::service::service_fn(|request| respond(request, &secret, &outbound));
             let connection =
                 http_server::builder().serve_connection(TokioIo::new(stream), service).with_upgrades();
             if let Err(error) = connection.await {
@@ -34,69 +41,57 @@ pub async fn serve(listener: TcpListener, secret: Arc<str>) {
     }
 }
 
-async fn respond(request: Request<Incoming>, secret: Arc<str>) -> Result<Response<Body>, Infallible> {
-    if !is_authorized(request.headers(), &secret) {
+async fn respond(
+    request: Request<Incoming>,
+    secret: &str,
+    outbound: &Outbound,
+) -> Result<Response<Body>, Infallible> {
+    let is_allowed_to_servers = outbound.egress || request.uri().host() == Some(HOST_NAME);
+    let is_server = is_authorized(request.headers(), SERVER_USER, secret);
+    if is_server && !is_allowed_to_servers {
+        return Ok(plain(StatusCode::FORBIDDEN, "the cluster has no egress"));
+    }
+    if !is_server && !is_authorized(request.headers(), NODE_USER, secret) {
         let mut refused = plain(StatusCode::PROXY_AUTHENTICATION_REQUIRED, "proxy authentication required");
-        refused.headers_mut().insert(PROXY_AUTHENTICATE, hyper::header::HeaderValue::from_static("Basic"));
+        refused.headers_mut().insert(PROXY_AUTHENTICATE, HeaderValue::from_static("Basic"));
         return Ok(refused);
     }
-    let target = request.uri().clone();
-    let outcome =
-        if request.method() == Method::CONNECT { tunnel(request).await } else { forward(request).await };
+    or_bad_gateway(relay(request, outbound).await)
+}
+
+/// Turns a failure into a response that explains it.
+pub fn or_bad_gateway(outcome: Result<Response<Body>>) -> Result<Response<Body>, Infallible> {
     Ok(outcome.unwrap_or_else(|error| {
-        tracing::info!(%target, "gateway: {error:#}");
+        tracing::info!("gateway: {error:#}");
         plain(StatusCode::BAD_GATEWAY, &format!("{error:#}"))
     }))
 }
 
-fn is_authorized(headers: &HeaderMap, secret: &str) -> bool {
+fn is_authorized(headers: &HeaderMap, user: &str, secret: &str) -> bool {
     let given = headers.get(PROXY_AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let expected = base64::engine::general_purpose::STANDARD.encode(format!("trireme:{secret}"));
+    let expected = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{secret}"));
     given.and_then(|value| value.strip_prefix("Basic ")).is_some_and(|value| value == expected)
 }
 
-async fn tunnel(request: Request<Incoming>) -> Result<Response<Body>> {
-    let authority = request.uri().authority().context("CONNECT request without a host")?.to_string();
-    let mut outside = connect(&authority).await?;
-    tokio::spawn(async move {
-        let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
-        // An error only means that one side closed the connection; the other side is then closed, too.
-        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(upgraded), &mut outside).await;
-    });
+async fn relay(request: Request<Incoming>, outbound: &Outbound) -> Result<Response<Body>> {
+    let authority =
+        request.uri().authority().context("request without a host: an absolute URL is required")?;
+    if request.method() != Method::CONNECT {
+        return forward(outbound, &Url::parse(&format!("http://{authority}"))?, None, request).await;
+    }
+    let server = outbound.connect(&Url::parse(&format!("https://{authority}"))?, None).await?;
+    tokio::spawn(outbound::join(hyper::upgrade::on(request), server));
     Ok(Response::new(empty()))
 }
 
-async fn forward(mut request: Request<Incoming>) -> Result<Response<Body>> {
-    let uri = request.uri().clone();
-    let host = uri.host().context("request without a host: an absolute URL is required")?;
-    let stream = connect(&format!("{host}:{}", uri.port_u16().unwrap_or(80))).await?;
-    request.headers_mut().remove(PROXY_AUTHORIZATION);
-    request.headers_mut().insert(HOST, uri.authority().context("request without a host")?.as_str().parse()?);
-    *request.uri_mut() =
-        uri.path_and_query().map_or(Ok(Uri::from_static("/")), |path| path.as_str().parse())?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
-    let response =
-        sender.send_request(request).await.with_context(|| format!("send the request to {host}"))?;
-    Ok(response.map(|body| body.boxed()))
-}
-
-async fn connect(authority: &str) -> Result<TcpStream> {
-    let timeout = std::time::Duration::from_secs(10);
-    let attempt = async {
-        // A minimal host has no `/etc/hosts`, and cannot resolve the name of the cluster's registry.
-        if let Some(port) = authority.strip_prefix("localhost:")
-            && let Ok(stream) = TcpStream::connect(format!("127.0.0.1:{port}")).await
-        {
-            return Ok(stream);
-        }
-        TcpStream::connect(authority).await
-    };
-    let connected = tokio::time::timeout(timeout, attempt).await;
-    connected
-        .context("no response within 10 s")
-        .and_then(|r| Ok(r?))
-        .with_context(|| format!("connect to {authority}"))
+/// Returns the response of [`Outbound::send`].
+pub async fn forward(
+    outbound: &Outbound,
+    url: &Url,
+    address: Option<IpAddr>,
+    request: Request<Incoming>,
+) -> Result<Response<Body>> {
+    Ok(outbound.send(url, address, request).await?.map(BodyExt::boxed))
 }
 
 fn empty() -> Body {
@@ -107,6 +102,7 @@ fn plain(status: StatusCode, text: &str) -> Response<Body> {
     let body = Full::new(Bytes::from(format!("{text}\n"))).map_err(|never| match never {}).boxed();
     let mut response = Response::new(body);
     *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
 }
 
@@ -122,7 +118,7 @@ mod tests {
             if let Some(given) = given {
                 headers.insert(PROXY_AUTHORIZATION, given.parse().unwrap());
             }
-            assert_eq!(is_authorized(&headers, "s"), expected, "{given:?}");
+            assert_eq!(is_authorized(&headers, NODE_USER, "s"), expected, "{given:?}");
         }
     }
 
@@ -147,13 +143,17 @@ mod tests {
         let outside = echo().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let gateway = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, "s".into()));
+        tokio::spawn(serve(listener, "s".into(), Arc::default()));
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let secret = "Proxy-Authorization: Basic dHJpcmVtZTpz\r\n";
-        for (target, header, status) in
-            [(outside, "", "407"), (outside, secret, "200"), (closed, secret, "502")]
-        {
-            let mut stream = TcpStream::connect(gateway).await.unwrap();
+        let of_server = "Proxy-Authorization: Basic c2VydmVyOnM=\r\n";
+        for (target, header, status) in [
+            (outside, "", "407"),
+            (outside, secret, "200"),
+            (closed, secret, "502"),
+            (outside, of_server, "403"),
+        ] {
+            let mut stream = tokio::net::TcpStream::connect(gateway).await.unwrap();
             let head = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{header}\r\n");
             stream.write_all(head.as_bytes()).await.unwrap();
             let mut response = Vec::new();

@@ -1,19 +1,26 @@
 //! `trireme balancer`: forwards TCP connections to any reachable API server.
 //!
-//! It is also the only part of a local cluster that listens on the host. There it reaches the servers in the cluster's
-//! network namespace, and forwards image pulls of the nodes to the registries, from the host's. It also publishes the
-//! cluster's load balancers on the host (`publish`), and relays DNS queries to the name servers of the host (`resolver`).
+//! It is also the only part of a local cluster that is in the host's network. It reaches the servers in the cluster's network
+//! namespace, and publishes ports of the cluster on the host (`publish`). All that leaves the cluster goes through it
+//! (`outbound`): image pulls (`gateway`), the connections of pods (`egress`), and their DNS queries (`resolver`).
 
+mod egress;
 mod gateway;
 pub mod image_registry;
 mod namespace;
+mod outbound;
 mod publish;
 mod relay;
 mod resolver;
 
-pub use publish::{HTTP_PORT, HTTPS_PORT, PORTS_FILE};
+pub use gateway::{NODE_USER, SERVER_USER};
+pub use outbound::{HOST_NAME, Outbound};
+pub use publish::{HTTP_PORT, HTTPS_PORT, PORTS_FILE, PortMapping, Target};
 
-use std::net::SocketAddr;
+/// Name of the network interface of each host of a local cluster.
+pub const INTERFACE: &str = "eth0";
+
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -36,6 +43,14 @@ pub struct Options {
     /// resolv.conf to write for the nodes. Queries to port 53 of the image gateway's address go to the host's name servers.
     #[arg(long, value_name = "FILE", hide = true, requires_all = ["netns", "gateway"])]
     resolv_conf: Option<PathBuf>,
+    /// Network namespace of the egress relay.
+    #[arg(long, value_name = "FILE", hide = true)]
+    egress_netns: Option<PathBuf>,
+    /// Address of the relay in that namespace.
+    #[arg(long, value_name = "IP", hide = true, default_value_t = Ipv4Addr::UNSPECIFIED)]
+    egress_address: Ipv4Addr,
+    #[command(flatten)]
+    outbound: Outbound,
     /// Address of the image gateway in that namespace.
     #[arg(long, value_name = "IP:PORT", hide = true, requires = "gateway_secret")]
     gateway: Option<SocketAddr>,
@@ -75,13 +90,20 @@ async fn serve(options: Options) -> Result<()> {
     if let Some(dir) = &options.registry {
         image_registry::start(dir).await.context("start the image registry")?;
     }
+    let outbound = Arc::new(options.outbound);
     if let Some((address, secret)) = options.gateway.zip(options.gateway_secret) {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
-        tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed())));
+        tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed()), outbound.clone()));
     }
     if let (Some(path), Some(gateway), Some(file)) = (&options.netns, options.gateway, options.resolv_conf) {
-        resolver::start(path, gateway.ip(), file).context("relay DNS queries")?;
+        let started = resolver::start(path, gateway.ip(), file, options.egress_address, outbound.egress);
+        started.context("relay DNS queries")?;
     }
+    if let Some(path) = &options.egress_netns {
+        let started = egress::start(path, INTERFACE, options.egress_address, outbound);
+        started.context("cannot relay the connections of pods (--egress=false turns that off)")?;
+    }
+    publish::open_node_ports(&options.publish, &namespace).await?;
     if let Some(dir) = options.publish.cluster_dir.clone() {
         tokio::spawn(publish::run(
             dir,

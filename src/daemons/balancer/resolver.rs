@@ -1,7 +1,8 @@
-//! Relays the DNS queries of a local cluster to the current name servers of the host. These can be on a loopback address, or
-//! behind a VPN, and change when a laptop joins another network.
+//! The name server of a local cluster's nodes. It relays queries to the current name servers of the host. These can be on a
+//! loopback address, or behind a VPN, and change when a laptop joins another network.
 //!
-//! Invariant: it listens only in the cluster's network, and connects only to those name servers.
+//! Invariant: it listens only in the cluster's network, and connects only to those name servers. Without egress, it
+//! connects to none.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,11 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::{RData, Record, RecordType};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
 
+use super::outbound::HOST_NAME;
 use crate::host::netns;
-use crate::support::{config, private_files};
+use crate::support::{config, http_server, private_files};
 
 /// Limit of open queries over UDP, and of connections. Further ones are dropped, and clients repeat them.
 const OPEN_MAX: usize = 256;
@@ -22,14 +27,24 @@ const OPEN_MAX: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MESSAGE_BYTES: usize = 64 << 10;
-/// Time after which the next name server is tried, too. The cluster DNS waits for one second.
-const NEXT_SERVER_DELAY: Duration = Duration::from_millis(300);
+const TTL_SECONDS: u32 = 30;
 
-type Servers = watch::Receiver<Vec<SocketAddr>>;
+struct Resolver {
+    /// Name servers of the host; `None` without egress.
+    servers: Option<watch::Receiver<Vec<SocketAddr>>>,
+    /// Address of [`HOST_NAME`].
+    host: Ipv4Addr,
+}
 
-/// Listens on port 53 of `ip` in the network namespace, and relays in the background. `of_nodes` is kept as a copy of the
+/// Listens on port 53 of `ip` in the network namespace, and answers in the background. `of_nodes` is kept as a copy of the
 /// host's resolv.conf with that address as its name server.
-pub fn start(namespace: &Path, ip: IpAddr, of_nodes: PathBuf) -> Result<()> {
+pub fn start(
+    namespace: &Path,
+    ip: IpAddr,
+    of_nodes: PathBuf,
+    host: Ipv4Addr,
+    has_egress: bool,
+) -> Result<()> {
     let servers = config::follow_name_servers(vec![config::RESOLV_CONF.into()], move || {
         let servers = config::name_servers(Path::new(config::RESOLV_CONF))?;
         // The file can be missing.
@@ -43,8 +58,9 @@ pub fn start(namespace: &Path, ip: IpAddr, of_nodes: PathBuf) -> Result<()> {
     })?;
     socket.set_nonblocking(true)?;
     listener.set_nonblocking(true)?;
-    tokio::spawn(serve_udp(Arc::new(UdpSocket::from_std(socket)?), servers.clone()));
-    tokio::spawn(serve_tcp(TcpListener::from_std(listener)?, servers));
+    let resolver = Arc::new(Resolver { servers: has_egress.then_some(servers), host });
+    tokio::spawn(serve_udp(Arc::new(UdpSocket::from_std(socket)?), resolver.clone()));
+    tokio::spawn(serve_tcp(TcpListener::from_std(listener)?, resolver));
     Ok(())
 }
 
@@ -54,41 +70,78 @@ fn with_relay(text: &str, relay: IpAddr) -> String {
     format!("nameserver {relay}\n{}\n", others.join("\n"))
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, servers: Servers) {
+impl Resolver {
+    /// Answers a query. `exchange` sends it to one name server of the host.
+    async fn answer<F: Future<Output = io::Result<Vec<u8>>>>(
+        &self,
+        query: &[u8],
+        exchange: impl Fn(SocketAddr) -> F,
+    ) -> io::Result<Vec<u8>> {
+        let parsed = Message::from_vec(query).map_err(io::Error::other)?;
+        let mut response = Message::response(parsed.metadata.id, parsed.metadata.op_code);
+        response.metadata.recursion_desired = parsed.metadata.recursion_desired;
+        response.metadata.recursion_available = true;
+        response.queries = parsed.queries;
+        let question = response.queries.first().ok_or(io::ErrorKind::InvalidData)?;
+        match question.name().to_ascii().to_lowercase().strip_prefix(HOST_NAME) {
+            Some(".") if question.query_type() == RecordType::A => {
+                let record =
+                    Record::from_rdata(question.name().clone(), TTL_SECONDS, RData::A(self.host.into()));
+                response.answers.push(record);
+            }
+            Some(".") => {}
+            // Clients first try the name with each search domain, and some give up at a failure.
+            Some(domain) if domain.starts_with('.') => {
+                response.metadata.response_code = ResponseCode::NXDomain
+            }
+            _ => {
+                let servers = self.servers.iter().flat_map(|servers| servers.borrow().clone());
+                match https::dial::race(servers.map(exchange).collect()).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(_) => response.metadata.response_code = ResponseCode::ServFail,
+                }
+            }
+        }
+        response.to_vec().map_err(io::Error::other)
+    }
+}
+
+async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
     let open = Arc::new(Semaphore::new(OPEN_MAX));
     let mut buffer = vec![0_u8; MESSAGE_BYTES];
     loop {
-        match socket.recv_from(&mut buffer).await {
-            Ok((length, client)) => spawn(
-                &open,
-                relay_query(socket.clone(), buffer[..length].to_vec(), client, servers.borrow().clone()),
-            ),
-            Err(error) => pause_after(error).await,
-        }
+        let (query, client) = match socket.recv_from(&mut buffer).await {
+            Ok((length, client)) => (buffer[..length].to_vec(), client),
+            Err(error) => {
+                tracing::warn!(%error, "receiving a DNS query failed");
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let (socket, resolver) = (socket.clone(), resolver.clone());
+        spawn(&open, async move {
+            let answer = resolver.answer(&query, |server| exchange_udp(server, &query)).await?;
+            socket.send_to(&answer, client).await.map(drop)
+        });
     }
 }
 
-async fn serve_tcp(listener: TcpListener, servers: Servers) {
+async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>) {
     let open = Arc::new(Semaphore::new(OPEN_MAX));
     loop {
-        match listener.accept().await {
-            Ok((client, _)) => spawn(&open, relay_connection(client, servers.borrow().clone())),
-            Err(error) => pause_after(error).await,
-        }
+        let (mut client, _) = http_server::accept(&listener).await;
+        let resolver = resolver.clone();
+        spawn(&open, async move {
+            loop {
+                let query = read_message(&mut client).await?;
+                let answer = resolver.answer(&query, |server| exchange_tcp(server, &query)).await?;
+                write_message(&mut client, &answer).await?;
+            }
+        });
     }
 }
 
-async fn relay_query(
-    socket: Arc<UdpSocket>,
-    query: Vec<u8>,
-    client: SocketAddr,
-    servers: Vec<SocketAddr>,
-) -> io::Result<()> {
-    let answer = first_success(servers, |server| exchange(server, &query)).await?;
-    socket.send_to(&answer, client).await.map(drop)
-}
-
-async fn exchange(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let upstream = UdpSocket::bind((any, 0)).await?;
@@ -99,30 +152,19 @@ async fn exchange(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-async fn relay_connection(mut client: TcpStream, servers: Vec<SocketAddr>) -> io::Result<()> {
-    let mut upstream = first_success(servers, TcpStream::connect).await?;
-    tokio::io::copy_bidirectional(&mut client, &mut upstream).await.map(drop)
+async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut upstream = TcpStream::connect(server).await?;
+    write_message(&mut upstream, query).await?;
+    read_message(&mut upstream).await
 }
 
-/// Starts an attempt with one server after the other, without ending the earlier ones.
-async fn first_success<T, F: Future<Output = io::Result<T>>>(
-    servers: Vec<SocketAddr>,
-    attempt: impl Fn(SocketAddr) -> F,
-) -> io::Result<T> {
-    let mut attempts = Vec::new();
-    for (index, server) in (0..).zip(servers) {
-        let attempt = attempt(server);
-        attempts.push(Box::pin(async move {
-            if index > 0 {
-                tokio::time::sleep(NEXT_SERVER_DELAY * index).await;
-            }
-            attempt.await
-        }));
-    }
-    if attempts.is_empty() {
-        return Err(io::Error::other("the host has no name server"));
-    }
-    Ok(futures::future::select_ok(attempts).await?.0)
+async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut message = vec![0_u8; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await.map(|_| message)
+}
+
+async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    stream.write_all(&[&(message.len() as u16).to_be_bytes(), message].concat()).await
 }
 
 fn spawn(open: &Arc<Semaphore>, relay: impl Future<Output = io::Result<()>> + Send + 'static) {
@@ -134,19 +176,37 @@ fn spawn(open: &Arc<Semaphore>, relay: impl Future<Output = io::Result<()>> + Se
     });
 }
 
-async fn pause_after(error: io::Error) {
-    tracing::warn!(%error, "receiving a DNS query failed");
-    tokio::time::sleep(RETRY_DELAY).await;
-}
-
 #[cfg(test)]
 mod tests {
+    use hickory_proto::op::Query;
+
     use super::*;
+
+    const HOST: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 3);
+
+    fn query(name: &str, kind: RecordType) -> Vec<u8> {
+        Message::query().add_query(Query::query(name.parse().unwrap(), kind)).to_vec().unwrap()
+    }
 
     #[test]
     fn only_the_name_servers_are_replaced() {
         let text = with_relay("search test\nnameserver 127.0.0.11\noptions ndots:0", [10, 200, 0, 1].into());
         assert_eq!(text, "nameserver 10.200.0.1\nsearch test\noptions ndots:0\n");
+    }
+
+    #[tokio::test]
+    async fn without_egress_only_the_host_has_a_name() {
+        for (name, kind, expected) in [
+            ("Host.trireme.internal.", RecordType::A, (ResponseCode::NoError, 1)),
+            ("host.trireme.internal.", RecordType::AAAA, (ResponseCode::NoError, 0)),
+            ("host.trireme.internal.corp.example.", RecordType::A, (ResponseCode::NXDomain, 0)),
+            ("example.org.", RecordType::A, (ResponseCode::ServFail, 0)),
+        ] {
+            let exchange = async |server| panic!("a query was sent to {server}");
+            let answer = Resolver { servers: None, host: HOST }.answer(&query(name, kind), exchange).await;
+            let answer = Message::from_vec(&answer.unwrap()).unwrap();
+            assert_eq!((answer.metadata.response_code, answer.answers.len()), expected, "{name}");
+        }
     }
 
     #[tokio::test]
@@ -156,14 +216,15 @@ mod tests {
         client.connect(relay.local_addr().unwrap()).await.unwrap();
         let silent = bind().await;
         let servers = [&silent, &server].map(|socket| socket.local_addr().unwrap());
-        tokio::spawn(serve_udp(Arc::new(relay), watch::channel(servers.into()).1));
-        let mut message = [0_u8; 1];
-        client.send(b"a").await.unwrap();
+        let resolver = Resolver { servers: Some(watch::channel(servers.into()).1), host: HOST };
+        tokio::spawn(serve_udp(Arc::new(relay), Arc::new(resolver)));
+        let mut message = [0_u8; 100];
+        client.send(&query("a.", RecordType::A)).await.unwrap();
         server.recv_from(&mut message).await.unwrap();
-        client.send(b"b").await.unwrap();
+        client.send(&query("b.", RecordType::A)).await.unwrap();
         let (_, sender) = server.recv_from(&mut message).await.unwrap();
-        server.send_to(&message.to_ascii_uppercase(), sender).await.unwrap();
-        client.recv(&mut message).await.unwrap();
-        assert_eq!(&message, b"B");
+        server.send_to(b"answer", sender).await.unwrap();
+        let length = client.recv(&mut message).await.unwrap();
+        assert_eq!(&message[..length], b"answer");
     }
 }

@@ -15,7 +15,7 @@ use anyhow::{Context, Result};
 
 use crate::host::process::Process;
 use crate::local::local_cluster::layout::{Cluster, Files};
-use crate::local::local_cluster::{self, egress, host_link, lock, switch, user_namespace};
+use crate::local::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
 use crate::support::data_dir;
 use crate::support::progress;
 
@@ -129,7 +129,7 @@ fn remove_cgroups(name: &str) -> Result<()> {
 }
 
 fn remove_network(files: &Files, cluster: &Cluster) -> Result<()> {
-    egress::remove(files, cluster)?;
+    earlier_egress::remove(files, cluster)?;
     host_link::remove(cluster)?;
     switch::remove(&cluster.id)?;
     let dir = PathBuf::from(format!("/run/trireme-{}", cluster.id));

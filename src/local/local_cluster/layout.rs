@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listen::Listen;
 use super::server_options::ServerOptions;
+use super::setup::Setup;
 use crate::daemons::balancer::PORTS_FILE;
 use crate::support::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
 
@@ -15,6 +16,8 @@ use crate::support::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
 pub const API_PORT: u16 = 6443;
 /// Port of the image gateway on the switch's own address.
 pub const GATEWAY_PORT: u16 = 3128;
+/// Name of the network namespace of the egress relay, and of its port on the switch.
+pub const RELAY: &str = "egress";
 /// Maximum numbers of servers and nodes in the address plan.
 pub const SERVERS_MAX: u8 = 9;
 pub const NODES_MAX: u8 = 100;
@@ -32,7 +35,7 @@ pub struct Cluster {
     pub port: u16,
     #[serde(default)]
     pub listen: Listen,
-    /// Connections of pods to outside networks, through NAT on the host.
+    /// Connections of pods to outside networks, through the balancer.
     pub egress: bool,
     /// The host has an interface on the switch.
     #[serde(default)]
@@ -54,7 +57,9 @@ pub struct Cluster {
     pub agent_arguments: Vec<String>,
     #[serde(default)]
     pub ip_family: IpFamily,
-    /// Secret with which the agents authenticate to the image gateway.
+    #[serde(default)]
+    pub setup: Setup,
+    /// Secret with which agents and servers authenticate to the balancer's gateway.
     pub gateway_secret: Secret,
 }
 
@@ -136,8 +141,13 @@ impl Cluster {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    pub fn gateway_url(&self) -> String {
-        format!("http://trireme:{}@{}:{GATEWAY_PORT}", self.gateway_secret.expose(), switch_address())
+    /// Returns whether the balancer relays any connections of pods.
+    pub fn has_relay(&self) -> bool {
+        self.egress || !self.setup.host_ports.is_empty()
+    }
+
+    pub fn gateway_url(&self, user: &str) -> String {
+        format!("http://{user}:{}@{}:{GATEWAY_PORT}", self.gateway_secret.expose(), switch_address())
     }
 }
 
@@ -149,7 +159,7 @@ fn host(role: Role, number: u8) -> Host {
     Host { name, address: Ipv4Addr::new(10, 200, 0, last), role }
 }
 
-/// Address of the virtual switch: the hosts' default gateway and the address of the image gateway.
+/// Address of the virtual switch, and of the balancer's gateway and name server.
 pub fn switch_address() -> Ipv4Addr {
     Ipv4Addr::new(10, 200, 0, 1)
 }
@@ -157,6 +167,11 @@ pub fn switch_address() -> Ipv4Addr {
 /// Address of the host, if it is connected to the switch.
 pub fn host_address() -> Ipv4Addr {
     Ipv4Addr::new(10, 200, 0, 2)
+}
+
+/// Address of the egress relay: the hosts' default gateway, and the one that leads to the host's loopback address.
+pub fn relay_address() -> Ipv4Addr {
+    Ipv4Addr::new(10, 200, 0, 3)
 }
 
 /// Addresses for Services of type LoadBalancer: those after the last node's.
@@ -195,6 +210,10 @@ impl Files {
     /// List of the kubeconfigs that have received the cluster's context.
     pub fn contexts(&self) -> PathBuf {
         self.root.join("contexts.json")
+    }
+    /// Settings with which the cluster's user reaches the outside.
+    pub fn user_settings(&self) -> PathBuf {
+        self.root.join("run/user-settings")
     }
     /// Host ports of load balancers, as recorded by the balancer.
     pub fn ports(&self) -> PathBuf {
@@ -250,6 +269,7 @@ impl Cluster {
             server_arguments: vec![],
             agent_arguments: vec![],
             ip_family: IpFamily::Ipv4,
+            setup: Setup::default(),
             gateway_secret: "s".into(),
         }
     }

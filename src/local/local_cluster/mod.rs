@@ -1,21 +1,21 @@
 //! The local cluster of `trireme local up`: its configuration, processes, keys and network.
 //!
 //! - `layout`: names, addresses and files; `listen`: its address and ports on the host
-//! - `server_options`: certificate names and manifests
+//! - `server_options`: certificate names and manifests; `setup`: published ports, mounts and the rest of a cluster file
 //! - `lock`: prevents concurrent changes; `origin`: copied and moved directories
-//! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
-//!   `host_link`: connection of the host to the switch
-//! - `user_namespace`: namespaces of a cluster without root; `user_egress`: its egress
+//! - `switch`: virtual switch that connects the hosts; `host_link`: connection of the host to the switch
+//! - `earlier_egress`: the egress of earlier releases
+//! - `user_namespace`: namespaces of a cluster without root
 
-pub mod egress;
+pub mod earlier_egress;
 pub mod host_link;
 pub mod layout;
 pub mod listen;
 pub mod lock;
 pub mod origin;
 pub mod server_options;
+pub mod setup;
 pub mod switch;
-mod user_egress;
 pub mod user_namespace;
 
 use std::path::Path;

@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::layout::{Cluster, Files};
 use super::listen::Listen;
 use super::lock;
+use super::setup::Setup;
 use crate::host::process_record::ProcessRecord;
 use crate::support::data_dir::{self, CLUSTER_FILE};
 use crate::support::private_files;
@@ -92,6 +93,7 @@ pub fn detach(root: &Path) -> Result<()> {
     } else {
         own.connects_host = cluster.connects_host;
         own.listen = cluster.listen;
+        own.setup = cluster.setup;
     }
     remove_own(&files, &first)?;
     private_files::write(&files.cluster(), &serde_json::to_vec_pretty(&own)?)?;
@@ -117,6 +119,7 @@ pub fn separate(cluster: &Cluster, original: &Path, files: &Files) -> Cluster {
         id: hex::encode(rand::random::<[u8; 3]>()),
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
         listen: Listen::default(),
+        setup: Setup { published: Vec::new(), ..cluster.setup.clone() },
         // Only one cluster can be connected.
         connects_host: false,
         server_arguments: own_arguments(&cluster.server_arguments, original, files),

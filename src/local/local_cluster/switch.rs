@@ -10,24 +10,30 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use futures::TryStreamExt;
 use ipnet::IpNet;
+use netlink_packet_route::link::LinkAttribute;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-use super::layout::{Cluster, Host, IpFamily, NETNS_DIR, PREFIX_LENGTH, ipv6_address, switch_address};
+use super::layout::{
+    Cluster, IpFamily, NETNS_DIR, PREFIX_LENGTH, RELAY, ipv6_address, relay_address, switch_address,
+};
+use crate::daemons::balancer::INTERFACE;
 use crate::host::netns;
 
 const BRIDGE: &str = "switch";
-/// Name of a host's network interface.
-pub const INTERFACE: &str = "eth0";
 
 /// Creates the missing parts of the cluster's network.
 pub fn ensure(cluster: &Cluster) -> Result<()> {
     let switch = cluster.netns_path("switch");
     netns::ensure(&switch)?;
     in_namespace(&switch, |links| async move { links.ensure_bridge().await })?;
+    if cluster.has_relay() {
+        // The relay sends packets for outside addresses to itself, for which it needs some route.
+        ensure_host(cluster, RELAY, relay_address(), Some(switch_address()))?;
+        in_namespace(&switch, |links| async move { links.split_large_packets(RELAY).await })?;
+    }
     for host in cluster.hosts() {
-        ensure_host(cluster, &switch, &host)
-            .with_context(|| format!("create the network of {}", host.name))?;
+        ensure_host(cluster, &host.name, host.address, cluster.egress.then(relay_address))?;
     }
     if cluster.ip_family != IpFamily::Ipv4 {
         let hosts =
@@ -42,15 +48,17 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn ensure_host(cluster: &Cluster, switch: &Path, host: &Host) -> Result<()> {
-    let path = cluster.netns_path(&host.name);
-    netns::ensure(&path)?;
-    let name = host.name.clone();
-    let target = path.clone();
-    in_namespace(switch, |links| async move { links.connect_host(&name, &target).await })?;
-    let address = host.address;
-    let egress = cluster.egress;
-    in_namespace(&path, move |links| async move { links.configure_host(address, egress).await })
+fn ensure_host(cluster: &Cluster, name: &str, address: Ipv4Addr, gateway: Option<Ipv4Addr>) -> Result<()> {
+    let path = cluster.netns_path(name);
+    let (link, target) = (name.to_owned(), path.clone());
+    let create = || {
+        netns::ensure(&path)?;
+        in_namespace(&cluster.netns_path("switch"), |links| async move {
+            links.connect_host(&link, &target).await
+        })?;
+        in_namespace(&path, move |links| async move { links.configure_host(address, gateway).await })
+    };
+    create().with_context(|| format!("create the network of {name}"))
 }
 
 /// Removes all network namespaces of the cluster, and thereby its links.
@@ -186,27 +194,34 @@ impl Links {
 
     /// Without egress a host has no default route, so that outside connections fail immediately instead of timing
     /// out.
-    async fn configure_host(&self, address: Ipv4Addr, egress: bool) -> Result<()> {
+    async fn configure_host(&self, address: Ipv4Addr, gateway: Option<Ipv4Addr>) -> Result<()> {
         self.up("lo").await?;
         let index = self.up(INTERFACE).await?;
         self.address(index, address, PREFIX_LENGTH).await?;
-        if egress { self.default_route(switch_address()).await } else { self.no_default_route().await }
-    }
-
-    async fn no_default_route(&self) -> Result<()> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(switch_address()).build();
-        match self.handle.route().del(route).execute().await {
+        let default = RouteMessageBuilder::<Ipv4Addr>::new();
+        let changed = match gateway {
+            Some(gateway) => {
+                self.handle.route().add(default.gateway(gateway).build()).replace().execute().await
+            }
+            None => self.handle.route().del(default.build()).execute().await,
+        };
+        match changed {
             Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -libc::ESRCH => Ok(()),
-            other => other.context("remove the default route"),
+            other => other.context("set the default route"),
         }
     }
 
-    pub async fn default_route(&self, gateway: Ipv4Addr) -> Result<()> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
-        match self.handle.route().add(route).execute().await {
-            Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -libc::EEXIST => Ok(()),
-            other => other.context("add the default route"),
-        }
+    /// Makes an interface send single packets. A sender may pass many datagrams as one (GSO), and a packet socket would
+    /// not see where they end.
+    async fn split_large_packets(&self, name: &str) -> Result<()> {
+        let link = LinkUnspec::new_with_index(self.existing_index(name).await?);
+        let change = link.append_extra_attribute(LinkAttribute::GsoMaxSegs(1)).build();
+        self.handle
+            .link()
+            .set(change)
+            .execute()
+            .await
+            .with_context(|| format!("limit the segments of {name}"))
     }
 }
 

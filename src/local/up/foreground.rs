@@ -34,12 +34,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const MANIFESTS_DIR: &str = "/etc/trireme/manifests";
 /// Options of `up` in a container, unless the command line has them.
-const CONTAINER_DEFAULTS: [&[&str]; 4] = [
-    &["--listen-address", "0.0.0.0"],
-    &["--port", "6443"],
-    &["--egress"],
-    &["--manifests-dir", MANIFESTS_DIR],
-];
+const CONTAINER_DEFAULTS: [&[&str]; 3] =
+    [&["--listen-address", "0.0.0.0"], &["--port", "6443"], &["--manifests-dir", MANIFESTS_DIR]];
 /// Engines kill a container 10 s after SIGTERM.
 const CONTAINER_GRACE_PERIOD: &str = "--grace-period=5";
 
@@ -250,7 +246,7 @@ mod tests {
         assert_eq!(arguments(split("up --foreground"), false), split("up"));
         assert_eq!(
             arguments(split("up --foreground --port=1 --manifests-dir /m"), true),
-            split("up --port=1 --manifests-dir /m --listen-address 0.0.0.0 --egress")
+            split("up --port=1 --manifests-dir /m --listen-address 0.0.0.0")
         );
     }
 

@@ -31,6 +31,7 @@ pub fn node_settings(files: &Files) -> serde_json::Value {
         "imageGcLowThreshold": 40,
         "imageCacheDir": cache,
         "loadedImagesDir": files.loaded_images(),
+        "userSettings": files.user_settings(),
     })
 }
 

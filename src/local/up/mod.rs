@@ -5,19 +5,25 @@
 //!
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
 //! - `patience`: the time limit of the start; `port`: the port of a new cluster; `next_steps`: the last lines of the output
+//! - `cluster_file`: the file of `--config`; `project`: its labels, manifests and images; `published`: ports of `--publish`
+//! - `outside`: the user's proxy, and a trial of it
 //! - `images`: image settings of the nodes, and the address of the registry
 //! - `foreground`: supervises the cluster
 
+mod cluster_file;
 mod foreground;
 mod images;
 mod next_steps;
+mod outside;
 mod patience;
 mod port;
+mod project;
+mod published;
 mod ready;
 mod start;
 mod tokens;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
@@ -25,17 +31,24 @@ use anyhow::{Context, Result, bail};
 use crate::local::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
 use crate::local::local_cluster::listen::Listen;
 use crate::local::local_cluster::server_options::ServerOptions;
-use crate::local::local_cluster::{self, egress, host_link, lock, switch, user_namespace};
+use crate::local::local_cluster::setup::{Setup, SetupOptions};
+use crate::local::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
 use crate::local::{context, down};
 use crate::support::data_dir;
 use crate::support::progress;
 pub use port::free_port;
 
 /// Options of `trireme local up`.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub struct Options {
     #[command(flatten)]
     selection: data_dir::Selection,
+    /// File that describes the cluster, in Trireme's format or in kind's. Options override it.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The setup in that file.
+    #[arg(skip)]
+    setup_of_file: Option<Setup>,
     /// Keep running: restart processes of the cluster that exit, and stop the cluster at SIGTERM or Ctrl-C.
     #[arg(long)]
     foreground: bool,
@@ -60,9 +73,11 @@ pub struct Options {
     /// Address families of a new cluster [default: ipv4].
     #[arg(long, value_name = "FAMILY")]
     ip_family: Option<IpFamily>,
-    /// Allow pods to connect to outside networks, through NAT on the host (`trireme local down` removes it).
-    #[arg(long)]
-    egress: bool,
+    /// Let pods connect to outside networks, as programs of the user do; `=false` isolates them [default: true].
+    #[arg(long, env = "TRIREME_EGRESS", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    egress: Option<bool>,
+    #[command(flatten)]
+    setup: SetupOptions,
     /// Connect the host to the cluster's network, so that it reaches load balancers and node ports; `=false` disconnects it.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     connect_host: Option<bool>,
@@ -87,17 +102,58 @@ pub struct Options {
     agent_arg: Vec<String>,
 }
 
+impl Options {
+    /// Takes the options that are not given from the file of `--config`. Returns its images.
+    fn read_file(&mut self) -> Result<Vec<String>> {
+        let Some(path) = &self.config else { return Ok(Vec::new()) };
+        let file = cluster_file::read(path)?;
+        if !file.ignored.is_empty() && !self.foreground {
+            eprintln!(
+                "These fields of {} have no effect:\n  {}\n",
+                path.display(),
+                file.ignored.join("\n  ")
+            );
+        }
+        if self.selection.given()?.is_none() {
+            self.selection.name = file.name;
+        }
+        self.servers = self.servers.or(file.servers);
+        self.nodes = self.nodes.or(file.nodes);
+        self.port = self.port.or(file.port);
+        let (listen_address, http_port, https_port) = (file.listen_address, file.http_port, file.https_port);
+        self.listen = self.listen.or(Listen { listen_address, http_port, https_port });
+        self.ip_family = self.ip_family.or(file.ip_family);
+        self.egress = self.egress.or(file.egress);
+        self.registry = self.registry.or(file.registry);
+        self.insecure_registry.extend(file.insecure_registries);
+        self.server_options.tls_san.extend(file.tls_san);
+        for (given, of_file) in
+            [(&mut self.server_arg, file.server_args), (&mut self.agent_arg, file.agent_args)]
+        {
+            if given.is_empty() {
+                // The empty value removes those of earlier runs.
+                *given = [of_file, vec![String::new()]].concat();
+            }
+        }
+        self.setup_of_file = Some(file.setup);
+        Ok(file.images)
+    }
+}
+
 /// Creates or repairs the cluster. Returns when all nodes are ready.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(mut options: Options) -> Result<()> {
+    let images = options.read_file()?;
     if options.foreground {
         return foreground::run(&options.selection.directory()?);
     }
+    let options = &options;
     let begun = Instant::now();
     let root = options.selection.directory()?;
     local_cluster::origin::detach(&root)?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         data_dir::refuse_shared(&root)?;
     }
+    let images = project::prepare_images(&images, &root)?;
     user_namespace::enter(&root)?;
     let files = create_dirs(&root)?;
     let _lock = lock::take(&files)?;
@@ -108,15 +164,22 @@ pub fn run(options: &Options) -> Result<()> {
     options.selection.link(&files.root)?;
     let (previous, recorded) = configure(&files, options)?;
     let cluster = Cluster { nodes: options.nodes.unwrap_or(recorded.nodes), ..recorded.clone() };
-    if !cluster.connects_host && previous.as_ref().is_some_and(|previous| previous.connects_host) {
-        host_link::remove(&cluster)?;
+    previous.iter().try_for_each(|previous| remove_outdated(&files, previous, &cluster))?;
+    if !options.repair {
+        outside::record_settings(&files, &cluster)?;
     }
+    let trial = if options.repair { None } else { outside::Trial::start(&files, &cluster) };
     start_hosts(&files, &cluster)?;
     if cluster.nodes < recorded.nodes {
         down::nodes::remove(&files, recorded, cluster.nodes, options.delete_volumes)?;
     }
+    trial.into_iter().for_each(|trial| trial.report(&files));
     user_namespace::print_restrictions();
     context::publish(&files, !options.repair);
+    for (name, load) in images {
+        progress::step(&format!("image {name}"), || load.run())
+            .context("the cluster runs, but lacks an image")?;
+    }
     println!("\nThe cluster is ready after {:.1} s.", begun.elapsed().as_secs_f64());
     for note in previous.iter().flat_map(|previous| notes(previous, &cluster)) {
         println!("{note}");
@@ -137,17 +200,28 @@ pub fn start(files: &Files, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn start_hosts(files: &Files, cluster: &Cluster) -> Result<()> {
-    progress::step("network", || switch::ensure(cluster))?;
-    if cluster.egress {
-        progress::step("egress", || egress::ensure(files, cluster))?;
+/// Removes or stops the running parts that do not fit the new options.
+fn remove_outdated(files: &Files, previous: &Cluster, cluster: &Cluster) -> Result<()> {
+    if previous.connects_host && !cluster.connects_host {
+        host_link::remove(cluster)?;
     }
+    earlier_egress::remove(files, cluster)?;
+    project::stop_outdated_agents(files, previous, cluster)
+}
+
+fn start_hosts(files: &Files, cluster: &Cluster) -> Result<()> {
+    if !files.user_settings().exists() {
+        outside::record_settings(files, cluster)?;
+    }
+    project::link_manifests(files, cluster)?;
+    progress::step("network", || switch::ensure(cluster))?;
     if cluster.connects_host {
         progress::step("host link", || host_link::ensure(cluster))?;
     }
     start::all(files, cluster)?;
     start::write_kubeconfig(files, cluster)?;
     progress::step("nodes ready", || ready::wait(files, cluster))?;
+    project::label_nodes(files, cluster)?;
     if let Err(error) = tokens::delete_used(files, cluster) {
         eprintln!("Cannot delete the used join tokens, which expire by themselves: {error:#}");
     }
@@ -171,6 +245,8 @@ fn notes(previous: &Cluster, current: &Cluster) -> Vec<String> {
     }
     if (&previous.server_options, &previous.server_arguments, &previous.agent_arguments)
         != (&current.server_options, &current.server_arguments, &current.agent_arguments)
+        || previous.setup.manifests.is_empty() != current.setup.manifests.is_empty()
+        || (current.has_relay() && !previous.has_relay())
     {
         notes.push(
             "Running servers and agents keep their options: run `trireme local down`, then `up` again.\n"
@@ -212,7 +288,10 @@ fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Clust
     runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
     cluster.listen.check(cluster.port)?;
     user_namespace::check_file_system(files, &cluster)?;
-    egress::check(&cluster)?;
+    published::check(
+        &Cluster { nodes: options.nodes.unwrap_or(cluster.nodes), ..cluster.clone() },
+        previous.as_ref(),
+    )?;
     if cluster.connects_host {
         host_link::check(&cluster)?;
     }
@@ -233,7 +312,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         nodes: 2,
         port: 6443,
         listen: Listen::default(),
-        egress: false,
+        egress: true,
         connects_host: false,
         insecure_registries: vec![],
         has_registry: false,
@@ -242,6 +321,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         server_arguments: vec![],
         agent_arguments: vec![],
         ip_family: options.ip_family.unwrap_or_default(),
+        setup: Setup::default(),
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
     };
     let mut cluster = previous.cloned().unwrap_or_else(default);
@@ -262,7 +342,8 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
             "--ip-family of a cluster cannot change: delete it with `trireme local down --purge`, or use another --name"
         );
     }
-    cluster.egress |= options.egress;
+    cluster.egress = options.egress.unwrap_or(cluster.egress);
+    cluster.setup.update(options.setup_of_file.as_ref(), &options.setup)?;
     cluster.listen = options.listen.or(cluster.listen);
     cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
     cluster.server_options.update(&options.server_options)?;
@@ -289,25 +370,7 @@ mod tests {
     use super::*;
 
     fn options(servers: Option<u8>, nodes: Option<u8>) -> Options {
-        Options {
-            selection: data_dir::Selection::default(),
-            foreground: false,
-            repair: false,
-            servers,
-            nodes,
-            delete_volumes: false,
-            port: None,
-            listen: Listen::default(),
-            ip_family: None,
-            egress: false,
-            connect_host: None,
-            insecure_registry: vec!["127.0.0.1:5000".into()],
-            registry: None,
-            runtime_handler: Vec::new(),
-            server_options: ServerOptions::default(),
-            server_arg: Vec::new(),
-            agent_arg: Vec::new(),
-        }
+        Options { servers, nodes, insecure_registry: vec!["127.0.0.1:5000".into()], ..Options::default() }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The last lines of `up`.
 
+use crate::daemons::balancer::HOST_NAME;
 use crate::host::caller;
 use crate::local::context;
 use crate::local::local_cluster::layout::{Cluster, Files};
@@ -18,6 +19,10 @@ pub fn print(files: &Files, cluster: &Cluster) {
         println!(
             "Pods cannot connect to outside networks: `{sudo}trireme local up{option} --egress` allows it."
         );
+    }
+    super::published::describe(cluster).for_each(|line| println!("{line}"));
+    for port in &cluster.setup.host_ports {
+        println!("Pods reach port {port} of the host at {HOST_NAME}:{port}.");
     }
     println!(
         "`{sudo}trireme local down{option}` stops the cluster; --purge also deletes its data.\n\nNext:\n"

@@ -11,11 +11,13 @@ use pki::JoinRole;
 
 use super::patience::Patience;
 use super::tokens::create_token;
+use crate::daemons::balancer::NODE_USER;
 use crate::daemons::{agent, server};
 use crate::host::notify::Listener;
 use crate::host::process::{Process, Spawn};
 use crate::local::local_cluster::layout::{
-    API_PORT, Cluster, Files, GATEWAY_PORT, Host, IpFamily, LOAD_BALANCER_ADDRESSES, Role, switch_address,
+    API_PORT, Cluster, Files, GATEWAY_PORT, Host, IpFamily, LOAD_BALANCER_ADDRESSES, RELAY, Role,
+    relay_address, switch_address,
 };
 use crate::local::local_cluster::load_pki;
 use crate::support::data_dir::Defaults;
@@ -77,28 +79,40 @@ pub fn write_kubeconfig(files: &Files, cluster: &Cluster) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the resolv.conf that the balancer writes for the nodes. Without egress, no query leaves the cluster.
-fn relayed_resolv_conf(files: &Files, cluster: &Cluster) -> Option<PathBuf> {
-    cluster.egress.then(|| files.root.join("run/resolv.conf"))
+/// Returns the resolv.conf that the balancer writes for the nodes.
+fn resolv_conf(files: &Files) -> PathBuf {
+    files.root.join("run/resolv.conf")
 }
 
-/// Starts the balancer, and waits until it listens: the next steps reach the servers through it.
-fn start_balancer(files: &Files, cluster: &Cluster, notify: &Listener) -> Result<()> {
-    let name = "balancer";
+fn balancer_arguments(files: &Files, cluster: &Cluster) -> Vec<String> {
     let servers: Vec<String> = cluster.api_addresses().iter().map(ToString::to_string).collect();
     let mut arguments = vec![
-        name.into(),
+        "balancer".into(),
         format!("--listen=127.0.0.1:{}", cluster.port),
         format!("--netns={}", cluster.netns_path("switch").display()),
         format!("--servers={}", servers.join(",")),
         format!("--gateway={}:{GATEWAY_PORT}", switch_address()),
         format!("--cluster-dir={}", files.root.display()),
         format!("--pool={}", cluster.ip_family.select(LOAD_BALANCER_ADDRESSES).join(",")),
+        format!("--resolv-conf={}", resolv_conf(files).display()),
+        format!("--user-settings={}", files.user_settings().display()),
+        format!("--egress-address={}", relay_address()),
     ];
-    arguments
-        .extend(relayed_resolv_conf(files, cluster).map(|path| format!("--resolv-conf={}", path.display())));
+    arguments.extend(
+        cluster.has_relay().then(|| format!("--egress-netns={}", cluster.netns_path(RELAY).display())),
+    );
+    arguments.extend(cluster.egress.then(|| "--egress".to_owned()));
+    arguments.extend(cluster.setup.host_ports.iter().map(|port| format!("--allow-host-port={port}")));
     arguments.extend(cluster.listen.arguments());
+    arguments.extend(super::published::arguments(cluster));
     arguments.extend(cluster.has_registry.then(|| format!("--registry={}", files.pushed_images().display())));
+    arguments
+}
+
+/// Starts the balancer, and waits until it listens: the next steps reach the servers through it.
+fn start_balancer(files: &Files, cluster: &Cluster, notify: &Listener) -> Result<()> {
+    let name = "balancer";
+    let arguments = balancer_arguments(files, cluster);
     let command = arguments.join(" ");
     if let Some(running) = Process::find(&files.process(name))? {
         if std::fs::read_to_string(files.config(name)).is_ok_and(|previous| previous == command) {
@@ -205,7 +219,7 @@ fn server_configuration(
         "loadBalancerAddresses": cluster.ip_family.select(LOAD_BALANCER_ADDRESSES),
     });
     set_families(&mut configuration, cluster);
-    if let Some(dir) = &cluster.server_options.manifests_dir {
+    if let Some(dir) = super::project::manifests_dir(files, cluster) {
         configuration["manifestsDir"] = serde_json::to_value(dir)?;
     }
     if !creates_cluster && !server::has_state(&files.host(&server.name)) {
@@ -219,8 +233,7 @@ fn server_configuration(
 
 /// Starts the agents that do not run. Agents that have not joined yet are started only with `may_join`.
 fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> {
-    let resolv_conf = relayed_resolv_conf(files, cluster).unwrap_or_else(crate::support::config::resolv_conf);
-    for node in cluster.node_hosts() {
+    for (index, node) in cluster.node_hosts().enumerate() {
         let joins = agent::may_need_token(&files.host(&node.name));
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {
             continue;
@@ -230,14 +243,15 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "dataDir": files.host(&node.name),
             "join": join_urls(cluster),
             "nodeIp": PerFamily(cluster.addresses(&node)),
-            "resolvConf": resolv_conf,
+            "resolvConf": resolv_conf(files),
             "cgroupParent": cluster.cgroup_parent(&node.name),
-            "imageProxy": cluster.gateway_url(),
+            "imageProxy": cluster.gateway_url(NODE_USER),
             "images": super::images::node_settings(files),
             "insecureRegistries": cluster.insecure_registries,
             "runtimeHandlers": cluster.runtime_handlers,
             "machine": {"evictionHard": EVICTION_HARD},
         });
+        let _ = cluster.setup.host_path_map(index);
         set_families(&mut configuration, cluster);
         if joins {
             configuration["token"] = create_token(files, cluster, JoinRole::Node, &node.name)?.into();
@@ -271,6 +285,8 @@ fn launch(
     if host.role == Role::Node {
         // Nodes reach every registry through the image gateway.
         environment.extend(["NO_PROXY", "no_proxy"].map(|name| (name, String::new())));
+    } else {
+        environment.extend(super::outside::server_environment(cluster));
     }
     let spawn = Spawn {
         arguments: [&[subcommand.into(), format!("--config={}", path.display())], &further[..]].concat(),

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use controllers::AddressRange;
 
+use super::mapping::PortMapping;
+
 /// Default host ports of the IngressClass `trireme`.
 pub const HTTP_PORT: u16 = 18080;
 pub const HTTPS_PORT: u16 = 18443;
@@ -27,6 +29,9 @@ pub struct Options {
     /// The same for HTTPS.
     #[arg(long, value_name = "PORT", hide = true)]
     pub https_port: Option<u16>,
+    /// A host port that the user has chosen, in JSON (repeatable).
+    #[arg(long, value_name = "JSON", hide = true, value_parser = |text: &str| serde_json::from_str::<PortMapping>(text))]
+    pub publish: Vec<PortMapping>,
 }
 
 impl Options {

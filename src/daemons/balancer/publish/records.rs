@@ -7,8 +7,9 @@ use std::path::Path;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
+use super::mapping::Target;
 use super::options::{HTTP_PORT, HTTPS_PORT, Options};
-use super::plan::{Destination, PORTS_MAX, PortKey};
+use super::plan::{Destination, PORTS_MAX, PortKey, ServiceName};
 
 /// Name of the file in the cluster's data directory.
 pub const PORTS_FILE: &str = "ports.json";
@@ -65,6 +66,15 @@ impl Records {
                 requested = option;
             } else {
                 kept.extend(option.into_iter().chain([default]));
+            }
+        }
+        let ServiceName { namespace, name } = key.service.clone();
+        let own_target = Target::Service { namespace, name };
+        for mapping in options.publish.iter().filter(|mapping| mapping.is_udp == key.is_udp) {
+            if mapping.port == key.port && mapping.target == own_target {
+                requested = Some(mapping.host_port);
+            } else {
+                kept.insert(mapping.host_port);
             }
         }
         let Range { start, end } = HOST_PORTS;

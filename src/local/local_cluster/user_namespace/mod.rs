@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::{Cluster, Files};
 use crate::host::{private_run, privilege};
 use crate::support::{data_dir, private_files};
+pub use outside::PendingCommand;
 
 /// Symbolic link below the root of the mount namespace. Its text is the identity of the namespaces.
 const LABEL: &str = "run/trireme-namespaces";

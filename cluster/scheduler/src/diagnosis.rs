@@ -99,7 +99,20 @@ fn advise(filters: &Filters, reason: Reason, nodes: &[NodeId], limit: usize) -> 
     if nodes.len() > limit {
         parts.push(format!("{} more likewise", nodes.len() - limit));
     }
-    format!("{}. {}.", parts.join("; "), remedy(reason))
+    let relief =
+        (reason == Reason::Taint).then(|| nodes.iter().find_map(|node| relief(filters, *node))).flatten();
+    format!("{}. {}.", parts.join("; "), relief.unwrap_or(remedy(reason)))
+}
+
+/// Returns the remedy for a node that is tainted for pressure. A toleration does not help: the node would refuse the pod.
+fn relief(filters: &Filters, node: NodeId) -> Option<&'static str> {
+    let Attempt { cluster, pod, .. } = filters.attempt;
+    match untolerated(pod.spec(), taints(cluster.nodes.object(node)), &HARD_EFFECTS)?.key.as_str() {
+        "node.kubernetes.io/disk-pressure" => Some("Free disk space on the node's machine"),
+        "node.kubernetes.io/memory-pressure" => Some("Free memory on the node's machine"),
+        "node.kubernetes.io/pid-pressure" => Some("End processes on the node's machine"),
+        _ => None,
+    }
 }
 
 fn shortfall(filters: &Filters, reason: Reason, node: NodeId) -> String {

@@ -21,7 +21,7 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
         return Ok(answer);
     }
     for (kind, help) in [
-        ("DiskPressure", "Free disk space on its machine: df -h /var/lib/trireme"),
+        ("DiskPressure", "Free space on the disk of its data directory. On its machine: df -h"),
         ("MemoryPressure", "Limit the pods that use the most memory: kubectl top pods -A --sort-by=memory"),
         ("PIDPressure", "Find the program with the most processes on its machine: ps -eLf"),
         ("NetworkUnavailable", "Check the pods of the network plugin: kubectl get pods -A -o wide"),

@@ -325,6 +325,18 @@ fn advice_names_the_shortfall_of_each_node_and_its_remedy() {
 }
 
 #[test]
+fn advice_for_pressure_names_no_toleration() {
+    let tainted = |key: &str| json!({ "taints": [{ "key": key, "effect": "NoSchedule" }] });
+    let two = cluster(&[("n1", tainted("gpu")), ("n2", tainted("node.kubernetes.io/disk-pressure"))]);
+    let Decision::Unschedulable(failure) = plan(&two, &pod("p", json!({}))) else { panic!("the pod fits") };
+    assert!(
+        failure.advice.ends_with("NoSchedule. Free disk space on the node's machine."),
+        "{}",
+        failure.advice
+    );
+}
+
+#[test]
 fn disks_that_pods_name_are_shared_only_for_reading() {
     let with_disk = |read_only: bool| {
         let disk = json!({ "targetPortal": "127.0.0.1", "iqn": "iqn.2026-01.com.example:a", "lun": 0, "readOnly": read_only });

@@ -7,6 +7,7 @@
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
 //! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills; `backups`: their tasks
 //! - `scheduler_caches`: the caches that scheduler and controllers share; `address`: a new or missing address
+//! - `promotion`: repeats a refused promotion
 
 mod address;
 mod admin_kubeconfig;
@@ -27,6 +28,7 @@ mod member_record;
 mod observability;
 mod oidc;
 mod options;
+mod promotion;
 pub mod restart;
 mod scheduler_caches;
 mod service_range;
@@ -317,7 +319,8 @@ async fn create_or_join(settings: &Settings, pki: &Pki, store: &store::Store, id
     if settings.join.is_empty() {
         store.init_cluster().await.context("create the cluster")?;
     } else {
-        pki::join_member(&settings.join, pki, id, &settings.peer_address(), settings.learner)
+        let address = settings.peer_address();
+        promotion::retry(|| pki::join_member(&settings.join, pki, id, &address, settings.learner))
             .await
             .context("join the store")?;
     }

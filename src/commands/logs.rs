@@ -49,7 +49,7 @@ pub struct Options {
     /// Number of the newest lines to print, at most 5000 [default: 200].
     #[arg(long, value_name = "N")]
     limit: Option<String>,
-    /// Print the oldest line first, and then new lines as they are written.
+    /// Continue with new lines as they are written.
     #[arg(long, short)]
     follow: bool,
     /// Print each line as a JSON object.
@@ -59,7 +59,7 @@ pub struct Options {
     target: Target,
 }
 
-/// Prints the lines, the newest first. Warnings about missing logs go to standard error.
+/// Prints the lines, the oldest first. Warnings about missing logs go to standard error.
 pub fn run(mut options: Options) -> Result<()> {
     let now = Timestamp::now();
     let namespace = options.target.list_namespace(
@@ -101,6 +101,8 @@ async fn print(client: &kube::Client, options: &Options, path: &str) -> Result<O
         client.request_stream(request("GET", path, None)?).await.map_err(|error| options.refusal(error))?;
     let mut lines = std::pin::pin!(body.lines());
     let mut newest = None;
+    // Unless it follows, the server sends the newest line first.
+    let mut reversed = Vec::new();
     while let Some(text) = lines.try_next().await.context("the connection to the server broke")? {
         let entry = match serde_json::from_str(&text).context("unexpected response")? {
             Line::Warning { warning } => {
@@ -109,13 +111,22 @@ async fn print(client: &kube::Client, options: &Options, path: &str) -> Result<O
             }
             Line::Entry(entry) => entry,
         };
-        match writeln!(std::io::stdout(), "{}", if options.json { text } else { format(&entry) }) {
-            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
-            written => written?,
+        let line = if options.json { text } else { format(&entry) };
+        match options.follow {
+            true => write_line(&line)?,
+            false => reversed.push(line),
         }
         newest = newest.max(Some(entry.time));
     }
+    reversed.iter().rev().try_for_each(|line| write_line(line))?;
     Ok(newest)
+}
+
+fn write_line(line: &str) -> Result<()> {
+    match writeln!(std::io::stdout(), "{line}") {
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
+        written => Ok(written?),
+    }
 }
 
 /// Returns the kind and the name, if the text names an object that has logs.

@@ -51,10 +51,10 @@ pub fn prepare(cluster: &Cluster) {
 
 pub fn search(cluster: &Cluster) {
     assert_eq!(
-        finds(cluster, "order.of.[a-z]+.failed", &["order of till failed", "order of cart failed"]),
+        finds(cluster, "order.of.[a-z]+.failed", &["order of cart failed", "order of till failed"]),
         ""
     );
-    finds(cluster, "-l app=cart", &["order of cart failed", "hello from cart"]);
+    finds(cluster, "-l app=cart", &["hello from cart", "order of cart failed"]);
     finds(cluster, "-n shop --limit=1 --since=1h", &["order of till failed"]);
     finds(cluster, "-n hello order.of", &[]);
     finds(cluster, "pod/cart order", &["order of cart failed"]);
@@ -110,6 +110,6 @@ pub fn outlive_their_node(cluster: &Cluster) {
         archived.expect("the metric").parse::<i64>().expect("a number") > written
     });
     cluster.kill("node-2");
-    let warnings = finds(cluster, "-n shop --pod=last", &["without an agent", "before"]);
+    let warnings = finds(cluster, "-n shop --pod=last", &["before", "without an agent"]);
     assert!(warnings.contains("node-2"), "{warnings}");
 }

@@ -176,7 +176,7 @@ impl Arguments {
             Command::Local(Local::Up(options)) | Command::Up(options) => up::run(options),
             Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
             Command::Local(Local::List(options)) => list::run(&options),
-            Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()),
+            Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()?),
             Command::Local(Local::Shell(options)) => shell::run(options),
             Command::Local(Local::Save(options)) => saved::save::run(&options),
             Command::Local(Local::Reset(options)) => saved::reset::run(&options),
@@ -203,7 +203,10 @@ impl Arguments {
             Command::HoldNamespaces(options) => members::hold(&options),
             Command::Gateway(options) => gateway::run(options),
             Command::Admin(action) => admin::run(action),
-            Command::Balancer(options) => balancer::run(options),
+            Command::Balancer(options) => {
+                options.cluster_dir().map(down::deleted::watch).transpose()?;
+                balancer::run(options)
+            }
             Command::Version => {
                 print!("{}", Arguments::command().render_version());
                 Ok(())

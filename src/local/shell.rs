@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::host::netns;
+use crate::local::context::selection::select;
 use crate::local::local_cluster::user_namespace::members::SHELL_VARIABLE;
 use crate::local::local_cluster::{self, user_namespace};
 use crate::support::data_dir;
@@ -27,7 +28,7 @@ pub struct Options {
 /// Replaces this process with the command.
 pub fn run(options: Options) -> Result<()> {
     let Options { name, selection, command } = options;
-    let (files, cluster) = local_cluster::load(&selection.directory()?)?;
+    let (files, cluster) = local_cluster::load(&select(&selection)?)?;
     let names: Vec<String> = cluster.hosts().into_iter().map(|host| host.name).collect();
     if name != "switch" && !names.contains(&name) {
         bail!("{name:?} does not exist: the servers and nodes are {}", names.join(", "));
@@ -35,7 +36,10 @@ pub fn run(options: Options) -> Result<()> {
     user_namespace::enter(&files.root)?;
     let path = cluster.netns_path(&name);
     if !netns::is_namespace(&path) {
-        bail!("{name} has no network namespace: start the cluster with `trireme local up`");
+        bail!(
+            "{name} has no network namespace: start the cluster with `{}`",
+            data_dir::up_command(&files.root)
+        );
     }
     let namespace = std::fs::File::open(&path).with_context(|| format!("open {}", path.display()))?;
     netns::enter(namespace.as_fd()).context("enter the network namespace")?;

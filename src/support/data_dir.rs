@@ -31,7 +31,7 @@ pub const AGENT_SOCKET: &str = "agent.sock";
 /// Selects a local cluster.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Selection {
-    /// Name of the local cluster [default: local].
+    /// Name of the local cluster [default: the current one; `local` for `up`, and for commands that stop or destroy].
     #[arg(id = "cluster_name", long = "name", value_name = "NAME")]
     pub name: Option<String>,
     /// Data directory of the cluster [default: that of its name, in ~/.local/share/trireme, or for root in /var/lib/trireme].
@@ -40,7 +40,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Returns the cluster's directory, which need not exist. Fails if the options select two different clusters.
+    /// Returns the directory of the options, or else of `local`. It need not exist. Fails if the options select two different clusters.
     pub fn directory(&self) -> Result<PathBuf> {
         let Some(dir) = &self.data_dir else {
             return named(self.name.as_deref().unwrap_or(DEFAULT_NAME));
@@ -243,13 +243,23 @@ pub fn is_same(one: &Path, other: &Path) -> bool {
     one == other || one.canonicalize().is_ok_and(|real| other.canonicalize().is_ok_and(|other| other == real))
 }
 
-/// Returns the option that selects `dir` in the commands of `trireme local`; empty for the default.
+/// Returns the option that selects `dir` in the commands of `trireme local`, whatever the current context is.
 pub fn option(dir: &Path) -> String {
-    match name_of(dir).as_deref() {
-        Some(DEFAULT_NAME) => String::new(),
+    match name_of(dir) {
         Some(name) => format!(" --name {name}"),
         None => format!(" --data-dir {}", quoted(dir)),
     }
+}
+
+/// Returns the command that starts the cluster in `dir`. It needs no option for `local`.
+pub fn up_command(dir: &Path) -> String {
+    let is_default = name_of(dir).is_some_and(|name| name == DEFAULT_NAME);
+    format!("trireme local up{}", if is_default { String::new() } else { option(dir) })
+}
+
+/// Returns "the cluster NAME", or "the cluster in DIR" for one without a name.
+pub fn label(dir: &Path) -> String {
+    format!("the cluster {}", name_of(dir).unwrap_or_else(|| format!("in {}", dir.display())))
 }
 
 /// Returns a path as one word for a shell.

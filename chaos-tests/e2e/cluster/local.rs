@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Runs `trireme local up`, and all later commands, as another user.
-    pub fn up_as(user: u32) -> Cluster {
+    pub fn up_as(user: u32, options: &[&str]) -> Cluster {
         // The user may have no access to the checkout, or to root's TMPDIR.
         let is_open = |dir: &Path| dir.metadata().is_ok_and(|found| found.mode() & 0o001 != 0);
         let parent = Some(std::env::temp_dir()).filter(|dir| dir.ancestors().all(is_open));
@@ -75,7 +75,7 @@ impl Cluster {
             std::os::unix::fs::chown(path, Some(user), Some(user)).expect("the test is root");
         }
         let cluster = Cluster { dir, port: free_port(), program, user: Some(user) };
-        let output = cluster.run_up();
+        let output = cluster.run_up_with(options);
         assert!(output.status.success(), "up failed: {}", text(&output));
         cluster
     }
@@ -204,6 +204,27 @@ impl Cluster {
         assert!(output.status.success(), "down failed: {}", text(&output));
         let left = traces(&self.data_dir(), &id);
         assert!(left.is_empty(), "left on the machine: {left:#?}");
+    }
+
+    /// Deletes the directory of the running cluster, and checks that the cluster ends by itself.
+    pub fn deletion_leaves_no_trace(&self) {
+        let id = self.id();
+        // This fails for mount points, and for files that the daemons write meanwhile.
+        let remove = || {
+            Command::new("rm")
+                .args(["-rf", "--one-file-system"])
+                .arg(self.data_dir())
+                .output()
+                .expect("rm runs")
+        };
+        remove();
+        test_support::wait::until("the cluster has ended", || {
+            let mut left = traces(&self.data_dir(), &id);
+            left.retain(|trace| Path::new(trace) != self.data_dir());
+            test_support::wait::check(left, Vec::is_empty)
+        });
+        let output = remove();
+        assert!(output.status.success(), "{}", text(&output));
     }
 
     /// The name that its network namespaces and control groups begin with.

@@ -44,6 +44,7 @@ mod rootless;
 mod saved;
 mod scheduling;
 mod secrets;
+mod selection;
 mod storage;
 mod survival;
 pub mod tools;
@@ -133,6 +134,7 @@ pub fn tests() -> Vec<Trial> {
     tests.push(steps::test("sandbox::an_interrupted_run_leaves_no_trace", interruption::leaves_no_trace));
     tests.push(steps::test("own_images::load_and_push", own_images::load_and_push));
     tests.push(steps::test("rootless::a_user_runs_a_cluster", rootless::all));
+    tests.push(steps::test("rootless::one_rule_selects_the_cluster", selection::all));
     tests.extend(undo::tests());
     tests.extend(volume_data::tests());
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", names::all));

@@ -53,6 +53,9 @@ pub fn all() {
     assert!(nodes().contains("node-2"));
     run(program(), "local down --name NAME --purge --grace-period=0", true);
     let left = std::fs::read_to_string(&config).expect("a file");
-    assert!(left.contains("current-context: work") && !left.contains("trireme"), "{left}");
+    assert!(
+        left.contains("name: work") && !left.contains("current-context: work") && !left.contains("trireme"),
+        "{left}"
+    );
     assert_eq!(std::fs::metadata(&config).expect("a file").uid(), owner);
 }

@@ -42,7 +42,7 @@ const CALL: &str =
 pub fn all() {
     // This user has no account, and no processes outside of this test.
     let user = 1_900_000_000 + std::process::id();
-    let cluster = Cluster::up_as(user);
+    let cluster = Cluster::up_as(user, &[]);
     oci::busybox().write_archive(&cluster.scratch("image.tar"), BUSYBOX);
     std::os::unix::fs::chown(cluster.scratch("image.tar"), Some(user), None).expect("the test is root");
     test_support::run(&mut cluster.command(&["image", "import", "image.tar"]));
@@ -86,7 +86,7 @@ fn holder_of(user: u32) -> i32 {
 }
 
 /// Returns the IDs and command lines of a user's processes.
-fn processes(user: u32) -> Vec<(i32, String)> {
+pub fn processes(user: u32) -> Vec<(i32, String)> {
     let describe = |dir: PathBuf| {
         dir.metadata().ok().filter(|found| found.uid() == user)?;
         Some((dir.file_name()?.to_str()?.parse::<i32>().ok()?, fs::read_to_string(dir.join("cmdline")).ok()?))

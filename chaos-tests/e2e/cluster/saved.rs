@@ -54,7 +54,7 @@ pub fn reset_clone_and_copy() {
     succeed(local(&cluster).args(["clone", "--data-dir=.", &port, "--into"]).arg(clone.host_dir("")));
     assert_eq!((starts(&clone), starts(&cluster)), (3, 2));
     assert_ne!(clone.id(), cluster.id());
-    clone.down_leaves_no_trace();
+    clone.deletion_leaves_no_trace();
 
     // `cp` fails if a file vanishes, so the hosts come from the state. The records are those of the running processes.
     let copy = Cluster::absent();

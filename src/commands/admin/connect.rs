@@ -1,7 +1,10 @@
 //! Connects to a running cluster as administrator: by a kubeconfig, or by the keys of a server on this machine.
 
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pki::Pki;
@@ -88,11 +91,7 @@ impl Target {
             (None, other) => return Ok(other.clone()),
         };
         let (files, cluster) = local_cluster::load(&dir)?;
-        ensure!(
-            local_cluster::is_running(&files, &cluster),
-            "the local cluster is stopped: start it with `trireme local up{}`",
-            data_dir::option(&dir)
-        );
+        ensure!(local_cluster::is_running(&files, &cluster), local_cluster::stopped(&dir));
         let server =
             cluster.server_hosts().map(|host| files.host(&host.name)).find(|dir| load_pki(dir).is_ok());
         server.map(Some).with_context(|| format!("no server in {} has keys", dir.display()))
@@ -143,6 +142,12 @@ impl Target {
         let merged = self.merged()?;
         let paths = &merged.paths;
         let mut endpoints = merged.endpoints()?;
+        if let Some(dir) = context::cluster_of(paths, self.context_name().as_deref()) {
+            ensure!(
+                self.server.is_some() || !is_stopped(&dir, &endpoints.urls[0]),
+                local_cluster::stopped(&dir)
+            );
+        }
         // The kubeconfig of a server may name the virtual IP, which no server has without a quorum.
         let dir = paths[0]
             .parent()
@@ -193,6 +198,22 @@ impl terminal::connection::Connection for Target {
     }
 }
 
+/// Returns whether the local cluster in `dir` is stopped. The processes of root's cluster, or of one in a container, cannot be
+/// found, so its port must be closed, too.
+fn is_stopped(dir: &Path, url: &str) -> bool {
+    let address =
+        url.trim_start_matches("https://").parse::<SocketAddr>().ok().filter(|own| own.ip().is_loopback());
+    let is_closed = |address| {
+        TcpStream::connect_timeout(&address, Duration::from_secs(1))
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    let is_down = match local_cluster::load(dir) {
+        Ok((files, cluster)) => !local_cluster::is_running(&files, &cluster),
+        Err(_) => true,
+    };
+    is_down && address.is_some_and(is_closed)
+}
+
 /// Returns the kubeconfig of the cluster on this machine that a command without options means.
 fn implied_kubeconfig(of_user: &Path) -> Option<PathBuf> {
     match context::current() {
@@ -207,7 +228,7 @@ fn implied_kubeconfig(of_user: &Path) -> Option<PathBuf> {
     }
     default_kubeconfig(&Defaults::default()).or_else(|| {
         let is_unset = Merged::read(vec![of_user.to_owned()], None).is_ok_and(|merged| !merged.has_context());
-        context::default_cluster().filter(|_| is_unset).map(|dir| dir.join(KUBECONFIG_FILE))
+        context::selection::current().filter(|_| is_unset).map(|dir| dir.join(KUBECONFIG_FILE))
     })
 }
 

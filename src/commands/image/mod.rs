@@ -20,6 +20,8 @@ use crate::support::image_api::{self, Image, Request, Response};
 use crate::support::output::OutputFormat;
 use load::Destination;
 
+const LOAD_AND_IMPORT: &str = "`load` looks for an image of an engine first, and `import` for a file first. Otherwise they do the same.";
+
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
     /// Pull an image from its registry.
@@ -34,6 +36,7 @@ pub enum Action {
         target: Target,
     },
     /// Load images from Docker or Podman. Pods of a local cluster use them whatever their pull policy.
+    #[command(after_help = LOAD_AND_IMPORT)]
     Load {
         /// Name or ID of an image, or the path of an archive.
         #[arg(value_name = "NAME", required = true)]
@@ -45,6 +48,7 @@ pub enum Action {
         target: Target,
     },
     /// Import an image archive (docker-save or OCI layout; plain, gzip or zstd).
+    #[command(after_help = LOAD_AND_IMPORT)]
     Import {
         /// Path of the archive; `-` reads standard input.
         #[arg(value_name = "FILE")]
@@ -92,7 +96,7 @@ pub enum Action {
 /// Selects the nodes.
 #[derive(clap::Args, Debug)]
 pub struct Target {
-    /// Name of a local cluster [default: that of the current context, else `local`, else the only one].
+    /// Name of a local cluster [default: the current one].
     #[arg(long = "name", value_name = "NAME", conflicts_with = "data_dir", value_parser = data_dir::named)]
     named_dir: Option<PathBuf>,
     /// Data directory of a local cluster or of an agent [default: the local cluster if it runs, else the agent on
@@ -148,11 +152,7 @@ fn directory(target: &Target) -> Result<PathBuf> {
     if let Some(given) = target.named_dir.as_ref().or(target.data_dir.as_ref()) {
         return Ok(given.clone());
     }
-    // The cluster of kubectl may have no name, or belong to root. Under sudo, root uses only its own named clusters.
-    let current = if crate::host::caller::sudo_user().is_none() { context::current() } else { None };
-    let local = current
-        .or_else(context::default_cluster)
-        .map_or_else(|| data_dir::named(data_dir::DEFAULT_NAME), Ok)?;
+    let local = context::selection::select(&data_dir::Selection::default())?;
     Ok(cluster_or_agent(local, Defaults::default().agent()))
 }
 
@@ -176,10 +176,7 @@ fn agents(target: &Target) -> Result<Vec<Agent>> {
         bail!("node {unknown:?} does not exist: the nodes are {}", known.join(", "));
     }
     if !local_cluster::is_running(&files, &cluster) {
-        bail!(
-            "the local cluster is stopped: start it with `trireme local up{}`",
-            data_dir::option(&directory)
-        );
+        bail!(local_cluster::stopped(&directory));
     }
     let wanted = known.into_iter().filter(|name| target.nodes.is_empty() || target.nodes.contains(name));
     let socket = |node: &str| files.host(node).join(AGENT_SOCKET);
@@ -227,14 +224,24 @@ async fn pull(image: String, user: Option<String>, target: &Target) -> Result<()
     destination.unload(|loaded| loaded.name == name)
 }
 
+fn announce_removal(target: &Target) -> Result<()> {
+    let dir = directory(target)?;
+    if data_dir::kind(&dir) == Some(data_dir::Kind::LocalCluster) {
+        eprintln!("Removing images from {}.", data_dir::label(&dir));
+    }
+    Ok(())
+}
+
 async fn remove(image: String, force: bool, target: &Target) -> Result<()> {
     let destination = Destination::new(target)?;
+    announce_removal(target)?;
     change(target, Request::Remove { image: image.clone(), force }, "removed").await?;
     destination.unload(|loaded| loaded.is_selected_by(&image))
 }
 
 async fn prune(target: &Target) -> Result<()> {
     let destination = Destination::new(target)?;
+    announce_removal(target)?;
     change(target, Request::Prune, "removed").await?;
     destination.unload_absent().await
 }

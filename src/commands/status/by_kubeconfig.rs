@@ -17,8 +17,9 @@ pub(super) fn select(options: &Options, has_directory: bool) -> Result<Option<cl
     if has_directory || options.data_dir.is_some() || (name.is_none() && context::current().is_none()) {
         return Ok(None);
     }
+    let endpoints = Target::from_kubeconfig(None, name).endpoints();
     // Without such a context, the caller reports that there is no cluster.
-    Ok(Target::from_kubeconfig(None, name).endpoints().ok())
+    if options.is_foreign { endpoints.map(Some) } else { Ok(endpoints.ok()) }
 }
 
 /// Prints the URLs of its applications.

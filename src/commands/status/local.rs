@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::{Member, Report, State, backups, row, unfenced, urls, volume_lines, with_timeout};
 use crate::local::local_cluster::layout::{Cluster, Files, Host, Role};
-use crate::local::local_cluster::{self, is_running};
+use crate::local::local_cluster::{self, is_running, pressure};
+use crate::local::states::restore;
 use crate::support::data_dir;
 
 /// States of servers and nodes as reported by the API.
@@ -47,7 +48,9 @@ pub(super) fn report(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<Re
     ));
     let mut messages = reported.backups;
     messages.extend(super::rootless::lines(&reported.nodes));
-    let up = format!("`trireme local up{}`", data_dir::option(&files.root));
+    messages.extend(pressure::warnings(&files, &cluster, &reported.nodes));
+    messages.extend(restore::pending_work(&files).unwrap_or_else(|error| Some(format!("{error:#}."))));
+    let up = format!("`{}`", data_dir::up_command(&files.root));
     if !running {
         messages.push(format!("The cluster is stopped. Start it with {up}."));
     } else if let Some(error) = error {
@@ -57,6 +60,7 @@ pub(super) fn report(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<Re
         messages.extend(unfenced::lines(runtime, None, || local_cluster::connect(&files, &cluster)));
     }
     Ok(Report {
+        name: data_dir::name_of(&files.root),
         data_dir: dir.to_owned(),
         processes,
         urls: reported.urls,

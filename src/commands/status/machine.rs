@@ -51,7 +51,7 @@ pub(super) fn report(dir: &Path, kind: Kind, runtime: &tokio::runtime::Runtime) 
     }
     messages.extend(state.err().or(backups.err()).map(|error| format!("The API does not respond: {error}.")));
     let kubeconfig = (kind == Kind::Server).then(|| dir.join(KUBECONFIG_FILE));
-    Report { data_dir: dir.to_owned(), processes, urls: Vec::new(), kubeconfig, messages }
+    Report { name: None, data_dir: dir.to_owned(), processes, urls: Vec::new(), kubeconfig, messages }
 }
 
 fn server_client(dir: &Path) -> Result<client::kube::Client> {

@@ -24,7 +24,8 @@ use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, has_problem};
 use serde::{Deserialize, Serialize};
 
 use crate::host::process::Process;
-use crate::local::{context, local_cluster};
+use crate::local::context;
+use crate::local::local_cluster::{self, pressure};
 use crate::support::data_dir::{self, Defaults, Kind};
 use crate::support::errors;
 use crate::support::output::{self, OutputFormat};
@@ -50,16 +51,23 @@ pub struct Options {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
+    /// The current cluster belongs to another user, so only its context reaches it.
+    #[arg(skip)]
+    is_foreign: bool,
 }
 
 impl Options {
-    /// Selects the default local cluster, unless a name or directory is given.
-    pub fn of_local_cluster(mut self) -> Options {
+    /// Selects the current local cluster, unless a name or directory is given.
+    pub fn of_local_cluster(mut self) -> Result<Options> {
         if self.name.is_none() && self.data_dir.is_none() {
-            let name = context::default_cluster().and_then(|dir| data_dir::name_of(&dir));
-            self.name = Some(name.unwrap_or_else(|| data_dir::DEFAULT_NAME.to_owned()));
+            let dir = context::selection::select(&data_dir::Selection::default())?;
+            self.name = data_dir::name_of(&dir);
+            if self.name.is_none() {
+                self.is_foreign = local_cluster::user_namespace::check_access(&dir).is_err();
+                self.data_dir = (!self.is_foreign).then_some(dir);
+            }
         }
-        self
+        Ok(self)
     }
 }
 
@@ -67,6 +75,9 @@ impl Options {
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report {
+    /// Name of a local cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     data_dir: PathBuf,
     processes: Vec<Row>,
     urls: Vec<urls::PublishedUrl>,
@@ -99,7 +110,11 @@ impl Report {
             println!("{table}");
         }
         urls::print(&self.urls);
-        self.kubeconfig.iter().for_each(|path| println!("\nKUBECONFIG={}", path.display()));
+        if let Some(path) = &self.kubeconfig {
+            println!();
+            self.name.iter().for_each(|name| println!("Cluster: {name}"));
+            println!("KUBECONFIG={}", path.display());
+        }
         self.messages.iter().for_each(|line| println!("{line}"));
     }
 }
@@ -139,6 +154,7 @@ pub fn run(options: &Options) -> Result<()> {
         data_dir::Selection { name: options.name.clone(), data_dir: options.data_dir.clone() }.given()?;
     let found: Vec<(PathBuf, Kind)> = match &given {
         Some(dir) => data_dir::kind(dir).map(|kind| (dir.clone(), kind)).into_iter().collect(),
+        None if options.is_foreign => Vec::new(),
         None => {
             let clusters = data_dir::clusters()
                 .into_values()
@@ -185,9 +201,9 @@ fn heading(dir: &Path, kind: Kind) -> String {
 fn nothing_found(given: Option<&Path>) -> String {
     match given {
         Some(dir) => format!(
-            "no data of a local cluster, server or agent in {}: `trireme local up{}` creates a local cluster there",
+            "no data of a local cluster, server or agent in {}: `{}` creates a local cluster there",
             dir.display(),
-            data_dir::option(dir)
+            data_dir::up_command(dir)
         ),
         None => "no local cluster, server or agent in the default directories: `trireme local up` creates a local cluster, \
                  --data-dir selects another directory"
@@ -246,6 +262,9 @@ fn role(member: &Member) -> &'static str {
 fn readiness(node: &Node) -> &'static str {
     match local_cluster::is_ready(node) {
         true if rules::nodes::is_stalled(node) => "Ready,Stalled",
+        true if pressure::has(node, "DiskPressure") => "Ready,DiskPressure",
+        true if pressure::has(node, "MemoryPressure") => "Ready,MemoryPressure",
+        true if pressure::has(node, "PIDPressure") => "Ready,PIDPressure",
         true if has_problem(node, MACHINE_PROBLEM) => "Ready,MachineProblem",
         true if has_problem(node, POD_NETWORK_PROBLEM) => "Ready,PodNetworkProblem",
         true => "Ready",

@@ -64,6 +64,13 @@ pub struct Options {
     publish: publish::Options,
 }
 
+impl Options {
+    /// Returns the data directory of the local cluster that this balancer belongs to.
+    pub fn cluster_dir(&self) -> Option<&std::path::Path> {
+        self.publish.cluster_dir.as_deref()
+    }
+}
+
 /// Runs until a signal stops it.
 pub fn run(options: Options) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;

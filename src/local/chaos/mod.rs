@@ -19,6 +19,7 @@ use faults::report::{Journal, Report};
 use faults::run::{Executor, execute};
 use faults::{Clock, Injection, LocalCluster, Problem, StopRequest, inject, schedule};
 
+use crate::local::context::selection;
 use crate::local::local_cluster::{self, lock, user_namespace};
 use crate::support::report::ReportOptions;
 use crate::support::{data_dir, duration};
@@ -70,7 +71,11 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let kinds = schedule::select(&Vec::from_iter(inject::KINDS), &options.fault)?;
     let manifests = applications::read(&options.filename)?;
-    let (files, layout) = local_cluster::load(&options.selection.directory()?)?;
+    let root = match options.dry_run {
+        true => selection::select(&options.selection)?,
+        false => selection::select_to_destroy(&options.selection, "Testing faults in")?,
+    };
+    let (files, layout) = local_cluster::load(&root)?;
     let seed = options.seed.unwrap_or_else(|| rand::random_range(1..100_000));
     let schedule = schedule::draw(
         seed,
@@ -93,7 +98,7 @@ pub fn run(options: &Options) -> Result<()> {
     faults::programs::check_installed()?;
     options.report.prepare()?;
     let _lock = lock::take(&files)?;
-    let up = format!("start it with `trireme local up{}`", data_dir::option(&files.root));
+    let up = format!("start it with `{}`", data_dir::up_command(&files.root));
     ensure!(local_cluster::is_running(&files, &layout), "the cluster does not run: {up}");
     let path = std::env::current_exe().context("find the path of this program")?;
     let cluster = LocalCluster::open(&files.root, Program { path, environment: Vec::new() })?;

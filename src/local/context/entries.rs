@@ -58,8 +58,10 @@ pub fn select(config: &mut Value, name: &str) {
     }
 }
 
-/// Removes the entries of the cluster in `root`, with its renamed contexts. The previous context replaces a current one.
-pub fn remove(config: &mut Value, root: &Path) {
+/// Removes the entries of the cluster in `root`, with its renamed contexts. If one is the current context, returns the previous
+/// one, which replaces it only if it is that of a local cluster.
+pub fn remove(config: &mut Value, root: &Path) -> Option<String> {
+    let mut replaced = None;
     for name in cluster_names(config) {
         let name = name.as_str();
         if owner(config, name) != Some(root) {
@@ -69,7 +71,12 @@ pub fn remove(config: &mut Value, root: &Path) {
         let is_own = |entry: &Value| entry["context"]["cluster"] == name && entry["context"]["user"] == name;
         if config[CURRENT].as_str().and_then(|current| find(&config["contexts"], current)).is_some_and(is_own)
         {
-            config[CURRENT] = previous.into();
+            let cluster =
+                find(&config["contexts"], &previous).and_then(|entry| entry["context"]["cluster"].as_str());
+            let is_local =
+                cluster.and_then(|cluster| owner(config, cluster)).is_some_and(|other| other != root);
+            config[CURRENT] = if is_local { previous.as_str() } else { "" }.into();
+            replaced = Some(previous);
         }
         for list in LISTS {
             if let Some(entries) = config[list].as_array_mut() {
@@ -78,6 +85,7 @@ pub fn remove(config: &mut Value, root: &Path) {
             }
         }
     }
+    replaced
 }
 
 /// Takes `name` out of the chain of previous contexts, and returns its own previous context.
@@ -132,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn removals_in_any_order_restore_the_kubeconfig() {
+    fn removals_in_any_order_restore_the_entries_and_select_only_local_clusters() {
         for [first, second] in [["a", "b"], ["b", "a"]] {
             let mut config = foreign();
             for name in ["a", "b", "a", "a"] {
@@ -140,7 +148,9 @@ mod tests {
             }
             remove(&mut config, Path::new(first));
             assert_eq!(config[CURRENT], second);
-            remove(&mut config, Path::new(second));
+            assert_eq!(remove(&mut config, Path::new(second)).as_deref(), Some("work"));
+            assert_eq!(config[CURRENT], "");
+            config[CURRENT] = "work".into();
             assert_eq!(config, foreign());
         }
     }

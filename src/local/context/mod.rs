@@ -4,9 +4,11 @@
 //! kubeconfig that cannot be changed never keeps a cluster from starting or from being deleted.
 //!
 //! - `entries`: changes of the content; `file`: locks, reads and replaces a file
+//! - `selection`: the rule that selects the cluster of a command
 
 mod entries;
 mod file;
+pub mod selection;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -17,7 +19,7 @@ use serde_json::Value;
 
 use crate::host::caller::{self, SudoUser};
 use crate::local::local_cluster::layout::Files;
-use crate::support::data_dir::{self, CLUSTER_FILE, DEFAULT_NAME, KUBECONFIG_FILE};
+use crate::support::data_dir::{self, CLUSTER_FILE, KUBECONFIG_FILE};
 use crate::support::private_files;
 use entries::CURRENT;
 
@@ -26,6 +28,9 @@ use entries::CURRENT;
 struct Location {
     path: PathBuf,
     user: Option<SudoUser>,
+    /// The file is that of `up --kubeconfig`.
+    #[serde(default)]
+    is_explicit: bool,
 }
 
 /// Returns the name of a cluster's context.
@@ -36,51 +41,97 @@ pub fn name(cluster: &str) -> String {
 /// Adds or updates the context of a named cluster. With `selects`, it becomes the current one. Prints failures.
 pub fn publish(files: &Files, selects: bool) {
     let Some(context) = data_dir::name_of(&files.root).as_deref().map(name) else { return };
-    let published = file::read(&files.kubeconfig()).and_then(|admin| {
-        change_recorded(files, "update", |config| {
-            if entries::owner(config, &context) == Some(files.root.as_path()) {
-                entries::add(config, &context, &files.root, &admin);
-            }
-        });
-        add(files, &context, &admin, selects)
+    let published = refresh(files, &context).and_then(|admin| {
+        // After `up --kubeconfig`, a reset or a repair leaves the caller's other files alone.
+        if !selects && recorded(files)?.iter().any(|location| location.is_explicit) {
+            return Ok(());
+        }
+        let (listed, user) = (listed()?, caller::sudo_user());
+        match caller::with_rights(user, || choose(&listed, &context, &files.root))? {
+            Some(path) => add(files, &context, &admin, Location { path, user, is_explicit: false }, selects),
+            None => Ok(()),
+        }
     });
     if let Err(error) = published {
         eprintln!("The context {context} was not written to your kubeconfig: {error:#}");
     }
 }
 
+/// Makes the context of a named cluster the current one of this file, in place of the caller's kubeconfig.
+pub fn publish_to(files: &Files, path: &Path) -> Result<()> {
+    let context = name(&data_dir::name_of(&files.root).context("the cluster has no name")?);
+    let admin = refresh(files, &context)?;
+    let (listed, user) = ([std::path::absolute(path)?], caller::sudo_user());
+    let path = caller::with_rights(user, || choose(&listed, &context, &files.root))?.with_context(|| {
+        format!("{} must be a regular file, and not named {KUBECONFIG_FILE}", path.display())
+    })?;
+    add(files, &context, &admin, Location { path, user, is_explicit: true }, true)
+}
+
+/// Updates the context in the kubeconfigs that have it. Returns the cluster's own kubeconfig.
+fn refresh(files: &Files, context: &str) -> Result<Value> {
+    let admin = file::read(&files.kubeconfig())?;
+    change_recorded(files, "update", |_, config| {
+        if entries::owner(config, context) == Some(files.root.as_path()) {
+            entries::add(config, context, &files.root, &admin);
+        }
+        None
+    });
+    Ok(admin)
+}
+
 /// Removes the cluster's context from all kubeconfigs that have received it. Prints failures.
+///
+/// Only a local cluster takes its place as the current one: the next kubectl of a script must not reach production.
 pub fn remove(files: &Files) {
     let listed = listed().unwrap_or_default();
-    change_recorded(files, "remove", |config| {
-        let before = config[CURRENT].clone();
-        entries::remove(config, &files.root);
-        let current = config[CURRENT].as_str().unwrap_or_default();
-        let has_current = |config: &Value| entries::find(&config["contexts"], current).is_some();
-        let exists = has_current(config) || readable(&listed).iter().any(has_current);
-        if config[CURRENT] != before && !exists {
-            config[CURRENT] = "".into();
+    change_recorded(files, "remove", |path, config| {
+        let removed = config[CURRENT].clone();
+        let previous = entries::remove(config, &files.root)?;
+        let shown = path.display();
+        if config[CURRENT] != "" {
+            return Some(format!("The current context of {shown} is {previous} again."));
         }
+        let others = readable(&Vec::from_iter(listed.iter().filter(|other| *other != path).cloned()));
+        if listed.iter().any(|own| own == path) && current_name(&others).is_some() {
+            // With an empty value, kubectl would use the current context of the next file.
+            config[CURRENT] = removed;
+        }
+        let exists =
+            others.iter().chain([&*config]).any(|any| entries::find(&any["contexts"], &previous).is_some());
+        let back = format!(" `kubectl config use-context {previous}` selects the earlier one.");
+        Some(format!("No context of {shown} is selected now.{}", if exists { back.as_str() } else { "" }))
     });
 }
 
 /// Returns the directory of the local cluster that the caller's kubectl uses, if it uses one.
 pub fn current() -> Option<PathBuf> {
     let listed = listed().ok()?;
-    let find = || {
-        let first = file::follow_links(listed.iter().find(|path| path.exists())?);
-        if first.ends_with(KUBECONFIG_FILE) {
-            return std::fs::File::open(&first).ok().and(first.parent()).map(Path::to_owned);
-        }
-        let configs = readable(&listed);
-        let current =
-            configs.iter().filter_map(|config| config[CURRENT].as_str()).find(|name| !name.is_empty())?;
-        let context = configs.iter().find_map(|config| entries::find(&config["contexts"], current))?;
-        let cluster = context["context"]["cluster"].as_str()?;
-        let config = configs.iter().find(|config| entries::find(&config["clusters"], cluster).is_some())?;
-        entries::owner(config, cluster).map(Path::to_owned)
-    };
-    caller::with_rights(caller::sudo_user(), || Ok(find())).ok()?.filter(|dir| may_exist(dir))
+    caller::with_rights(caller::sudo_user(), || Ok(find_cluster(&listed, None)))
+        .ok()?
+        .filter(|dir| may_exist(dir))
+}
+
+/// Returns the directory of the local cluster that a context of these files selects, by default the current one.
+pub fn cluster_of(paths: &[PathBuf], context: Option<&str>) -> Option<PathBuf> {
+    find_cluster(paths, context).filter(|dir| may_exist(dir))
+}
+
+fn find_cluster(paths: &[PathBuf], context: Option<&str>) -> Option<PathBuf> {
+    let first = file::follow_links(paths.iter().find(|path| path.exists())?);
+    if first.ends_with(KUBECONFIG_FILE) && context.is_none() {
+        return std::fs::File::open(&first).ok().and(first.parent()).map(Path::to_owned);
+    }
+    let configs = readable(paths);
+    let name = context.or(current_name(&configs))?;
+    let context = configs.iter().find_map(|config| entries::find(&config["contexts"], name))?;
+    let cluster = context["context"]["cluster"].as_str()?;
+    let config = configs.iter().find(|config| entries::find(&config["clusters"], cluster).is_some())?;
+    entries::owner(config, cluster).map(Path::to_owned)
+}
+
+fn current_name(configs: &[Value]) -> Option<&str> {
+    configs.iter().filter_map(|config| config[CURRENT].as_str()).find(|name| !name.is_empty())
 }
 
 /// Returns whether the caller's kubectl has a context for the cluster with this name and directory.
@@ -90,40 +141,31 @@ pub fn exists(cluster: &str, root: &Path) -> bool {
     caller::with_rights(caller::sudo_user(), || Ok(readable(&listed).iter().any(has_it))).unwrap_or(false)
 }
 
-/// Returns the named cluster for commands without options: that of the current context, else `local`, else the only one.
-pub fn default_cluster() -> Option<PathBuf> {
-    let clusters = data_dir::clusters();
-    let first = clusters.values().next()?;
-    if clusters.len() == 1 {
-        return Some(first.clone());
-    }
-    let name = current().and_then(|dir| data_dir::name_of(&dir));
-    clusters.get(name.as_deref().unwrap_or(DEFAULT_NAME)).cloned()
-}
-
-fn add(files: &Files, context: &str, admin: &Value, selects: bool) -> Result<()> {
-    let (listed, user) = (listed()?, caller::sudo_user());
-    let Some(path) = caller::with_rights(user, || choose(&listed, context, &files.root))? else {
-        return Ok(());
-    };
+fn add(files: &Files, context: &str, admin: &Value, location: Location, selects: bool) -> Result<()> {
+    let (path, user) = (location.path.clone(), location.user);
     let mut locations = recorded(files)?;
-    let location = Location { path: path.clone(), user };
     if !locations.contains(&location) {
         locations.push(location);
         private_files::write(&files.contexts(), &serde_json::to_vec(&locations)?)?;
     }
-    caller::with_rights(user, || {
+    let previous = caller::with_rights(user, || {
         file::update(&path, |config| {
             refuse_taken(config, &path, context, &files.root)?;
             entries::add(config, context, &files.root, admin);
+            let previous = config[CURRENT].as_str().unwrap_or_default().to_owned();
             if selects {
                 entries::select(config, context);
             }
-            Ok(())
+            Ok(previous)
         })
     })?;
     if selects {
-        println!("The current context of {} is {context}.", path.display());
+        let change = if previous.is_empty() || previous == context {
+            String::new()
+        } else {
+            format!(" It was {previous}.")
+        };
+        println!("The current context of {} is {context}.{change}", path.display());
     }
     Ok(())
 }
@@ -154,20 +196,17 @@ fn refuse_taken(config: &Value, path: &Path, context: &str, root: &Path) -> Resu
     Ok(())
 }
 
-/// Applies `change` to the recorded kubeconfigs. Files that it would not change are not locked.
-fn change_recorded(files: &Files, verb: &str, change: impl Fn(&mut Value) + Sync) {
+/// Applies `change` to the recorded kubeconfigs, and prints the line that it returns. Files that it would not change are not
+/// locked.
+fn change_recorded(files: &Files, verb: &str, change: impl Fn(&Path, &mut Value) -> Option<String> + Sync) {
     let apply = |path: &Path| -> Result<()> {
         let before = file::read(path)?;
         let mut after = before.clone();
-        change(&mut after);
-        if after != before {
-            file::update(path, |config| {
-                change(config);
-                Ok(())
-            })?;
-        }
-        if after[CURRENT] != before[CURRENT] && after[CURRENT] != "" {
-            println!("The current context of {} is {} again.", path.display(), after[CURRENT]);
+        change(path, &mut after);
+        if after != before
+            && let Some(line) = file::update(path, |config| Ok(change(path, config)))?
+        {
+            println!("{line}");
         }
         Ok(())
     };

@@ -1,9 +1,11 @@
 //! `trireme local down`: stops a local cluster and removes everything except its data directory.
 //!
+//! - `deleted`: ends a cluster whose directory is gone
 //! - `grace`: stops containers within their grace period
 //! - `leftovers`: mounts and files of the cluster
 //! - `nodes`: removes single nodes
 
+pub mod deleted;
 mod grace;
 mod leftovers;
 pub mod nodes;
@@ -14,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::host::process::Process;
+use crate::local::context::{self, selection};
 use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::local::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
 use crate::support::data_dir;
@@ -36,7 +39,8 @@ pub struct Options {
 
 /// Stops the cluster. Idempotent.
 pub fn run(options: &Options) -> Result<()> {
-    let root = options.selection.directory()?;
+    let action = if options.purge { "Deleting" } else { "Stopping" };
+    let root = selection::select_to_destroy(&options.selection, action)?;
     user_namespace::check_access(&root)?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         println!("There is no local cluster in {}{}.", root.display(), data_dir::other_clusters());
@@ -57,7 +61,7 @@ pub fn run(options: &Options) -> Result<()> {
     user_namespace::kill_remaining(&files)?;
     progress::step("mounts", || leftovers::unmount(&files, &cluster))?;
     if options.purge {
-        crate::local::context::remove(&files);
+        context::remove(&files);
         for kept in progress::step("data", || leftovers::remove(&files, &cluster))? {
             println!(
                 "{} was not removed: `trireme local up` did not mount this file system.",

@@ -2,7 +2,7 @@
 //!
 //! - `layout`: names, addresses and files; `listen`: its address and ports on the host
 //! - `server_options`: certificate names and manifests; `setup`: published ports, mounts and the rest of a cluster file
-//! - `lock`: prevents concurrent changes; `origin`: copied and moved directories
+//! - `lock`: prevents concurrent changes; `origin`: copied and moved directories; `pressure`: lack of disk space or memory
 //! - `switch`: virtual switch that connects the hosts; `host_link`: connection of the host to the switch
 //! - `earlier_egress`: the egress of earlier releases
 //! - `user_namespace`: namespaces of a cluster without root
@@ -13,6 +13,7 @@ pub mod layout;
 pub mod listen;
 pub mod lock;
 pub mod origin;
+pub mod pressure;
 pub mod server_options;
 pub mod setup;
 pub mod switch;
@@ -33,9 +34,9 @@ pub fn load(dir: &Path) -> Result<(Files, Cluster)> {
     user_namespace::check_access(dir)?;
     if !dir.join(data_dir::CLUSTER_FILE).exists() {
         bail!(
-            "no local cluster in {}: `trireme local up{}` creates one{}",
+            "no local cluster in {}: `{}` creates one{}",
             dir.display(),
-            data_dir::option(dir),
+            data_dir::up_command(dir),
             data_dir::other_clusters()
         );
     }
@@ -61,6 +62,20 @@ pub fn parse(path: &Path, bytes: &[u8]) -> Result<Cluster> {
 pub fn is_running(files: &Files, cluster: &Cluster) -> bool {
     let names = cluster.hosts().into_iter().map(|host| host.name).chain(["balancer".to_owned()]);
     names.into_iter().any(|name| !matches!(Process::find(&files.process(&name)), Ok(None)))
+}
+
+/// Returns the error of a command that needs the stopped cluster in `dir`.
+pub fn stopped(dir: &Path) -> anyhow::Error {
+    let user = if user_namespace::check_access(dir).is_ok() {
+        ""
+    } else {
+        " as its owner, with sudo for a cluster of root"
+    };
+    anyhow::anyhow!(
+        "{} is stopped: start it with `{}`{user}",
+        data_dir::label(dir),
+        data_dir::up_command(dir)
+    )
 }
 
 /// Loads the cluster's keys from the first server that has them.

@@ -14,6 +14,7 @@ use rustix::fs::FlockOperation;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::reset::{self, Wait};
+use crate::local::context::selection;
 use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::local::local_cluster::{self, lock, origin, user_namespace};
 use crate::local::states::catalog::{self, DEFAULT_STATE};
@@ -48,7 +49,7 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let (source, original) = local_cluster::load(&options.selection.directory()?)?;
+    let (source, original) = local_cluster::load(&selection::select(&options.selection)?)?;
     ensure!(
         fs::metadata(source.cluster())?.uid() == rustix::process::geteuid().as_raw(),
         "the cluster in {} belongs to another user: run the command as that user",
@@ -67,7 +68,7 @@ pub fn run(options: &Options) -> Result<()> {
         }
     })?;
     reset::start(&files, &awaited, &options.wait)?;
-    println!("\nThe clone runs at {}. Use it:\n", cluster.url());
+    println!("\nThe clone of {} runs at {}. Use it:\n", data_dir::label(&source.root), cluster.url());
     match options.new.as_ref().filter(|name| crate::local::context::exists(name, &files.root)) {
         Some(name) => println!("    kubectl --context {} get pods -A", crate::local::context::name(name)),
         None => println!("    export KUBECONFIG={}", data_dir::quoted(&files.kubeconfig())),

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 
+use crate::local::context::selection;
 use crate::local::local_cluster;
 use crate::local::states::{catalog, restore};
 use crate::support::data_dir::Selection;
@@ -23,13 +24,15 @@ pub struct Options {
 
 pub fn run(options: &Options) -> Result<()> {
     if let Some(name) = &options.delete {
-        let (files, _lock) = super::save::open(&options.selection)?;
+        let root =
+            selection::select_to_destroy(&options.selection, &format!("Deleting the state {name} of"))?;
+        let (files, _lock) = super::save::open(&root)?;
         ensure!(!restore::needs(&files, name)?, "a reset to {name} was interrupted: repeat it first");
         catalog::delete(&files, name)?;
         println!("The state {name} is deleted.");
         return Ok(());
     }
-    let (files, _) = local_cluster::load(&options.selection.directory()?)?;
+    let (files, _) = local_cluster::load(&selection::select(&options.selection)?)?;
     let mut table = output::table(&["NAME", "SAVED", "SERVERS", "NODES", "RELEASE"]);
     let mut all = Vec::new();
     for name in catalog::names(&files) {

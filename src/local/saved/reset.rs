@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 
+use crate::local::context::selection;
 use crate::local::local_cluster::layout::Files;
 use crate::local::states::catalog::{self, DEFAULT_STATE};
 use crate::local::states::restore;
@@ -36,7 +37,7 @@ pub struct Wait {
 
 pub fn run(options: &Options) -> Result<()> {
     let begun = Instant::now();
-    let (files, _lock) = super::save::open(&options.selection)?;
+    let (files, _lock) = super::save::open(&selection::select_to_destroy(&options.selection, "Resetting")?)?;
     let awaited = restore::reset(&files, &options.state)?;
     start(&files, &awaited, &options.wait)?;
     println!("\nThe cluster has the state {} after {:.1} s.", options.state, begun.elapsed().as_secs_f64());

@@ -1,11 +1,12 @@
 //! `trireme local save`: saves the objects, images and volumes of a running or stopped cluster.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use agent::Treatment;
 use anyhow::{Context, Result};
 
+use crate::local::context::selection;
 use crate::local::local_cluster::layout::Files;
 use crate::local::local_cluster::{self, lock, origin, user_namespace};
 use crate::local::states::catalog::{self, DEFAULT_STATE, State};
@@ -28,7 +29,11 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let (files, _lock) = open(&options.selection)?;
+    let root = selection::select(&options.selection)?;
+    if options.for_clone.is_none() && catalog::names(&Files { root: root.clone() }).contains(&options.state) {
+        selection::announce(&options.selection, &root, &format!("Replacing the state {} of", options.state))?;
+    }
+    let (files, _lock) = open(&root)?;
     restore::settle(&files)?;
     let (_, cluster) = local_cluster::load(&files.root)?;
     hosts::refuse_outside_data(&files, &cluster)?;
@@ -49,7 +54,8 @@ pub fn run(options: &Options) -> Result<()> {
     })?;
     if options.for_clone.is_none() {
         println!(
-            "\nSaved. `trireme local reset {}{}` returns to it.",
+            "\nSaved {}. `trireme local reset {}{}` returns to it.",
+            data_dir::label(&files.root),
             options.state,
             data_dir::option(&files.root)
         );
@@ -58,11 +64,10 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 /// Enters the namespaces of an existing cluster, and takes its lock.
-pub(super) fn open(selection: &Selection) -> Result<(Files, File)> {
-    let root = selection.directory()?;
-    user_namespace::check_access(&root)?;
-    origin::detach(&root)?;
-    let (files, _) = local_cluster::load(&root)?;
+pub(super) fn open(root: &Path) -> Result<(Files, File)> {
+    user_namespace::check_access(root)?;
+    origin::detach(root)?;
+    let (files, _) = local_cluster::load(root)?;
     user_namespace::enter(&files.root)?;
     let lock = lock::take(&files)?;
     Ok((files, lock))

@@ -60,6 +60,12 @@ pub fn settle(files: &Files) -> Result<()> {
         return remove(&files.states().join(CLONING));
     }
     origin::refuse_moved(files)?;
+    if let Some(Plan { state: Some(name), .. }) = pending_plan(files)? {
+        eprintln!(
+            "Completing the interrupted reset of {} to the state {name}.",
+            data_dir::label(&files.root)
+        );
+    }
     complete(files)?;
     ensure!(
         !files.states().join(CLONING).exists(),
@@ -70,6 +76,25 @@ pub fn settle(files: &Files) -> Result<()> {
         replace(files, None, &original, local_cluster::load(&files.root)?.1)?;
     }
     remove_replaced(files)
+}
+
+/// Describes the work that a running or interrupted command has left for [`settle`].
+pub fn pending_work(files: &Files) -> Result<Option<String>> {
+    let up = data_dir::up_command(&files.root);
+    Ok(match pending_plan(files)? {
+        Some(Plan { state: Some(name), .. }) => Some(format!(
+            "A reset to the state {name} is not complete. If it was interrupted, `{up}` completes it, and discards all changes \
+             since the save."
+        )),
+        None if files.states().join(CLONING).exists() => Some(format!(
+            "This clone is not complete. If it was interrupted, run `trireme local down --purge{}`, and clone again.",
+            data_dir::option(&files.root)
+        )),
+        None if !origin::marker(files).exists() => None,
+        _ => Some(format!(
+            "The volumes still refer to the directory from which this one was copied: run `{up}`."
+        )),
+    })
 }
 
 /// Removes the files of the replaced hosts.
@@ -225,12 +250,14 @@ mod tests {
             let plan = Plan { state: Some("s".into()), root: files.root.clone(), cluster };
             catalog::with_scratch(&files, |scratch| prepare(&files, &plan, &files.root, scratch)).unwrap();
             assert!(needs(&files, "s").unwrap());
+            assert!(pending_work(&files).unwrap().unwrap().contains("reset to the state s"));
             for (from, to) in &steps[..done] {
                 fs::rename(path(from), path(to)).unwrap();
             }
             swap(&files, &plan, &Cluster::sample()).unwrap();
             let found = [layer, "node-1/saved", "node-1/later", "node-2"].map(|name| path(name).exists());
             assert_eq!(found, [true, true, false, false], "after {done} steps");
+            assert_eq!(pending_work(&files).unwrap(), None);
             assert!(state.join(layer).exists() && !needs(&files, "s").unwrap());
             assert_eq!(local_cluster::load(dir.path()).unwrap().1.nodes, 1);
         }

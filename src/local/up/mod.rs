@@ -8,12 +8,13 @@
 //! - `cluster_file`: the file of `--config`; `project`: its labels, manifests and images; `published`: ports of `--publish`
 //! - `outside`: the user's proxy, and a trial of it
 //! - `images`: image settings of the nodes, and the address of the registry
-//! - `foreground`: supervises the cluster
+//! - `foreground`: supervises the cluster; `output`: the kubeconfig, warnings and the result for programs
 
 mod cluster_file;
 mod foreground;
 mod images;
 mod next_steps;
+mod output;
 mod outside;
 mod patience;
 mod port;
@@ -100,6 +101,8 @@ pub struct Options {
     /// The same for every `trireme agent`.
     #[arg(long, value_name = "OPTION")]
     agent_arg: Vec<String>,
+    #[command(flatten)]
+    output: output::OutputOptions,
 }
 
 impl Options {
@@ -149,7 +152,9 @@ pub fn run(mut options: Options) -> Result<()> {
     let options = &options;
     let begun = Instant::now();
     let root = options.selection.directory()?;
+    let output = options.output.begin(&options.selection, &root)?;
     local_cluster::origin::detach(&root)?;
+    context::selection::announce_up(&options.selection, &root, options.nodes)?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         data_dir::refuse_shared(&root)?;
     }
@@ -175,7 +180,7 @@ pub fn run(mut options: Options) -> Result<()> {
     }
     trial.into_iter().for_each(|trial| trial.report(&files));
     user_namespace::print_restrictions();
-    context::publish(&files, !options.repair);
+    output.publish(&files, !options.repair)?;
     for (name, load) in images {
         progress::step(&format!("image {name}"), || load.run())
             .context("the cluster runs, but lacks an image")?;
@@ -188,7 +193,7 @@ pub fn run(mut options: Options) -> Result<()> {
         println!("This is a debug build. Installations and measurements need `cargo build --release`.");
     }
     next_steps::print(&files, &cluster);
-    Ok(())
+    output.finish(&files, &cluster)
 }
 
 /// Starts the missing parts of a recorded cluster, and waits until its nodes are ready. Writes its context, but does not
@@ -339,7 +344,8 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
     }
     if options.ip_family.is_some_and(|family| family != cluster.ip_family) {
         bail!(
-            "--ip-family of a cluster cannot change: delete it with `trireme local down --purge`, or use another --name"
+            "--ip-family of a cluster cannot change: delete it with `trireme local down --purge{}`, or use another --name",
+            data_dir::option(&options.selection.directory()?)
         );
     }
     cluster.egress = options.egress.unwrap_or(cluster.egress);

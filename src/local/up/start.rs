@@ -24,10 +24,6 @@ use crate::support::data_dir::Defaults;
 use crate::support::families::{CLUSTER_CIDRS, PerFamily};
 use crate::support::{private_files, progress};
 
-/// The nodes share a disk with the user's other data, which may be almost full permanently. Therefore pressure begins
-/// only when little space is left in bytes.
-const EVICTION_HARD: [&str; 3] = ["memory.available<100Mi", "nodefs.available<1Gi", "nodefs.inodesFree<1%"];
-
 /// Starts all processes that do not run, and waits until the servers are ready.
 pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
     let notify = Listener::open(&PathBuf::from(format!("/run/trireme-{}/notify.sock", cluster.id)))?;
@@ -249,7 +245,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "images": super::images::node_settings(files),
             "insecureRegistries": cluster.insecure_registries,
             "runtimeHandlers": cluster.runtime_handlers,
-            "machine": {"evictionHard": EVICTION_HARD},
+            "machine": crate::local::local_cluster::pressure::node_settings(),
         });
         let _ = cluster.setup.host_path_map(index);
         set_families(&mut configuration, cluster);

@@ -135,6 +135,14 @@ pub fn kill_remaining(files: &Files) -> Result<()> {
     if is_inside() && is_inside_of(files)? { members::kill() } else { Ok(()) }
 }
 
+/// Like [`kill_remaining`], for an open directory that has lost its files.
+pub fn kill_members(cluster_root: &File) -> Result<()> {
+    let dir = cluster_root.metadata()?;
+    let label = fs::read_link(Path::new("/").join(LABEL)).unwrap_or_default();
+    let is_own = label.to_string_lossy().contains(&format!(" {} {} ", dir.dev(), dir.ino()));
+    if is_own { members::kill() } else { Ok(()) }
+}
+
 fn is_inside() -> bool {
     Path::new("/").join(LABEL).is_symlink()
 }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use anyhow::Result;
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::{
     admin, check, config, console, envtest, history, image, logs, node, reset, status, upgrade, why,
@@ -14,12 +14,20 @@ use crate::local::local_cluster::user_namespace::members;
 use crate::local::{chaos, down, list, saved, shell, up};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
-use crate::support::tips;
+use crate::support::{help, tips};
 
 const EXAMPLES: &str = "Try:
   trireme local up      start a cluster on this machine (short: trireme up)
   trireme console       open it in the browser
   trireme local down    stop it (short: trireme down)";
+
+const SELECTION: &str = "--name or --data-dir selects the cluster. Without them, `up` starts `local` and makes it the current cluster, which
+the other commands use. A command that stops or destroys needs one of the options while another cluster is current.";
+const STATUS_AND_LOCAL_STATUS: &str =
+    "Without options, `trireme status` shows the server, the node and all local clusters of this machine, and
+`trireme local status` only the current local cluster.";
+const OWN_NAME: &str =
+    "Here, --name is the name of this server or node. In other commands it selects a local cluster.";
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
 #[derive(Parser, Debug)]
@@ -35,26 +43,35 @@ pub struct Arguments {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Run a cluster for tests and development: several servers and nodes on this machine.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = SELECTION)]
     Local(Local),
     /// Run an API server.
+    #[command(after_help = OWN_NAME)]
     Server(Box<server::Options>),
     /// Run a node agent.
+    #[command(after_help = OWN_NAME)]
     Agent(Box<agent::Options>),
     /// Run a TCP load balancer for the API servers.
     Balancer(balancer::Options),
     /// Run the proxy of a Gateway or an IngressClass. The servers start it in pods.
     Gateway(gateway::Options),
     /// Check that this machine can run a server or node: kernel, cgroups, ports, clock, firewall.
+    #[command(
+        after_help = "It tests the machine. `trireme config check` only validates the configuration files."
+    )]
     Check(check::Options),
     /// Validate configuration files, and print examples.
     #[command(subcommand)]
     Config(config::Action),
     /// Show the servers and nodes on this machine.
+    #[command(after_help = STATUS_AND_LOCAL_STATUS)]
     Status(status::Options),
     /// Upgrade the services of this machine to this program, and go back if they do not become healthy.
     Upgrade(upgrade::Options),
-    /// Remove the server and the node of this machine: containers, network and data.
+    /// Wipe the server and the node of this machine: containers, network and data. Not for local clusters.
+    #[command(
+        after_help = "`trireme local reset` is another command: it returns a local cluster to a saved state."
+    )]
     Reset(reset::Options),
     /// List and enter the containers of this machine, and print their logs, without the API.
     #[command(subcommand)]
@@ -74,6 +91,9 @@ enum Command {
     #[command(subcommand)]
     Volume(volumes::command::Action<admin::connect::Target>),
     /// Search the logs of all pods, also of deleted ones.
+    #[command(
+        after_help = "It asks the API. `trireme node logs` reads one container's files on this machine, without the API."
+    )]
     Logs(logs::Options),
     /// Administer a cluster: members, backups, certificates, tokens, encryption keys, drills, recovery, support bundles.
     #[command(subcommand)]
@@ -114,8 +134,9 @@ enum Local {
     #[command(visible_alias = "get", alias = "ls")]
     List(list::Options),
     /// Show the servers and nodes of the local cluster.
+    #[command(after_help = STATUS_AND_LOCAL_STATUS)]
     Status(status::Options),
-    /// Run a command, or a shell, in the network namespace of a server or node.
+    /// Run a command, or a shell, in the network of a server or node. It runs as root on your real files: a node has no file system of its own.
     Shell(shell::Options),
     /// Save the objects, images and volume data of the local cluster.
     Save(saved::save::Options),
@@ -147,14 +168,22 @@ fn with_advice(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
 fn with_tips(error: clap::Error, words: &[OsString]) -> clap::Error {
     let program = Arguments::command();
     let typed = error.get(ContextKind::InvalidSubcommand).map(|word| OsString::from(word.to_string()));
-    let mut before = words.iter().skip(1).take_while(|word| Some(*word) != typed.as_ref());
-    tips::correct(error, before.find_map(|word| program.find_subcommand(word)).map(clap::Command::get_name))
+    let (mut command, mut names) = (&program, Vec::new());
+    for word in words.iter().skip(1).take_while(|word| Some(*word) != typed.as_ref()) {
+        if let Some(inner) = command.find_subcommand(word) {
+            names.push(inner.get_name());
+            command = inner;
+        }
+    }
+    tips::correct(error, &names.join(" "))
 }
 
 impl Arguments {
     /// Parses a command line, which begins with the name of the program.
     pub fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
-        Self::try_parse_from(words)
+        help::with_groups(Self::command())
+            .try_get_matches_from(words)
+            .and_then(|mut matches| Self::from_arg_matches_mut(&mut matches))
             .map_err(|error| with_advice(&error, words).unwrap_or_else(|| with_tips(error, words)))
     }
 
@@ -279,6 +308,46 @@ mod tests {
                 "{line}: {error}"
             );
         }
+    }
+
+    fn error_of(line: &str) -> String {
+        Arguments::from_words(&Vec::from_iter(line.split(' ').map(OsString::from))).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn arguments_of_other_tools_and_of_local_reset_get_a_tip() {
+        for (line, expected) in [
+            ("t local create cluster", "omit 'cluster': `trireme local up`"),
+            ("t local up dev", "`trireme local up --name dev`"),
+            ("t down --purge dev", "`trireme local down --name dev`"),
+            ("t local get clusters", "`trireme local list`"),
+            ("t reset seeded", "`trireme local reset`"),
+            ("t reset --name=dev", "`trireme local reset`"),
+            ("t reset --yes --no-wait", "`trireme local reset`"),
+            ("t local up --severs 3", "--servers"),
+        ] {
+            assert!(error_of(line).contains(expected), "{line}: {}", error_of(line));
+        }
+        assert!(!error_of("t admin token list dev").contains("local"));
+    }
+
+    #[test]
+    fn only_reset_changes_its_meaning_without_the_word_local() {
+        let program = Arguments::command();
+        let local = program.find_subcommand("local").unwrap().get_subcommands();
+        let words = local.flat_map(|command| command.get_all_aliases().chain([command.get_name()]));
+        let shared = Vec::from_iter(words.filter(|word| program.find_subcommand(word).is_some()));
+        assert_eq!(shared, ["up", "down", "status", "reset"]);
+    }
+
+    #[test]
+    fn the_help_lists_each_command_in_one_group() {
+        let page = error_of("t --help");
+        for command in Arguments::command().get_subcommands() {
+            let count = page.matches(&format!("\n  {:<12}", command.get_name())).count();
+            assert_eq!(count, usize::from(!command.is_hide_set()), "{}: {page}", command.get_name());
+        }
+        assert!(page.contains("For developers") && page.contains("--log-level"), "{page}");
     }
 
     fn assert_options_or_advice<T: clap::Args + serde::de::DeserializeOwned>() {

@@ -13,6 +13,9 @@ const WIDTH: usize = 110;
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
     /// Validate the configuration files, and the files that they name. Changes nothing.
+    #[command(
+        after_help = "It reads only files. `trireme check` also tests the machine: kernel, cgroups, ports, clock, firewall."
+    )]
     Check(ConfigFiles),
     /// Print a configuration file with all keys as comments.
     Example {

@@ -4,6 +4,7 @@ pub mod allocator;
 pub mod config;
 pub mod data_dir;
 pub mod families;
+pub mod help;
 pub mod http_server;
 pub mod image_api;
 pub mod kubeconfig;

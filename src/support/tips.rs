@@ -1,4 +1,4 @@
-//! Tips for unknown commands.
+//! Tips for unknown commands and arguments.
 //!
 //! Invariant: a similar spelling never leads to a command or option that deletes data or disturbs a cluster.
 
@@ -25,14 +25,41 @@ const TIPS: [(&str, &str); 11] = [
     ("kubeconfig export context", "`trireme local up` writes the context trireme-NAME to your kubeconfig"),
     ("ssh shell", "`trireme local shell node-1` opens a shell in the network of a node"),
     ("node nodes scale", "`trireme local up --nodes N` adds or removes nodes"),
-    ("save clone", "`trireme local --help` lists the commands for local clusters"),
+    ("save clone states", "`trireme local --help` lists the commands for local clusters"),
 ];
 
-/// Replaces the suggestions of an error. `command` is the first subcommand, if it is valid.
-pub fn correct(mut error: clap::Error, command: Option<&str>) -> clap::Error {
+/// Returns the tip for an unexpected argument of a command, such as `local up`.
+fn for_argument(command: &str, argument: &str) -> Option<String> {
+    let of_local_reset = ["--name", "--data-dir", "--timeout", "--no-wait"].contains(&argument);
+    let is_option = argument.starts_with('-');
+    let name = command.trim_start_matches("local ");
+    Some(match (name, argument) {
+        _ if command == "reset" && (of_local_reset || !is_option) => {
+            "`trireme local reset` returns a local cluster to a saved state; `trireme reset` wipes this machine".into()
+        }
+        _ if is_option => return None,
+        ("list", _) => "`trireme local list` lists the local clusters without further words; kubectl lists their objects".into(),
+        ("up" | "down" | "status" | "states" | "chaos", "cluster" | "clusters") => {
+            format!("omit '{argument}': `trireme local {name}`, and --name NAME selects a cluster")
+        }
+        ("up" | "down" | "status" | "states" | "chaos", _) => {
+            format!("--name selects a cluster: `trireme local {name} --name {argument}`")
+        }
+        _ => return None,
+    })
+}
+
+/// Replaces the suggestions of an error. `command` has the names of the valid subcommands, such as `local up`.
+pub fn correct(mut error: clap::Error, command: &str) -> clap::Error {
+    let argument = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
+    if let Some(tip) = argument.and_then(|argument| for_argument(command, &argument.to_string())) {
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     let has = |words: &str, word: &str| words.split(' ').any(|own| own == word);
     let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
-    let applies = error.kind() == ErrorKind::InvalidSubcommand && matches!(command, None | Some("local"));
+    let applies = error.kind() == ErrorKind::InvalidSubcommand && matches!(command, "" | "local");
     if let Some((_, tip)) = TIPS.into_iter().find(|(words, _)| applies && has(words, &typed)) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

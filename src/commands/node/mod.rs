@@ -37,6 +37,9 @@ pub enum Action {
         node: Node,
     },
     /// Print the log of a container.
+    #[command(
+        after_help = "It reads one container's files on this machine, without the API. `trireme logs` searches all pods through the API."
+    )]
     Logs {
         #[command(flatten)]
         selector: Selector,

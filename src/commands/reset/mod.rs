@@ -13,15 +13,15 @@ use crate::daemons::installation::ConfigFiles;
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
 use crate::host::services::{self, Unit};
-use crate::host::{mounts, privilege};
+use crate::host::{caller, mounts, privilege};
 use crate::support::data_dir::{self, Defaults, Kind};
 use crate::support::{confirm, progress};
 
 /// Time that a process has to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const NOT_LOCAL: &str = "`trireme reset`, run by root, removes the server and the node of a real cluster. The commands for local \
-                         clusters begin with `trireme local`";
+const NOT_LOCAL: &str = "`trireme local reset` returns a local cluster to a saved state. `trireme reset` is for root on a machine \
+                         of a real cluster, and wipes its server and node";
 
 /// Options of `trireme reset`.
 #[derive(clap::Args, Debug)]
@@ -47,11 +47,19 @@ pub fn run(options: &Options) -> Result<()> {
     let (server, agent) = options.files.directories()?;
     let server_dir = own_directory(&server.data_dir, Kind::Server)?;
     let agent_dir = own_directory(&agent.data_dir, Kind::Agent)?;
+    let may_mean_local = !options.yes && has_local_clusters();
+    if may_mean_local && server_dir.is_none() && agent_dir.is_none() && !has_units()? {
+        anyhow::bail!(
+            "nothing was changed: this machine has only local clusters. {NOT_LOCAL}; --yes runs it anyway"
+        );
+    }
     println!("{}", plan(server_dir.as_deref(), agent_dir.as_deref(), options.purge));
-    if !options.yes {
+    if may_mean_local {
+        println!("\nYou also have a local cluster. {NOT_LOCAL}.");
         // A user who has meant `trireme local reset` would readily type "reset".
-        println!("\n{NOT_LOCAL}.");
-        confirm::ask(if has_local_clusters() { "wipe this machine" } else { "reset" })?;
+        confirm::ask("wipe this machine")?;
+    } else if !options.yes {
+        confirm::ask("reset")?;
     }
     progress::step("services", || stop(server_dir.iter().chain(&agent_dir)))?;
     let mut kept = Vec::new();
@@ -74,7 +82,16 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Returns whether root or the caller of sudo has a local cluster.
 fn has_local_clusters() -> bool {
-    !data_dir::clusters().is_empty() || crate::local::context::current().is_some()
+    let of_caller = caller::home().is_ok_and(|home| {
+        let defaults = Defaults::below(&home.join(".local/share/trireme"));
+        caller::with_rights(caller::sudo_user(), || Ok(defaults.clusters())).is_ok_and(|all| !all.is_empty())
+    });
+    of_caller || !data_dir::clusters().is_empty() || crate::local::context::current().is_some()
+}
+
+fn has_units() -> Result<bool> {
+    let mut units = Unit::ALL.into_iter().filter(|_| services::has_manager());
+    units.try_fold(false, |found, unit| Ok(found || unit.state()?.is_installed))
 }
 
 /// Refuses to continue if a unit has directories that the configuration files do not name.

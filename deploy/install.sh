@@ -15,6 +15,7 @@ archive=$(dirname "$(realpath "$0")")
 etc=/etc/trireme
 network_manager=/etc/NetworkManager/conf.d/trireme.conf
 logrotate=/etc/logrotate.d/trireme
+apparmor=/etc/apparmor.d/trireme
 
 fail() {
     echo "install.sh: $*" >&2
@@ -48,6 +49,21 @@ reload_network_manager() {
         echo "install.sh: NetworkManager reads $network_manager at its next start" >&2
 }
 
+# Lets users start local clusters where AppArmor restricts user namespaces. AppArmor 3 cannot parse the profile.
+install_apparmor_profile() {
+    if [ ! -e $apparmor ] && [ -e /etc/apparmor.d/abi/4.0 ] && grep -qsx 1 /proc/sys/kernel/apparmor_restrict_unprivileged_userns; then
+        install -m 644 "$archive/apparmor/trireme" $apparmor
+        apparmor_parser --replace $apparmor || echo "install.sh: a local cluster needs root until $apparmor is loaded" >&2
+    fi
+}
+
+# Keeps a profile that the administrator has written for another path.
+remove_apparmor_profile() {
+    grep -qs '^profile trireme /{usr,' $apparmor || return 0
+    apparmor_parser --remove $apparmor || echo "install.sh: the AppArmor profile trireme may stay loaded until the next boot" >&2
+    rm $apparmor
+}
+
 uninstall() {
     [ ! -e /usr/bin/trireme ] || fail "the Debian package is installed: run 'trireme reset', then 'apt purge trireme'"
     can_create $program || fail "nothing was changed: $program is read-only. Remount its file system with 'mount -o remount,rw'"
@@ -57,6 +73,7 @@ uninstall() {
         rm -f /etc/systemd/system/$name.service /etc/init.d/$name /var/log/$name.log*
     done
     [ ! -e $network_manager ] || { rm $network_manager && reload_network_manager; }
+    remove_apparmor_profile
     # Other files, such as keys and the S3 credentials in server.env, may be needed to read backups.
     rm -f $etc/server.yaml $etc/agent.yaml $etc/token
     [ ! -d $etc ] || rmdir --ignore-fail-on-non-empty $etc
@@ -173,6 +190,7 @@ install_and_start() {
         install -D -m 644 "$archive/network-manager/trireme.conf" $network_manager
         reload_network_manager
     fi
+    install_apparmor_profile
     [ -z "$firewall" ] ||
         printf '\nThe firewall is not open for the cluster. Run this again with --open-firewall, or run:\n%s\n\n' "$firewall"
     "start_with_$manager"

@@ -27,6 +27,7 @@ use support::{allocator, errors};
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
+    host::apparmor::leave_profile_as_root();
     // The shim must start before any thread exists. Only the agent runs it.
     let mut arguments = std::env::args_os();
     if arguments.nth(1).is_some_and(|first| first == "shim") {

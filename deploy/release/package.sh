@@ -34,6 +34,7 @@ archive() {
     install -D -m 755 -t "$root/openrc" deploy/openrc/trireme
     install -m 644 -t "$root/openrc" deploy/openrc/logrotate
     install -D -m 644 -t "$root/network-manager" deploy/network-manager/trireme.conf
+    install -D -m 644 -t "$root/apparmor" deploy/apparmor/trireme
     install -D -m 644 -t "$root/examples" deploy/examples/*
     for role in server agent; do "$runnable" config example $role >"$root/examples/$role.yaml"; done
     pack "$work" "$name" | gzip -n "-$((level > 0 ? level : 1))" >"$out/$name.tar.gz"
@@ -47,6 +48,8 @@ debian_package() {
         sed 's|/usr/local/bin/|/usr/bin/|' "$unit" >"$root/lib/systemd/system/${unit##*/}"
     done
     install -D -m 644 -t "$root/usr/lib/NetworkManager/conf.d" deploy/network-manager/trireme.conf
+    # postinst copies it to /etc/apparmor.d, where it would make the service of AppArmor 3 fail.
+    install -D -m 644 -t "$root/usr/share/trireme/apparmor" deploy/apparmor/trireme
     for completion in bash:bash-completion/completions/trireme zsh:zsh/vendor-completions/_trireme \
         fish:fish/vendor_completions.d/trireme.fish; do
         "$runnable" completion "${completion%:*}" | install -D -m 644 /dev/stdin "$root/usr/share/${completion#*:}"

@@ -1,7 +1,8 @@
 //! Interfaces to the host: its address, network namespaces, processes and their inherited state, capabilities, readiness
-//! notification, the caller of sudo, a private `/run`, the container around a local cluster, the user's proxy and logins.
+//! notification, the caller of sudo, a private `/run`, AppArmor, the container around a local cluster, the user's proxy and logins.
 
 pub mod address;
+pub mod apparmor;
 pub mod caller;
 pub mod container;
 pub mod inherited;

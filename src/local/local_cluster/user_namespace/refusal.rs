@@ -1,5 +1,7 @@
 //! Names the setting that forbids user namespaces. The kernel reports most of them with the same error.
 
+use crate::host::apparmor;
+
 /// File in `/proc`, the line in it that shows the cause, and the cause with its remedy. The first match applies.
 const CAUSES: [(&str, &str, &str); 4] = [
     (
@@ -17,13 +19,9 @@ const CAUSES: [(&str, &str, &str); 4] = [
         "Seccomp:\t2",
         "A seccomp filter is active, and Docker's default one forbids user namespaces: start the container with --privileged",
     ),
-    (
-        "sys/kernel/apparmor_restrict_unprivileged_userns",
-        "1",
-        "AppArmor restricts user namespaces: add the profile of docs/start/without-root.md, or lift the restriction with \
-         `sysctl kernel.apparmor_restrict_unprivileged_userns=0`",
-    ),
+    ("sys/kernel/apparmor_restrict_unprivileged_userns", "1", APPARMOR),
 ];
+const APPARMOR: &str = "AppArmor restricts user namespaces";
 const OTHER_CAUSES: &str =
     "The kernel refuses it in a chroot, above user.max_user_namespaces, or if a security module forbids it";
 
@@ -31,13 +29,21 @@ const OTHER_CAUSES: &str =
 pub fn explain(step: &str) -> String {
     let cause = cause(|file| base::system_file::read(format!("/proc/{file}")).unwrap_or_default());
     format!(
-        "cannot {step} for a cluster without root. {cause}. A cluster of root (sudo) needs no user namespace"
+        "cannot {step} for a cluster without root. {cause}A cluster of root (sudo) needs no user namespace"
     )
 }
 
-fn cause(read: impl Fn(&str) -> String) -> &'static str {
+/// Returns whole sentences, which end with white space.
+fn cause(read: impl Fn(&str) -> String) -> String {
     let found = CAUSES.into_iter().find(|&(file, sign, _)| read(file).lines().any(|line| line == sign));
-    found.map_or(OTHER_CAUSES, |(_, _, cause)| cause)
+    match (found.map_or(OTHER_CAUSES, |(_, _, cause)| cause), std::env::current_exe()) {
+        (APPARMOR, Ok(program)) => format!(
+            "{APPARMOR}. This command allows them for {}:\n\n    {}\n\n",
+            program.display(),
+            apparmor::install_command(&program)
+        ),
+        (cause, _) => format!("{cause}. "),
+    }
 }
 
 #[cfg(test)]
@@ -51,7 +57,7 @@ mod tests {
             ("max_user_namespaces", "1000\n", "chroot"),
             ("userns_clone", "0\n", "reserved for root"),
             ("status", "Name:\tx\nSeccomp:\t2\n", "Docker"),
-            ("unprivileged_userns", "1\n", "AppArmor"),
+            ("unprivileged_userns", "1\n", "sudo apparmor_parser -r /etc/apparmor.d/trireme-"),
         ] {
             let found = cause(|file| if file.ends_with(name) { text.to_owned() } else { String::new() });
             assert!(found.contains(expected), "{name}: {found}");

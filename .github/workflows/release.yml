@@ -38,6 +38,8 @@ jobs:
     permissions:
       contents: write
       packages: write
+      id-token: write
+      attestations: write
     env:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
@@ -46,19 +48,39 @@ jobs:
         with:
           merge-multiple: true
       - name: Publish the image for both architectures
+        id: image
         run: |
           podman login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           podman manifest create release
           for archive in "$PWD"/*.oci.tar; do podman manifest add release "oci-archive:$archive"; done
-          podman manifest push --all release "docker://ghcr.io/${GH_REPO,,}:${GITHUB_REF_NAME#v}"
+          podman manifest push --all --digestfile digest release "docker://ghcr.io/${GH_REPO,,}:${GITHUB_REF_NAME#v}"
+          printf 'name=%s\ndigest=%s\n' "ghcr.io/${GH_REPO,,}" "$(cat digest)" >>"$GITHUB_OUTPUT"
+      - name: Attest the image
+        uses: actions/attest@v4
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
+      - name: List the checksums
+        run: sha256sum trireme[-_]* >SHA256SUMS
+      - name: Attest the files
+        uses: actions/attest@v4
+        with:
+          subject-checksums: SHA256SUMS
       - name: Publish the files
-        run: |
-          sha256sum trireme[-_]* >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes trireme[-_]* SHA256SUMS
+        run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes trireme[-_]* SHA256SUMS
 
   try:
     needs: publish
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      packages: read
+      attestations: read
     steps:
       - uses: actions/checkout@v4
         with:
@@ -71,3 +93,22 @@ jobs:
         run: |
           kubectl apply -f deploy/examples/hello.yaml
           kubectl -n hello rollout status deployment/hello --timeout 2m
+      - name: Pull an image, and make an outside request from its pod
+        run: |
+          kubectl -n hello create deployment web --image=nginx
+          kubectl -n hello rollout status deployment/web --timeout 3m
+          kubectl -n hello exec deployment/web -- curl -fsS --max-time 20 --retry 3 -o /dev/null https://github.com/robots.txt
+      - name: Verify the attestations as the manual does
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          gh release download "$GITHUB_REF_NAME" --pattern "*_$(dpkg --print-architecture).deb"
+          gh attestation verify trireme_*.deb --repo "$GH_REPO"
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          gh attestation verify "oci://ghcr.io/${GH_REPO,,}:${GITHUB_REF_NAME#v}" --repo "$GH_REPO"
+      - name: Explain a failure
+        if: failure()
+        run: |
+          kubectl get pods --all-namespaces --output wide
+          kubectl get events --all-namespaces --field-selector type=Warning

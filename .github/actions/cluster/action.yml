@@ -10,7 +10,6 @@ inputs:
     default: local
   options:
     description: Options of `trireme local up`, separated by white space.
-    default: --egress
   token:
     description: Token for the download.
     default: ${{ github.token }}

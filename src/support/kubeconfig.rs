@@ -41,6 +41,11 @@ impl Merged {
         current_context(&self.content).is_some()
     }
 
+    /// Returns the name of the selected context.
+    pub fn context(&self) -> Option<&str> {
+        self.content.current_context.as_deref()
+    }
+
     /// Returns the namespace of the context, if it names one.
     pub fn namespace(&self) -> Option<&str> {
         current_context(&self.content)?.namespace.as_deref().filter(|name| !name.is_empty())

@@ -45,5 +45,10 @@ pub const FILES: &[(&str, &str)] = files![
     "application_graph.js",
     "history.js",
     "undo.js",
-    "changes.js"
+    "changes.js",
+    "cluster.js",
+    "containers.js",
+    "data.js",
+    "helm.js",
+    "forwards.js"
 ];

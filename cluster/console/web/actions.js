@@ -1,22 +1,28 @@
-// Actions on an object: scale, restart, roll back, cordon, drain, delete. Each does what its kubectl command does.
+// Actions on an object: scale, restart, roll back, cordon, drain, forward a port, delete. Each does what its kubectl command does.
 
 import {json, patch, pathOf, pause, query, resources, selectorText, send} from './api.js';
+import {inCluster} from './cluster.js';
 import {confirm, h} from './dom.js';
+import {forwardPort} from './forwards.js';
 import {ROLLOUTS} from './health.js';
 import {may} from './permissions.js';
 import {plural} from './units.js';
 
+/** Asks before an action on an object, and names its cluster. */
+const ask = (verb, {namespace, name}, content, action, kind) =>
+  confirm([verb, kind, name].filter(Boolean).join(' '), [inCluster(namespace), content], verb, action);
+
 async function scale(path, {metadata}) {
   const {spec} = await json(`${path}/scale`);
   const input = h('input', {type: 'number', min: 0, required: true, value: spec.replicas ?? 0});
-  confirm(`Scale ${metadata.name}`, h('label', null, 'Replicas', input), 'Scale', () => patch(`${path}/scale`, {spec: {replicas: +input.value}}));
+  ask('Scale', metadata, h('label', null, 'Replicas', input), () => patch(`${path}/scale`, {spec: {replicas: +input.value}}));
   input.select();
 }
 
 function restart(path, {metadata, spec}) {
   if (spec.paused) throw new Error('The rollout is paused: resume it first.');
   const change = () => ({spec: {template: {metadata: {annotations: {'kubectl.kubernetes.io/restartedAt': new Date().toISOString()}}}}});
-  confirm(`Restart ${metadata.name}`, h('p', null, 'All its pods are replaced, as in a rollout.'), 'Restart', () => patch(path, change()));
+  ask('Restart', metadata, h('p', null, 'All its pods are replaced, as in a rollout.'), () => patch(path, change()));
 }
 
 const revisionsOf = resource => resource.id === 'deployments.apps' ? 'replicasets.apps' : 'controllerrevisions.apps';
@@ -32,7 +38,7 @@ async function rollBack(path, {metadata, spec}, resource) {
   if (!earlier.length) throw new Error('It has no earlier revision.');
   const images = item => (item.data ?? item).spec.template.spec.containers.map(container => container.image).join(', ');
   const choice = h('select', null, earlier.map(item => h('option', null, `${number(item)}: ${images(item)}`)));
-  confirm(`Roll back ${metadata.name}`, h('label', null, 'Revision', choice), 'Roll back', () => {
+  ask('Roll back', metadata, h('label', null, 'Revision', choice), () => {
     const item = earlier[choice.selectedIndex];
     if (!isDeployment) return patch(path, item.data, 'strategic-merge');
     delete item.spec.template.metadata.labels['pod-template-hash'];
@@ -51,7 +57,7 @@ async function drain(path, {metadata}) {
   const content = [h('p', null, `This cordons the node, and evicts ${plural(first.length, 'pod')} within the disruption budgets.`),
     warn('Not replaced, as they have no controller', pod => !pod.metadata.ownerReferences?.some(owner => owner.controller)),
     warn('Lose the data of emptyDir volumes', pod => pod.spec.volumes?.some(volume => volume.emptyDir))];
-  confirm(`Drain ${metadata.name}`, content, 'Drain', async (show, closed) => {
+  ask('Drain', metadata, content, async (show, closed) => {
     await cordon(path, true);
     // Pods that tolerate the cordon come back, and are not evicted again.
     const uids = new Set((await leaving()).map(pod => pod.metadata.uid));
@@ -82,20 +88,22 @@ async function drain(path, {metadata}) {
 
 function remove(path, {metadata}, resource) {
   const body = {propagationPolicy: 'Background', preconditions: {uid: metadata.uid}};
-  confirm(`Delete ${resource.kind} ${metadata.name}`, h('p', null, 'The objects that it owns or contains are deleted, too.'), 'Delete', async () => {
+  ask('Delete', metadata, h('p', null, 'The objects that it owns or contains are deleted, too.'), async () => {
     await json(path, {method: 'DELETE', body});
     location.hash = `#/${resource.id}`;
-  });
+  }, resource.kind);
 }
 
 /** Returns a function that creates the buttons of the permitted actions. `current` returns the newest object, and `error` shows failures. */
 export async function actions(resource, current, error) {
   const [{id}, {metadata}, isNode, rollsOut] = [resource, current(), resource.id === 'nodes', ROLLOUTS.includes(resource.id)];
-  const [mayScale, mayPatch, mayListRevisions, mayEvict, mayDelete] = await Promise.all([
+  const [mayScale, mayPatch, mayListRevisions, mayEvict, mayForward, mayDelete] = await Promise.all([
     resource.canScale && may('patch', `${id}/scale`, metadata),
     (rollsOut || isNode) && may('patch', id, metadata),
     rollsOut && may('list', revisionsOf(resource), {namespace: metadata.namespace}),
     isNode && may('create', 'pods/eviction'),
+    (id === 'pods' || (id === 'services' && current().spec.selector)) &&
+      may('create', 'pods/portforward', id === 'pods' ? metadata : {namespace: metadata.namespace}),
     resource.verbs.includes('delete') && may('delete', id, metadata),
   ]);
   const all = (isCordoned = current().spec?.unschedulable) => ({
@@ -104,6 +112,7 @@ export async function actions(resource, current, error) {
     'Roll back': mayPatch && mayListRevisions && rollBack,
     [isCordoned ? 'Uncordon' : 'Cordon']: isNode && mayPatch && (path => cordon(path, !isCordoned)),
     'Drain': mayPatch && mayEvict && drain,
+    'Forward a port': mayForward && forwardPort,
     'Delete': mayDelete && remove,
   });
   const run = async action => action(pathOf(resource, current().metadata), current(), resource);

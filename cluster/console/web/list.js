@@ -5,6 +5,7 @@ import {age, errorBox, fill, h, throttled} from './dom.js';
 import {ROLLOUTS, problemOf} from './health.js';
 import {rowMenu} from './row_menu.js';
 import {quantity, readable} from './units.js';
+import {publishedPorts} from './urls.js';
 import {usageColumns} from './usage.js';
 
 /** In pixels, as `--row` in the style sheet. */
@@ -14,11 +15,15 @@ const SPARE_ROWS = 8;
 const QUANTITIES = new Map([['capacity', 'storage'], ['cpu', 'cpu'], ['memory', 'memory']]);
 const collator = new Intl.Collator('en', {numeric: true});
 
+const onHost = row => [...new Set(publishedPorts(row.object).map(own => own.address))].join(', ');
+
 /** Returns the columns, each with its text in a row and the value to sort by. */
 function columnsOf(resource, definitions, namespace, usage) {
   const columns = definitions.map(({name, priority}, index) => {
     const created = row => row.object.metadata.creationTimestamp;
     if (name === 'Age') return {name, text: row => age(created(row)), order: row => -Date.parse(created(row))};
+    // The host of a local cluster reaches a load balancer only through its published ports.
+    if (resource.id === 'services' && name === 'External-IP') return {name: 'External address', text: row => onHost(row) || row.cells[index]};
     // A column of a custom resource may have the same name and another meaning.
     const unit = !priority && ['', 'storage.k8s.io', 'metrics.k8s.io'].includes(resource.group) && QUANTITIES.get(name.toLowerCase());
     if (unit) return {name, text: row => readable(unit, row.cells[index] ?? ''), order: row => quantity(row.cells[index]) || 0};
@@ -43,7 +48,7 @@ export function list(resource, {namespace, signal}) {
     if (!state) return;
     error.textContent = state.error?.message ?? '';
     const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const textOf = row => row.text ??= [row.cells, row.object.metadata.namespace,
+    const textOf = row => row.text ??= [row.cells, row.object.metadata.namespace, resource.id === 'services' ? onHost(row) : [],
       Object.entries(row.object.metadata.labels ?? {}).map(pair => pair.join('='))].flat().join(' ').toLowerCase();
     const {text, order} = columns[sort.index] ?? {};
     rows = [...state.rows.values()].filter(row => words.every(word => textOf(row).includes(word)));
@@ -92,7 +97,7 @@ export function list(resource, {namespace, signal}) {
 
   const updateSoon = throttled(update, 250);
   const usage = usageColumns(resource, {namespace}, signal, updateSoon);
-  watch(resource, {namespace, isWhole: [...ROLLOUTS, 'persistentvolumeclaims'].includes(resource.id)}, signal, changed => {
+  watch(resource, {namespace, isWhole: [...ROLLOUTS, 'persistentvolumeclaims', 'services'].includes(resource.id)}, signal, changed => {
     state = changed;
     if (columns.length) return updateSoon();
     columns = columnsOf(resource, state.columns, namespace, usage);

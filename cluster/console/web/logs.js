@@ -1,4 +1,4 @@
-// Searches and follows logs: of a pod, a workload, a node, a namespace or the whole cluster. The newest line is first.
+// Searches and follows logs: of a pod, a workload, a node, a namespace or the whole cluster. The newest line is last.
 
 import {lines, pause, query, send} from './api.js';
 import {errorBox, fill, h, throttled} from './dom.js';
@@ -6,6 +6,8 @@ import {plural} from './units.js';
 
 const LIMIT = 500;
 const MAX_LINES = 2000;
+/** Distance from the end within which the output keeps scrolling, in pixels. */
+const END_MARGIN = 12;
 const RANGES = {'Any time': 0, 'Last 5 minutes': 300, 'Last hour': 3600, 'Last day': 86400, 'Last week': 604800};
 
 /** `source`: parameters of the search that the user cannot change. */
@@ -19,6 +21,9 @@ export function logs({namespace, ...source}, signal) {
     h('span.muted', {title: time}, `${new Date(time).toLocaleString('sv')} ${[!namespace && own, !source.pod && pod, container].filter(Boolean).join('/')} `),
     text.replace(/\x1b\[[\d;]*m|\r$/g, ''));
   let running = new AbortController();
+  // New lines scroll the output only while the reader is at its end.
+  let isAtEnd = true;
+  output.addEventListener('scroll', () => { isAtEnd = output.scrollHeight - output.scrollTop - output.clientHeight < END_MARGIN; });
 
   async function search() {
     running.abort();
@@ -29,8 +34,10 @@ export function logs({namespace, ...source}, signal) {
     const show = throttled(() => {
       if (stop.aborted) return;
       const added = waiting.splice(0).slice(-MAX_LINES).map(element);
-      isFollowed ? output.prepend(...added.reverse()) : output.append(...added);
-      while (output.children.length > MAX_LINES) output.lastChild.remove();
+      // Without `follow`, the server sends the newest line first.
+      isFollowed ? output.append(...added) : output.prepend(...added.reverse());
+      while (output.children.length > MAX_LINES) output.firstChild.remove();
+      if (isAtEnd) output.scrollTop = output.scrollHeight;
       const count = output.children.length;
       status.textContent = count >= LIMIT ? `The newest ${count} lines` : plural(count, 'line');
     }, 150);
@@ -38,16 +45,21 @@ export function logs({namespace, ...source}, signal) {
     try {
       const response = await send(`/trireme/v1/${namespace ? `namespaces/${encodeURIComponent(namespace)}/` : ''}logs?${query(parameters)}`, {signal: stop});
       fill(output);
+      isAtEnd = true;
       show();
       for await (const line of lines(response)) {
         line.warning ? error.textContent = `${error.textContent}${line.warning}\n`.slice(-1000) : waiting.push(line);
         show();
       }
-      // Servers end the response after some minutes.
-      if (isFollowed) await pause(1000).then(() => stop.aborted || search());
     } catch (failure) {
-      if (!stop.aborted) [error.textContent, status.textContent] = [failure.message, ''];
+      if (stop.aborted) return;
+      [error.textContent, status.textContent] = [failure.code ? failure.message : 'No connection to the server.', ''];
+      if (failure.code) return;
     }
+    if (!isFollowed) return;
+    // Servers end the response after some minutes. The next one replaces all lines, so it waits for a reader who has scrolled up.
+    do await pause(1000); while (!isAtEnd && !stop.aborted);
+    if (!stop.aborted) search();
   }
 
   search();

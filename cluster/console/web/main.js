@@ -1,16 +1,19 @@
 // The frame of the console: navigation, keyboard shortcuts, and the page for each address.
 //
-// Pages: overview.js, list.js (row_menu.js), object.js (with summary.js, charts.js, actions.js), editor.js (diff.js, yaml_view.js),
-// logs.js, terminal.js (screen.js), namespaces.js, control_plane.js (certificates.js), application.js (application_graph.js),
-// history.js (undo.js, changes.js).
-// Shared: api.js, dom.js, health.js (advice.js), problems.js, permissions.js, usage.js, urls.js, poll.js, units.js, capacity.js.
+// Pages: overview.js, list.js (row_menu.js), object.js (with summary.js, containers.js, data.js, charts.js, actions.js),
+// editor.js (diff.js, yaml_view.js), logs.js, terminal.js (screen.js), namespaces.js, control_plane.js (certificates.js),
+// application.js (application_graph.js), history.js (undo.js, changes.js), helm.js, forwards.js.
+// Shared: api.js, cluster.js, dom.js, health.js (advice.js), problems.js, permissions.js, usage.js, urls.js, poll.js, units.js, capacity.js.
 // Signing in: sign_in.js, credentials.js.
 // A page gets a signal that aborts when the user leaves it, which ends its requests.
 
-import {discover, findResource, json, resources, signOut, token} from './api.js';
+import {discover, findResource, isProxied, json, resources, signOut, token} from './api.js';
+import {clusterLabel, clusterName, loadSettings} from './cluster.js';
 import {controlPlane} from './control_plane.js';
 import {confirm, errorBox, fill, h, table} from './dom.js';
 import {creator} from './editor.js';
+import {forwardsPage} from './forwards.js';
+import {helmReleases} from './helm.js';
 import {deleted} from './history.js';
 import {list} from './list.js';
 import {logs} from './logs.js';
@@ -21,9 +24,10 @@ import {mayCreate} from './permissions.js';
 import {redeemTicket, signIn, userName} from './sign_in.js';
 
 const MENU = {
-  '': {Overview: '', Applications: 'applications', Logs: 'logs', Events: 'events', 'Recently deleted': 'deleted'},
+  '': {Overview: '', Applications: 'applications', 'Helm releases': 'helm', Logs: 'logs', Events: 'events', 'Recently deleted': 'deleted'},
   Workloads: {Pods: 'pods', Deployments: 'deployments.apps', StatefulSets: 'statefulsets.apps', DaemonSets: 'daemonsets.apps', Jobs: 'jobs.batch', CronJobs: 'cronjobs.batch'},
-  Network: {Services: 'services', Ingresses: 'ingresses.networking.k8s.io', Gateways: 'gateways.gateway.networking.k8s.io', HTTPRoutes: 'httproutes.gateway.networking.k8s.io'},
+  Network: {Services: 'services', Ingresses: 'ingresses.networking.k8s.io', Gateways: 'gateways.gateway.networking.k8s.io', HTTPRoutes: 'httproutes.gateway.networking.k8s.io',
+    'Port forwards': 'forwards'},
   'Storage and settings': {Claims: 'persistentvolumeclaims', Volumes: 'persistentvolumes', ConfigMaps: 'configmaps', Secrets: 'secrets'},
   Cluster: {'Control plane': 'control-plane', Nodes: 'nodes', Namespaces: 'namespaces', 'All resources': 'resources', 'Create an object': 'create'},
 };
@@ -32,6 +36,8 @@ const PAGES = {
   logs: ({namespace, signal}) => [h('h1', null, 'Logs'), logs({namespace}, signal)],
   create: creator,
   applications: applicationsPage,
+  helm: helmReleases,
+  ...isProxied && {forwards: forwardsPage},
   deleted,
   'control-plane': controlPlane,
   resources: async () => {
@@ -67,7 +73,7 @@ async function show() {
   fill(side, Object.entries(MENU).map(([title, links]) => [title && h('h2', null, title), Object.entries(links).map(link)]));
   mayCreate(namespace.value.trim() || 'default').then(isAllowed => signal.aborted || side.classList.toggle('may-create', isAllowed));
   side.parentElement.classList.remove('open');
-  document.title = `${parts[2] || parts[0] || 'Overview'} · Trireme`;
+  document.title = `${clusterName()} · ${parts[2] || parts[0] || 'Overview'} · Trireme`;
   fill(main, h('p.muted', null, 'Loading…')).focus();
   const content = await page(parts, signal).catch(error => fill(errorBox(), error.message));
   if (!signal.aborted) fill(main, content);
@@ -106,7 +112,7 @@ async function start() {
   document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
   await redeemTicket();
   if (!token()) await signIn();
-  const [user] = await Promise.all([userName(), discover()]);
+  const [user] = await Promise.all([userName(), discover(), loadSettings()]);
   const names = h('datalist', {id: 'namespaces'});
   // A user who may not list namespaces types the name.
   const loadNames = () => json('/api/v1/namespaces').then(({items}) => fill(names, items.map(item => h('option', {value: item.metadata.name}))), () => {});
@@ -114,7 +120,7 @@ async function start() {
   fill(document.body, h('div.shell', null,
     h('header.bar', null,
       h('button.menu', {onclick: () => side.parentElement.classList.toggle('open')}, 'Menu'),
-      h('a.brand', {href: '#/'}, h('img', {src: 'icon.svg', alt: '', width: 24}), 'Trireme'), namespace, names,
+      h('a.brand', {href: '#/'}, h('img', {src: 'icon.svg', alt: '', width: 24}), 'Trireme'), clusterLabel(), namespace, names,
       h('span.grow.wide-only'), h('span.muted.wide-only', null, user), h('button.wide-only', {onclick: showShortcuts}, 'Keyboard'),
       h('button', {onclick: toggleTheme}, 'Theme'), h('button', {onclick: signOut}, 'Sign out')),
     side, main));

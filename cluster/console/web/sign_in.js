@@ -2,6 +2,7 @@
 // Behind `trireme console`, only the ticket of its link signs in.
 
 import {isProxied, json, query} from './api.js';
+import {clusterLabel, clusterName, loadSettings, settings} from './cluster.js';
 import {base64url, tokenOfKubeconfig} from './credentials.js';
 import {errorBox, fill, h} from './dom.js';
 
@@ -21,7 +22,7 @@ async function fromProvider(url, options) {
 
 const endpoints = ({issuer}) => fromProvider(`${issuer.replace(/\/$/, '')}/.well-known/openid-configuration`);
 
-async function startOidc(settings) {
+async function startOidc() {
   const [state, verifier] = [16, 32].map(length => base64url(crypto.getRandomValues(new Uint8Array(length))));
   sessionStorage.setItem('oidc', JSON.stringify({state, verifier, hash: location.hash}));
   const url = new URL((await endpoints(settings)).authorization_endpoint);
@@ -32,7 +33,7 @@ async function startOidc(settings) {
   location.assign(url);
 }
 
-async function finishOidc(settings, response) {
+async function finishOidc(response) {
   const started = JSON.parse(sessionStorage.getItem('oidc'));
   sessionStorage.removeItem('oidc');
   history.replaceState(null, '', REDIRECT + (started?.hash ?? ''));
@@ -55,7 +56,8 @@ export async function redeemTicket() {
 /** Shows the form. Resolves when the user has signed in. */
 export async function signIn() {
   if (isProxied) throw new Error('To sign in, open the last link that `trireme console` has printed, or run it again.');
-  const settings = await (await fetch('settings.json', {credentials: 'omit'})).json();
+  await loadSettings();
+  document.title = `${clusterName()} · Sign in · Trireme`;
   const error = errorBox();
   const report = failure => { error.textContent = failure.code === 401 ? 'The server does not accept these credentials.' : failure.message; };
   return new Promise(resolve => {
@@ -68,12 +70,12 @@ export async function signIn() {
     const token = h('input', {type: 'password', autocomplete: 'off', required: true});
     const onsubmit = event => { event.preventDefault(); attempt(Promise.resolve(token.value.trim())); };
     fill(document.body, h('main.sign-in.panel.stack', null,
-      h('h1.brand', null, h('img', {src: 'icon.svg', alt: '', width: 28}), 'Trireme'),
-      settings.issuer && h('button.primary', {onclick: () => startOidc(settings).catch(report)}, `Sign in with ${new URL(settings.issuer).host}`),
+      h('h1.brand', null, h('img', {src: 'icon.svg', alt: '', width: 28}), 'Trireme'), h('p', null, 'Cluster ', clusterLabel()),
+      settings.issuer && h('button.primary', {onclick: () => startOidc().catch(report)}, `Sign in with ${new URL(settings.issuer).host}`),
       h('label', null, 'Sign in with a kubeconfig', file, h('span.muted', null, 'Its private key stays in your browser.')),
       h('form.stack', {onsubmit}, h('label', null, 'Or with a token', token), h('button', null, 'Sign in')),
       h('p.muted', null, 'The command `trireme console` signs in without this form.'), error));
     const response = new URLSearchParams(location.search);
-    if (response.has('state') && settings.issuer) attempt(finishOidc(settings, response));
+    if (response.has('state') && settings.issuer) attempt(finishOidc(response));
   });
 }

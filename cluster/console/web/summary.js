@@ -1,11 +1,14 @@
-// The summary of an object: its state and cause, facts, usage, containers or pods, conditions and events.
+// The summary of an object: its state and cause, facts, usage, containers, pods or data, conditions and events.
 
 import {linkTo, resourceOf, resources, watch} from './api.js';
 import {charts} from './charts.js';
+import {containers} from './containers.js';
+import {dataSection} from './data.js';
 import {age, fill, h, section, table, throttled} from './dom.js';
 import {canExplain, problemOf, why} from './health.js';
+import {update} from './poll.js';
 import {readable, resourceList} from './units.js';
-import {WITH_URLS, urlSection} from './urls.js';
+import {WITH_URLS, publishedPorts, urlSection} from './urls.js';
 import {usageColumns} from './usage.js';
 
 const SHOWN_EVENTS = 15;
@@ -52,11 +55,12 @@ function podTable(selection, signal) {
   return element;
 }
 
-function facts({metadata, spec = {}, status = {}}) {
+function facts({metadata, spec = {}, status = {}, type}, resource) {
   const pairs = map => Object.entries(map ?? {}).map(pair => pair.join('=')).join(', ');
   const list = value => Array.isArray(value) ? value : [];
   const all = {
     Created: `${age(metadata.creationTimestamp)} ago`,
+    Type: resource.id === 'secrets' && type,
     Owner: metadata.ownerReferences?.map(owner => [reference(owner, metadata.namespace), ' ']),
     Labels: pairs(metadata.labels),
     Node: spec.nodeName && reference({apiVersion: 'v1', kind: 'Node', name: spec.nodeName}),
@@ -65,6 +69,7 @@ function facts({metadata, spec = {}, status = {}}) {
     Addresses: [status.podIPs, spec.clusterIPs, status.loadBalancer?.ingress, status.addresses].flatMap(list)
       .map(own => own.ip ?? own.address ?? own.value ?? own.hostname ?? own).join(', '),
     Ports: list(spec.ports).map(port => `${port.port}/${port.protocol} → ${port.targetPort}`).join(', '),
+    'On the host': resource.id === 'services' && publishedPorts({status}).map(own => `${own.port} at ${own.address}`).join(', '),
     Capacity: resourceList(status.capacity ?? spec.capacity),
     Allocatable: resourceList(status.allocatable),
     Requests: resourceList(spec.resources?.requests),
@@ -75,25 +80,20 @@ function facts({metadata, spec = {}, status = {}}) {
   return h('dl', null, Object.entries(all).filter(([, value]) => value).map(([name, value]) => [h('dt', null, name), h('dd', null, value)]));
 }
 
-function containers({spec, status}) {
-  const statuses = [status.initContainerStatuses, status.containerStatuses].flat().filter(Boolean);
-  const cells = ({name, image, resources: needs}) => {
-    const own = statuses.find(other => other.name === name);
-    const [state, details] = Object.entries(own?.state ?? {})[0] ?? ['waiting', {}];
-    return [name, details.reason ?? state, own?.ready ? 'yes' : 'no', own?.restartCount ?? 0, resourceList(needs?.requests), resourceList(needs?.limits), image];
-  };
-  return table(['Name', 'State', 'Ready', 'Restarts', 'Requests', 'Limits', 'Image'], [...spec.initContainers ?? [], ...spec.containers].map(cells));
-}
-
 /** `listeners` gets a function to call with each new version of the object. */
 export function summary(resource, first, pods, listeners, signal) {
-  const [cause, top, bottom] = [h('div', null, '…'), h('div.stack'), h('div')];
+  const [cause, top, values, bottom] = [h('div', null, '…'), h('div.stack'), h('div.stack'), h('div.stack')];
+  let dataVersion;
   const explain = throttled(async () => signal.aborted || fill(cause, await why(resource, first.metadata, signal)), 500);
+  const data = ['secrets', 'configmaps'].includes(resource.id) && dataSection(resource.id === 'secrets');
   const render = object => {
     if (canExplain(resource)) explain();
     const conditions = Array.isArray(object.status?.conditions) ? object.status.conditions : [];
     const cells = own => [own.type, own.status, age(own.lastTransitionTime), own.message ?? own.reason];
-    fill(top, section('Details', facts(object)), resource.id === 'pods' && section('Containers', containers(object)));
+    update(top, section('Details', facts(object, resource)), resource.id === 'pods' && section('Containers', containers(object)));
+    // Hidden values are not in the page, so only the version shows whether they have changed.
+    if (data && object.metadata.resourceVersion !== dataVersion) fill(values, data(object));
+    dataVersion = object.metadata.resourceVersion;
     fill(bottom, conditions.length > 0 && section('Conditions', table(['Type', 'Status', 'Since', 'Message'], conditions.map(cells))));
   };
   listeners.push(render);
@@ -104,6 +104,6 @@ export function summary(resource, first, pods, listeners, signal) {
   // Agents report events about their node with its name in place of its uid.
   const fieldSelector = resource.id === 'nodes' ? `involvedObject.kind=Node,involvedObject.name=${name}` : `involvedObject.uid=${uid}`;
   return [canExplain(resource) && section('State', cause), WITH_URLS.includes(resource.id) && urlSection(resource.kind, first.metadata, signal),
-    top, ['pods', 'nodes'].includes(resource.id) && charts(resource, first.metadata, signal),
+    top, values, ['pods', 'nodes'].includes(resource.id) && charts(resource, first, signal),
     pods && section('Pods', podTable(pods, signal)), bottom, section('Events', eventTable(h('div'), {namespace, fieldSelector}, signal))];
 }

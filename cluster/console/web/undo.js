@@ -2,6 +2,7 @@
 
 import {json, linkTo, resources} from './api.js';
 import {changeView} from './changes.js';
+import {inCluster} from './cluster.js';
 import {confirm, fill, h, throttled} from './dom.js';
 import {may} from './permissions.js';
 import {plural, timeAndAge} from './units.js';
@@ -155,7 +156,7 @@ async function undo(target, {revision, verb}, report, done) {
   if (!report.isConnected) return;
   const [label, result] = isRestore ? ['Restore', 'Restored'] : ['Undo', 'Undone'];
   fill(report);
-  const content = [preview.controls, preview.result];
+  const content = [inCluster(target.namespace), preview.controls, preview.result];
   const enable = confirm(isRestore ? `Restore ${title}` : `Undo changes of ${title}`, content, label, async (/** @type {(text: string) => void} */ progress) => {
     progress(isRestore ? 'Restoring. This may take a minute, and continues if you close the dialog.' : '');
     const {options, planned, controls} = preview;

@@ -24,8 +24,11 @@ export const count = amount => amount.toLocaleString('en');
  */
 export const plural = (amount, noun) => `${count(amount)} ${noun}${amount === 1 ? '' : 's'}`;
 
-/** @param {number} amount */
-export const cores = amount => amount > 0 && amount < 0.1 ? plural(+(amount * 1000).toPrecision(2), 'millicore') : plural(+amount.toFixed(2), 'core');
+/**
+ * Returns an amount of CPU. Its unit is always the core, so that amounts can be compared.
+ * @param {number} amount
+ */
+export const cores = amount => amount > 0 && amount < 0.001 ? '< 0.001 cores' : plural(+amount.toFixed(amount < 1 ? 3 : 2), 'core');
 
 /**
  * Returns a quantity of a resource such as `cpu` or `requests.memory` with its unit. Other text is unchanged.

@@ -27,6 +27,14 @@ const all = list => list ?? [];
 /** @param {any} object a Service or Ingress */
 const addressesOf = object => all(object.status?.loadBalancer?.ingress).map(own => own.ip ?? own.hostname);
 
+/**
+ * Returns the ports of a Service that a local cluster has published, such as `80/TCP`, each with its address on the host.
+ * @param {any} service
+ * @returns {{port: string, address: string}[]}
+ */
+export const publishedPorts = service => all(service.status?.conditions).filter(own => own.type === 'trireme.io/Published')
+  .flatMap(own => own.message.split(', ')).map(own => own.split(' at ')).map(([port, address]) => ({port, address}));
+
 /** @type {(service: any) => Entrance[]} */
 const ofService = service => all(service.spec.ports).filter(port => port.protocol === 'TCP').flatMap(({port, name = '', appProtocol = name}) => {
   const isTls = [443, 8443].includes(port) || /^https/.test(appProtocol);
@@ -71,9 +79,8 @@ function ofRoute({metadata, spec, status}, gateways) {
  */
 function urlOf({address, port, isTls, host, path = '/'}, services) {
   if (!address || host?.includes('*')) return undefined;
-  const published = services.filter(own => addressesOf(own).includes(address)).flatMap(own => all(own.status.conditions))
-    .filter(own => own.type === 'trireme.io/Published').flatMap(own => own.message.split(', ')).find(own => own.startsWith(`${port}/TCP at `));
-  const [, ip = address.includes(':') ? `[${address}]` : address, hostPort = port] = / at (.+):(\d+)$/.exec(published) ?? [];
+  const published = services.filter(own => addressesOf(own).includes(address)).flatMap(publishedPorts).find(own => own.port === `${port}/TCP`);
+  const [, ip = address.includes(':') ? `[${address}]` : address, hostPort = port] = /^(.+):(\d+)$/.exec(published?.address ?? '') ?? [];
   const name = host || (['0.0.0.0', '[::]'].includes(ip) ? location.hostname : ip);
   // A regular expression contributes its literal start.
   const url = `${isTls ? 'https' : 'http'}://${name}:${hostPort}${/^\/(?:[\w/~%-]|\.\w)*/.exec(path)?.[0] ?? '/'}`;

@@ -122,6 +122,12 @@ impl Target {
         Ok(namespace)
     }
 
+    /// Returns the name of the context; `None` if the keys of a data directory are used. Call it before connecting.
+    pub fn selected_context(&self) -> Result<Option<&str>> {
+        self.named_namespace(None)?;
+        Ok(self.pinned.get().and_then(Merged::context))
+    }
+
     fn named_namespace<'a>(&'a self, flag: Option<&'a str>) -> Result<Option<&'a str>> {
         let flag = flag.filter(|name| !name.is_empty());
         if flag.is_some() || self.server_dir()?.is_some() {

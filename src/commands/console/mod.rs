@@ -1,15 +1,19 @@
 //! `trireme console`: serves the console on 127.0.0.1, and forwards its requests with the credentials of a kubeconfig.
 //!
 //! - `session`: signs the browser in; `proxy`: answers its requests
+//! - `forwards`: ports that lead to pods; `upgrade`: WebSockets to the API server
 
+mod forwards;
 mod proxy;
 mod session;
+mod upgrade;
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::admin::connect::Target;
@@ -33,12 +37,14 @@ pub struct Options {
 
 /// Runs until a signal ends the process.
 pub fn run(options: &Options) -> Result<()> {
+    let context = options.target.selected_context()?;
     let endpoints = options.target.endpoints()?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client = client::connect(endpoints.clone())?;
         let server = endpoints.urls[0].clone();
         let answer = client.request_text(request("GET", "/version", None)?).await;
         answer.map_err(api_error).with_context(|| format!("connect to {server}"))?;
+        let settings = json!({"name": cluster_name(&client).await.as_deref().or(context), "server": server});
         let port = options.port.unwrap_or(0);
         let listener = TcpListener::bind(("127.0.0.1", port))
             .await
@@ -51,8 +57,14 @@ pub fn run(options: &Options) -> Result<()> {
         {
             eprintln!("Open the link yourself. No browser was started: {error:#}");
         }
-        Arc::new(Proxy::new(client, endpoints, session)).serve(listener).await
+        Arc::new(Proxy::new(client, endpoints, session, &settings)).serve(listener).await
     })
+}
+
+/// Returns the server's `--console-cluster-name`. A server without the console has none.
+async fn cluster_name(client: &kube::Client) -> Option<String> {
+    let settings: Value = client.request(request("GET", "/console/settings.json", None).ok()?).await.ok()?;
+    settings["name"].as_str().map(str::to_owned)
 }
 
 /// Starts `$BROWSER`, or else the desktop's browser, as the caller.

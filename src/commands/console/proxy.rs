@@ -20,10 +20,13 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
+use super::forwards::Forwards;
 use super::session::Session;
+use super::upgrade::{self, Upgrade};
 use crate::support::http_server;
 
 /// Subprotocol that carries the token of a WebSocket.
@@ -39,12 +42,21 @@ pub struct Proxy {
     endpoints: client::Endpoints,
     session: Session,
     files: Vec<(&'static str, Bytes)>,
+    /// Name and address of the cluster. Other users of the machine cannot read them.
+    settings: String,
+    forwards: Arc<Forwards>,
 }
 
 impl Proxy {
-    pub fn new(client: kube::Client, endpoints: client::Endpoints, session: Session) -> Proxy {
+    pub fn new(
+        client: kube::Client,
+        endpoints: client::Endpoints,
+        session: Session,
+        settings: &Value,
+    ) -> Proxy {
         let files = console::FILES.iter().map(|(name, text)| (*name, Bytes::from(*text))).collect();
-        Proxy { client, endpoints, session, files }
+        let forwards = Forwards::new(endpoints.clone());
+        Proxy { client, endpoints, session, files, settings: settings.to_string(), forwards }
     }
 
     /// Accepts connections forever. All users of the machine can connect, so only the newest connections that have not
@@ -94,13 +106,20 @@ impl Proxy {
         let request = Request::from_parts(parts, body);
         let result = match own {
             Some(response) => Ok(response),
+            None if request.uri().path() == "/console/settings.json" => {
+                Ok(plain(StatusCode::OK, &self.settings))
+            }
+            None if request.uri().path() == "/console/forwards" => {
+                let result = self.port_forwards(request).await;
+                Ok(result.unwrap_or_else(|error| plain(StatusCode::BAD_REQUEST, &format!("{error:#}"))))
+            }
             None if request.headers().contains_key(header::UPGRADE) => self.tunnel(request).await,
             None => self.forward(request).await,
         };
         Ok(result.unwrap_or_else(|error| plain(StatusCode::BAD_GATEWAY, &format!("{error:#}"))))
     }
 
-    /// Returns `None` if the request may go to the cluster.
+    /// Returns `None` if the request has the session's token, and is not for a file.
     fn own_response(&self, request: &http::request::Parts, peer: SocketAddr) -> Option<Response<ApiBody>> {
         if peer.ip() != Ipv4Addr::LOCALHOST || !is_same_origin(&request.headers) {
             return Some(plain(StatusCode::FORBIDDEN, "Only the console on 127.0.0.1 may use this port."));
@@ -126,27 +145,32 @@ impl Proxy {
         Ok(Response::from_parts(parts, streamed(body)))
     }
 
-    /// Relays a WebSocket, which needs a connection with HTTP/1.1.
+    /// Lists the port forwards, after starting or stopping one.
+    async fn port_forwards(&self, request: Request<Incoming>) -> Result<Response<ApiBody>> {
+        let method = request.method().clone();
+        let body = request.into_body().collect().await?.to_bytes();
+        match method {
+            Method::POST => self.forwards.start(serde_json::from_slice(&body)?).await?,
+            Method::DELETE => self.forwards.stop(serde_json::from_slice(&body)?),
+            _ => {}
+        }
+        Ok(plain(StatusCode::OK, &serde_json::to_string(&self.forwards.list())?))
+    }
+
+    /// Relays a WebSocket.
     async fn tunnel(&self, request: Request<Incoming>) -> Result<Response<ApiBody>> {
-        let mut tls = client::tls_config(&self.endpoints)?;
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let path =
             request.uri().path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
-        let url =
-            format!("{}{}", self.endpoints.urls[0].trim_end_matches('/'), path.context("invalid path")?);
-        let client = https::builder(tls)?.no_proxy().http1_only().build()?;
-        let mut upstream = client.get(url).headers(upgrade_headers(request.headers())?);
-        if let Some(token) = &self.endpoints.token {
-            upstream = upstream.bearer_auth(token.expose());
-        }
-        let answer = upstream.send().await?;
-        let status = answer.status();
-        if status != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(plain(status, &answer.text().await?));
-        }
-        let mut response = plain(status, "");
-        *response.headers_mut() = answer.headers().clone();
-        let mut server = answer.upgrade().await?;
+        let headers = upgrade_headers(request.headers())?;
+        let mut response = plain(StatusCode::SWITCHING_PROTOCOLS, "");
+        let mut server =
+            match upgrade::request(&self.endpoints, path.context("invalid path")?, headers).await? {
+                Upgrade::Refused(status, text) => return Ok(plain(status, &text)),
+                Upgrade::Accepted(headers, server) => {
+                    *response.headers_mut() = headers;
+                    server
+                }
+            };
         tokio::spawn(async move {
             let Ok(browser) = hyper::upgrade::on(request).await else { return };
             let mut browser = TokioIo::new(browser);
@@ -248,7 +272,12 @@ mod tests {
         let token = session.redeem(link.split_once('=').unwrap().1.as_bytes(), 0).unwrap().to_owned();
         let unused =
             hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new()).build_http();
-        let proxy = Proxy::new(kube::Client::new(unused, "default"), client::Endpoints::default(), session);
+        let proxy = Proxy::new(
+            kube::Client::new(unused, "default"),
+            client::Endpoints::default(),
+            session,
+            &Value::Null,
+        );
         tokio::spawn(Arc::new(proxy).serve(listener));
         let request =
             format!("GET /console/ HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");

@@ -11,6 +11,9 @@ pub(super) struct ObservabilityOptions {
     /// Serve the web console at /console [default: true].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     console: Option<bool>,
+    /// Name of the cluster on each page of the console. It is visible without signing in [default: only its address].
+    #[arg(long, value_name = "NAME")]
+    console_cluster_name: Option<String>,
     /// URL of the OIDC provider with which users sign in to the console.
     #[arg(long, value_name = "URL")]
     console_oidc_issuer_url: Option<String>,
@@ -37,6 +40,7 @@ impl ObservabilityOptions {
         let text = |field: fn(&Self) -> &Option<String>| field(self).clone().or_else(|| field(file).clone());
         let merged = Self {
             console: self.console.or(file.console),
+            console_cluster_name: text(|o| &o.console_cluster_name),
             console_oidc_issuer_url: text(|o| &o.console_oidc_issuer_url),
             console_oidc_client_id: text(|o| &o.console_oidc_client_id),
             console_oidc_scopes: text(|o| &o.console_oidc_scopes),
@@ -73,6 +77,7 @@ impl ObservabilityOptions {
         config.explain = Some(|api, object| why::cause::explain(client::in_process(api), object));
         if self.console != Some(false) {
             let settings = serde_json::json!({
+                "name": self.console_cluster_name,
                 "issuer": self.console_oidc_issuer_url,
                 "clientId": self.console_oidc_client_id,
                 "scopes": self.console_oidc_scopes.as_deref().unwrap_or("openid email profile"),

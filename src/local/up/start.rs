@@ -212,6 +212,7 @@ fn server_configuration(
         "peerListen": SocketAddr::new(address, 2380),
         "tlsSan": names,
         "memberRecordDir": files.members(),
+        "consoleClusterName": crate::support::data_dir::name_of(&files.root),
         "loadBalancerAddresses": cluster.ip_family.select(LOAD_BALANCER_ADDRESSES),
     });
     set_families(&mut configuration, cluster);

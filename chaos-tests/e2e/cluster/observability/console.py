@@ -1,7 +1,11 @@
 """Everyday tasks in the console. kubectl prepares them and checks their effect."""
 
+import base64
+import gzip
+import http.client
 import json
 import os
+import socket
 import subprocess
 import sys
 
@@ -27,19 +31,26 @@ def go(address, *texts):
     page.sees(*texts)
 
 
-def confirm(label):
-    page.wait("!!document.querySelector('dialog')")
+def confirm(label, *texts):
+    page.wait(f"{json.dumps(texts)}.every(text => document.querySelector('dialog').innerText.includes(text)) && !!document.querySelector('dialog')")
     page.click(label)
     page.wait("!document.querySelector('dialog')")
 
 
+def names_the_cluster():
+    assert "staging 10.200.0.11:6443" in page.evaluate("document.querySelector('header').innerText")
+    assert page.evaluate("document.title") == "staging · Overview · Trireme"
+
+
 def sign_in_with_a_kubeconfig():
     page.call("Page.navigate", url=f"{SERVER}/")
+    page.sees("Cluster staging")
     page.fill("[type=password]", "wrong")
     page.press("Enter")
     page.sees("does not accept these credentials")
     page.upload(KUBECONFIG)
     page.sees("Nothing is wrong.", "admin")
+    names_the_cluster()
 
 
 def see_what_is_wrong_and_why():
@@ -60,7 +71,7 @@ def find_a_pod_with_the_keyboard():
     page.review("row")
     confirm("Close")
     page.press("k", "Enter")
-    page.sees("Pod in hello", "Containers")
+    page.sees("Pod in hello", "8080/TCP http", "PASSWORD", "from password of Secret/hello", "/etc/hello", "ConfigMap/hello")
     page.wait("document.querySelectorAll('.chart polyline').length === 4")
     page.wait("document.querySelectorAll('.scale span').length === 9")
     page.review("pod")
@@ -77,14 +88,77 @@ def search_the_logs_of_a_deleted_pod():
     page.sees("shop/cart/c order of cart failed")
 
 
-def open_a_terminal():
-    kubectl(f"-n shop run shell --image={BUSYBOX} --grace-period=0 --command -- sleep 3600")
+def follow_a_log():
+    container = {"name": "shell", "image": BUSYBOX, "command": ["sh", "-c", "i=0; while [ $i -lt 200 ]; do echo $((i += 1)); done; exec sleep 3600"]}
+    # A new interface on the browser's node would make it abort its requests.
+    spec = {"containers": [container], "nodeName": "node-2"}
+    kubectl("-n shop create -f -", {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "shell"}, "spec": spec})
     becomes("-n shop pod/shell", ".status.phase", "Running")
+    log = "document.querySelector('.log')"
+    is_at_end = f"{log}.scrollTop > 0 && {log}.scrollHeight - {log}.scrollTop - {log}.clientHeight < 2"
+
+    def shows(*more):
+        expected = "".join(f"{line}," for line in [*range(1, 201), *more])
+        page.wait(f"[...{log}.children].map(line => line.lastChild.data + ',').join('') === '{expected}'")
+
+    go("pods/shop/shell/logs", "Follow")
+    shows()
+    kubectl("-n shop exec shell -- sh -c cat</etc/hostname>/proc/1/fd/1")
+    shows("shell")
+    assert page.evaluate(is_at_end)
+    page.review("log")
+    page.evaluate(f"new Promise(resolve => {{ {log}.onscroll = () => resolve(); {log}.scrollTop = 0; }})")
+    kubectl("-n shop exec shell -- sh -c cat</etc/hostname>/proc/1/fd/1")
+    shows("shell", "shell")
+    assert page.evaluate(f"{log}.scrollTop") == 0
+    page.evaluate(f"{log}.lastChild.lastChild.data = 'before the search'")
+    page.click(" Follow", "label")
+    shows("shell", "shell")
+    assert page.evaluate(is_at_end)
+
+
+def open_a_terminal():
     go("pods/shop/shell/terminal", "/ #")
     page.press(*"echo $((6 * 7))$HOSTNAME '<b>'; ls /", "Enter")
     page.sees("42shell <b>")
     page.review("terminal")
     kubectl("-n shop delete pod shell --now --wait=false")
+
+
+def read_a_secret():
+    go("secrets/hello/hello", "Opaque", "password", "13 B", "Hidden")
+    assert "correct-horse" not in page.evaluate("document.body.innerHTML")
+    page.click("Show")
+    page.sees("correct-horse")
+    kubectl('-n hello patch secret/hello -p {"data":{"key":"/wA="}}')
+    page.sees("2 B", "correct-horse")
+    page.click("Show")
+    page.sees("Binary data", "/wA=")
+    page.review("secret")
+    page.click("Hide")
+    assert "correct-horse" not in page.evaluate("document.body.innerHTML")
+    go("configmaps/hello/hello", "greeting", "Rowed by three.")
+
+
+def list_helm_releases():
+    def store(name, version, status, record):
+        release = base64.b64encode(gzip.compress(json.dumps(record).encode(), 1)).decode()
+        labels = {"owner": "helm", "name": name, "version": str(version), "status": status}
+        metadata = {"name": f"sh.helm.release.v1.{name}.v{version}", "labels": labels}
+        secret = {"apiVersion": "v1", "kind": "Secret", "type": "helm.sh/release.v1", "metadata": metadata, "stringData": {"release": release}}
+        kubectl("-n shop create -f -", secret)
+
+    def chart(version, description):
+        metadata = {"name": "postgres", "version": version, "appVersion": "17.2"}
+        return {"chart": {"metadata": metadata}, "info": {"last_deployed": "2026-01-01T00:00:00.123456789+01:00", "description": description}}
+
+    store("db", 9, "deployed", chart("1.0.0", "Install complete"))
+    store("huge", 1, "deployed", chart("1.0.0", "x" * (33 << 20)))
+    go("helm", "postgres-1.0.0", "17.2", "Install complete", "d ago", "no valid release")
+    store("db", 10, "failed", chart("1.1.0", "Upgrade timed out"))
+    page.sees("postgres-1.1.0", "failed", "Upgrade timed out")
+    assert page.evaluate("[...document.querySelectorAll('main td a')].map(own => own.text)") == ["10", "1"]
+    page.review("helm")
 
 
 def scale_a_deployment():
@@ -133,7 +207,7 @@ def roll_back_and_restart():
 def drain_a_node():
     go("nodes/-/node-2", "Capacity")
     page.click("Drain")
-    confirm("Drain")
+    confirm("Drain", "In the cluster staging")
     assert not kubectl("get pods -A --field-selector=spec.nodeName=node-2 -o name")
     page.click("Uncordon")
     becomes("node/node-2", ".spec.unschedulable", "")
@@ -151,7 +225,8 @@ def create_and_delete_a_custom_resource():
     page.click("Save")
     page.sees("Boat in default", "argo", "Details")
     page.click("Delete")
-    confirm("Delete")
+    page.review("delete")
+    confirm("Delete", "In the namespace default of the cluster staging")
     assert not kubectl("get boats -o name")
 
 
@@ -189,18 +264,56 @@ def sign_in_with_oidc_and_see_one_namespace():
     assert "Create an object" not in page.evaluate("document.body.innerText")
 
 
+def forward_ports():
+    def forward(port):
+        page.click("Forward a port")
+        page.fill("dialog input", port)
+        confirm("Forward")
+        return int(page.wait("document.querySelector('main a[target]').port"))
+
+    def is_closed(port):
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) != 0
+
+    go("services/hello/hello", "Service in hello")
+    port = forward("80")
+    for _ in range(2):
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+        connection.request("GET", "/config/greeting")
+        assert "Rowed by three." in connection.getresponse().read().decode()
+        connection.close()
+    page.review("forwards")
+    page.click("hello/hello-")
+    page.click("Forward a port")
+    page.fill("dialog input:not([required])", str(port))
+    page.press("Enter")
+    page.sees(f"Cannot listen on 127.0.0.1:{port}")
+    confirm("Cancel")
+    go("forwards", "Stop")
+    page.click("Stop")
+    page.sees("None.")
+    until(lambda: is_closed(port), lambda: "the port is open")
+    go(kubectl("-n hello get pods --field-selector=status.phase=Running -o jsonpath=pods/hello/{.items[0].metadata.name}"), "Pod in hello")
+    with socket.create_connection(("127.0.0.1", forward("81")), timeout=60) as refused:
+        assert refused.recv(1) == b""
+    page.sees("The last connection failed: error forwarding port 81")
+
+
 def sign_in_with_the_command():
     command = [os.environ["TRIREME_PROGRAM"], "console", "--no-browser", f"--kubeconfig={KUBECONFIG}", f"--server={SERVER}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as proxy:
         try:
             page.call("Page.navigate", url=next(line for line in proxy.stdout if "ticket=" in line).strip())
             page.sees("kubernetes-admin", "Pod shop/report", "disk=ssd")
-            assert page.evaluate("fetch('/api').then(response => response.status)") == 401
+            names_the_cluster()
+            for path in ("/api", "settings.json", "forwards"):
+                assert page.evaluate(f"fetch('{path}').then(response => response.status)") == 401
             first_event = """import('/console/api.js').then(api => new Promise(resolve => {
                 const socket = api.openSocket('/api/v1/nodes?watch=true', 'table.trireme.io');
                 socket.onmessage = socket.onclose = event => resolve(event.data);
             }))"""
             assert json.loads(page.evaluate(first_event))["object"]["kind"] == "Table"
+            forward_ports()
         finally:
             proxy.terminate()
 
@@ -209,7 +322,8 @@ issuer.start(FOLDER)
 page = Browser(CHROMIUM, f"{FOLDER}/profile")
 try:
     for task in (sign_in_with_a_kubeconfig, see_what_is_wrong_and_why, find_a_pod_with_the_keyboard, search_the_logs_of_a_deleted_pod,
-                 open_a_terminal, scale_a_deployment, edit_yaml_with_a_preview, roll_back_and_restart, drain_a_node,
+                 follow_a_log, open_a_terminal, read_a_secret, list_helm_releases, scale_a_deployment,
+                 edit_yaml_with_a_preview, roll_back_and_restart, drain_a_node,
                  create_and_delete_a_custom_resource, use_a_phone_in_the_dark, sign_in_with_oidc_and_see_one_namespace):
         print("   ", task.__name__.replace("_", " "), flush=True)
         task()

@@ -29,6 +29,7 @@ pub fn server_options(dir: &Path) -> Vec<String> {
     let own = [
         format!("--oidc-ca-file={}", dir.join("issuer.crt").display()),
         "--oidc-username-prefix=oidc:".to_owned(),
+        "--console-cluster-name=staging".to_owned(),
     ];
     [both.concat(), own.into()].concat()
 }

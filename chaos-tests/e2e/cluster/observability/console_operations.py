@@ -78,7 +78,11 @@ def convert_quantities_and_objects():
         ("units", "readable", ["memory", "24681184Ki"], "23.5 GiB"),
         ("units", "readable", ["requests.storage", "1e9"], "954 MiB"),
         ("units", "readable", ["cpu", "1994047619n"], "1.99 cores"),
-        ("units", "readable", ["limits.cpu", "10m"], "10 millicores"),
+        ("units", "readable", ["limits.cpu", "10m"], "0.01 cores"),
+        ("units", "readable", ["cpu", "63u"], "< 0.001 cores"),
+        ("charts", "scaleTop", ["CPU", 2.02, None], 2),
+        ("charts", "scaleTop", ["CPU", 6.4, {"cpu": "6"}], 6),
+        ("charts", "scaleTop", ["CPU", 0.3, {"cpu": "6"}], 0.4),
         ("units", "readable", ["pods", "2k"], "2,000"),
         ("units", "readable", ["storage", "<unset>"], "<unset>"),
         ("urls", "findUrls", ["market", routing], {"Ingress/demo": urls, "Service/web": urls}),
@@ -112,6 +116,19 @@ def see_an_application():
     kubectl("delete", "service", "web")
     has_health({"Service/web": "bad"})
     go("ingresses.networking.k8s.io/market/market", "Its Service web does not exist", "YAML of ingress/market")
+
+
+def reach_a_service():
+    kubectl("expose", "deploy/web", "--name=public", "--type=LoadBalancer", "--port=8000")
+    published = until(lambda: field("service/public", '.status.conditions[?(@.type=="trireme.io/Published")].message'), text)
+    go("services", "External address", published.removeprefix("8000/TCP at "))
+    page.review("services")
+    go("services/market/public", f"On the host\n{published}")
+    page.click("Forward a port")
+    page.fill("dialog input:not([required])", "9000")
+    page.review("forward-command")
+    confirm("Copy", "kubectl -n market port-forward service/public 9000:8000")
+    page.wait("!document.querySelector('dialog')")
 
 
 def restore_a_deleted_object():
@@ -259,6 +276,7 @@ try:
         undo_a_change,
         see_a_gap_and_the_reach,
         hide_the_values_of_a_secret,
+        reach_a_service,
         see_a_crash_in_a_stuck_rollout,
         watch_a_failover,
         see_which_rights_are_missing,

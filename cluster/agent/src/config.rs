@@ -20,6 +20,7 @@ use crate::pod::container_id::IdPrefix;
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
 use crate::trial::TrialConfig;
+use crate::volumes::HostPathMap;
 use crate::volumes::iscsi::IscsiHost;
 
 /// Location of the node's `resolv.conf`.
@@ -52,6 +53,8 @@ pub struct AgentConfig {
     pub second_node_ip: Option<IpAddr>,
     /// The agent's data directory: pod volumes, hosts files, tokens.
     pub data_dir: PathBuf,
+    /// Places of hostPath and local volumes on the host, for a node of a local cluster.
+    pub host_path_map: HostPathMap,
     /// Container logs, one directory per pod. On a machine `/var/log/pods`.
     pub log_dir: PathBuf,
     /// Directory of links to the log files, for log collectors. On a machine `/var/log/containers`.

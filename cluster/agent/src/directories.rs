@@ -20,7 +20,7 @@ pub fn prepare_dirs(cfg: &mut AgentConfig) -> Result<Layout, AgentError> {
         // Mount sources must be absolute: they are resolved from other working directories.
         *dir = std::path::absolute(&*dir).map_err(|source| AgentError::File { path: dir.clone(), source })?;
     }
-    let layout = Layout::new(&cfg.data_dir);
+    let layout = Layout::new(&cfg.data_dir).with_host_path_map(cfg.host_path_map.clone());
     let prefix = prepare_data_dir(&layout, &cfg.data_dir);
     let prefix = prefix.map_err(|source| AgentError::File { path: cfg.data_dir.clone(), source })?;
     cfg.container_id_prefix.get_or_insert(prefix);

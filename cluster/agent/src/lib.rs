@@ -138,4 +138,5 @@ pub use stop_pods::stop_pods;
 pub use trial::{TrialConfig, try_container, try_network};
 pub use volume_data::tree::{Treatment, copy_selected};
 pub use volumes::iscsi::IscsiHost;
+pub use volumes::{HostPathMap, HostPathMapError, MappedPath};
 pub use volumes::{Layout, VOLUME_RETENTION};

@@ -2,11 +2,15 @@
 //! are below `network`.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use agent::HostPathMap;
+use anyhow::{Context, Result, ensure};
 use network::Encryption;
 use serde::Deserialize;
+
+/// Directories in which network add-ons install their configuration and their plugins.
+pub const CNI_ROOTS: [&str; 2] = ["/etc/cni", "/opt/cni"];
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[group(skip)]
@@ -79,11 +83,24 @@ pub struct AddOns {
     pub cluster_dns: Option<IpAddr>,
 }
 
+impl AddOns {
+    /// Creates the CNI directories that are mapped into the data directory: add-ons expect them to exist.
+    pub fn create_own_dirs(&self, data_dir: &Path) -> Result<()> {
+        let dirs = self.cni.bin_dirs.iter().chain([&self.cni.conf_dir]);
+        dirs.filter(|dir| dir.starts_with(data_dir)).try_for_each(|dir| {
+            std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))
+        })
+    }
+}
+
 impl AddOnOptions {
     /// Merges the flags with the configuration file, which they override, and fills in the defaults.
-    pub fn resolve(&self, file: &Self) -> Result<AddOns> {
+    pub fn resolve(&self, file: &Self, map: &HostPathMap) -> Result<AddOns> {
         let bin_dirs = [&self.cni_bin_dirs, &file.cni_bin_dirs].into_iter().find(|dirs| !dirs.is_empty());
-        let conf_dir = self.cni_conf_dir.clone().or(file.cni_conf_dir.clone());
+        let bin_dirs = bin_dirs.cloned().unwrap_or(vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()]);
+        let conf_dir =
+            self.cni_conf_dir.clone().or(file.cni_conf_dir.clone()).unwrap_or("/etc/cni/net.d".into());
+        let mapped = |dir: &PathBuf| map.find(dir).map(|mapped| mapped.path);
         let uses_cni = self.pod_network.or(file.pod_network) == Some(PodNetwork::Cni);
         let encryption = match self.wireguard.or(file.wireguard) {
             None | Some(WireGuard::Off) => Encryption::Off,
@@ -99,8 +116,9 @@ impl AddOnOptions {
             encryption,
             uses_cni,
             cni: network::CniConfig {
-                conf_dir: conf_dir.unwrap_or("/etc/cni/net.d".into()),
-                bin_dirs: bin_dirs.cloned().unwrap_or(vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()]),
+                conf_dir: mapped(&conf_dir).unwrap_or(conf_dir),
+                // Add-ons rely on the reference plugins, which only the host has.
+                bin_dirs: bin_dirs.iter().filter_map(mapped).chain(bin_dirs.clone()).collect(),
                 netns_dir: "/var/run/netns".into(),
             },
             has_service_proxy: self.service_proxy.or(file.service_proxy) != Some(ServiceProxy::Off),

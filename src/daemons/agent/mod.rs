@@ -38,6 +38,7 @@ use crate::support::config;
 use crate::support::data_dir::AGENT_SOCKET;
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
+pub use add_ons::CNI_ROOTS;
 pub use join::{has_joined, may_need_token, node_client};
 use kubelet_dir::KUBELET_DIR;
 use member::Member;
@@ -128,6 +129,7 @@ async fn purge_free_memory() {
 
 async fn run_node(settings: Settings, log: &LogOptions, stop: CancellationToken) -> Result<()> {
     crate::support::private_files::create_dir(&settings.data_dir)?;
+    settings.add_ons.create_own_dirs(&settings.data_dir)?;
     if let Some(url) = &settings.tracing_endpoint {
         observe::trace::start(url, "kubelet", &settings.name, 0)
             .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))?;
@@ -330,6 +332,7 @@ fn agent_config(
         node_ip: settings.stacks[0].node_ip,
         second_node_ip: settings.stacks.get(1).map(|stack| stack.node_ip),
         data_dir: settings.data_dir.clone(),
+        host_path_map: settings.host_path_map.clone(),
         log_dir,
         log_links_dir,
         log_limits: runtime::LogLimits::default(),

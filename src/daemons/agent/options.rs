@@ -94,6 +94,9 @@ pub struct Options {
     /// Directory of `Localhost` seccomp profiles [default: `seccomp` in the data directory].
     #[arg(long, value_name = "DIR")]
     seccomp_dir: Option<PathBuf>,
+    /// Path of the host that hostPath and local volumes use in place of a path of the node (repeatable).
+    #[arg(long, value_name = "NODE_PATH=HOST_PATH[:ro]", hide = true)]
+    host_path_map: Vec<String>,
     /// Use the RuntimeDefault seccomp profile, instead of Unconfined, for containers that set none.
     #[arg(long)]
     seccomp_default: bool,
@@ -153,6 +156,7 @@ impl TryFrom<String> for NameServer {
 pub struct Settings {
     pub name: String,
     pub data_dir: PathBuf,
+    pub host_path_map: agent::HostPathMap,
     pub join: Vec<String>,
     pub token: Option<Secret>,
     /// One for each address family; not empty.
@@ -272,7 +276,9 @@ impl Options {
         let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
         let (stacks, detected_addresses) = stacks?;
         let has_ipv6 = stacks.iter().any(|stack| stack.node_ip.is_ipv6());
-        let add_ons = self.network.resolve(&file.network)?;
+        let host_path_map = agent::HostPathMap::parse(&merge(&self.host_path_map, file.host_path_map))
+            .context("hostPathMap")?;
+        let add_ons = self.network.resolve(&file.network, &host_path_map)?;
         Ok(Settings {
             name: self.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             join,
@@ -314,6 +320,7 @@ impl Options {
             },
             runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
             data_dir,
+            host_path_map,
             add_ons,
             logs: self.logs.or(&file.logs),
             tracing_endpoint: self.tracing_endpoint.clone().or_else(|| file.tracing_endpoint.clone()),

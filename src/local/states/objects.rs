@@ -10,6 +10,7 @@ use serde_json::Value;
 use store::{Object, View};
 
 use super::serving::{Awaited, counts, full_name, items, text};
+use crate::daemons::agent::CNI_ROOTS;
 
 /// Key prefixes of the objects that may change. Leases follow pods, on which they depend.
 const PREFIXES: [&str; 9] = [
@@ -133,7 +134,9 @@ impl Restart<'_> {
     fn writes_outside(&self, kind: &str, object: &Value) -> bool {
         let is_outside = |volume: &Value| {
             let path = volume["hostPath"]["path"].as_str().or(volume["local"]["path"].as_str());
-            path.is_some_and(|path| !Path::new(path).starts_with(self.to))
+            // Each node has its own CNI directories.
+            let inside = CNI_ROOTS.map(Path::new).into_iter().chain([self.to]);
+            path.is_some_and(|path| !inside.clone().any(|dir| Path::new(path).starts_with(dir)))
                 || ["nfs", "iscsi"].iter().any(|source| volume[*source].is_object())
         };
         let spec = &object["spec"];
@@ -285,7 +288,9 @@ mod tests {
     #[test]
     fn volumes_move_with_the_directory_or_are_reported() {
         let volume = |path: &str| json!({"kind": "PersistentVolume", "spec": {"hostPath": {"path": path}}});
-        for (before, after, outside) in [("/a/node-1/v", "/b/node-1/v", 0), ("/ab/v", "/ab/v", 1)] {
+        for (before, after, outside) in
+            [("/a/node-1/v", "/b/node-1/v", 0), ("/opt/cni/bin", "/opt/cni/bin", 0), ("/ab/v", "/ab/v", 1)]
+        {
             let mut findings = Findings::default();
             assert_eq!(edited(&volume(before), &mut findings), volume(after));
             assert_eq!(findings.outside.len(), outside);

@@ -7,13 +7,14 @@
 //! - `patience`: the time limit of the start; `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `cluster_file`: the file of `--config`; `project`: its labels, manifests and images; `published`: ports of `--publish`
 //! - `outside`: the user's proxy, and a trial of it
-//! - `images`: image settings of the nodes, and the address of the registry
+//! - `images`: image settings of the nodes, and the address of the registry; `node_paths`: the directories that each node has for itself
 //! - `foreground`: supervises the cluster; `output`: the kubeconfig, warnings and the result for programs
 
 mod cluster_file;
 mod foreground;
 mod images;
 mod next_steps;
+mod node_paths;
 mod output;
 mod outside;
 mod patience;

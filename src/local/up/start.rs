@@ -244,6 +244,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "cgroupParent": cluster.cgroup_parent(&node.name),
             "imageProxy": cluster.gateway_url(NODE_USER),
             "images": super::images::node_settings(files),
+            "hostPathMap": super::node_paths::node_map(files, &node.name),
             "insecureRegistries": cluster.insecure_registries,
             "runtimeHandlers": cluster.runtime_handlers,
             "machine": crate::local::local_cluster::pressure::node_settings(),

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use runtime::{Mount, Propagation};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
+use super::host_path_map::{HostPathMap, MappedPath};
 use super::meter::Meter;
 
 /// Directory of the kubelet in most clusters.
@@ -28,6 +29,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Clone, Debug)]
 pub struct Layout {
     data_dir: PathBuf,
+    host_path_map: Arc<HostPathMap>,
     /// The volumes whose pods are paused, and the times until which further pods wait for them.
     pub paused: Arc<Mutex<Vec<(PathBuf, std::time::Instant)>>>,
     /// Held while pods start to use local volumes, and while one is removed. Contains the directories of the running
@@ -41,10 +43,20 @@ impl Layout {
     pub fn new(data_dir: &Path) -> Self {
         Layout {
             data_dir: data_dir.to_owned(),
+            host_path_map: Arc::default(),
             paused: Arc::default(),
             local: Arc::default(),
             meter: Arc::default(),
         }
+    }
+
+    pub fn with_host_path_map(self, map: HostPathMap) -> Self {
+        Layout { host_path_map: Arc::new(map), ..self }
+    }
+
+    /// Returns the place on the host of a mapped path. The agent's own files stay where they are. Blocking.
+    pub fn mapped(&self, path: &Path) -> Option<MappedPath> {
+        self.host_path_map.find(path).filter(|_| !self.contains(path))
     }
 
     /// Creates the directories, and mounts the tmpfs for Secrets if necessary. Blocking.

@@ -9,6 +9,7 @@
 //! - `certificates`: pod certificates; `trust_bundle`: files from ClusterTrustBundles (pure); `pem`: their encoding
 //! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
 //!   volumes in use, as reported to the cluster; `single_pod`: ReadWriteOncePod
+//! - `host_path_map`: paths of the node that stand for other paths of the host (pure)
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
 //! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it
@@ -32,6 +33,7 @@ mod expand;
 mod external;
 mod file_system;
 mod host_path;
+mod host_path_map;
 mod in_use;
 pub mod iscsi;
 mod kept;
@@ -90,6 +92,7 @@ use csi::{Csi, CsiError, CsiMount};
 use empty_dir::EmptyDirError;
 use external::{ExternalSource, ResolvedVolume};
 use host_path::HostPathError;
+pub use host_path_map::{HostPathMap, HostPathMapError, MappedPath};
 pub use in_use::VolumesInUse;
 use iscsi::{Iscsi, IscsiError, IscsiVolume};
 pub use kept::{DiskReserve, KeptVolumes, VOLUME_RETENTION};

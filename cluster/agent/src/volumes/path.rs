@@ -46,6 +46,9 @@ pub struct VolumePath {
     /// Its files may get the SELinux label of the pod. False for hostPath and NFS.
     #[serde(default)]
     pub is_managed: bool,
+    /// It is in a directory that the user of a local cluster has mounted.
+    #[serde(default)]
+    pub is_user_mount: bool,
 }
 
 /// Property of a path that shows that the volume is there.
@@ -66,7 +69,13 @@ pub enum Evidence {
 impl VolumePath {
     /// Returns the location of a volume that only has to exist.
     pub fn new(path: PathBuf, read_only: bool) -> VolumePath {
-        VolumePath { path, read_only, evidence: Some(Evidence::Exists), is_managed: true }
+        VolumePath {
+            path,
+            read_only,
+            evidence: Some(Evidence::Exists),
+            is_managed: true,
+            is_user_mount: false,
+        }
     }
 
     /// Returns the location of a volume that has just been set up. Blocking.
@@ -89,7 +98,7 @@ impl VolumePath {
             }
         };
         let is_managed = !is_below(&path, &["kubernetes.io~nfs"]);
-        Ok(VolumePath { path, read_only, evidence: Some(evidence), is_managed })
+        Ok(VolumePath { path, read_only, evidence: Some(evidence), is_managed, is_user_mount: false })
     }
 
     /// Fails if the volume is no longer there. Blocking.

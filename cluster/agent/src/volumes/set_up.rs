@@ -2,18 +2,19 @@
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Volume;
+use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::claims::{Backing, ClaimedVolume};
 use super::content::{self, ContentInput};
 use super::external::ResolvedVolume;
 use super::layout::Layout;
+use super::local_volume::LocalVolume;
 use super::ownership::fs_group;
 use super::path::VolumePath;
-use super::{VolumeError, at, atomic, empty_dir, host_path, needs_root, nested};
+use super::{VolumeError, at, atomic, empty_dir, host_path, local, local_device, needs_root, nested};
 use crate::pod::spec;
 
 /// Writes the files of a volume that come from the API.
@@ -59,7 +60,11 @@ pub(super) fn set_up(
         });
     }
     if let Some(source) = &volume.host_path {
-        host_path::check(&source.path, source.type_.as_deref().unwrap_or(""))?;
+        let kind = source.type_.as_deref().unwrap_or("");
+        if let Some(mapped) = layout.mapped(Path::new(&source.path)) {
+            return Ok(host_path::set_up_mapped(layout, mapped, kind)?);
+        }
+        host_path::check(&source.path, kind)?;
         return Ok(VolumePath { is_managed: false, ..VolumePath::new(PathBuf::from(&source.path), false) });
     }
     let ClaimedVolume { backing, read_only, .. } = match resolved {
@@ -73,21 +78,49 @@ pub(super) fn set_up(
     let record =
         layout.read_volume_record(uid).map_err(|source| VolumeError::Io { path: layout.pod(uid), source })?;
     record.iter().filter_map(|record| record.paths.get(&volume.name)).try_for_each(VolumePath::check_disk)?;
-    let path = match backing {
-        Backing::HostPath { path, kind } => {
+    set_up_claimed(layout, input.pod, &volume.name, backing, *read_only)
+}
+
+/// Sets up the PersistentVolume that a pod calls `name`.
+fn set_up_claimed(
+    layout: &Layout,
+    pod: &Pod,
+    name: &str,
+    backing: &Backing,
+    read_only: bool,
+) -> Result<VolumePath, VolumeError> {
+    let mapped = match backing {
+        Backing::HostPath { path, .. } => layout.mapped(Path::new(path)),
+        Backing::Local(source) => layout.mapped(&local::own_path(layout, &source.path)),
+        _ => None,
+    };
+    let read_only = read_only || mapped.as_ref().is_some_and(|mapped| mapped.read_only);
+    let set_up_mapped =
+        |mapped, kind| Ok(VolumePath { read_only, ..host_path::set_up_mapped(layout, mapped, kind)? });
+    let path = match (backing, mapped) {
+        (Backing::HostPath { kind, .. }, Some(mapped)) => return set_up_mapped(mapped, kind),
+        (Backing::HostPath { path, kind }, None) => {
             host_path::check(path, kind)?;
             PathBuf::from(path)
         }
-        Backing::Local(source) => {
-            needs_root::check_local(source)?;
-            source.set_up(layout, input.pod, &volume.name, *read_only)?
+        // `fsGroup` must not change the user's files.
+        (Backing::Local(source), Some(mapped))
+            if !source.is_block && !local_device::is_device(&mapped.path) =>
+        {
+            return set_up_mapped(mapped, "Directory");
         }
-        Backing::Nfs(_) => return Err(VolumeError::Unsupported("nfs")),
-        Backing::Iscsi(_) => return Err(VolumeError::Unsupported("iscsi")),
-        Backing::Csi(_) => return Err(VolumeError::Unsupported("csi")),
+        (Backing::Local(source), mapped) => {
+            let path = mapped.map_or_else(|| source.path.clone(), |mapped| mapped.path);
+            let source = LocalVolume { path, ..LocalVolume::clone(source) };
+            needs_root::check_local(&source)?;
+            source.set_up(layout, pod, name, read_only)?
+        }
+        (Backing::Nfs(_), _) => return Err(VolumeError::Unsupported("nfs")),
+        (Backing::Iscsi(_), _) => return Err(VolumeError::Unsupported("iscsi")),
+        (Backing::Csi(_), _) => return Err(VolumeError::Unsupported("csi")),
     };
     let is_managed = !matches!(backing, Backing::HostPath { .. });
-    Ok(VolumePath { is_managed, ..VolumePath::observe(layout, path, *read_only)? })
+    Ok(VolumePath { is_managed, ..VolumePath::observe(layout, path, read_only)? })
 }
 
 fn kind(volume: &Volume) -> &'static str {

@@ -186,6 +186,7 @@ impl Node {
             node_ip: IpAddr::from([127, 0, 0, 1]),
             second_node_ip: None,
             data_dir: self.dir.join("agent"),
+            host_path_map: Default::default(),
             log_dir: self.dir.join("logs"),
             log_links_dir: Some(self.dir.join("log-links")),
             log_retention: observe::logs::retention::Retention::NONE,

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo};
-use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage, State};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -22,7 +22,7 @@ use rtnetlink::{Handle, LinkUnspec, MulticastGroup};
 use tokio::sync::Mutex;
 
 use crate::family::{Address, Family};
-use crate::netlink::RequestError;
+use crate::netlink::{MissingFeature, RequestError};
 
 /// Routing protocol number of the routes added by this crate (unassigned in `/etc/iproute2/rt_protos`).
 pub const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(98);
@@ -48,6 +48,8 @@ pub enum KernelError {
     Sysctl { path: PathBuf, source: io::Error },
     #[error("nftables: {0}")]
     Netfilter(#[from] RequestError),
+    #[error(transparent)]
+    Missing(MissingFeature),
     #[error("the kernel has no WireGuard: load its module (`modprobe wireguard`), or remove --wireguard")]
     NoWireGuard,
     #[error("WireGuard: {0}")]
@@ -57,13 +59,23 @@ pub enum KernelError {
 }
 
 impl KernelError {
+    /// Returns the feature whose absence has caused the error.
+    pub fn missing_feature(&self) -> Option<&MissingFeature> {
+        match self {
+            KernelError::Missing(missing) | KernelError::Netfilter(RequestError::Missing(missing)) => {
+                Some(missing)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the errno with which the kernel rejected the request.
     pub fn errno(&self) -> Option<i32> {
         match self {
             KernelError::Request { source, .. } => errno(source),
             KernelError::Sysctl { source, .. } | KernelError::Io(source) => source.raw_os_error(),
             KernelError::Netfilter(source) | KernelError::WireGuard(source) => source.errno(),
-            KernelError::NoWireGuard => None,
+            KernelError::Missing(_) | KernelError::NoWireGuard => None,
             KernelError::NoInterface(_) | KernelError::NoInterfaceWith(_) | KernelError::NoCarrier(_) => None,
         }
     }
@@ -183,7 +195,13 @@ impl Kernel {
     }
 
     pub async fn add_link(&self, link: LinkMessage) -> Result<(), KernelError> {
-        self.handle.link().add(link).execute().await.map_err(request("create a link"))
+        let kind = link_kind(&link);
+        self.handle.link().add(link).execute().await.map_err(|error| match (errno(&error), kind) {
+            (Some(libc::EOPNOTSUPP), Some(kind)) => {
+                KernelError::Missing(MissingFeature::of_module(&format!("links of the type {kind}"), &kind))
+            }
+            _ => request("create a link")(error),
+        })
     }
 
     pub async fn set_link(&self, link: LinkMessage) -> Result<(), KernelError> {
@@ -416,6 +434,15 @@ pub fn neighbour_mac(entry: &NeighbourMessage) -> Option<[u8; 6]> {
     entry.attributes.iter().find_map(|a| match a {
         NeighbourAttribute::LinkLayerAddress(mac) => mac[..].try_into().ok(),
         _ => None,
+    })
+}
+
+/// Returns the type of a virtual link, which is also the name of its module.
+fn link_kind(link: &LinkMessage) -> Option<String> {
+    link.attributes.iter().find_map(|attribute| {
+        let LinkAttribute::LinkInfo(all) = attribute else { return None };
+        all.iter()
+            .find_map(|info| if let LinkInfo::Kind(kind) = info { Some(kind.to_string()) } else { None })
     })
 }
 

@@ -1,13 +1,15 @@
 //! Kernel features and firewall settings that the network of a node needs.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use rtnetlink::{LinkVeth, LinkVxlan};
+use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 
+use crate::family::Address;
 pub use crate::host_firewall::{ClosedChain, Opener, closed_chains};
 use crate::kernel::{Kernel, KernelError, link_name};
+pub use crate::netlink::MissingFeature;
 use crate::netns;
 pub use crate::nft::{BaseChain, hook};
 pub use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
@@ -17,28 +19,58 @@ use crate::proxy::{self, RulesetConfig};
 #[derive(Debug)]
 pub struct Trial {
     pub feature: &'static str,
-    /// Kernel modules that implement it, separated by spaces.
-    pub modules: &'static str,
     pub result: Result<(), KernelError>,
 }
 
-/// Creates links and the service proxy's table in a temporary network namespace. The kernel loads the modules.
-pub async fn try_kernel(cluster_cidr: IpNet) -> io::Result<Vec<Trial>> {
+/// Type of a virtual link.
+#[derive(Clone, Copy)]
+pub enum Link {
+    Veth,
+    Vxlan,
+    Bridge,
+}
+
+/// The links of the built-in pod network.
+pub const POD_LINKS: [Link; 2] = [Link::Veth, Link::Vxlan];
+
+/// Creates links, and the service proxy's table for each of the cluster's ranges, in a temporary network namespace. The kernel
+/// loads the modules.
+pub async fn try_kernel(links: Vec<Link>, cluster_cidrs: Vec<IpNet>) -> io::Result<Vec<Trial>> {
     netns::run_in_new(move || async move {
         let kernel = Kernel::open()?;
-        let veth = kernel.add_link(LinkVeth::new("one", "two").build()).await;
-        let vxlan = kernel.add_link(LinkVxlan::new("vxlan", 1).build()).await;
-        let dns = cluster_cidr.addr().is_ipv4().then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, 53)));
-        let config = RulesetConfig { cluster_cidr, dns, has_services: true, has_pods: true };
-        let table = proxy::try_table(&config).map_err(KernelError::from);
-        let netfilter = "nf_tables nft_chain_nat nft_nat nft_masq nft_ct nft_fib_ipv4 nft_reject_ipv4";
-        Ok(vec![
-            Trial { feature: "veth", modules: "veth", result: veth },
-            Trial { feature: "VXLAN", modules: "vxlan", result: vxlan },
-            Trial { feature: "nftables", modules: netfilter, result: table },
-        ])
+        let mut trials = Vec::new();
+        for link in links {
+            let (feature, message) = match link {
+                Link::Veth => ("veth", LinkVeth::new("one", "two").build()),
+                Link::Vxlan => ("VXLAN", LinkVxlan::new("vxlan", 1).build()),
+                Link::Bridge => ("bridge", LinkBridge::new("bridge").build()),
+            };
+            trials.push(Trial { feature, result: kernel.add_link(message).await });
+        }
+        let tables = cluster_cidrs.iter().try_for_each(|&cluster_cidr| {
+            let dns = Some(SocketAddr::new(cluster_cidr.addr(), 53));
+            proxy::try_table(&RulesetConfig { cluster_cidr, dns, has_services: true, has_pods: true })
+        });
+        trials.push(Trial { feature: "nftables", result: tables.map_err(Into::into) });
+        Ok(trials)
     })
     .await?
+}
+
+/// Fails if [`try_kernel`] shows that the kernel lacks a feature. Other failures are left to the real work, which
+/// reports them with their context. Blocking.
+pub fn check_kernel(links: Vec<Link>, cluster_cidrs: Vec<IpNet>) -> Result<(), MissingFeature> {
+    let trials = futures::executor::block_on(try_kernel(links, cluster_cidrs)).unwrap_or_default();
+    trials
+        .iter()
+        .find_map(|trial| trial.result.as_ref().err()?.missing_feature().cloned())
+        .map_or(Ok(()), Err)
+}
+
+/// Tries the interface through which the service proxy deletes UDP flows. Pods also run without it.
+pub async fn try_conntrack(cluster_cidr: IpNet) -> Trial {
+    let listed = netns::run_in_new(move || async move { proxy::try_conntrack(cluster_cidr.family()) }).await;
+    Trial { feature: "conntrack", result: listed.map_err(KernelError::from).and_then(|listed| Ok(listed?)) }
 }
 
 /// Returns the subnets of the machine's Ethernet interfaces.

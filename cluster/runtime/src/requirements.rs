@@ -37,6 +37,10 @@ pub fn missing_controllers() -> io::Result<Vec<&'static str>> {
     Ok(CONTROLLERS.into_iter().filter(|wanted| !available.iter().any(|name| name == wanted)).collect())
 }
 
+/// Remedy for a failure of [`check_overlayfs`].
+pub const OVERLAYFS_MODULE_ADVICE: &str = "Run `sudo modprobe overlay`. If that module is missing, reboot after an upgrade of \
+    the kernel, or install a kernel with CONFIG_OVERLAY_FS";
+
 /// Returns an error if the kernel has no overlayfs. The kernel loads the module if necessary.
 pub fn check_overlayfs() -> io::Result<()> {
     Ok(fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).map(drop)?)

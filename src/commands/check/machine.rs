@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use network::requirements::{POD_LINKS, Trial, try_conntrack, try_kernel};
 use runtime::requirements::{self, MIN_KERNEL};
 
-use super::finding::Finding;
+use super::finding::{Finding, Status};
 use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
 use crate::daemons::agent::owns_machine;
 use crate::daemons::installation::Installation;
@@ -27,10 +28,13 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
     findings
         .extend(ptrace(&std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default()));
-    findings.push(module("overlayfs", "overlay", requirements::check_overlayfs()));
-    match network::requirements::try_kernel(agent.stacks[0].cluster_cidr).await {
-        Ok(trials) => findings
-            .extend(trials.into_iter().map(|trial| module(trial.feature, trial.modules, trial.result))),
+    findings.push(overlayfs());
+    match try_kernel(POD_LINKS.into(), agent.stacks.iter().map(|stack| stack.cluster_cidr).collect()).await {
+        Ok(trials) => {
+            findings.extend(trials.into_iter().map(|trial| network_feature(trial, Status::Error)));
+            findings
+                .push(network_feature(try_conntrack(agent.stacks[0].cluster_cidr).await, Status::Warning));
+        }
         Err(error) => findings.push(Finding::error(
             "namespaces",
             format!("cannot create a network namespace: {error}"),
@@ -65,17 +69,21 @@ fn kernel(release: &str) -> Finding {
     }
 }
 
-fn module(feature: &str, modules: &str, trial: Result<(), impl std::fmt::Display>) -> Finding {
-    match trial {
-        Ok(()) => Finding::ok(feature, "available"),
-        Err(error) => Finding::error(
-            feature,
-            error.to_string(),
-            format!(
-                "Run `modprobe -a {modules}`. If a module is missing, install those of this kernel, or reboot after its upgrade"
-            ),
-        ),
+fn overlayfs() -> Finding {
+    match requirements::check_overlayfs() {
+        Ok(()) => Finding::ok("overlayfs", "available"),
+        Err(error) => Finding::error("overlayfs", error.to_string(), requirements::OVERLAYFS_MODULE_ADVICE),
     }
+}
+
+/// `on_failure` is the status of a trial that has failed.
+fn network_feature(trial: Trial, on_failure: Status) -> Finding {
+    let Err(error) = trial.result else { return Finding::ok(trial.feature, "available") };
+    let (message, remedy) = match error.missing_feature() {
+        Some(missing) => (missing.problem(), missing.remedy()),
+        None => (error.to_string(), "Read the kernel's log with `dmesg`".to_owned()),
+    };
+    Finding { status: on_failure, ..Finding::error(trial.feature, message, remedy) }
 }
 
 fn cgroups() -> Finding {
@@ -160,7 +168,6 @@ fn clock() -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::Status;
     use super::*;
 
     #[test]

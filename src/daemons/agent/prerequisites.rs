@@ -1,9 +1,10 @@
-//! Refuses a new node on a machine that cannot limit containers, or hold their files.
+//! Refuses a new node on a machine that cannot limit containers, connect them, or hold their files.
 //!
 //! Invariant: a node that has joined or run is never refused, so that an upgrade cannot take the agent from its pods.
 
 use anyhow::{Context, Result, anyhow, ensure};
-use runtime::requirements::{self, CONTROLLERS_ADVICE, OVERLAY_ADVICE};
+use network::requirements::{POD_LINKS, check_kernel};
+use runtime::requirements::{self, CONTROLLERS_ADVICE, OVERLAY_ADVICE, OVERLAYFS_MODULE_ADVICE};
 
 use super::join::has_joined;
 use super::options::Settings;
@@ -29,8 +30,11 @@ pub fn check(settings: &Settings, runtime_root: &std::path::Path) -> Result<()> 
     if !is_new {
         return Ok(());
     }
+    if !settings.add_ons.uses_cni {
+        check_kernel(POD_LINKS.into(), settings.stacks.iter().map(|stack| stack.cluster_cidr).collect())?;
+    }
     requirements::check_overlayfs()
-        .map_err(|error| anyhow!("cannot use overlayfs: {error}. Run `modprobe overlay`"))?;
+        .map_err(|error| anyhow!("cannot use overlayfs: {error}. {OVERLAYFS_MODULE_ADVICE}"))?;
     requirements::try_overlay(runtime_root).map_err(|error| {
         anyhow!("{} cannot hold the files of containers: {error}. {OVERLAY_ADVICE}", runtime_root.display())
     })

@@ -220,7 +220,9 @@ fn start_hosts(files: &Files, cluster: &Cluster) -> Result<()> {
         outside::record_settings(files, cluster)?;
     }
     project::link_manifests(files, cluster)?;
-    progress::step("network", || switch::ensure(cluster))?;
+    progress::step("network", || {
+        switch::ensure(cluster).or_else(|error| ready::check_kernel(cluster).and(Err(error)))
+    })?;
     if cluster.connects_host {
         progress::step("host link", || host_link::ensure(cluster))?;
     }

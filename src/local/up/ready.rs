@@ -1,4 +1,4 @@
-//! Watches the nodes until all of the cluster's are Ready.
+//! Watches the nodes until all of the cluster's are Ready, and fails early if they cannot become so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,16 +6,35 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use client::{Api, Cache};
 use futures::StreamExt;
+use futures::future::try_join;
 use k8s_openapi::api::core::v1::Node;
+use network::requirements::{self, Link, POD_LINKS};
+use rules::trials::MACHINE_PROBLEM;
 
 use super::patience::Patience;
 use super::start::tail;
 use crate::host::process::Process;
 use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::local::local_cluster::{connect, is_ready};
+use crate::support::families::CLUSTER_CIDRS;
 
 const PROCESS_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Fails if the kernel lacks a feature for the network of the cluster. Blocking.
+pub fn check_kernel(cluster: &Cluster) -> Result<()> {
+    let mut links = vec![Link::Bridge];
+    let mut ranges = Vec::new();
+    // A CNI plugin has its own requirements.
+    if cluster.agent_arguments.iter().any(|argument| argument.starts_with("--pod-network")) {
+        links.push(Link::Veth);
+    } else {
+        links.extend(POD_LINKS);
+        ranges =
+            cluster.ip_family.select(CLUSTER_CIDRS).into_iter().map(str::parse).collect::<Result<_, _>>()?;
+    }
+    Ok(requirements::check_kernel(links, ranges)?)
+}
 
 /// Returns when each node has the condition Ready=True, and its agent listens. The condition may be that of an earlier agent.
 pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
@@ -24,8 +43,11 @@ pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
         let client = connect(files, cluster)?;
         let nodes: BTreeSet<String> = cluster.node_hosts().map(|node| node.name).collect();
         let mut ready = BTreeSet::new();
+        // Only a new node checks the kernel itself, and a reboot may have brought another one.
+        let own = cluster.clone();
+        let kernel = async { tokio::task::spawn_blocking(move || check_kernel(&own)).await? };
         let waited = tokio::select! {
-            result = wait_until_ready(files, client, &nodes, &mut ready) => return result,
+            result = try_join(kernel, wait_until_ready(files, client, &nodes, &mut ready)) => return result.map(drop),
             error = wait_for_exit(files, &nodes) => return Err(error),
             waited = wait_for_timeout(files, cluster) => waited,
         };
@@ -78,10 +100,19 @@ async fn wait_until_ready(
     let mut changes = nodes.changes();
     // Ports of the Ready nodes whose agents do not listen yet.
     let mut starting: BTreeMap<String, i32> = BTreeMap::new();
+    // A problem that a node has from the start may be the report of an earlier agent.
+    let mut had_no_problem = BTreeSet::new();
     while !expected.is_subset(ready) {
         if let Ok(change) = tokio::time::timeout(POLL_INTERVAL, changes.next()).await {
             let change = change.context("the watch of the nodes ended")?;
             let name = change.key.name.to_string();
+            match change.new.as_deref().and_then(machine_problem) {
+                Some(problem) if had_no_problem.contains(&name) => {
+                    bail!("{name} cannot run containers: {problem}")
+                }
+                Some(_) => {}
+                None => had_no_problem.extend(expected.get(&name).cloned()),
+            }
             ready.remove(&name);
             starting.remove(&name);
             starting.extend(change.new.and_then(|node| port_if_ready(&node)).map(|port| (name, port)));
@@ -94,6 +125,14 @@ async fn wait_until_ready(
         starting.retain(|name, _| !ready.contains(name));
     }
     Ok(())
+}
+
+/// Returns the failure of the trial container that keeps a node from becoming Ready.
+fn machine_problem(node: &Node) -> Option<&str> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    let problem =
+        conditions.find(|condition| condition.type_ == MACHINE_PROBLEM && condition.status == "True")?;
+    problem.message.as_deref().filter(|_| !is_ready(node))
 }
 
 fn port_if_ready(node: &Node) -> Option<i32> {

@@ -75,6 +75,11 @@ impl Message {
         self.attribute(kind, &value.to_be_bytes());
     }
 
+    #[cfg(test)]
+    pub fn as_bytes_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }

@@ -5,7 +5,9 @@
 //! from a thread that may block.
 
 mod message;
+mod missing;
 mod socket;
 
 pub use message::{Attributes, Header, Message, messages};
+pub use missing::MissingFeature;
 pub use socket::{RequestError, Socket, open_for_events};

@@ -7,6 +7,7 @@ use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_NETFILTER};
 use netlink_sys::{Socket as RawSocket, SocketAddr};
 
 use super::message::{Attributes, Message, messages};
+use super::missing::MissingFeature;
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -31,6 +32,8 @@ pub enum RequestError {
     Io(#[from] io::Error),
     #[error("the kernel rejected message {sequence}: {source}{}", detail.as_ref().map(|d| format!(" ({d})")).unwrap_or_default())]
     Rejected { sequence: u32, source: io::Error, detail: Option<String> },
+    #[error(transparent)]
+    Missing(MissingFeature),
     #[error("no response from the kernel")]
     NoResponse,
     /// A transaction is never split: between its parts, packets would pass that a policy forbids.
@@ -46,7 +49,7 @@ impl RequestError {
     pub fn errno(&self) -> Option<i32> {
         match self {
             RequestError::Io(e) | RequestError::Rejected { source: e, .. } => e.raw_os_error(),
-            RequestError::NoResponse | RequestError::TooLarge(_) => None,
+            RequestError::Missing(_) | RequestError::NoResponse | RequestError::TooLarge(_) => None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::expression::{Expression, Verdict};
-use super::numbers as n;
+use super::{features, numbers as n};
 use crate::family::{Address, Family};
 use crate::netlink::{Message, RequestError, Socket};
 
@@ -316,7 +316,20 @@ impl Batch {
     /// Sends the transaction. On an error, nothing has changed.
     pub fn commit(mut self, socket: &Socket) -> Result<(), RequestError> {
         self.frame(n::BATCH_END);
-        socket.transact(&self.message)
+        socket.transact(&self.message).map_err(|error| {
+            let RequestError::Rejected { sequence, .. } = error else { return error };
+            let missing =
+                error.errno().and_then(|errno| features::explain(socket, &self.message, sequence, errno));
+            missing.map_or(error, RequestError::Missing)
+        })
+    }
+
+    /// Replaces the first occurrence of `old` by as many bytes.
+    #[cfg(test)]
+    pub(super) fn replace_bytes(&mut self, old: &[u8], new: &[u8]) {
+        let bytes = self.message.as_bytes_mut();
+        let at = bytes.windows(old.len()).position(|window| window == old).unwrap();
+        bytes[at..at + old.len()].copy_from_slice(new);
     }
 
     /// Returns the bytes that [`Self::commit`] would send.

@@ -158,6 +158,10 @@ pub enum Expression {
         into: Register,
         modulus: u32,
     },
+    /// Loads 32 random bits.
+    RandomBits {
+        into: Register,
+    },
     /// Loads the type of an address (`RTN_*`), in native byte order.
     AddressType {
         side: FibSide,
@@ -192,6 +196,7 @@ impl Expression {
             | InputInterface { .. }
             | OutputInterface { .. }
             | Mark { .. }
+            | RandomBits { .. }
             | SetMark { .. } => "meta",
             ConntrackState { .. }
             | OriginalDestination { .. }
@@ -239,16 +244,14 @@ impl Expression {
             Immediate { into, value } => encode_immediate(m, *into, value),
             Verdict(verdict) => encode_verdict(m, verdict),
             Contains { set, key } => encode_lookup(m, set, *key, None),
-            Lacks { set, key } => {
-                encode_lookup(m, set, *key, None);
-                m.be32(n::lookup::FLAGS, n::lookup::INVERTED);
-            }
+            Lacks { set, key } => encode_inverted_lookup(m, set, *key),
             Lookup { map, key, into } => encode_lookup(m, map, *key, Some(into.number())),
             VerdictMap { map, key } => encode_lookup(m, map, *key, Some(0)),
             Dynset { map, op, key, value, timeout_ms } => {
                 encode_dynset(m, map, *op, *key, *value, *timeout_ms)
             }
             Random { into, modulus } => encode_random(m, *into, *modulus),
+            RandomBits { into } => encode_meta(m, n::meta::PRANDOM, *into),
             AddressType { side, into } => encode_fib(m, *side, *into),
             Dnat { address, port } => encode_dnat(m, family, *address, *port),
             Masquerade => m.be32(n::nat::MASQUERADE_FLAGS, n::nat::RANDOM_FULLY),
@@ -351,6 +354,11 @@ fn encode_lookup(m: &mut Message, set: &str, key: Register, into: Option<u32>) {
     if let Some(into) = into {
         m.be32(n::lookup::DREG, into);
     }
+}
+
+fn encode_inverted_lookup(m: &mut Message, set: &str, key: Register) {
+    encode_lookup(m, set, key, None);
+    m.be32(n::lookup::FLAGS, n::lookup::INVERTED);
 }
 
 fn encode_dynset(m: &mut Message, map: &str, op: DynsetOp, key: Register, value: Register, timeout_ms: u64) {

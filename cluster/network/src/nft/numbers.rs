@@ -138,6 +138,7 @@ pub mod meta {
     pub const OIFNAME: u32 = 7;
     pub const NFPROTO: u32 = 15;
     pub const L4PROTO: u32 = 16;
+    pub const PRANDOM: u32 = 24;
 }
 
 pub mod ct {

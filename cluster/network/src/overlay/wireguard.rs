@@ -70,7 +70,7 @@ impl WireGuard {
     ) -> Result<Self, KernelError> {
         if kernel.link(INTERFACE).await?.is_none() {
             match kernel.add_link(LinkWireguard::new(INTERFACE).build()).await {
-                Err(error) if error.errno() == Some(libc::EOPNOTSUPP) => {
+                Err(KernelError::Missing(_)) => {
                     return Err(KernelError::NoWireGuard);
                 }
                 result => result?,

@@ -13,7 +13,7 @@ use super::service::{Frontend, Target};
 use super::state::{Scope, State};
 use crate::Protocol;
 use crate::family::{Address, Family};
-use crate::netlink::{Attributes, Message, RequestError, Socket};
+use crate::netlink::{Attributes, Message, MissingFeature, RequestError, Socket};
 use crate::ports::DNS_PORT;
 
 const NLM_F_REQUEST: u16 = 0x1;
@@ -65,11 +65,29 @@ pub struct StaleFlowFilter<'a> {
     pub node_addresses: &'a [IpAddr],
 }
 
+/// Lists the flows that the kernel tracks.
+pub fn for_each_flow(
+    socket: &Socket,
+    family: Family,
+    mut each: impl FnMut(Flow),
+) -> Result<(), RequestError> {
+    let listed = socket.dump(&dump_request(family), |body| decode(body).into_iter().for_each(&mut each));
+    listed.map_err(|error| match error.errno() {
+        // This is the kernel's error for an unknown subsystem of netfilter.
+        Some(libc::EINVAL) => RequestError::Missing(MissingFeature::new(
+            "the netlink interface of connection tracking",
+            "NF_CT_NETLINK",
+            "nf_conntrack_netlink",
+        )),
+        _ => error,
+    })
+}
+
 /// Deletes the UDP flows that would be translated differently now. Returns their number.
 pub fn reconcile(socket: &Socket, family: Family, filter: &StaleFlowFilter) -> Result<usize, RequestError> {
     let mut stale = Vec::new();
-    socket.dump(&dump_request(family), |body| {
-        if let Some(flow) = decode(body).filter(|flow| filter.is_stale(flow)) {
+    for_each_flow(socket, family, |flow| {
+        if filter.is_stale(&flow) {
             stale.push(flow);
         }
     })?;

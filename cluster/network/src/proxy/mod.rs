@@ -4,7 +4,7 @@
 //! - `endpoints.rs` pure: selects the endpoints of a Service port
 //! - `state.rs` pure: all frontends; computes the delta for the kernel when an owner's rules change
 //! - `ruleset.rs` the table: its fixed chains, and the batch for a delta; `changes.rs` the changes of its sets;
-//!   `encoding.rs` encodes keys and values
+//!   `encoding.rs` encodes keys and values; `random.rs` draws the number of an endpoint
 //! - `conntrack.rs` deletes UDP flows to removed endpoints
 //! - `sync.rs` applies changes to the kernel
 //!
@@ -17,6 +17,7 @@ mod changes;
 mod conntrack;
 mod encoding;
 mod endpoints;
+mod random;
 mod ruleset;
 mod service;
 mod state;
@@ -26,7 +27,7 @@ pub use ruleset::{RulesetConfig, TABLE};
 pub use service::{Backend, Masquerade, PROXY_NAME_LABEL, Target};
 pub use service::{Frontend, NodeContext, Reserved, ServiceRules, host_port_rules, service_rules};
 pub use state::Owner;
-pub use sync::{Change, Proxy, ProxyStatus, SyncError, remove_table, try_table};
+pub use sync::{Change, Proxy, ProxyStatus, SyncError, remove_table, try_conntrack, try_table};
 
 #[cfg(test)]
 mod tests;

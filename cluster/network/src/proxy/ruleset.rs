@@ -28,6 +28,7 @@ use ipnet::IpNet;
 
 use super::changes::{Changes, Sets, sets};
 use super::encoding::{hairpin_bytes, interface, number};
+use super::random::RandomSource;
 use super::service::Masquerade;
 use super::state::{Class, DROPPED, Delta, Scope};
 use crate::family::{Address, Family};
@@ -295,12 +296,12 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
 }
 
 /// Writes the changes that apply `delta` to the table of the batch's family.
-pub fn apply_delta(batch: &mut Batch, delta: &Delta) {
+pub fn apply_delta(batch: &mut Batch, delta: &Delta, random: RandomSource) {
     let family = batch.family;
     let mut changes = Changes::default();
     let old_classes = || delta.old_classes.iter().filter(|(class, _)| class.family == family);
     for (class, id) in delta.new_classes.iter().filter(|(class, _)| class.family == family) {
-        add_class(batch, *class);
+        add_class(batch, *class, random);
         let verdict = Value::Verdict(Verdict::Goto(chain_name(*class)));
         changes.add("classes", number(*id), verdict);
     }
@@ -329,35 +330,34 @@ pub fn apply_delta(batch: &mut Batch, delta: &Delta) {
 }
 
 /// Adds the chain that balances over a number of endpoints.
-fn add_class(batch: &mut Batch, class: Class) {
+pub fn add_class(batch: &mut Batch, class: Class, random: RandomSource) {
     let name = chain_name(class);
+    let draws = random.draws(after_frontend(class.family), class.endpoints);
     batch.add_chain(&name, None);
     if class.masquerade == Masquerade::ThisNode {
-        for rule in balancing_rules(class, MASQUERADE_MARK) {
+        for rule in balancing_rules(class, &draws, MASQUERADE_MARK) {
             batch.add_rule(&name, &join([&E::is_local(FibSide::Source), &rule]));
         }
     }
     let mark = if class.masquerade == Masquerade::Always { MASQUERADE_MARK } else { 0 };
-    for rule in balancing_rules(class, mark) {
+    for rule in balancing_rules(class, &draws, mark) {
         batch.add_rule(&name, &rule);
     }
 }
 
 /// Returns the rules that choose an endpoint, and leave the packet with `mark`.
-fn balancing_rules(class: Class, mark: u32) -> Vec<Vec<E>> {
+fn balancing_rules(class: Class, draws: &[Vec<E>], mark: u32) -> Vec<Vec<E>> {
     if let Some(seconds) = class.affinity_seconds {
-        return affinity_rules(class, mark, u64::from(seconds) * 1000);
+        return affinity_rules(class, draws, mark, u64::from(seconds) * 1000);
     }
-    let choose = [
-        E::Random { into: after_frontend(class.family), modulus: class.endpoints },
-        E::Lookup { map: sets(class.scope).endpoints, key: Register(0), into: CHOSEN },
-    ];
-    vec![join([&frontend_key(class.family, class.any_address), &choose, &translate(class.family, mark)])]
+    let key = frontend_key(class.family, class.any_address);
+    let choose = [E::Lookup { map: sets(class.scope).endpoints, key: Register(0), into: CHOSEN }];
+    draws.iter().map(|draw| join([&key, draw, &choose, &translate(class.family, mark)])).collect()
 }
 
 /// Returns the rules for session affinity: use the remembered endpoint if it still exists; else choose a random
 /// one and remember it; else (if @affinity is full) choose a random one. The mark is the number of an endpoint.
-fn affinity_rules(class: Class, mark: u32, timeout_ms: u64) -> Vec<Vec<E>> {
+fn affinity_rules(class: Class, draws: &[Vec<E>], mark: u32, timeout_ms: u64) -> Vec<Vec<E>> {
     let key = frontend_key(class.family, class.any_address);
     let translate = translate(class.family, mark);
     let client_key =
@@ -367,13 +367,14 @@ fn affinity_rules(class: Class, mark: u32, timeout_ms: u64) -> Vec<Vec<E>> {
     let remembered = [E::Lookup { map: "affinity", key: Register(0), into: MARK }, E::SetMark { from: MARK }];
     let known = join([&client_key, &remembered, &by_mark, &[store(DynsetOp::Update)], &translate]);
     let choose = [
-        E::Random { into: after_frontend(class.family), modulus: class.endpoints },
         E::Lookup { map: sets(class.scope).sticky, key: Register(0), into: MARK },
         E::SetMark { from: MARK },
     ];
     let replace = [store(DynsetOp::Delete), store(DynsetOp::Add)];
-    let new = join([&key, &choose, &by_mark, &client_key, &replace, &translate]);
-    vec![known, new, join([&key, &choose, &by_mark, &translate])]
+    let new =
+        draws.iter().map(|draw| join([&key, draw, &choose, &by_mark, &client_key, &replace, &translate]));
+    let without_affinity = draws.iter().map(|draw| join([&key, draw, &choose, &by_mark, &translate]));
+    [known].into_iter().chain(new).chain(without_affinity).collect()
 }
 
 /// Translates the destination to the chosen endpoint. The mark, used as a map key before, is set to `mark`.

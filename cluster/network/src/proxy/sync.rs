@@ -11,13 +11,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::conntrack::{self, StaleFlowFilter};
+use super::random::RandomSource;
 use super::ruleset::{self, RulesetConfig, TABLE};
-use super::service::{Frontend, ServiceRules};
-use super::state::{Delta, Owner, State};
+use super::service::{Frontend, Masquerade, ServiceRules};
+use super::state::{Class, Delta, Owner, Scope, State};
 use crate::drift::Monitor;
-use crate::family::Address;
+use crate::family::{Address, Family};
 use crate::metrics::ProxyMetrics;
-use crate::netlink::{RequestError, Socket};
+use crate::netlink::{MissingFeature, RequestError, Socket};
 use crate::nft::{Batch, remove_tables};
 
 /// New rules of an owner; `None` removes them.
@@ -77,6 +78,7 @@ struct LastSync {
 
 struct Inner {
     socket: Socket,
+    random: RandomSource,
     state: State,
     table: TableState,
     /// Ranges of cluster IPs.
@@ -105,6 +107,7 @@ impl Proxy {
     ) -> io::Result<Self> {
         let inner = Inner {
             socket: Socket::open()?,
+            random: RandomSource::Numgen,
             state: State::default(),
             table: TableState::Inherited,
             service_ranges: Vec::new(),
@@ -211,21 +214,23 @@ impl Proxy {
         let result = {
             let _timer = self.metrics.sync_duration.start_timer();
             let full = is_full.then(|| inner.state.full_delta());
-            let batch = self.batch(|batch, config| {
-                if is_full {
-                    ruleset::reset_table(batch, config);
-                    ruleset::set_service_ranges(batch, &inner.service_ranges);
+            inner.random.commit(|random| {
+                let batch = self.batch(|batch, config| {
+                    if is_full {
+                        ruleset::reset_table(batch, config);
+                        ruleset::set_service_ranges(batch, &inner.service_ranges);
+                    }
+                    ruleset::apply_delta(batch, full.as_ref().unwrap_or(delta), random);
+                });
+                if batch.is_empty() {
+                    // Host ports of a family without a table change nothing.
+                    Ok(())
+                } else if batch.size() < LARGE_BATCH_BYTES {
+                    batch.commit(&inner.socket)
+                } else {
+                    self.monitor.without_table_events((&inner.socket, TABLE), || batch.commit(&inner.socket))
                 }
-                ruleset::apply_delta(batch, full.as_ref().unwrap_or(delta));
-            });
-            if batch.is_empty() {
-                // Host ports of a family without a table change nothing.
-                Ok(())
-            } else if batch.size() < LARGE_BATCH_BYTES {
-                batch.commit(&inner.socket)
-            } else {
-                self.monitor.without_table_events((&inner.socket, TABLE), || batch.commit(&inner.socket))
-            }
+            })
         };
         result.map_err(|error| self.fail(inner, error))?;
         self.set_table_state(inner, TableState::Synced);
@@ -251,11 +256,37 @@ impl Proxy {
     }
 }
 
-/// Writes a table without Services, to find out whether the kernel has all its features. Replaces an existing table.
+/// Writes a table with the rules of Services, to find out whether the kernel has all its features. Replaces an existing table.
 pub fn try_table(config: &RulesetConfig) -> Result<(), RequestError> {
-    let mut batch = Batch::new(config.cluster_cidr.family(), TABLE);
-    ruleset::reset_table(&mut batch, config);
-    batch.commit(&Socket::open()?)
+    let family = config.cluster_cidr.family();
+    let socket = Socket::open().map_err(|error| match error.raw_os_error() {
+        Some(libc::EPROTONOSUPPORT) => {
+            RequestError::Missing(MissingFeature::of_module("nftables", "nf_tables"))
+        }
+        _ => error.into(),
+    })?;
+    RandomSource::Numgen.commit(|random| {
+        let mut batch = Batch::new(family, TABLE);
+        ruleset::reset_table(&mut batch, config);
+        for affinity_seconds in [None, Some(1)] {
+            let masquerade = Masquerade::ThisNode;
+            let class = Class {
+                family,
+                scope: Scope::Inside,
+                any_address: false,
+                masquerade,
+                affinity_seconds,
+                endpoints: 3,
+            };
+            ruleset::add_class(&mut batch, class, random);
+        }
+        batch.commit(&socket)
+    })
+}
+
+/// Lists the tracked flows, as the proxy does to delete those of removed UDP endpoints.
+pub fn try_conntrack(family: Family) -> Result<(), RequestError> {
+    conntrack::for_each_flow(&Socket::open()?, family, drop)
 }
 
 /// Removes the table from the current network namespace.

@@ -161,7 +161,9 @@ impl ContainerManager {
         .map_err(create_error)?;
         // As late as possible: the steps above can take long.
         context.volumes.check(&state.pod, &c.spec).await.map_err(StartFailure::VolumeLost)?;
-        sub_paths::resolve(&mut spec.mounts).await.map_err(|e| config_error(e.to_string()))?;
+        sub_paths::resolve(&mut spec.mounts, &context.volumes.paths())
+            .await
+            .map_err(|e| config_error(e.to_string()))?;
         let created = self.runtime.create_container(state.uid(), spec);
         self.metrics.operation("create_container", created).await.map_err(|e| create_error(e.to_string()))
     }

@@ -11,10 +11,11 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
 use crate::blocking;
+use crate::volumes::VolumePaths;
 
-/// Resolves the links that the runtime would refuse. Fails if one ends outside of its volume. The runtime reports all other
-/// problems.
-pub(super) async fn resolve(mounts: &mut [Mount]) -> io::Result<()> {
+/// Resolves the links that the runtime would refuse. Fails if one ends outside of its volume, or if the runtime would create
+/// the path in a directory that the user has mounted read-only. The runtime reports all other problems.
+pub(super) async fn resolve(mounts: &mut [Mount], volumes: &VolumePaths) -> io::Result<()> {
     for mount in mounts {
         let Some(path) = mount.sub_path.clone().filter(|_| mount.image.is_empty()) else { continue };
         let volume = mount.host_path.clone();
@@ -24,6 +25,15 @@ pub(super) async fn resolve(mounts: &mut [Mount]) -> io::Result<()> {
                 mount.container_path
             )));
         };
+        let is_protected =
+            volumes.values().any(|one| one.is_user_mount && one.read_only && one.path == mount.host_path);
+        let source = mount.host_path.join(&resolved);
+        if is_protected && !blocking::run_apart(move || source.exists()).await? {
+            return Err(io::Error::other(format!(
+                "subPath {resolved:?} does not exist in the read-only directory {:?}: create it on the host",
+                mount.host_path
+            )));
+        }
         mount.sub_path = Some(resolved).filter(|path| !path.as_os_str().is_empty());
     }
     Ok(())

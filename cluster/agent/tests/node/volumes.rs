@@ -65,6 +65,43 @@ async fn claimed_volumes_keep_their_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn mapped_paths_lead_to_the_host_and_keep_their_owners() {
+    let host = tempfile::tempdir().unwrap();
+    let at = |name: &str| host.path().join(name);
+    ["rw", "ro"].iter().for_each(|name| fs::create_dir(at(name)).unwrap());
+    fs::write(at("file"), "x").unwrap();
+    let map =
+        ["rw", "ro:ro", "file"].map(|to| format!("/mapped/{}={}", to.replace(":ro", ""), at(to).display()));
+    let map = agent::HostPathMap::parse(&map).unwrap();
+    let node = Node::start_tuned("mapped", None, move |cfg| cfg.host_path_map = map.clone()).await;
+    let owner = || fs::metadata(at("rw")).map(|dir| (dir.gid(), dir.mode())).unwrap();
+    let before = owner();
+    claim(&node, "/mapped/rw".as_ref(), "Filesystem");
+    let mut pod = user("cp /file /v/claimed && cp /file /new/copy && ! touch /ro/file", false);
+    for (name, path) in [("new", "/mapped/rw/new"), ("ro", "/mapped/ro"), ("file", "/mapped/file")] {
+        pod["volumes"].as_array_mut().unwrap().push(json!({"name": name, "hostPath": {"path": path}}));
+        let mounts = pod["containers"][0]["volumeMounts"].as_array_mut().unwrap();
+        mounts.push(json!({"name": name, "mountPath": format!("/{name}")}));
+    }
+    node.api.wait(&node.bind("writer", pod.clone()), |p| crate::support::phase(p) == "Succeeded").await;
+    assert!(at("rw/claimed").exists() && at("rw/new/copy").exists());
+    assert_eq!(owner(), before);
+
+    let mut sub_path = pod.clone();
+    sub_path["containers"][0]["volumeMounts"][2]["subPath"] = "absent".into();
+    pod["volumes"][2]["hostPath"]["path"] = "/mapped/ro/absent".into();
+    for (name, pod, expected) in
+        [("a", pod, "is mounted read-only"), ("b", sub_path, "in the read-only directory")]
+    {
+        node.bind(name, pod);
+        let is_expected =
+            |event: &Value| event["message"].as_str().is_some_and(|text| text.contains(expected));
+        eventually(expected, || node.api.list("/api/v1/events").iter().any(is_expected)).await;
+    }
+    assert_eq!(fs::read_dir(at("ro")).unwrap().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn volumes_and_logs_are_not_readable_for_users_of_the_machine() {
     use std::os::unix::fs::PermissionsExt;
     let mut node = Node::start("closed").await;

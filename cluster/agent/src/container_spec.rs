@@ -217,7 +217,7 @@ pub fn container(input: ContainerInput<'_>) -> Result<ContainerSpec, SpecError> 
         args,
         working_dir: c.working_dir.clone().unwrap_or_default(),
         mounts: mounts(&input, lookup)?,
-        user: user(own, shared),
+        user: user(own, shared, input.volumes),
         privileged,
         cap_add: capability(caps.map(|c| &c.add)),
         cap_drop: capability(caps.map(|c| &c.drop)),
@@ -264,7 +264,7 @@ fn check_non_root(
     }
 }
 
-fn user(own: &SecurityContext, shared: &PodSecurityContext) -> UserSpec {
+fn user(own: &SecurityContext, shared: &PodSecurityContext, volumes: &VolumePaths) -> UserSpec {
     let number = |n: Option<i64>| n.and_then(|n| u32::try_from(n).ok());
     let groups = shared.supplemental_groups.iter().flatten().copied().chain(shared.fs_group);
     UserSpec {
@@ -272,6 +272,8 @@ fn user(own: &SecurityContext, shared: &PodSecurityContext) -> UserSpec {
         gid: number(own.run_as_group.or(shared.run_as_group)),
         supplemental_groups: groups.filter_map(|g| u32::try_from(g).ok()).collect(),
         strict_groups: shared.supplemental_groups_policy.as_deref() == Some("Strict"),
+        // This applies to all containers of the pod, so that they agree on the owners in their shared volumes.
+        mounts_user_files: volumes.values().any(|volume| volume.is_user_mount),
     }
 }
 

@@ -9,7 +9,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use rules::trials::ROOTLESS;
-use runtime::rootless::{MORE_USERS_ADVICE, has_one_user, is_mapped, is_rootless, unenforced_limits};
+use runtime::rootless::{
+    MORE_USERS_ADVICE, has_one_user, host_user, is_mapped, is_rootless, unenforced_limits,
+};
 
 use crate::pod::{spec, total};
 
@@ -49,10 +51,15 @@ pub fn stored_id(id: u32) -> u32 {
     if has_one_user() { 0 } else { id }
 }
 
+/// Like [`stored_id`], for a user. The ID of the host's user can be beyond the subordinate IDs.
+pub fn stored_user(id: u32) -> u32 {
+    if host_user() == Some(id) && !is_mapped(id, 0) { 0 } else { stored_id(id) }
+}
+
 /// Fails if the user or the group of a pod cannot own files. The runtime checks the IDs of processes.
 pub fn check_owner(user: Option<u32>, group: Option<u32>) -> Result<(), RootlessError> {
     match (user, group) {
-        (Some(id), _) if !is_mapped(stored_id(id), 0) => {
+        (Some(id), _) if !is_mapped(stored_user(id), 0) => {
             Err(RootlessError::Unmapped { field: "runAsUser", id })
         }
         (_, Some(id)) if !is_mapped(0, stored_id(id)) => {
@@ -89,6 +96,21 @@ fn ignored_settings(pod: &Pod, unenforced: &[&str], has_one_user: bool) -> Vec<(
         events.push(("GroupsNotApplied", message));
     }
     events
+}
+
+/// Returns the reason and the message of the event for a root container that has failed on a node with one ID, if the end of
+/// its log is about users.
+pub fn failure_event(log: &str) -> Option<(&'static str, String)> {
+    const SIGNS: [&str; 9] =
+        ["chown", "setuid", "setgid", "setgroups", "setres", "switching", "privilege", "as root", "\"root\""];
+    let log = log.to_lowercase();
+    let message = || {
+        format!(
+            "This node has one user ID, so a container that starts as root cannot switch to another user. Set runAsUser to \
+             the user of the image, or {MORE_USERS_ADVICE}"
+        )
+    };
+    SIGNS.iter().any(|sign| log.contains(sign)).then(|| ("CannotSwitchUser", message()))
 }
 
 /// Returns the condition of a node without root. `known` is its status in the API.
@@ -131,6 +153,23 @@ mod tests {
         let events = ignored_settings(&pod, &["cpu", "memory", "pids"], true);
         assert!(events[0].1.starts_with("Limits of memory are not enforced"), "{events:?}");
         assert_eq!(events[1].0, "GroupsNotApplied");
+    }
+
+    #[test]
+    fn only_failures_about_users_name_the_package() {
+        for (log, is_named) in [
+            ("error: failed switching to \"postgres\": operation not permitted", true),
+            ("setpriv: setresuid failed: Invalid argument", true),
+            ("\"root\" execution of the PostgreSQL server is not permitted.", true),
+            ("cannot open /root/config: No such file or directory", false),
+            ("", false),
+        ] {
+            assert_eq!(
+                failure_event(log).is_some_and(|(_, text)| text.contains("uidmap")),
+                is_named,
+                "{log}"
+            );
+        }
     }
 
     #[test]

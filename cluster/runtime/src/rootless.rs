@@ -22,6 +22,11 @@ pub fn has_one_user() -> bool {
     IdMap::current().has_one_user()
 }
 
+/// Returns the ID of the user who runs a node with subordinate IDs.
+pub fn host_user() -> Option<u32> {
+    IdMap::current().host_user()
+}
+
 /// Returns those of the controllers `cpu`, `memory` and `pids` whose limits are not enforced for an agent in the
 /// namespaces and the cgroup of this process.
 pub fn unenforced_limits() -> std::io::Result<Vec<&'static str>> {

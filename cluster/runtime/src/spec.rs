@@ -315,6 +315,9 @@ pub struct UserSpec {
     pub supplemental_groups: Vec<u32>,
     /// Ignore the groups in the image's `/etc/group`.
     pub strict_groups: bool,
+    /// The pod mounts files of the user who runs a node without root. A container with that user's ID owns them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mounts_user_files: bool,
 }
 
 /// Soft and hard limit of a process resource, by its name without `RLIMIT_`, for example `NOFILE`.

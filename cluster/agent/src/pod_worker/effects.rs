@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use runtime::{ContainerState, ImageInfo, Runtime};
 
 use super::container::ContainerManager;
@@ -65,7 +65,13 @@ impl EffectExecutor {
             Effect::Stop { container, id, grace_s, hook } => {
                 self.containers.stopper.stop(state, container, &id, grace_s, hook).await;
                 if self.has_exited(&id) {
-                    self.report_exit(context, Some(state.containers[container].spec.clone()), &id).await;
+                    self.report_exit(
+                        context,
+                        &state.pod,
+                        Some(state.containers[container].spec.clone()),
+                        &id,
+                    )
+                    .await;
                 }
             }
             Effect::PreStop { container, id } => {
@@ -174,7 +180,7 @@ impl EffectExecutor {
         }
         context.inbox.send(Input::Started { container: i, attempt, result });
         if let Some(id) = id.filter(|id| self.has_exited(id)) {
-            self.report_exit(context, Some(container), &id).await;
+            self.report_exit(context, &state.pod, Some(container), &id).await;
         }
     }
 
@@ -183,8 +189,17 @@ impl EffectExecutor {
     }
 
     /// Reports to the worker that the container `id` has ended.
-    pub async fn report_exit(&self, context: &PodContext, container: Option<Arc<Container>>, id: &str) {
-        let terminated = exit::collect(&self.runtime, &self.layout, container, id).await;
+    pub async fn report_exit(
+        &self,
+        context: &PodContext,
+        pod: &Pod,
+        container: Option<Arc<Container>>,
+        id: &str,
+    ) {
+        let terminated = exit::collect(&self.runtime, &self.layout, container.clone(), id).await;
+        if let Some((reason, message)) = exit::single_user_event(&self.runtime, &terminated).await {
+            self.events.pod(pod, container.as_deref(), true, reason, message);
+        }
         context.inbox.send(Input::Exited(terminated));
     }
 }

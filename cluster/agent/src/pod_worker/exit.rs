@@ -46,6 +46,16 @@ pub async fn collect(
     tokio::task::spawn_blocking(work).await.unwrap_or(lost)
 }
 
+/// Returns the event for a container that seems to have failed because its node has one user ID.
+pub async fn single_user_event(runtime: &Runtime, ended: &Terminated) -> Option<(&'static str, String)> {
+    let is_root = ended.user.as_ref().is_some_and(|user| user.uid == 0);
+    if !is_root || ended.reason != "Error" || ended.signal.is_some() || !runtime::rootless::has_one_user() {
+        return None;
+    }
+    let log = runtime.container(&ended.id)?.log_path.clone();
+    crate::rootless::failure_event(&tokio::task::spawn_blocking(move || log_tail(&log)).await.ok()?)
+}
+
 /// Builds the termination status of a container, message included. Blocking (reads a small file).
 fn terminated(layout: &Layout, container: Option<&Container>, status: &ContainerStatus) -> Terminated {
     let not_started = status.started_at.is_none() && !status.message.is_empty();

@@ -352,7 +352,8 @@ impl Worker {
         let shared = self.shared.clone();
         let context = self.context.clone();
         let container = self.state.by_id(&id).map(|i| self.state.containers[i].spec.clone());
-        self.tasks.spawn(async move { shared.executor.report_exit(&context, container, &id).await });
+        let pod = self.state.pod.clone();
+        self.tasks.spawn(async move { shared.executor.report_exit(&context, &pod, container, &id).await });
     }
 }
 

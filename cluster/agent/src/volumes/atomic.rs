@@ -62,7 +62,7 @@ fn fill(fresh: &Path, payload: &Payload, group: Group) -> io::Result<()> {
 fn write_file(path: &Path, data: &[u8], mode: u32, owner: Option<u32>, group: Group) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(data)?;
-    fchown(&file, owner.map(crate::rootless::stored_id), group)?;
+    fchown(&file, owner.map(crate::rootless::stored_user), group)?;
     file.set_permissions(fs::Permissions::from_mode(mode))
 }
 

@@ -12,12 +12,12 @@ use super::mount::{enter_root, stop_propagation};
 use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
 use super::rootfs::{self, DevFiles, PreparedMounts, SharedMounts};
-use super::single_user::SingleUser;
+use super::single_user::{self, SingleUser};
 use super::{
     Failure, Launch, PodSandbox, Step, apparmor, declared_volumes, devices, hooks, image_volumes, program,
     restrict,
 };
-use crate::id_map::is_rootless_node;
+use crate::id_map::{IdMap, is_rootless_node};
 use crate::status::ContainerUser;
 use crate::sys;
 
@@ -35,7 +35,7 @@ pub struct ExecTarget<'a> {
     pub mount_namespace: OwnedFd,
     /// The container's cgroup namespace.
     pub cgroup_namespace: Option<OwnedFd>,
-    /// The container's own user namespace, on a node with one ID.
+    /// The container's own user namespace, on a node without root.
     pub user_namespace: Option<std::fs::File>,
     /// Program and arguments.
     pub args: &'a [String],
@@ -84,6 +84,9 @@ pub fn run_container(
             .assume(sandbox.thread, &identity)
             .step("create a user namespace for the container's user")?;
     }
+    if identity.is_host_user {
+        parent.enter_host_user_namespace(identity.gid).step("create a user namespace for the host's user")?;
+    }
     exec_program(launch, &identity, &launch.args, &[], parent)
 }
 
@@ -105,13 +108,16 @@ pub fn run_exec(
     sys::setns(&target.mount_namespace, libc::CLONE_NEWNS).step("join the mount namespace")?;
     install_streams(io, devices::open_terminals, parent)?;
     let identity = identity::resolve(&launch.image_user, &launch.user)?;
+    // A container of another user may have created a namespace itself.
+    let nested =
+        target.user_namespace.as_ref().filter(|_| identity.is_host_user || IdMap::of_node().has_one_user());
     let user_namespace = sandbox.user_namespace.as_ref();
     identity.chown_streams(user_namespace).step("change the owner of the standard streams")?;
     identity::set_rlimits(&launch.rlimits, parent)?;
     if let Some(user_namespace) = user_namespace {
         user_namespace.join().step("join the user namespace")?;
     }
-    if let Some(namespace) = &target.user_namespace {
+    if let Some(namespace) = nested {
         sys::setns(namespace, libc::CLONE_NEWUSER).step("join the container's user namespace")?;
     }
     exec_program(launch, &identity, target.args, target.env, parent)
@@ -268,13 +274,15 @@ fn drop_privileges_and_exec(
     enter_working_dir(&launch.cwd)?;
     let env = program::environment(launch, identity, more_env);
     rustix::process::umask(Mode::from_raw_mode(0o022));
+    // Before the container's own filter, whose errors then take precedence.
+    let capabilities = single_user::ignore_other_users(launch, identity, &env, parent);
     if launch.no_new_privs {
         rustix::thread::set_no_new_privs(true).step("set no_new_privs")?;
     } else {
         // Installing a filter requires no_new_privs or CAP_SYS_ADMIN, which is dropped next.
         launch.filter.install().step("install the seccomp filter")?;
     }
-    identity::drop_privileges(identity, launch.capabilities)?;
+    identity::drop_privileges(identity, capabilities)?;
     parent.enter_pid_namespace().step("enter the PID namespace")?;
     if launch.tty && parent.is_outside_pid_namespace() {
         // Only now does the process exist that leads the session.

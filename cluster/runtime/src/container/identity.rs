@@ -6,10 +6,9 @@ use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags};
 
-use super::capability;
 use super::parent_channel::ParentChannel;
 use super::user_namespace::{IDS_PER_POD, UserNamespace};
-use super::{Failure, Step};
+use super::{Failure, Step, capability, host_user};
 use crate::id_map::IdMap;
 use crate::spec::{Rlimit, UserSpec};
 
@@ -32,18 +31,22 @@ pub struct Identity {
     pub groups: Vec<u32>,
     /// Home directory; `/` if unknown.
     pub home: String,
+    /// The process is the user who runs the node, in a [nested namespace](host_user).
+    pub is_host_user: bool,
 }
 
 impl Identity {
     /// Fails if the node lacks one of the IDs. A node with one ID provides any user, but no supplementary groups.
-    fn fit_to_node(self) -> Result<Identity, Failure> {
+    fn fit_to_node(self, spec: &UserSpec) -> Result<Identity, Failure> {
         let map = IdMap::of_node();
         if map.has_one_user() {
             return Ok(Identity { groups: vec![self.gid], ..self });
         }
-        let user = (!map.has_user(self.uid)).then_some(("user", self.uid));
-        let group = self.groups.iter().find(|gid| !map.has_group(**gid)).map(|gid| ("group", *gid));
-        let Some((kind, id)) = user.or(group) else { return Ok(self) };
+        let is_host_user = spec.mounts_user_files && map.host_user() == Some(self.uid);
+        let user = (!is_host_user && !map.has_user(self.uid)).then_some(("user", self.uid));
+        let exists = |gid: u32| map.has_group(gid) || (is_host_user && gid == self.gid);
+        let group = self.groups.iter().find(|gid| !exists(**gid)).map(|gid| ("group", *gid));
+        let Some((kind, id)) = user.or(group) else { return Ok(Identity { is_host_user, ..self }) };
         Err(Failure::new(format!(
             "{kind} ID {id} is not mapped on this node without root: use an ID below the number of your subordinate IDs \
              in /etc/subuid and /etc/subgid (usually 65536), or create the cluster with sudo"
@@ -53,7 +56,7 @@ impl Identity {
     /// Changes the owner of the standard streams to the user, because programs reopen pipes and terminals by
     /// name (`/dev/stdout`). `/dev/null` is left unchanged, because it is shared.
     pub fn chown_streams(&self, user_namespace: Option<&UserNamespace>) -> io::Result<()> {
-        if IdMap::of_node().has_one_user() {
+        if IdMap::of_node().has_one_user() || self.is_host_user {
             return Ok(());
         }
         let ids = self.groups.iter().chain([&self.uid, &self.gid]);
@@ -79,7 +82,7 @@ impl Identity {
 /// Looks the user up in `/etc/passwd` and `/etc/group` of the current root directory.
 pub fn resolve(image_user: &str, spec: &UserSpec) -> Result<Identity, Failure> {
     let read = |path| read_database(rustix::fs::open(path, DATABASE_FLAGS, Mode::empty()).ok());
-    resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))?.fit_to_node()
+    resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))?.fit_to_node(spec)
 }
 
 /// Looks the user up in `/etc/passwd` and `/etc/group` of a root file system.
@@ -172,7 +175,7 @@ fn resolve_in(image_user: &str, spec: &UserSpec, passwd: &str, group: &str) -> R
         return Err(Failure::new(format!("{invalid} is not a valid user or group ID")));
     }
     let home = entry.map(|e| e.home).filter(|h| !h.is_empty()).unwrap_or("/").to_owned();
-    Ok(Identity { uid, gid, groups, home })
+    Ok(Identity { uid, gid, groups, home, is_host_user: false })
 }
 
 fn named_group(name: &str, group: &str) -> Result<u32, Failure> {
@@ -184,6 +187,7 @@ fn named_group(name: &str, group: &str) -> Result<u32, Failure> {
 
 /// Changes to the user and groups, and irrevocably drops all capabilities but those of the container.
 pub fn drop_privileges(identity: &Identity, capabilities: u64) -> Result<(), Failure> {
+    let capabilities = capabilities | if identity.is_host_user { host_user::capabilities() } else { 0 };
     capability::limit_to(capabilities).step("limit capabilities")?;
     rustix::thread::set_keep_capabilities(true).step("keep capabilities")?;
     // SAFETY: plain calls with values that live through them; this process has one thread.
@@ -195,6 +199,9 @@ pub fn drop_privileges(identity: &Identity, capabilities: u64) -> Result<(), Fai
         }
         crate::sys::check(libc::setresgid(identity.gid, identity.gid, identity.gid)).step("setgid")?;
         crate::sys::check(libc::setresuid(identity.uid, identity.uid, identity.uid)).step("setuid")?;
+    }
+    if identity.is_host_user {
+        host_user::keep_capabilities().step("keep the capabilities for files")?;
     }
     // Other users than root lose the permitted set in execve, except for the file capabilities of the program. With
     // no_new_privs, the kernel grants only those that were permitted before.

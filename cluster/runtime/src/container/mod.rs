@@ -9,7 +9,7 @@
 //! `restrict` masked and read-only paths, `mount` the system calls for mounts; `identity` users,
 //! groups and process limits, `capability` capabilities, `seccomp` and `apparmor` the profiles;
 //! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace;
-//! `single_user` the users of a node with one ID;
+//! `single_user` the users of a node with one ID, `host_user` the user who runs a node with more;
 //! `oci` starts containers through a runtime handler instead.
 
 pub mod apparmor;
@@ -18,6 +18,7 @@ mod child;
 mod declared_volumes;
 mod devices;
 mod hooks;
+mod host_user;
 mod identity;
 mod image_volumes;
 mod mount;

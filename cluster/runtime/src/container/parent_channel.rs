@@ -30,6 +30,8 @@ pub enum ChildMessage {
     Successor(i32),
     /// PID of the new process inside gVisor.
     InnerPid(i32),
+    /// The child has created a user namespace for the host's user with this group, and waits for its ID maps.
+    MapHostUser { gid: u32 },
 }
 
 /// The child's connection to its parent.
@@ -60,6 +62,16 @@ impl ParentChannel {
     /// Reports the user and groups of the process.
     pub fn send_user(&self, user: ContainerUser) {
         self.send(&ChildMessage::User(user), None);
+    }
+
+    /// Enters a new user namespace, and waits until the parent has mapped the host's user and the group `gid` in it.
+    pub fn enter_host_user_namespace(&self, gid: u32) -> io::Result<()> {
+        sys::unshare(self.thread, libc::CLONE_NEWUSER)?;
+        self.send(&ChildMessage::MapHostUser { gid }, None);
+        match rustix::io::retry_on_intr(|| rustix::io::read(&self.socket, &mut [0]))? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Closes all descriptors of this process except the standard streams and this connection.

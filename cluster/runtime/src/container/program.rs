@@ -33,13 +33,21 @@ pub fn environment(launch: &Launch, identity: &Identity, more: &[(String, String
     env
 }
 
+/// Returns whether the search path of `env` has a program with this name.
+pub fn exists(name: &str, env: &[(String, String)]) -> bool {
+    find(name, search_path(env)).is_ok()
+}
+
+fn search_path(env: &[(String, String)]) -> &str {
+    env.iter().find(|(k, _)| k == "PATH").map_or(DEFAULT_PATH, |(_, v)| v)
+}
+
 /// Executes the program; returns only on failure.
 pub fn execute(args: &[String], env: &[(String, String)]) -> Failure {
     let Some(name) = args.first().filter(|name| !name.is_empty()) else {
         return Failure::new("no command specified");
     };
-    let path = env.iter().find(|(k, _)| k == "PATH").map_or(DEFAULT_PATH, |(_, v)| v);
-    let program = match find(name, path) {
+    let program = match find(name, search_path(env)) {
         Ok(program) => program,
         Err(failure) => return failure,
     };

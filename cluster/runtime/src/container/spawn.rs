@@ -4,16 +4,17 @@
 use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType};
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType};
 
 use super::child::{self, ExecTarget, Io};
 use super::parent_channel::{ChildMessage, ParentChannel};
 use super::pid_namespace::SharedPidNamespace;
-use super::{Failure, Launch, PodSandbox, Step, single_user};
+use super::{Failure, Launch, PodSandbox, Step, host_user};
 use crate::cgroup::Group;
-use crate::id_map::is_rootless_node;
+use crate::id_map::{IdMap, is_rootless_node};
 use crate::scm_rights;
 use crate::status::ContainerUser;
 use crate::sys::{self, Fork};
@@ -62,12 +63,25 @@ pub fn exec_in_container(
     let mount_namespace = open("mnt").step("open the container's mount namespace")?;
     let cgroup_namespace = open("cgroup").ok();
     let pid_namespace = open("pid").step("open the container's PID namespace")?;
-    let user_namespace = single_user::open_namespace(pid).step("open the container's user namespace")?;
+    let user_namespace =
+        open_nested_user_namespace(launch, pid).step("open the container's user namespace")?;
     // Only root may join the machine's PID namespace, even from inside.
     let is_inherited = sandbox.host_pid && is_rootless_node();
     let pids = if is_inherited { PidNamespace::Inherit } else { PidNamespace::Join(&pid_namespace) };
     let target = ExecTarget { mount_namespace, cgroup_namespace, user_namespace, args, env };
     spawn(sandbox, launch, pids, |parent| child::run_exec(sandbox, launch, &target, io, parent))
+}
+
+/// Opens the user namespace of the container whose first process is `pid`, if the runtime may have created one for it.
+fn open_nested_user_namespace(launch: &Launch, pid: i32) -> io::Result<Option<std::fs::File>> {
+    let map = IdMap::of_node();
+    let may_be_host_user = launch.user.mounts_user_files && map.host_user().is_some();
+    if !map.has_one_user() && !may_be_host_user {
+        return Ok(None);
+    }
+    let namespace = std::fs::File::open(format!("/proc/{pid}/ns/user"))?;
+    let is_nested = namespace.metadata()?.ino() != std::fs::metadata("/proc/self/ns/user")?.ino();
+    Ok(is_nested.then_some(namespace))
 }
 
 /// PID namespace of a new process.
@@ -155,6 +169,14 @@ fn wait_until_executed(socket: &OwnedFd, pid: i32) -> Result<SpawnedProcess, Fai
             Ok(ChildMessage::Warning(text)) => process.warnings.push(text),
             Ok(ChildMessage::TerminalMaster) => process.terminal_master = fds.pop(),
             Ok(ChildMessage::User(user)) => process.user = Some(user),
+            // The maps of a namespace can be written only once, so a forged message changes nothing.
+            Ok(ChildMessage::MapHostUser { gid }) => {
+                let mapped = host_user::map_ids(pid, gid)
+                    .and_then(|()| Ok(rustix::net::send(socket, &[0], SendFlags::NOSIGNAL)?));
+                mapped
+                    .step("map the ID of the host's user")
+                    .map_err(|failure| kill_child(process.pid, failure))?;
+            }
             // A process that can trace the successor can send messages in its name. Only a child of this
             // process is accepted.
             Ok(ChildMessage::Successor(pid)) if is_child(pid) => process.pid = pid,

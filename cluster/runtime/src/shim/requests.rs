@@ -205,6 +205,7 @@ impl Shim {
                 gid: Some(user.gid),
                 supplemental_groups: user.groups,
                 strict_groups: true,
+                mounts_user_files: launch.user.mounts_user_files,
             };
         }
         let sandbox = &self.setup.sandbox;

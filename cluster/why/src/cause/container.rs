@@ -108,7 +108,9 @@ impl Container<'_> {
                     let code = &terminated["exitCode"];
                     let restarts = &self.status["restartCount"];
                     let cause = format!("{label} exited with code {code} (restarts: {restarts})");
-                    (cause, format!("Read its log: {}", self.logs(log_options)))
+                    let read_log = format!("Read its log: {}", self.logs(log_options));
+                    let restriction = self.event(objects, |event| event["reason"] == "CannotSwitchUser")?;
+                    (cause, restriction.map_or(read_log.clone(), |text| format!("{text}. {read_log}")))
                 }
             },
         };
@@ -136,11 +138,17 @@ impl Container<'_> {
     }
 
     fn probe_failure(&self, objects: &Objects, probes: &[&str]) -> Result<Option<String>> {
+        self.event(objects, |event| {
+            event["reason"] == "Unhealthy"
+                && probes.iter().any(|probe| text(&event["message"]).starts_with(probe))
+        })
+    }
+
+    /// Returns the message of this container's newest event that matches.
+    fn event(&self, objects: &Objects, matches: impl Fn(&Value) -> bool) -> Result<Option<String>> {
         let own = format!("{{{}}}", text(&self.status["name"]));
         objects.event(self.pod, |event| {
-            event["reason"] == "Unhealthy"
-                && text(&event["involvedObject"]["fieldPath"]).ends_with(&own)
-                && probes.iter().any(|probe| text(&event["message"]).starts_with(probe))
+            text(&event["involvedObject"]["fieldPath"]).ends_with(&own) && matches(event)
         })
     }
 

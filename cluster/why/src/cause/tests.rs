@@ -265,6 +265,27 @@ fn a_crash_has_its_last_lines_if_the_user_may_read_them() {
 }
 
 #[test]
+fn a_crash_on_a_node_with_one_user_has_the_remedy_of_its_own_event() {
+    for (container, expected) in [("c", "\nInstall uidmap. Read its log"), ("other", "\nRead its log")] {
+        let status = json!({"name": "c", "restartCount": 0, "state": {"terminated": {"exitCode": 1}}});
+        let event = json!({"metadata": {"name": "e"}, "reason": "CannotSwitchUser", "message": "Install uidmap",
+            "involvedObject": {"fieldPath": format!("spec.containers{{{container}}}")}});
+        let objects = json!({
+            "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}},
+            "/api/v1/namespaces/shop/events": {"items": [event]},
+            "/api/v1/namespaces/shop/pods/a/log": "",
+            "/api/v1/namespaces/shop/pods/a": {
+                "metadata": {"name": "a", "namespace": "shop"},
+                "spec": {"nodeName": "a", "containers": []},
+                "status": {"phase": "Failed", "containerStatuses": [status]},
+            },
+        });
+        let found = describe("pod", objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn a_route_is_followed_to_its_service_and_its_class_or_gateway() {
     let address = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
     let none = json!({});

@@ -142,6 +142,7 @@ pub fn identity(config: &Value) -> Option<Identity> {
     let home =
         process["env"].as_array()?.iter().find_map(|variable| variable.as_str()?.strip_prefix("HOME="));
     Some(Identity {
+        is_host_user: false,
         uid: id(&user["uid"])?,
         gid: id(&user["gid"])?,
         groups: user["additionalGids"].as_array()?.iter().map(id).collect::<Option<_>>()?,
@@ -247,7 +248,7 @@ mod tests {
         }))
         .expect("launch");
         let oci = runtime(kind, SandboxSpec::default());
-        let identity = Identity { uid, gid: 2, groups: vec![2, 3], home: "/h".into() };
+        let identity = Identity { uid, gid: 2, groups: vec![2, 3], home: "/h".into(), is_host_user: false };
         let flags = StatVfsMountFlags::RDONLY | StatVfsMountFlags::NODEV;
         let path = "/dev/x".into();
         let permissions = "r".into();

@@ -90,6 +90,8 @@ impl Launcher {
                 ChildMessage::TerminalMaster => process.terminal_master = fds.pop(),
                 ChildMessage::User(user) => process.user = Some(user),
                 ChildMessage::InnerPid(pid) => inner_pid = Some(pid),
+                // Only sent by the built-in runtime.
+                ChildMessage::MapHostUser { .. } => {}
                 ChildMessage::Failed(failure) => return Err(failure),
                 ChildMessage::Successor(pid) => {
                     return Ok(Launched { process: SpawnedProcess { pid, ..process }, inner_pid });

@@ -57,6 +57,19 @@ impl Filter {
         Ok(filter)
     }
 
+    /// Compiles a filter with which these system calls report success and do nothing.
+    pub fn ignoring<'n>(calls: impl Iterator<Item = &'n &'n str>) -> io::Result<Filter> {
+        let names: Vec<String> = calls.map(|name| (*name).to_owned()).collect();
+        if names.is_empty() {
+            return Ok(Filter::default());
+        }
+        // The error number 0 is a success.
+        let rules = vec![profile::Rule { names, action: libc::SECCOMP_RET_ERRNO, conditions: Vec::new() }];
+        let architectures = vec![profile::NATIVE.0, profile::NATIVE.1];
+        let profile = profile::Profile { default: libc::SECCOMP_RET_ALLOW, architectures, rules, flags: 0 };
+        Filter::from_profile(&profile).map_err(io::Error::other)
+    }
+
     fn from_profile(profile: &profile::Profile) -> Result<Filter, String> {
         let pack = |i: bpf::Instruction| {
             u64::from(i.code) | u64::from(i.jt) << 16 | u64::from(i.jf) << 24 | u64::from(i.k) << 32

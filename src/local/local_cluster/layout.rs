@@ -141,6 +141,11 @@ impl Cluster {
         format!("https://127.0.0.1:{}", self.port)
     }
 
+    /// Returns whether the user installs the network of pods.
+    pub fn has_network_plugin(&self) -> bool {
+        self.agent_arguments.join("=").contains("--pod-network=cni")
+    }
+
     /// Returns whether the balancer relays any connections of pods.
     pub fn has_relay(&self) -> bool {
         self.egress || !self.setup.host_ports.is_empty()

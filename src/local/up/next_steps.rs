@@ -8,6 +8,12 @@ use crate::support::data_dir;
 
 /// Prints the limits of the cluster, and three commands that work in the caller's shell as they are.
 pub fn print(files: &Files, cluster: &Cluster) {
+    if cfg!(debug_assertions) {
+        println!("This is a debug build. Installations and measurements need `cargo build --release`.");
+    }
+    if cluster.has_network_plugin() {
+        println!("Nodes become Ready when you have installed a network plugin.");
+    }
     let option = data_dir::option(&files.root);
     let sudo = if caller::sudo_user().is_some() { "sudo " } else { "" };
     let kubeconfig = data_dir::quoted(&files.kubeconfig());

@@ -26,7 +26,7 @@ pub fn check_kernel(cluster: &Cluster) -> Result<()> {
     let mut links = vec![Link::Bridge];
     let mut ranges = Vec::new();
     // A CNI plugin has its own requirements.
-    if cluster.agent_arguments.iter().any(|argument| argument.starts_with("--pod-network")) {
+    if cluster.has_network_plugin() {
         links.push(Link::Veth);
     } else {
         links.extend(POD_LINKS);
@@ -47,7 +47,7 @@ pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
         let own = cluster.clone();
         let kernel = async { tokio::task::spawn_blocking(move || check_kernel(&own)).await? };
         let waited = tokio::select! {
-            result = try_join(kernel, wait_until_ready(files, client, &nodes, &mut ready)) => return result.map(drop),
+            result = try_join(kernel, wait_until_ready(files, cluster, client, &nodes, &mut ready)) => return result.map(drop),
             error = wait_for_exit(files, &nodes) => return Err(error),
             waited = wait_for_timeout(files, cluster) => waited,
         };
@@ -92,6 +92,7 @@ async fn wait_for_exit(files: &Files, nodes: &BTreeSet<String>) -> anyhow::Error
 
 async fn wait_until_ready(
     files: &Files,
+    cluster: &Cluster,
     client: kube::Client,
     expected: &BTreeSet<String>,
     ready: &mut BTreeSet<String>,
@@ -115,7 +116,8 @@ async fn wait_until_ready(
             }
             ready.remove(&name);
             starting.remove(&name);
-            starting.extend(change.new.and_then(|node| port_if_ready(&node)).map(|port| (name, port)));
+            starting
+                .extend(change.new.and_then(|node| port_if_ready(cluster, &node)).map(|port| (name, port)));
         }
         for (name, port) in starting.iter().filter(|(name, _)| expected.contains(*name)) {
             if matches!(Process::find(&files.process(name)), Ok(Some(agent)) if listens(agent.pid, *port)) {
@@ -135,9 +137,10 @@ fn machine_problem(node: &Node) -> Option<&str> {
     problem.message.as_deref().filter(|_| !is_ready(node))
 }
 
-fn port_if_ready(node: &Node) -> Option<i32> {
+/// A node that waits for the user's network plugin counts as ready.
+fn port_if_ready(cluster: &Cluster, node: &Node) -> Option<i32> {
     let endpoint = node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?;
-    is_ready(node).then_some(endpoint.port)
+    (is_ready(node) || cluster.has_network_plugin()).then_some(endpoint.port)
 }
 
 /// Returns whether a TCP socket listens on `port` in the network namespace of a process.

@@ -235,6 +235,8 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {
             continue;
         }
+        let host_path_map =
+            [super::node_paths::node_map(files, &node.name), cluster.setup.host_path_map(index)].concat();
         let mut configuration = serde_json::json!({
             "name": node.name,
             "dataDir": files.host(&node.name),
@@ -244,12 +246,11 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "cgroupParent": cluster.cgroup_parent(&node.name),
             "imageProxy": cluster.gateway_url(NODE_USER),
             "images": super::images::node_settings(files),
-            "hostPathMap": super::node_paths::node_map(files, &node.name),
+            "hostPathMap": host_path_map,
             "insecureRegistries": cluster.insecure_registries,
             "runtimeHandlers": cluster.runtime_handlers,
             "machine": crate::local::local_cluster::pressure::node_settings(),
         });
-        let _ = cluster.setup.host_path_map(index);
         set_families(&mut configuration, cluster);
         if joins {
             configuration["token"] = create_token(files, cluster, JoinRole::Node, &node.name)?.into();

@@ -1,0 +1,197 @@
+//! Merges the options of `up` into the recorded configuration of a cluster.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+
+use super::options::Options;
+use super::port::{self, free_port};
+use super::{published, start};
+use crate::local::down;
+use crate::local::local_cluster::layout::{Cluster, Files};
+use crate::local::local_cluster::listen::Listen;
+use crate::local::local_cluster::server_options::ServerOptions;
+use crate::local::local_cluster::setup::Setup;
+use crate::local::local_cluster::{self, host_link, user_namespace};
+use crate::support::data_dir;
+
+/// Merges the options into the recorded configuration, if there is one, and records the result. Returns both.
+pub fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Cluster)> {
+    let path = files.cluster();
+    let previous = match std::fs::read(&path) {
+        Ok(bytes) => Some(local_cluster::parse(&path, &bytes)?),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
+    };
+    let mut cluster = merge(previous.as_ref(), options)?;
+    cluster.port = match (options.port, &previous) {
+        (None, None) => port::for_new_cluster(&files.root)?,
+        (Some(0), None) => free_port()?,
+        (Some(0), Some(previous)) if !local_cluster::is_running(files, previous) => free_port()?,
+        (None | Some(0), Some(previous)) => previous.port,
+        (Some(port), _) => port,
+    };
+    if let Some(remaining) = options.nodes.filter(|_| !options.delete_volumes) {
+        down::nodes::refuse_volumes(files, &cluster, remaining)?;
+    }
+    runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
+    cluster.listen.check(cluster.port)?;
+    user_namespace::check_file_system(files, &cluster)?;
+    published::check(
+        &Cluster { nodes: options.nodes.unwrap_or(cluster.nodes), ..cluster.clone() },
+        previous.as_ref(),
+    )?;
+    if cluster.connects_host {
+        host_link::check(&cluster)?;
+    }
+    if previous.as_ref().is_none_or(|previous| previous.port != cluster.port) {
+        // A port that cannot be used must not be recorded.
+        start::refuse_busy_port(cluster.port)?;
+    }
+    if previous.as_ref() != Some(&cluster) {
+        crate::support::private_files::write(&path, &serde_json::to_vec_pretty(&cluster)?)?;
+    }
+    Ok((previous, cluster))
+}
+
+fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
+    let default = || Cluster {
+        id: hex::encode(rand::random::<[u8; 3]>()),
+        servers: 3,
+        nodes: 2,
+        port: 6443,
+        listen: Listen::default(),
+        egress: true,
+        connects_host: false,
+        insecure_registries: vec![],
+        has_registry: false,
+        runtime_handlers: vec![],
+        server_options: ServerOptions::default(),
+        server_arguments: vec![],
+        agent_arguments: vec![],
+        ip_family: options.ip_family.unwrap_or_default(),
+        setup: Setup::default(),
+        gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
+    };
+    let mut cluster = previous.cloned().unwrap_or_else(default);
+    cluster.servers = options.servers.unwrap_or(cluster.servers);
+    cluster.nodes = options.nodes.unwrap_or(cluster.nodes);
+    if let Some(Cluster { servers, nodes, .. }) = previous {
+        if cluster.servers < *servers {
+            bail!(
+                "invalid --servers {}: the cluster has {servers} servers, and `up` cannot remove any",
+                cluster.servers
+            );
+        }
+        // Nodes stay recorded until they are removed.
+        cluster.nodes = cluster.nodes.max(*nodes);
+    }
+    if options.ip_family.is_some_and(|family| family != cluster.ip_family) {
+        bail!(
+            "--ip-family of a cluster cannot change: delete it with `trireme local down --purge{}`, or use another --name",
+            data_dir::option(&options.selection.directory()?)
+        );
+    }
+    cluster.egress = options.egress.unwrap_or(cluster.egress);
+    cluster.setup.update(options.setup_of_file.as_ref(), &options.setup)?;
+    cluster.listen = options.listen.or(cluster.listen);
+    cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
+    cluster.server_options.update(&options.server_options)?;
+    for registry in &options.insecure_registry {
+        if !cluster.insecure_registries.contains(registry) {
+            cluster.insecure_registries.push(registry.clone());
+        }
+    }
+    cluster.has_registry = options.registry.unwrap_or(cluster.has_registry);
+    for (kept, given) in [
+        (&mut cluster.runtime_handlers, &options.runtime_handler),
+        (&mut cluster.server_arguments, &options.server_arg),
+        (&mut cluster.agent_arguments, &options.agent_arg),
+    ] {
+        if !given.is_empty() {
+            *kept = given.iter().filter(|text| !text.is_empty()).cloned().collect();
+        }
+    }
+    Ok(cluster)
+}
+
+/// Returns notes about what the user has to do after a change of the cluster.
+pub fn notes(root: &Path, previous: &Cluster, current: &Cluster) -> Vec<String> {
+    let mut notes = Vec::new();
+    if previous.port != current.port {
+        notes.push(format!(
+            "The port of the API changed from {} to {}: update copies of the kubeconfig.\n",
+            previous.port, current.port
+        ));
+    }
+    let needs_restart = previous.runtime_handlers != current.runtime_handlers
+        || previous.server_options != current.server_options
+        || previous.server_arguments != current.server_arguments
+        || previous.agent_arguments != current.agent_arguments
+        || previous.setup.manifests.is_empty() != current.setup.manifests.is_empty()
+        || (current.has_relay() && !previous.has_relay());
+    if needs_restart {
+        notes.push(format!(
+            "Running servers and agents keep their options: run `trireme local down{}`, then `up` again.\n",
+            data_dir::option(root)
+        ));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(servers: Option<u8>, nodes: Option<u8>) -> Options {
+        Options { servers, nodes, insecure_registry: vec!["127.0.0.1:5000".into()], ..Options::default() }
+    }
+
+    #[test]
+    fn a_cluster_grows_and_keeps_its_servers() {
+        let first = merge(None, &options(None, None)).unwrap();
+        assert_eq!((first.servers, first.nodes), (3, 2));
+        let second = merge(Some(&first), &options(None, Some(4))).unwrap();
+        assert_eq!((second.servers, second.nodes), (3, 4));
+        assert_eq!(second.insecure_registries, ["127.0.0.1:5000"]);
+        assert_eq!(merge(Some(&second), &options(None, None)).unwrap(), second);
+        let refused = merge(Some(&second), &options(Some(1), None)).unwrap_err().to_string();
+        assert!(refused.contains("3 servers"), "{refused}");
+    }
+
+    #[test]
+    fn runtime_handlers_are_kept_until_they_are_replaced() {
+        let mut cluster = Cluster::sample();
+        for (given, expected) in
+            [(Some("a=x"), Some("a=x")), (None, Some("a=x")), (Some("b=y"), Some("b=y")), (Some(""), None)]
+        {
+            let runtime_handler = given.into_iter().map(str::to_owned).collect();
+            cluster = merge(Some(&cluster), &Options { runtime_handler, ..options(None, None) }).unwrap();
+            assert_eq!(cluster.runtime_handlers, Vec::from_iter(expected));
+        }
+    }
+
+    #[test]
+    fn a_port_in_use_is_not_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files { root: dir.path().to_owned() };
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let options = Options { port: Some(port), ..options(None, None) };
+        assert!(format!("{:#}", configure(&files, &options).unwrap_err()).contains("--port"));
+        assert!(local_cluster::load(dir.path()).unwrap_err().to_string().contains("no local cluster"));
+        drop(listener);
+        let (previous, cluster) = configure(&files, &options).unwrap();
+        assert_eq!((previous, cluster.port), (None, port));
+        assert_eq!(local_cluster::load(dir.path()).unwrap().1, cluster);
+        assert!(!local_cluster::is_running(&files, &cluster));
+    }
+
+    #[test]
+    fn notes_describe_what_the_user_has_to_do() {
+        let previous = Cluster::sample();
+        assert!(notes(Path::new("/"), &previous, &previous).is_empty());
+        let notes = notes(Path::new("/"), &previous, &Cluster { port: 9443, nodes: 4, ..previous.clone() });
+        assert!(notes[0].contains("16443 to 9443"), "{notes:?}");
+    }
+}

@@ -46,7 +46,7 @@ trap finish EXIT
 # Podman's default limits exceed the hard limits of some machines. The name server is that of a network of Docker.
 run() {
     engine run --pull never --log-driver k8s-file --cgroup-parent "/${work##*/}" --dns 127.0.0.11 \
-        --ulimit nofile=16384:16384 --ulimit nproc=16384:16384 --env TRIREME_EGRESS=false "$@"
+        --ulimit nofile=16384:16384 --ulimit nproc=16384:16384 "$@"
 }
 inside() { engine exec --interactive cluster trireme "$@"; }
 field() { engine inspect --format "{{.$1}}" cluster; }

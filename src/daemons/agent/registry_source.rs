@@ -3,7 +3,7 @@
 //! A node of a local cluster also has the settings of the cluster's user. In the order of precedence, the sources are the
 //! cluster's own file, the user's `registries.yaml`, the machine's, and Docker's settings and logins.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
@@ -18,48 +18,29 @@ use crate::host::user_settings::{UserSettings, docker};
 pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {
     let last = Mutex::new(first.clone());
     Box::new(move |registry| {
-        let current = read(&options, &first, registry);
+        let settings = options.user_settings.as_deref().map(UserSettings::read).transpose();
+        let settings = settings.inspect_err(|error| tracing::warn!("{error:#}")).ok().flatten();
+        let read = options.registries(first.clone()).and_then(|mut config| {
+            settings.iter().try_for_each(|settings| add_user_files(&mut config, settings)).map(|()| config)
+        });
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-        match current {
+        match read {
             Ok(current) => *last = current,
             Err(error) => tracing::warn!("keeping the last registry configuration: {error:#}"),
         }
-        last.clone()
+        let mut config = last.clone();
+        drop(last);
+        if let Some(settings) = &settings {
+            docker::complete(&mut config, settings, registry);
+            add_login(&mut config, settings, registry);
+            add_ca_file(&mut config, settings);
+        }
+        config
     })
 }
 
-fn read(options: &ImageOptions, first: &RegistryConfig, registry: &str) -> Result<RegistryConfig> {
-    let mut config = options.registries(first.clone())?;
-    if let Some(path) = &options.user_settings {
-        add_user_settings(&mut config, path, registry)?;
-    }
-    Ok(config)
-}
-
-/// Adds the mirrors, certificates and the login that the user of a local cluster has for a registry.
-fn add_user_settings(config: &mut RegistryConfig, path: &Path, registry: &str) -> Result<()> {
-    let settings = UserSettings::read(path)?;
-    add_user_files(config, &settings, registry)?;
-    let proxy = config.proxy.clone();
-    let configured = [registry, "registry-1.docker.io"].map(|host| config.hosts.contains_key(host));
-    let host = if registry == docker::HUB && configured[1] { "registry-1.docker.io" } else { registry };
-    if config.hosts.get(host).is_none_or(|host| host.auth.is_none())
-        && let Some(login) = settings.login(registry, proxy.as_ref().map(|url| url.expose().as_str()))
-    {
-        // Settings that name the host without its port would otherwise be hidden by the new entry.
-        let inherited = host.split(':').next().and_then(|name| config.hosts.get(name)).cloned();
-        config
-            .hosts
-            .entry(host.to_owned())
-            .or_insert(inherited.unwrap_or_default())
-            .auth
-            .get_or_insert(login);
-    }
-    Ok(())
-}
-
-/// Adds the mirrors and certificates that the user of a local cluster has for a registry.
-pub fn add_user_files(config: &mut RegistryConfig, settings: &UserSettings, registry: &str) -> Result<()> {
+/// Adds the user's `registries.yaml`, and that of the cluster's file.
+pub fn add_user_files(config: &mut RegistryConfig, settings: &UserSettings) -> Result<()> {
     let path = settings.config_path("trireme/registries.yaml");
     let of_user = path.and_then(|path| Some((settings.read_file(&path)?, path.display().to_string())));
     let of_cluster =
@@ -70,13 +51,30 @@ pub fn add_user_files(config: &mut RegistryConfig, settings: &UserSettings, regi
         config.mirrors.extend(found.mirrors);
         config.hosts.extend(found.hosts);
     }
-    docker::complete(config, settings, registry);
-    if let Some(file) =
-        settings.ca_file().filter(|file| std::env::var_os("SSL_CERT_FILE") != Some(file.into()))
-    {
-        config.hosts.entry("*".to_owned()).or_default().ca_file.get_or_insert(file);
-    }
     Ok(())
+}
+
+/// Adds the user's login, unless the registry's entry has one. A new entry takes over the settings that it would hide.
+fn add_login(config: &mut RegistryConfig, settings: &UserSettings, registry: &str) {
+    let host = if registry == docker::HUB { docker::HUB_HOST } else { registry };
+    let names = [host, registry, host.split(':').next().unwrap_or(host), "*"];
+    let mut entry = names.iter().find_map(|name| config.hosts.get(*name)).cloned().unwrap_or_default();
+    if entry.auth.is_none() {
+        entry.auth = settings.login(registry, config.proxy.as_ref().map(|url| url.expose().as_str()));
+        if entry.auth.is_some() {
+            config.hosts.insert(host.to_owned(), entry);
+        }
+    }
+}
+
+/// Adds the user's `SSL_CERT_FILE` if this process was started with another one.
+fn add_ca_file(config: &mut RegistryConfig, settings: &UserSettings) {
+    let is_new = |file: &PathBuf| std::env::var_os("SSL_CERT_FILE") != Some(file.into());
+    let Some(file) = settings.ca_file().filter(is_new) else { return };
+    config.hosts.entry("*".to_owned()).or_default();
+    for host in config.hosts.values_mut() {
+        host.ca_file.get_or_insert_with(|| file.clone());
+    }
 }
 
 #[cfg(test)]

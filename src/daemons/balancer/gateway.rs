@@ -4,8 +4,9 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full, combinators::BoxBody};
@@ -14,24 +15,38 @@ use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use ipnet::IpNet;
 use tokio::net::TcpListener;
 
+use super::namespace::Namespace;
 use super::outbound::{self, HOST_NAME, Outbound};
 use crate::support::http_server;
 
-/// User with which servers connect. Without egress, they reach only the host.
+/// Users with which servers and nodes connect.
 pub const SERVER_USER: &str = "server";
 pub const NODE_USER: &str = "trireme";
 
 pub type Body = BoxBody<Bytes, hyper::Error>;
 
+/// Time limit for the addresses of a name that a server requests. Behind a proxy, the host may get no answer.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Gateway {
+    pub secret: String,
+    pub outbound: Arc<Outbound>,
+    /// The namespace of the switch, and the network of the cluster's hosts in it.
+    pub namespace: Arc<Namespace>,
+    pub network: IpNet,
+}
+
 /// Accepts connections forever.
-pub async fn serve(listener: TcpListener, secret: Arc<str>, outbound: Arc<Outbound>) {
+pub async fn serve(listener: TcpListener, gateway: Gateway) {
+    let gateway = Arc::new(gateway);
     loop {
         let (stream, _) = http_server::accept(&listener).await;
-        let (secret, outbound) = (secret.clone(), outbound.clone());
+        let gateway = gateway.clone();
         tokio::spawn(async move {
-            let service = hyper::service::service_fn(|request| respond(request, &secret, &outbound));
+            let service = hyper::service::service_fn(|request| gateway.respond(request));
             let connection =
                 http_server::builder().serve_connection(TokioIo::new(stream), service).with_upgrades();
             if let Err(error) = connection.await {
@@ -41,22 +56,41 @@ pub async fn serve(listener: TcpListener, secret: Arc<str>, outbound: Arc<Outbou
     }
 }
 
-async fn respond(
-    request: Request<Incoming>,
-    secret: &str,
-    outbound: &Outbound,
-) -> Result<Response<Body>, Infallible> {
-    let is_allowed_to_servers = outbound.egress || request.uri().host() == Some(HOST_NAME);
-    let is_server = is_authorized(request.headers(), SERVER_USER, secret);
-    if is_server && !is_allowed_to_servers {
-        return Ok(plain(StatusCode::FORBIDDEN, "the cluster has no egress"));
-    }
-    if !is_server && !is_authorized(request.headers(), NODE_USER, secret) {
+impl Gateway {
+    async fn respond(&self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        if is_authorized(request.headers(), NODE_USER, &self.secret) {
+            return or_bad_gateway(relay(request, &self.outbound).await);
+        }
+        if is_authorized(request.headers(), SERVER_USER, &self.secret) {
+            return or_bad_gateway(self.relay_for_server(request).await);
+        }
         let mut refused = plain(StatusCode::PROXY_AUTHENTICATION_REQUIRED, "proxy authentication required");
         refused.headers_mut().insert(PROXY_AUTHENTICATE, HeaderValue::from_static("Basic"));
-        return Ok(refused);
+        Ok(refused)
     }
-    or_bad_gateway(relay(request, outbound).await)
+
+    /// A server reaches what a pod reaches: the cluster's own network, the allowed ports of the host, and with egress the outside.
+    async fn relay_for_server(&self, request: Request<Incoming>) -> Result<Response<Body>> {
+        let host = request.uri().host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        if host == HOST_NAME {
+            return relay(request, &self.outbound).await;
+        }
+        ensure!(self.outbound.egress, "{host} is not reached: the cluster has no egress");
+        let lookup = tokio::net::lookup_host((host.as_str(), request.uri().port_u16().unwrap_or(80)));
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+        let addresses = Vec::from_iter(found.into_iter().flatten().flatten());
+        let is_remote = addresses.iter().all(|address| https::is_remote(address.ip()));
+        ensure!(is_remote, "{host} has a local address: use {HOST_NAME}, and --allow-host-port");
+        match addresses.into_iter().find(|address| self.network.contains(&address.ip())) {
+            Some(inside) if request.method() == Method::CONNECT => {
+                let server =
+                    self.namespace.connect(inside).await.with_context(|| format!("connect to {inside}"))?;
+                tokio::spawn(outbound::join(hyper::upgrade::on(request), server));
+                Ok(Response::new(empty()))
+            }
+            _ => relay(request, &self.outbound).await,
+        }
+    }
 }
 
 /// Turns a failure into a response that explains it.
@@ -143,7 +177,10 @@ mod tests {
         let outside = echo().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let gateway = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, "s".into(), Arc::default()));
+        let outbound = Arc::new(Outbound { egress: true, ..Outbound::default() });
+        let namespace = Arc::new(Namespace::enter(None).unwrap());
+        let network = "10.200.0.0/24".parse().unwrap();
+        tokio::spawn(serve(listener, Gateway { secret: "s".into(), outbound, namespace, network }));
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let secret = "Proxy-Authorization: Basic dHJpcmVtZTpz\r\n";
         let of_server = "Proxy-Authorization: Basic c2VydmVyOnM=\r\n";
@@ -151,7 +188,7 @@ mod tests {
             (outside, "", "407"),
             (outside, secret, "200"),
             (closed, secret, "502"),
-            (outside, of_server, "403"),
+            (outside, of_server, "502"),
         ] {
             let mut stream = tokio::net::TcpStream::connect(gateway).await.unwrap();
             let head = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{header}\r\n");

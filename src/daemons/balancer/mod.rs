@@ -17,9 +17,6 @@ pub use gateway::{NODE_USER, SERVER_USER};
 pub use outbound::{HOST_NAME, Outbound};
 pub use publish::{HTTP_PORT, HTTPS_PORT, PORTS_FILE, PortMapping, Target};
 
-/// Name of the network interface of each host of a local cluster.
-pub const INTERFACE: &str = "eth0";
-
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,6 +24,11 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use base::Secret;
 use tokio::net::TcpListener;
+
+/// Name of the network interface of each host of a local cluster.
+pub const INTERFACE: &str = "eth0";
+/// Prefix length of the network of those hosts.
+pub const PREFIX_LENGTH: u8 = 24;
 
 /// Options of `trireme balancer`.
 #[derive(clap::Args, Debug)]
@@ -100,7 +102,9 @@ async fn serve(options: Options) -> Result<()> {
     let outbound = Arc::new(options.outbound);
     if let Some((address, secret)) = options.gateway.zip(options.gateway_secret) {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
-        tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed()), outbound.clone()));
+        let network = ipnet::IpNet::new(address.ip(), PREFIX_LENGTH)?;
+        let (secret, outbound, namespace) = (secret.into_exposed(), outbound.clone(), namespace.clone());
+        tokio::spawn(gateway::serve(listener, gateway::Gateway { secret, outbound, namespace, network }));
     }
     if let (Some(path), Some(gateway), Some(file)) = (&options.netns, options.gateway, options.resolv_conf) {
         let started = resolver::start(path, gateway.ip(), file, options.egress_address, outbound.egress);

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use https::{Stream, Url, dial};
 use hyper::body::Incoming;
 use hyper::header::{HOST, PROXY_AUTHORIZATION};
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
 use crate::host::user_settings::UserSettings;
@@ -44,9 +44,11 @@ impl Outbound {
         let Some(path) = self.user_settings.as_ref().filter(|_| url.host_str() != Some(HOST_NAME)) else {
             return Ok(None);
         };
-        let (proxies, source) = UserSettings::read(path)?.proxies()?;
-        let describe = |url: &Url| format!("the proxy {} from {source}", url.origin().ascii_serialization());
-        Ok(proxies.for_url(url).map(|url| Proxy { description: describe(url), url: url.clone() }))
+        let describe = |(url, source): (Url, String)| Proxy {
+            description: format!("the proxy {} from {source}", url.origin().ascii_serialization()),
+            url,
+        };
+        Ok(UserSettings::read(path)?.proxy(url)?.map(describe))
     }
 
     /// Connects to the server of a URL, in a tunnel if the user has a proxy for it. `address` replaces the lookup of its name.
@@ -69,6 +71,10 @@ impl Outbound {
         request.headers_mut().entry(HOST).or_insert(authority.parse()?);
         let stream = match self.proxy(url)? {
             Some(proxy) => {
+                ensure!(
+                    request.method() != Method::TRACE,
+                    "TRACE is refused: it would show the proxy's password"
+                );
                 *request.uri_mut() = format!("http://{authority}{path}").parse()?;
                 let login = dial::proxy_authorization(&proxy.url);
                 request.headers_mut().extend(login.map(|value| (PROXY_AUTHORIZATION, value)));

@@ -27,6 +27,8 @@ const OPEN_MAX: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MESSAGE_BYTES: usize = 64 << 10;
+/// The answer of the second server still arrives within the one second for which the cluster DNS waits.
+const NEGATIVE_DELAY: Duration = Duration::from_millis(700);
 const TTL_SECONDS: u32 = 30;
 
 struct Resolver {
@@ -96,7 +98,7 @@ impl Resolver {
             }
             _ => {
                 let servers = self.servers.iter().flat_map(|servers| servers.borrow().clone());
-                match https::dial::race(servers.map(exchange).collect()).await {
+                match best_answer(servers.map(exchange).collect()).await {
                     Ok(answer) => return Ok(answer),
                     Err(_) => response.metadata.response_code = ResponseCode::ServFail,
                 }
@@ -104,6 +106,32 @@ impl Resolver {
         }
         response.to_vec().map_err(io::Error::other)
     }
+}
+
+/// Races the exchanges with the name servers. Only the first may know the names of a VPN, so a later one's NXDOMAIN waits a
+/// little for the earlier ones. As in the C library, a server that fails or refuses does not count.
+async fn best_answer(exchanges: Vec<impl Future<Output = io::Result<Vec<u8>>>>) -> io::Result<Vec<u8>> {
+    let failures = &watch::Sender::new(0_usize);
+    let mut attempts = Vec::new();
+    for (earlier, exchange) in exchanges.into_iter().enumerate() {
+        attempts.push(async move {
+            let answer = exchange.await.unwrap_or_default();
+            match answer.get(3).map(|flags| ResponseCode::from_low(flags & 0xf)) {
+                None | Some(ResponseCode::ServFail | ResponseCode::Refused) => {
+                    failures.send_modify(|count| *count += 1);
+                    return Err(io::ErrorKind::Other.into());
+                }
+                Some(ResponseCode::NXDomain) => {
+                    let mut failures = failures.subscribe();
+                    let all_failed = async { failures.wait_for(|count| *count >= earlier).await.map(drop) };
+                    drop(tokio::time::timeout(NEGATIVE_DELAY, all_failed).await);
+                }
+                Some(_) => {}
+            }
+            Ok(answer)
+        });
+    }
+    https::dial::race(attempts).await
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
@@ -209,6 +237,26 @@ mod tests {
         }
     }
 
+    /// Each server has a delay and a response code. The first byte of an answer names its server.
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_first_server_wins_over_a_denial_of_the_second() {
+        let [found, failed, denied, refused] = [0, 2, 3, 5];
+        for (servers, expected) in [
+            ([(600, found), (1, denied)], Some(0)),
+            ([(600, found), (1, found)], Some(1)),
+            ([(1, refused), (1, denied)], Some(1)),
+            ([(5000, found), (1, denied)], Some(1)),
+            ([(1, failed), (1, refused)], None),
+        ] {
+            let exchange = async |(index, (millis, code))| {
+                tokio::time::sleep(Duration::from_millis(millis)).await;
+                Ok(vec![index, 0, 0, code])
+            };
+            let answer = best_answer((0_u8..).zip(servers).map(exchange).collect()).await;
+            assert_eq!(answer.ok().map(|answer| answer[0]), expected, "{servers:?}");
+        }
+    }
+
     #[tokio::test]
     async fn a_silent_server_and_an_unanswered_query_do_not_hold_up_the_next() {
         let bind = || async { UdpSocket::bind("127.0.0.1:0").await.unwrap() };
@@ -223,8 +271,8 @@ mod tests {
         server.recv_from(&mut message).await.unwrap();
         client.send(&query("b.", RecordType::A)).await.unwrap();
         let (_, sender) = server.recv_from(&mut message).await.unwrap();
-        server.send_to(b"answer", sender).await.unwrap();
+        server.send_to(b"ANS0", sender).await.unwrap();
         let length = client.recv(&mut message).await.unwrap();
-        assert_eq!(&message[..length], b"answer");
+        assert_eq!(&message[..length], b"ANS0");
     }
 }

@@ -7,9 +7,11 @@ use ipnet::IpNet;
 use runtime::{HostConfig, Mirror, RegistryConfig};
 use serde_json::Value;
 
-use super::{UserSettings, Variables};
+use super::{UserSettings, Variables, names_proxy};
 
+/// Docker Hub in the names of images, and the host that serves it.
 pub const HUB: &str = "docker.io";
+pub const HUB_HOST: &str = "registry-1.docker.io";
 
 /// Returns a path in the user's directory of configurations, and the machine's counterpart in `/etc`.
 fn places(settings: &UserSettings, own: &str, of_machine: &str) -> Vec<PathBuf> {
@@ -21,7 +23,7 @@ fn daemon_file(settings: &UserSettings) -> Option<(Value, PathBuf)> {
     files.into_iter().find_map(|path| Some((settings.read_json(&path)?, path)))
 }
 
-/// Returns the engine's proxy variables, and the file that has them: `daemon.json`, or a drop-in of its service.
+/// Returns the engine's proxy variables, and the file that has them: `daemon.json`, or the drop-ins of its service.
 pub(super) fn proxy_variables(settings: &UserSettings) -> Option<(Variables, PathBuf)> {
     let configured = daemon_file(settings).map(|(daemon, path)| {
         let entries = daemon["proxies"].as_object().into_iter().flatten();
@@ -29,13 +31,19 @@ pub(super) fn proxy_variables(settings: &UserSettings) -> Option<(Variables, Pat
             |(key, value): (&String, &Value)| Some((key.replace('-', "_"), value.as_str()?.into()));
         (entries.filter_map(variable).collect(), path)
     });
+    let of_service = |dir: PathBuf| {
+        let mut files =
+            Vec::from_iter(std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()));
+        files.retain(|path| path.extension().is_some_and(|ending| ending == "conf"));
+        files.sort();
+        let text = Vec::from_iter(files.iter().filter_map(|path| settings.read_file(path))).join("\n");
+        (unit_variables(&text), dir)
+    };
     let dirs = places(settings, "systemd/user/docker.service.d", "systemd/system/docker.service.d");
-    let drop_ins = dirs.into_iter().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
-    let drop_ins = drop_ins.filter(|path| path.extension().is_some_and(|ending| ending == "conf"));
-    let of_service = drop_ins.filter_map(|path| Some((unit_variables(&settings.read_file(&path)?), path)));
-    let has_proxy =
-        |variables: &Variables| variables.keys().any(|name| name.to_lowercase().ends_with("_proxy"));
-    configured.into_iter().chain(of_service).find(|(variables, _)| has_proxy(variables))
+    configured
+        .into_iter()
+        .chain(dirs.into_iter().map(of_service))
+        .find(|(variables, _)| names_proxy(variables))
 }
 
 fn unit_variables(text: &str) -> Variables {
@@ -48,7 +56,7 @@ fn unit_variables(text: &str) -> Variables {
 }
 
 /// Returns the URLs of the engine's mirrors of Docker Hub.
-pub fn hub_mirrors(settings: &UserSettings) -> Vec<String> {
+fn hub_mirrors(settings: &UserSettings) -> Vec<String> {
     daemon_list(settings, "registry-mirrors")
 }
 

@@ -13,7 +13,7 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::Value;
 
 use super::UserSettings;
-use super::docker::HUB;
+use super::docker::{HUB, HUB_HOST};
 use crate::host::process::Process;
 
 /// Name under which Docker keeps the login of Docker Hub.
@@ -117,7 +117,7 @@ fn entry<'v>(map: &'v Value, registry: &str) -> Option<(&'v str, &'v Value)> {
             .next()
             .map(|rest| rest.split_once('/').unwrap_or((rest, "")))
             .unwrap_or_default();
-        let is_hub = registry == HUB && matches!(host, "index.docker.io" | "registry-1.docker.io");
+        let is_hub = registry == HUB && matches!(host, "index.docker.io" | HUB_HOST);
         (host == registry || is_hub) && matches!(path.trim_end_matches('/'), "" | "v1" | "v2")
     };
     map.as_object()?.iter().map(|(key, value)| (key.as_str(), value)).find(|(key, _)| is_wanted(key))

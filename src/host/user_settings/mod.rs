@@ -1,7 +1,8 @@
 //! The settings with which the programs of a local cluster's user reach the outside: proxy, CAs, mirrors and logins.
 //!
 //! A daemon cannot see a later environment of its user, so each `up` records the variables in a file. Daemons read that file,
-//! and the user's own files, at each use.
+//! and the user's own files, at each use. The caller of sudo has credentials that are as powerful as root, so the files that
+//! its settings name in turn are opened as root.
 //!
 //! - `docker`: proxy, mirrors and CAs of a Docker engine; `logins`: logins of Docker and Podman
 
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use base::Secret;
-use https::Proxies;
+use https::{Proxies, Url};
 use serde::{Deserialize, Serialize};
 
 use super::caller::{self, SudoUser};
@@ -31,6 +32,10 @@ const OTHER_VARIABLES: [&str; 6] = [
 
 /// Variables of an environment. Those of proxies may contain passwords.
 type Variables = BTreeMap<String, Secret>;
+
+fn names_proxy(variables: &Variables) -> bool {
+    variables.keys().any(|name| PROXY_VARIABLES.contains(&name.to_uppercase().as_str()))
+}
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct UserSettings {
@@ -61,16 +66,27 @@ impl UserSettings {
         parse().with_context(|| format!("read {}, which `trireme local up` writes", path.display()))
     }
 
-    /// Returns the proxies and the place that names them: the user's variables if one is set, else Docker's settings.
-    pub fn proxies(&self) -> Result<(Proxies, String)> {
-        let is_set = |name: &String| PROXY_VARIABLES.contains(&name.to_uppercase().as_str());
-        let of_docker = if self.variables.keys().any(is_set) { None } else { docker::proxy_variables(self) };
+    /// Returns the proxy for a URL, and the place that names it: the user's variables if one is set, else Docker's settings.
+    pub fn proxy(&self, url: &Url) -> Result<Option<(Url, String)>> {
+        let of_docker = if names_proxy(&self.variables) { None } else { docker::proxy_variables(self) };
         let (variables, source) = match &of_docker {
             Some((variables, file)) => (variables, file.display().to_string()),
             None => (&self.variables, "the environment of `trireme local up`".to_owned()),
         };
-        let proxies = Proxies::from_variables(None, |name| Some(variables.get(name)?.expose().clone()));
-        Ok((proxies.with_context(|| source.clone())?, source))
+        // An invalid value fails only the URLs that would use it.
+        let other_scheme = if url.scheme() == "https" { "HTTP_PROXY" } else { "HTTPS_PROXY" };
+        let variable = |name: &str| {
+            let value = variables.get(name).filter(|_| !name.eq_ignore_ascii_case(other_scheme));
+            value.map(|value| value.expose().clone())
+        };
+        let any_proxy = |name: &str| {
+            if PROXY_VARIABLES.contains(&name) { Some("proxy".to_owned()) } else { variable(name) }
+        };
+        if Proxies::from_variables(None, any_proxy)?.for_url(url).is_none() {
+            return Ok(None);
+        }
+        let proxies = Proxies::from_variables(None, variable).with_context(|| source.clone())?;
+        Ok(proxies.for_url(url).map(|proxy| (proxy.clone(), source)))
     }
 
     /// Returns the file of additional CAs.
@@ -141,9 +157,16 @@ mod tests {
             let home = tempfile::tempdir().unwrap();
             let mut settings = UserSettings::with_files(home.path(), files);
             settings.variables.extend(variable.map(|value| ("https_proxy".to_owned(), value.into())));
-            let (proxies, _) = settings.proxies().unwrap();
-            let found = proxies.for_url(&"https://registry.example".parse().unwrap());
-            assert_eq!(found.map(https::Url::as_str), expected);
+            let found = settings.proxy(&"https://registry.example".parse().unwrap()).unwrap();
+            assert_eq!(found.as_ref().map(|(proxy, _)| proxy.as_str()), expected);
         }
+    }
+
+    #[test]
+    fn an_invalid_proxy_fails_only_the_urls_that_would_use_it() {
+        let variables = [("http_proxy".to_owned(), "socks5://a".into())].into();
+        let settings = UserSettings { variables, ..UserSettings::default() };
+        let is_refused = |url: &str| settings.proxy(&url.parse().unwrap()).is_err();
+        assert_eq!(["http://r", "https://r", "http://localhost"].map(is_refused), [true, false, false]);
     }
 }

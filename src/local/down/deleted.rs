@@ -19,6 +19,8 @@ use crate::local::local_cluster::origin::{entries, is_same};
 use crate::local::local_cluster::{self, lock, user_namespace};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A cluster that was moved from the path does not end.
+const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The open directory of a cluster, and two of its files. `rm -rf` leaves a directory that has mounts or files of other users.
 struct Directory {
@@ -41,6 +43,18 @@ pub fn watch(root: &Path) -> Result<()> {
         std::process::exit(i32::from(!errors.is_empty()))
     };
     std::thread::Builder::new().name("directory".into()).spawn(work).map(drop).context("start a thread")
+}
+
+/// Waits until a deleted cluster that had this path has ended, and its ports are free.
+pub fn wait_for_end(root: &Path) -> Result<()> {
+    let argument = format!("\0--cluster-dir={}\0", std::path::absolute(root)?.display());
+    let balancer = |dir: PathBuf| {
+        let process = Process::of(dir.file_name()?.to_str()?.parse().ok()?).ok()?;
+        fs::read_to_string(dir.join("cmdline")).ok()?.contains(&argument).then_some(process)
+    };
+    entries(Path::new("/proc"))
+        .filter_map(balancer)
+        .try_for_each(|found| found.exits_within(END_TIMEOUT).map(drop))
 }
 
 impl Directory {

@@ -10,6 +10,7 @@ use super::listen::Listen;
 use super::server_options::ServerOptions;
 use super::setup::Setup;
 use crate::daemons::balancer::PORTS_FILE;
+pub use crate::daemons::balancer::PREFIX_LENGTH;
 use crate::support::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
 
 /// Port of the API on a server's own address.
@@ -188,9 +189,6 @@ pub fn ipv6_address(address: Ipv4Addr) -> Ipv6Addr {
     let last = u16::from(address.octets()[3]);
     Ipv6Addr::new(0xfd00, 0x10, 0x200, 0, 0, 0, 0, last / 100 * 0x100 + last / 10 % 10 * 0x10 + last % 10)
 }
-
-/// Prefix length of the hosts' network.
-pub const PREFIX_LENGTH: u8 = 24;
 
 /// Paths below one data directory.
 #[derive(Clone, Debug)]

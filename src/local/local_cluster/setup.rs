@@ -97,7 +97,7 @@ pub fn parse_port(text: &str) -> Result<u16> {
 }
 
 impl Setup {
-    /// Replaces the recorded setup with that of a file, and then its parts with the options that are given.
+    /// Replaces the recorded setup with that of a file, and adds the options. Without a file, they replace their parts.
     pub fn update(&mut self, of_file: Option<&Setup>, given: &SetupOptions) -> Result<()> {
         if let Some(of_file) = of_file {
             // A node keeps its entry, so that its labels are removed.
@@ -105,15 +105,17 @@ impl Setup {
             self.clone_from(of_file);
             self.nodes.resize_with(entries, NodeSetup::default);
         }
-        if !given.publish.is_empty() {
-            self.published = parse_each("--publish", &given.publish, str::parse)?;
-        }
-        if !given.mount.is_empty() {
-            self.mounts = parse_each("--mount", &given.mount, |text| Mount::parse(text, Path::new(".")))?;
-        }
-        if !given.allow_host_port.is_empty() {
-            self.host_ports = parse_each("--allow-host-port", &given.allow_host_port, parse_port)?;
-        }
+        let published: Vec<PortMapping> = parse_each("--publish", &given.publish, str::parse)?;
+        let mounts = parse_each("--mount", &given.mount, |text| Mount::parse(text, Path::new(".")))?;
+        let host_ports = parse_each("--allow-host-port", &given.allow_host_port, parse_port)?;
+        let keeps = |values: &[String]| of_file.is_some() || values.is_empty();
+        let is_replaced = |old: &PortMapping| published.iter().any(|new| new.host_port == old.host_port);
+        self.published.retain(|old| keeps(&given.publish) && !is_replaced(old));
+        self.mounts.retain(|_| keeps(&given.mount));
+        self.host_ports.retain(|_| keeps(&given.allow_host_port));
+        self.published.extend(published);
+        self.mounts.extend(mounts);
+        self.host_ports.extend(host_ports);
         Ok(())
     }
 
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_override_the_file_and_stay_until_they_are_replaced() {
+    fn options_add_to_the_file_and_stay_until_they_are_replaced() {
         let mount = |text: &str| SetupOptions { mount: vec![text.into()], ..SetupOptions::default() };
         let own =
             NodeSetup { mounts: vec![Mount::parse("/usr:/src", Path::new("")).unwrap()], labels: [].into() };

@@ -92,7 +92,17 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
             data_dir::option(&options.selection.directory()?)
         );
     }
-    cluster.egress = options.egress.unwrap_or(cluster.egress);
+    // A repair has the variables of the first `up`, but not the flags that may have overridden them.
+    if !options.repair {
+        cluster.egress = options.egress.unwrap_or(cluster.egress);
+    }
+    if options.setup_of_file.is_some() {
+        // Everybody who has the file gets the same cluster, whatever its earlier versions said.
+        cluster.listen = Listen::default();
+        cluster.has_registry = false;
+        cluster.insecure_registries.clear();
+        cluster.server_options.tls_san.clear();
+    }
     cluster.setup.update(options.setup_of_file.as_ref(), &options.setup)?;
     cluster.listen = options.listen.or(cluster.listen);
     cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
@@ -125,6 +135,7 @@ pub fn notes(root: &Path, previous: &Cluster, current: &Cluster) -> Vec<String> 
         ));
     }
     let needs_restart = previous.runtime_handlers != current.runtime_handlers
+        || previous.insecure_registries != current.insecure_registries
         || previous.server_options != current.server_options
         || previous.server_arguments != current.server_arguments
         || previous.agent_arguments != current.agent_arguments

@@ -55,6 +55,7 @@ pub fn run(mut options: Options) -> Result<()> {
     context::selection::announce_up(&options.selection, &root, options.nodes)?;
     if !root.join(data_dir::CLUSTER_FILE).exists() {
         data_dir::refuse_shared(&root)?;
+        down::deleted::wait_for_end(&root)?;
     }
     let images = project::prepare_images(&images, &root)?;
     user_namespace::enter(&root)?;

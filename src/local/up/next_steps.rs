@@ -26,6 +26,11 @@ pub fn print(files: &Files, cluster: &Cluster) {
             "Pods cannot connect to outside networks: `{sudo}trireme local up{option} --egress` allows it."
         );
     }
+    if let Some(address) = cluster.listen.listen_address.filter(|address| !address.is_loopback()) {
+        println!(
+            "The API, Ingresses and LoadBalancer Services also listen on {address}, where other machines can connect."
+        );
+    }
     super::published::describe(cluster).for_each(|line| println!("{line}"));
     for port in &cluster.setup.host_ports {
         println!("Pods reach port {port} of the host at {HOST_NAME}:{port}.");

@@ -16,7 +16,7 @@ use crate::support::data_dir;
 pub struct Options {
     #[command(flatten)]
     pub(super) selection: data_dir::Selection,
-    /// File that describes the cluster, in Trireme's format or in kind's. Options override it.
+    /// File that describes the cluster, in Trireme's format or in kind's. Options override its values, and add to its lists.
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
     /// The setup in that file.
@@ -107,10 +107,11 @@ impl Options {
         for (given, of_file) in
             [(&mut self.server_arg, file.server_args), (&mut self.agent_arg, file.agent_args)]
         {
-            if given.is_empty() {
-                // The empty value removes those of earlier runs.
-                *given = [of_file, vec![String::new()]].concat();
-            }
+            let is_replaced =
+                |old: &String| given.iter().any(|new| new.split('=').next() == old.split('=').next());
+            let kept = Vec::from_iter(of_file.into_iter().filter(|old| !is_replaced(old)));
+            // The empty value removes those of earlier runs.
+            given.splice(..0, kept.into_iter().chain([String::new()]));
         }
         self.setup_of_file = Some(file.setup);
         Ok(file.images)

@@ -10,11 +10,10 @@ use crate::daemons::agent::{registries, registry_source};
 use crate::daemons::balancer::{Outbound, SERVER_USER};
 use crate::host::caller;
 use crate::host::user_settings::UserSettings;
-use crate::host::user_settings::docker::HUB;
+use crate::host::user_settings::docker::{self, HUB, HUB_HOST};
 use crate::local::local_cluster::layout::{Cluster, Files};
 use crate::support::{data_dir, private_files};
 
-const HUB_HOST: &str = "registry-1.docker.io";
 /// The longest time for which the trial can delay `up`.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Servers reach these networks, among them the cluster's own, without the gateway.
@@ -69,8 +68,8 @@ impl Trial {
         let sudo = if caller::sudo_user().is_some() { "sudo " } else { "" };
         eprintln!(
             "Images cannot be pulled from Docker Hub now: {error:#}.\nIf your network {condition}, run:\n\n    \
-             {sudo}{variable} trireme local up{}\n",
-            data_dir::option(&files.root)
+             {sudo}{variable} {}\n",
+            data_dir::up_command(&files.root)
         );
     }
 }
@@ -79,7 +78,8 @@ impl Trial {
 async fn try_registries(outbound: &Outbound, settings: &UserSettings) -> Result<Option<String>> {
     let registries::Registries { mirrors, hosts } = registries::read(None)?;
     let mut config = runtime::RegistryConfig { mirrors, hosts, ..Default::default() };
-    registry_source::add_user_files(&mut config, settings, HUB)?;
+    registry_source::add_user_files(&mut config, settings)?;
+    docker::complete(&mut config, settings, HUB);
     let mirrors = config.mirrors.get(HUB).or(config.mirrors.get("*")).into_iter().flatten();
     let with_scheme = |url: &str| if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
     let has_own_ca = |host: &runtime::HostConfig| host.ca_file.is_some() || host.skip_verify;

@@ -59,6 +59,7 @@ pub fn arguments(cluster: &Cluster) -> Vec<String> {
 /// Returns a line for each port.
 pub fn describe(cluster: &Cluster) -> impl Iterator<Item = String> {
     cluster.setup.published.iter().map(|PortMapping { address, host_port, target, port, is_udp }| {
+        let address = address.or(cluster.listen.listen_address);
         let from = std::net::SocketAddr::new(address.unwrap_or(Ipv4Addr::LOCALHOST.into()), *host_port);
         let target = match target {
             Target::Node(name) => name.clone(),

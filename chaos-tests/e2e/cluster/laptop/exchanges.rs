@@ -55,7 +55,8 @@ fn generate(seed: u64) -> Vec<Exchange> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut next = || {
         let size = |random: &mut StdRng, bits: u32| {
-            random.random_range(0..2_usize << random.clone().random_range(0..bits))
+            let limit = 2_usize << random.random_range(0..bits);
+            random.random_range(0..limit)
         };
         match random.random_range(0..12) {
             0 => Exchange::Stream((SERVER, CLOSED).into(), 1),
@@ -65,7 +66,7 @@ fn generate(seed: u64) -> Vec<Exchange> {
             4 => Exchange::Silence,
             5 => Exchange::Segments,
             6 => Exchange::Datagram((SERVER, CLOSED).into(), 1),
-            7..=8 => Exchange::Datagram((SERVER, ECHO).into(), size(&mut random, 15)),
+            7..=8 => Exchange::Datagram((SERVER, ECHO).into(), size(&mut random, 14)),
             _ => Exchange::Stream((SERVER, ECHO).into(), size(&mut random, 22)),
         }
     };

@@ -65,6 +65,10 @@ impl World {
             ip(&format!(
                 "addr add 192.168.1.1/24 dev lan; addr add 192.168.2.1/24 dev lan; addr add {SERVER} dev lo"
             ));
+            // Each packet for a closed port gets its error, and one for another address gets none.
+            for setting in ["icmp_ratemask", "ip_forward"] {
+                std::fs::write(format!("/proc/sys/net/ipv4/{setting}"), "0").expect("a setting");
+            }
             serve_names("192.168.1.1", "home.example.");
             serve_names("192.168.2.1", "office.example.");
             serve_others();

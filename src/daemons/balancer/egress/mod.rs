@@ -5,6 +5,7 @@
 //! first packet until the server has accepted, so that a pod sees the same refusals and delays as a program of the host.
 //!
 //! Invariant: the host's loopback address is reached only through the relay's own address, and only at the allowed ports.
+//! The metadata services of clouds are never reached: they would take a pod for the host.
 //!
 //! - `link`: the sockets in the namespace; `packet`: reads and writes IPv4 packets
 //! - `tcp`: connections; `web`: those that go through the user's proxy; `datagrams`: UDP and ping
@@ -60,9 +61,12 @@ pub fn start(path: &Path, interface: &'static str, address: Ipv4Addr, outbound: 
 /// Returns the address to which the host connects for a destination of a pod.
 fn route(outbound: &Outbound, own: Ipv4Addr, to: SocketAddrV4) -> Result<SocketAddrV4, Unreachable> {
     let ip = to.ip();
-    let is_special = ip.octets()[0] == 0 || ip.is_loopback() || ip.is_multicast() || ip.is_broadcast();
     if *ip != own {
-        return if outbound.egress && !is_special { Ok(to) } else { Err(Unreachable::Network) };
+        return if outbound.egress && https::is_remote((*ip).into()) {
+            Ok(to)
+        } else {
+            Err(Unreachable::Network)
+        };
     }
     let is_allowed = outbound.allow_host_port.contains(&to.port());
     if is_allowed { Ok(SocketAddrV4::new(Ipv4Addr::LOCALHOST, to.port())) } else { Err(Unreachable::Port) }
@@ -153,6 +157,7 @@ mod tests {
             (false, "10.200.0.3:5432", Ok("127.0.0.1:5432")),
             (true, "10.200.0.3:22", Err(Unreachable::Port)),
             (true, "127.0.0.1:5432", Err(Unreachable::Network)),
+            (true, "169.254.169.254:80", Err(Unreachable::Network)),
             (true, "0.0.0.0:22", Err(Unreachable::Network)),
             (true, "224.0.0.251:5353", Err(Unreachable::Network)),
         ] {

@@ -12,7 +12,7 @@ pub const HTTP_PORT: u16 = 18080;
 pub const HTTPS_PORT: u16 = 18443;
 
 #[derive(clap::Args, Clone, Debug, Default)]
-#[group(id = "publish")]
+#[group(id = "published")]
 pub struct Options {
     /// Data directory of the local cluster whose load balancers are published.
     #[arg(long, value_name = "DIR", hide = true, requires = "netns")]

@@ -18,8 +18,7 @@ use crate::local::local_cluster::layout::switch_address;
 use crate::local::local_cluster::setup::{Mount, NodeSetup, existing_path};
 
 /// Flags of kube-apiserver that a server has, too, and that name no file.
-pub const SERVER_FLAGS: [&str; 13] = [
-    "api-audiences",
+pub const SERVER_FLAGS: [&str; 12] = [
     "disable-admission-plugins",
     "enable-admission-plugins",
     "oidc-client-id",
@@ -176,6 +175,12 @@ impl Translation<'_> {
             field("ipFamily").map(|text| config_file::read(&text)).transpose().context("ipFamily")?;
         file.listen_address =
             field("apiServerAddress").map(|text| text.parse()).transpose().context("apiServerAddress")?;
+        if file.listen_address.is_some() {
+            // The mappings would otherwise listen on that address, too.
+            for mapping in &mut file.setup.published {
+                mapping.address.get_or_insert(std::net::Ipv4Addr::LOCALHOST.into());
+            }
+        }
         let port = field("apiServerPort").filter(|port| !matches!(port.as_str(), "0" | "-1"));
         file.port = port.map(|text| text.parse()).transpose().context("apiServerPort")?;
         if field("disableDefaultCNI").is_some_and(|text| is_true(&text)) {

@@ -39,7 +39,7 @@ fn paths_begin_at_the_directory_of_the_file() {
 fn errors_name_the_invalid_part() {
     for (text, expected) in [
         ("mount: []", "mounts"),
-        ("registrys: {}", "registries"),
+        ("registriez: {}", "registries"),
         ("servers: 0", "1 to 9"),
         ("nodes: [{label: {}}]", "labels"),
         ("nodes: [{labels: {a: 'b c'}}]", "label a=b c"),
@@ -67,7 +67,7 @@ containerdConfigPatches:
     endpoint = ["https://a.example", "https://b.example"]
 kubeadmConfigPatches:
 - "{kind: JoinConfiguration, nodeRegistration: {kubeletExtraArgs: [{name: node-labels, value: joined=yes}]}}"
-- "{kind: ClusterConfiguration, apiServer: {certSANs: [k.example], extraArgs: {api-audiences: a}}}"
+- "{kind: ClusterConfiguration, apiServer: {certSANs: [k.example], extraArgs: {oidc-client-id: a}}}"
 nodes:
 - kubeadmConfigPatches: ["{kind: InitConfiguration, nodeRegistration: {kubeletExtraArgs: {node-labels: 'a=1,b=2'}}}"]
 - role: worker
@@ -81,7 +81,7 @@ nodes:
     assert_eq!(labels(&file), ["a=1,b=2,node-role.kubernetes.io/control-plane=", "joined=yes,tier=1"]);
     assert_eq!(file.setup.published, ["[::1]:5353:node-2:53/udp".parse().unwrap()]);
     assert_eq!([0, 1].map(|index| file.setup.host_path_map(index).concat()), ["", "/files=/usr:ro"]);
-    assert_eq!(file.server_args, ["--cluster-cidr=10.1.0.0/16", "--api-audiences=a"]);
+    assert_eq!(file.server_args, ["--cluster-cidr=10.1.0.0/16", "--oidc-client-id=a"]);
     assert_eq!(file.agent_args, ["--cluster-cidr=10.1.0.0/16", "--pod-network=cni", "--service-proxy=off"]);
     assert_eq!(file.tls_san, ["k.example"]);
     assert_eq!(

@@ -31,7 +31,7 @@ fn keys<T: Args + DeserializeOwned>(command: &str) -> String {
         );
     }
     let mut table = header(&["key", "type", "default", "meaning"]);
-    for key in keys {
+    for key in keys.iter().filter(|key| !key.flag.is_hide_set()) {
         let (meaning, default) = meaning_and_default(&key.flag);
         table += &row(&[&format!("`{}`", key.path()), &value_type(&key.flag), &default, &meaning]);
     }

@@ -11,6 +11,8 @@ use x509_parser::time::ASN1Time;
 
 /// Start of rustls' message for an alert. HTTP/2 passes on only the text of an error.
 const ALERT: &str = "received fatal alert: ";
+/// End of the HTTP client's message if a proxy has refused CONNECT. The client discards the proxy's response.
+pub const PROXY_REFUSED: &str = "tunnel error: unsuccessful";
 /// Alerts and their meanings.
 const ALERTS: [(&str, &str); 4] = [
     (
@@ -64,7 +66,13 @@ impl HttpsError {
                 _ => cause.downcast_ref::<HttpsError>().cloned(),
             }
         });
-        known.unwrap_or_else(|| HttpsError::Transport(describe(error)))
+        known.unwrap_or_else(|| match describe(error) {
+            text if text.ends_with(PROXY_REFUSED) => HttpsError::Transport(
+                "the HTTP proxy refuses the connection, or cannot make it; the proxy's log has the reason"
+                    .to_owned(),
+            ),
+            text => HttpsError::Transport(text),
+        })
     }
 }
 

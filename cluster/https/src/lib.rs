@@ -21,7 +21,7 @@ mod x509;
 
 pub use address::is_remote;
 pub use client::{CONNECT_TIMEOUT, Client, Connection, Stream, builder};
-pub use error::{HttpsError, certificate_problem, describe, explain, log_failure};
+pub use error::{HttpsError, PROXY_REFUSED, certificate_problem, describe, explain, log_failure};
 pub use handshake::{
     ClientBuilder, ClientVerifier, config_with_check, config_with_roots, config_without_verification,
     provider, server_config,

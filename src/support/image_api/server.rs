@@ -68,7 +68,7 @@ async fn load(names: &[String], runtime: &Runtime, pods: &PodImages) -> Result<V
     for name in names {
         let image = runtime.loaded_image(name).await?.with_context(|| {
             format!(
-                "{name} is not among the agent's loaded images: run `trireme local down`, then `up` again"
+                "{name} is not among the agent's loaded images: stop this local cluster, and start it again"
             )
         })?;
         images.insert(image.id.clone(), image);

@@ -16,8 +16,6 @@ use super::{hosts, tls};
 use crate::spec::{HostConfig, RegistryConfig};
 
 const MAX_REDIRECTS: usize = 10;
-/// End of the HTTP client's error when a proxy refuses to open a tunnel.
-const PROXY_REFUSED: &str = "tunnel error: unsuccessful";
 
 /// A request, which a redirect changes.
 #[derive(Clone)]
@@ -104,7 +102,7 @@ impl Transport {
             builder = builder.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.clone());
         }
         let response = match builder.header(ACCEPT_ENCODING, "identity").send().await {
-            Err(error) if https::describe(&error).ends_with(PROXY_REFUSED) => {
+            Err(error) if https::describe(&error).ends_with(https::PROXY_REFUSED) => {
                 let reason = self.refusal_of_proxy(url).await;
                 let reason = reason.unwrap_or_else(|| "the HTTP proxy cannot connect to it".to_owned());
                 return Err(RegistryError::Unreachable(reason));

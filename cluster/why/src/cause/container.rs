@@ -75,7 +75,12 @@ impl Container<'_> {
                     true => pod.kubectl("describe", ""),
                     false => pod.kubectl("set image", &format!("{}=IMAGE", text(&self.status["name"]))),
                 };
-                let help = format!("Check the name, imagePullSecrets and imagePullPolicy: {command}");
+                // The status has one reason for all failed pulls, so only the message tells them apart.
+                let suspects = match message.contains(" is unreachable: ") {
+                    true => "and the node's network, proxy and CAs",
+                    false => "imagePullSecrets and imagePullPolicy",
+                };
+                let help = format!("Check the name, {suspects}: {command}");
                 (format!("{} cannot get the image {image}: {message}", self.label), help)
             }
             "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => {

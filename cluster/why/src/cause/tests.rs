@@ -265,6 +265,27 @@ fn a_crash_has_its_last_lines_if_the_user_may_read_them() {
 }
 
 #[test]
+fn the_advice_for_a_failed_pull_depends_on_whether_the_registry_answered() {
+    for (message, expected) in [
+        ("registry docker.io is unreachable: timed out", "the node's network, proxy and CAs"),
+        ("not found", "imagePullSecrets"),
+    ] {
+        let status =
+            json!({"name": "c", "state": {"waiting": {"reason": "ErrImagePull", "message": message}}});
+        let objects = json!({
+            "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}},
+            "/api/v1/namespaces/shop/pods/a": {
+                "metadata": {"name": "a", "namespace": "shop"},
+                "spec": {"nodeName": "a", "containers": []},
+                "status": {"phase": "Pending", "containerStatuses": [status]},
+            },
+        });
+        let found = describe("pod", objects);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
 fn a_crash_on_a_node_with_one_user_has_the_remedy_of_its_own_event() {
     for (container, expected) in [("c", "\nInstall uidmap. Read its log"), ("other", "\nRead its log")] {
         let status = json!({"name": "c", "restartCount": 0, "state": {"terminated": {"exitCode": 1}}});

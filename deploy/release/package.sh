@@ -92,7 +92,11 @@ oci_image() {
     printf '{"schemaVersion":2,"manifests":[{%s,"platform":{%s},"annotations":{%s}}]}' "$manifest" "$platform" "$names" \
         >"$work/image/index.json"
     printf '{"imageLayoutVersion":"1.0.0"}' >"$work/image/oci-layout"
-    pack "$work/image" oci-layout index.json blobs >"$out/$name.oci.tar"
+    # Docker's classic image store reads only this file.
+    path() { printf '%s' "$1" | sed 's|.*"sha256:\([0-9a-f]*\)".*|blobs/sha256/\1|'; }
+    printf '[{"Config":"%s","RepoTags":["localhost/trireme:%s"],"Layers":["%s"]}]' "$(path "$config")" "$version" "$(path "$layer")" \
+        >"$work/image/manifest.json"
+    pack "$work/image" oci-layout index.json manifest.json blobs >"$out/$name.oci.tar"
 }
 
 deploy/release/sbom.sh "$release" "$architecture" >"$out/$name.cdx.json"

@@ -13,6 +13,7 @@ use http::{HeaderValue, Request};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use reqwest::Url;
+use rustix::net::sockopt;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 
@@ -23,6 +24,8 @@ use crate::x509::Roots;
 
 /// Time after which the next address is tried, too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 5;
 /// Longest explanation of a proxy that is shown.
 const REASON_BYTES: usize = 400;
 
@@ -57,6 +60,11 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     };
     let stream = race(addresses.into_iter().map(TcpStream::connect).collect()).await?;
     stream.set_nodelay(true)?;
+    // Without probes, a connection would wait forever after the server has vanished or the machine's address has changed.
+    sockopt::set_socket_keepalive(&stream, true)?;
+    sockopt::set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(&stream, KEEPALIVE_PROBES)?;
     Ok(stream)
 }
 

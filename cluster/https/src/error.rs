@@ -93,7 +93,8 @@ pub fn explain(error: &(dyn Error + 'static)) -> String {
         _ => None,
     });
     let alert = ALERTS.iter().find(|(name, _)| text.contains(&format!("{ALERT}{name}")));
-    match own.as_deref().or(alert.map(|(_, meaning)| *meaning)) {
+    let is_plain = text.contains("InvalidContentType").then_some("the other side does not use TLS");
+    match own.as_deref().or(alert.map(|(_, meaning)| *meaning)).or(is_plain) {
         Some(meaning) => format!("{text} ({meaning})"),
         None => text,
     }

@@ -4,10 +4,14 @@ use std::net::IpAddr;
 
 use base::Secret;
 use ipnet::IpNet;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use reqwest::Url;
 
 use crate::error::HttpsError;
 use crate::url::redact_password;
+
+/// Characters that would end the login of a URL.
+const ENDS_LOGIN: &AsciiSet = &CONTROLS.add(b'/').add(b'\\').add(b'?').add(b'#').add(b'@');
 
 /// The proxies for `https` and `http` URLs, and their exceptions.
 #[derive(Clone, Debug)]
@@ -82,14 +86,20 @@ impl Proxies {
 }
 
 fn parse(name: &str, text: &str) -> Result<Url, HttpsError> {
-    let url = Url::parse(&if text.contains("://") { text.to_owned() } else { format!("http://{text}") });
+    let has_scheme = |(scheme, _): &(&str, &str)| scheme.chars().all(char::is_alphanumeric);
+    let (scheme, rest) = text.split_once("://").filter(has_scheme).unwrap_or(("http", text));
+    // A login is often written without escapes, as in `DOMAIN\user`. Its parts must not be taken for the host, or be shown.
+    let text = match rest.rsplit_once('@') {
+        Some((login, host)) => format!("{scheme}://{}@{host}", utf8_percent_encode(login, ENDS_LOGIN)),
+        None => format!("{scheme}://{rest}"),
+    };
     let invalid = || {
         HttpsError::Invalid(format!(
             "invalid {name} {:?}: must be like http://HOST:PORT",
-            redact_password(text)
+            redact_password(&text)
         ))
     };
-    url.ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(invalid)
+    Url::parse(&text).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(invalid)
 }
 
 /// `entry`: `*`, a network, or an address or domain with an optional port. `.DOMAIN` and `*.DOMAIN` match only subdomains.
@@ -155,6 +165,19 @@ mod tests {
             ["https://a", "http://127.0.0.1:5000", "https://mirror"].map(is_proxied),
             [true, true, false]
         );
+    }
+
+    #[test]
+    fn a_login_needs_no_escapes_and_is_never_shown() {
+        for (text, login) in [
+            (r"http://corp\joe:a%40b@p:1", "corp%5Cjoe:a%40b"),
+            ("http://bob:123#a@p:1", "bob:123%23a"),
+            ("jane:p@s://w?@p:1", "jane:p%40s%3A%2F%2Fw%3F"),
+        ] {
+            assert_eq!(parse("proxy", text).unwrap().as_str(), format!("http://{login}@p:1/"));
+            let error = parse("proxy", &format!("{text}x")).unwrap_err().to_string();
+            assert!(error.contains(":xxxxx@p:1x"), "{error}");
+        }
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub struct Mirror {
 pub struct HostConfig {
     /// Used if a pull has no credentials of its own.
     pub auth: Option<RegistryAuth>,
-    /// PEM file with CA certificates, in addition to the machine's.
+    /// PEM file with CA certificates, or a directory of them, in addition to the machine's.
     pub ca_file: Option<PathBuf>,
     /// PEM files with the client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,

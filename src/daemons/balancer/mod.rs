@@ -15,7 +15,7 @@ mod resolver;
 
 pub use gateway::{NODE_USER, SERVER_USER};
 pub use outbound::{HOST_NAME, Outbound};
-pub use publish::{HTTP_PORT, HTTPS_PORT, PORTS_FILE, PortMapping, Target};
+pub use publish::{HOST_PORTS, HTTP_PORT, HTTPS_PORT, PORTS_FILE, PortMapping, Target};
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

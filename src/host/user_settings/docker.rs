@@ -95,7 +95,7 @@ fn names_registry(entry: &str, registry: &str) -> bool {
     }
 }
 
-/// Returns the CA and the client certificate in the host's directory below `certs.d`.
+/// Returns the CAs and the client certificate in the host's directory below `certs.d`.
 fn certificates(settings: &UserSettings, host: &str) -> HostConfig {
     let dirs = places(settings, "docker/certs.d", "docker/certs.d").into_iter().map(|dir| dir.join(host));
     let mut files: Vec<PathBuf> =
@@ -104,7 +104,8 @@ fn certificates(settings: &UserSettings, host: &str) -> HostConfig {
     let find = |ending: &str| {
         files.iter().filter(|path| path.extension().is_some_and(|own| own == ending)).min().cloned()
     };
-    HostConfig { ca_file: find("crt"), identity: find("cert").zip(find("key")), ..HostConfig::default() }
+    let ca_file = find("crt").and_then(|file| Some(file.parent()?.to_owned()));
+    HostConfig { ca_file, identity: find("cert").zip(find("key")), ..HostConfig::default() }
 }
 
 #[cfg(test)]

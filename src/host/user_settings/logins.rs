@@ -1,6 +1,7 @@
 //! The user's logins of `docker login` and `podman login`, in files or behind credential helpers.
 
-use std::io::{Read, Write};
+use std::fs::File;
+use std::io::{Read, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -59,7 +60,10 @@ impl UserSettings {
 
     fn run_helper(&self, program: &str, key: &str, proxy: Option<&str>) -> Result<RegistryAuth> {
         let mut command = Command::new(program);
-        command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        // A daemon that the helper starts would keep a pipe open.
+        let [mut output, mut errors] = [tempfile::tempfile()?, tempfile::tempfile()?];
+        command.arg("get").stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(errors.try_clone()?);
+        command.envs(self.path("PATH").map(|path| ("PATH", path)));
         command.envs(proxy.map(|url| ("HTTPS_PROXY", url))).envs(self.home.iter().map(|home| ("HOME", home)));
         if let Some(user) = self.user {
             command.uid(user.uid).gid(user.gid).env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
@@ -74,15 +78,23 @@ impl UserSettings {
             child.kill()?;
         }
         let status = child.wait()?;
-        ensure!(status.success(), "{status}");
-        // A daemon that the helper has started may keep the pipe open, so only the first value is read.
-        let output = child.stdout.take().context("no output")?.take(1 << 20);
-        let answer = serde_json::Deserializer::from_reader(output).into_iter::<Value>().next();
+        let (output, errors) = (written(&mut output)?, written(&mut errors)?);
+        // The protocol has a helper's error on its standard output. A login there is JSON, and is not shown.
+        let complaint = if output.contains('{') { errors } else { errors + &output };
+        ensure!(status.success(), "{status}: {:.300}", complaint.trim().replace(char::is_control, " "));
+        let answer = serde_json::Deserializer::from_str(&output).into_iter::<Value>().next();
         let answer = answer.and_then(Result::ok).context("its answer is not JSON")?;
         let username = answer["Username"].as_str().filter(|name| *name != TOKEN_USER).unwrap_or_default();
         let password = answer["Secret"].as_str().context("its answer has no secret")?;
         Ok(RegistryAuth { username: username.to_owned(), password: password.into(), token: None })
     }
+}
+
+fn written(file: &mut File) -> Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.take(1 << 20).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Lets a command see the IDs that the user has on the host, by which D-Bus and GnuPG find and accept their clients.
@@ -135,6 +147,17 @@ fn stored_login(entry: &Value) -> Option<RegistryAuth> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_helper_is_found_on_the_recorded_path_and_its_complaint_is_kept() {
+        let home = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/bin/sh", home.path().join("docker-credential-corp")).unwrap();
+        let mut settings = UserSettings::with_files(home.path(), &[]);
+        settings.variables.insert("PATH".to_owned(), home.path().display().to_string().into());
+        // The shell takes the argument `get` for a script.
+        let error = settings.run_helper("docker-credential-corp", "a.example", None).unwrap_err().to_string();
+        assert!(error.starts_with("exit status") && error.contains("get"), "{error}");
+    }
 
     #[test]
     fn a_login_is_found_only_for_its_own_registry() {

@@ -57,6 +57,7 @@ impl UserSettings {
             let path = std::path::absolute(&value).ok().filter(|_| !name.to_uppercase().ends_with("_PROXY"));
             variables.insert(name, path.map_or(value, |path| path.display().to_string()).into());
         }
+        variables.extend(std::env::var("PATH").ok().map(|path| ("PATH".to_owned(), path.into())));
         UserSettings { home: caller::home().ok(), user: caller::sudo_user(), variables, registries: None }
     }
 

@@ -63,6 +63,9 @@ impl Trial {
         };
         let (condition, variable) = match error.downcast_ref() {
             Some(HttpsError::Certificate(_)) => ("has a CA of its own", "SSL_CERT_FILE=CA.pem"),
+            _ if format!("{error:#}").contains("407 Proxy") => {
+                ("has a proxy that needs a login", "HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT")
+            }
             _ => ("needs a proxy, or another one", "HTTPS_PROXY=http://HOST:PORT"),
         };
         let sudo = if caller::sudo_user().is_some() { "sudo " } else { "" };

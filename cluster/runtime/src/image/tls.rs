@@ -1,6 +1,6 @@
 //! HTTP clients for registries, with the configured certificates.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustls::ClientConfig;
@@ -11,6 +11,8 @@ use crate::spec::{HostConfig, RegistryConfig};
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for a response, and for more of it, as in containerd. A mirror may fetch a whole layer before it responds.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(300);
+/// The proxy of a local cluster chooses the way of a tunnel when it opens it. The next pull may need another way.
+const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks the mirrors, and reads the certificates, as a pull would.
 pub fn check_registries(cfg: &RegistryConfig) -> Result<(), String> {
@@ -49,6 +51,9 @@ pub fn client(
         .referer(false)
         .user_agent(concat!("trireme/", env!("CARGO_PKG_VERSION")))
         .tls_backend_preconfigured(tls(host)?);
+    if cfg.proxy.is_some() {
+        builder = builder.pool_idle_timeout(TUNNEL_IDLE_TIMEOUT);
+    }
     if let Some(name) = restricted {
         builder = builder.dns_resolver(redirects::RestrictedResolver(name.to_owned()));
     }
@@ -58,8 +63,8 @@ pub fn client(
 /// Returns the TLS settings for a host, with the contents of its files.
 fn tls(host: &HostConfig) -> Result<ClientConfig, String> {
     let mut roots = https::Roots::machine();
-    if let Some(path) = &host.ca_file {
-        let more = https::parse_certificates(&read(path)?);
+    for path in host.ca_file.iter().flat_map(|path| ca_files(path)) {
+        let more = https::parse_certificates(&read(&path)?);
         roots = roots.with(more.map_err(|error| format!("{}: {error}", path.display()))?);
     }
     let builder = match host.skip_verify {
@@ -71,6 +76,13 @@ fn tls(host: &HostConfig) -> Result<ClientConfig, String> {
     };
     https::with_identity(builder, Some((&read(chain)?, &read(key)?)))
         .map_err(|error| format!("{} and {}: {error}", chain.display(), key.display()))
+}
+
+/// A directory stands for its files that end with `.crt`, as in Docker's `certs.d`.
+pub fn ca_files(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path) else { return vec![path.to_owned()] };
+    let files = entries.flatten().map(|entry| entry.path());
+    files.filter(|path| path.extension().is_some_and(|ending| ending == "crt")).collect()
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {

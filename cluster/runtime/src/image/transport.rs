@@ -131,8 +131,8 @@ impl Transport {
 
     /// Returns the client with these settings. It is replaced when their certificates have been renewed.
     fn client(&self, settings: HostConfig) -> Result<Client, RegistryError> {
-        let files =
-            settings.ca_file.iter().chain(settings.identity.iter().flat_map(|(chain, key)| [chain, key]));
+        let authorities = Vec::from_iter(settings.ca_file.iter().flat_map(|path| tls::ca_files(path)));
+        let files = authorities.iter().chain(settings.identity.iter().flat_map(|(chain, key)| [chain, key]));
         let mut written = https::Roots::machine_version();
         written.extend(files.filter_map(|path| path.metadata().ok()?.modified().ok()));
         let mut clients = self.clients.lock();

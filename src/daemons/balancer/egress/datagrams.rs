@@ -45,7 +45,10 @@ async fn exchange(
     let idle_timeout = if target.port() == 53 { DNS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
     loop {
         tokio::select! {
-            Some(packet) = further.recv() => drop(socket.send(packet.data()).await?),
+            packet = further.recv() => match packet {
+                Some(packet) => drop(socket.send(packet.data()).await?),
+                None => return Ok(()),
+            },
             ready = socket.ready(Interest::READABLE | Interest::ERROR) => {
                 if ready?.is_error() {
                     return socket.take_error()?.map_or(Ok(()), Err);

@@ -20,6 +20,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::Result;
 use base::LogLimit;
@@ -47,7 +48,8 @@ struct Flows {
     /// A repeated SYN has the same ends and the same sequence number.
     connections: HashSet<(Ends, u32)>,
     connection_tasks: JoinSet<(Ends, u32)>,
-    senders: HashMap<Ends, mpsc::Sender<Packet>>,
+    /// With the time of the last datagram. A flow ends when its sender is dropped.
+    senders: HashMap<Ends, (mpsc::Sender<Packet>, Instant)>,
     datagram_tasks: JoinSet<Option<Ends>>,
 }
 
@@ -87,7 +89,7 @@ async fn serve(relay: Arc<Relay>) {
         tokio::select! {
             biased;
             Some(Ok(key)) = flows.connection_tasks.join_next() => drop(flows.connections.remove(&key)),
-            Some(Ok(ends)) = flows.datagram_tasks.join_next() => drop(ends.map(|ends| flows.senders.remove(&ends))),
+            Some(Ok(ends)) = flows.datagram_tasks.join_next() => ends.into_iter().for_each(|ends| flows.forget_ended(ends)),
             received = relay.link.receive(&mut buffer) => match received {
                 Ok(length) => Packet::parse(&buffer[..length]).into_iter().for_each(|packet| flows.add(&relay, packet)),
                 Err(error) => tracing::debug!(%error, "receiving a packet for the outside failed"),
@@ -109,8 +111,13 @@ impl Flows {
         let relay = relay.clone();
         match packet.payload {
             Payload::Syn { sequence } if self.connections.contains(&(ends, sequence)) => {}
-            // A full queue loses a datagram, as on any network.
-            Payload::Udp if self.senders.contains_key(&ends) => drop(self.senders[&ends].try_send(packet)),
+            Payload::Udp if self.senders.contains_key(&ends) => {
+                self.senders.entry(ends).and_modify(|(sender, used)| {
+                    *used = Instant::now();
+                    // A full queue loses a datagram, as on any network.
+                    drop(sender.try_send(packet));
+                });
+            }
             Payload::Syn { .. } if self.connection_tasks.len() >= self.limit => self.report_limit(),
             Payload::Udp | Payload::Ping if self.datagram_tasks.len() >= self.limit => self.report_limit(),
             Payload::Syn { sequence } => {
@@ -122,7 +129,8 @@ impl Flows {
             }
             Payload::Udp => {
                 let (sender, further) = mpsc::channel(datagrams::QUEUE_LENGTH);
-                self.senders.insert(ends, sender);
+                self.make_room();
+                self.senders.insert(ends, (sender, Instant::now()));
                 self.datagram_tasks.spawn(async move {
                     datagrams::relay_udp(&relay, packet, target, further).await;
                     Some(ends)
@@ -134,6 +142,22 @@ impl Flows {
                     None
                 });
             }
+        }
+    }
+
+    /// A newer flow may have the same ends.
+    fn forget_ended(&mut self, ends: Ends) {
+        if self.senders.get(&ends).is_some_and(|(sender, _)| sender.is_closed()) {
+            self.senders.remove(&ends);
+        }
+    }
+
+    /// Ends the flow that has been silent longest if they are near their limit. The rest is for pings, and for flows that are ending.
+    fn make_room(&mut self) {
+        if self.senders.len() >= self.limit / 8 * 7
+            && let Some((&oldest, _)) = self.senders.iter().min_by_key(|(_, (_, used))| *used)
+        {
+            self.senders.remove(&oldest);
         }
     }
 

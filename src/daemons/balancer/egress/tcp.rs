@@ -38,8 +38,6 @@ async fn connect_and_relay(relay: &Relay, syn: &Packet, target: SocketAddrV4) ->
         }
     };
     let mut client = accept(relay, syn).await?;
-    // A server that has vanished would keep its connection forever.
-    set_socket_keepalive(&server, true)?;
     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
         // The other side must not take a broken connection for the end of the data.
         for stream in [&client, &server] {

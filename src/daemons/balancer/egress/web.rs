@@ -46,6 +46,7 @@ pub async fn relay(outbound: &Arc<Outbound>, mut client: TcpStream, target: Sock
         };
         let service = hyper::service::service_fn(respond);
         return Ok(http_server::builder()
+            .half_close(true)
             .serve_connection(TokioIo::new(client), service)
             .with_upgrades()
             .await?);

@@ -29,4 +29,4 @@ pub use controller::run;
 pub use mapping::{PortMapping, Target};
 pub use node_ports::open_node_ports;
 pub use options::{HTTP_PORT, HTTPS_PORT, Options};
-pub use records::PORTS_FILE;
+pub use records::{HOST_PORTS, PORTS_FILE};

@@ -42,6 +42,9 @@ fn for_argument(command: &str, argument: &str) -> Option<String> {
         ("up" | "down" | "status" | "states" | "chaos", "cluster" | "clusters") => {
             format!("omit '{argument}': `trireme local {name}`, and --name NAME selects a cluster")
         }
+        ("up", _) if base::config_file::has_manifest_ending(argument) => {
+            format!("--config names a cluster file: `trireme local up --config {argument}`")
+        }
         ("up" | "down" | "status" | "states" | "chaos", _) => {
             format!("--name selects a cluster: `trireme local {name} --name {argument}`")
         }

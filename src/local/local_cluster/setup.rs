@@ -23,6 +23,8 @@ pub struct Setup {
     pub registries: Option<Secret>,
     /// Files and directories of manifests.
     pub manifests: Vec<PathBuf>,
+    /// The cluster file, unless a name has selected the cluster.
+    pub unnamed_file: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
@@ -61,6 +63,7 @@ impl Mount {
     pub fn parse(text: &str, base: &Path) -> Result<Mount> {
         let paths = text.strip_suffix(":ro").or(text.strip_suffix(":rw")).unwrap_or(text);
         let (host, node) = paths.rsplit_once(':').context("it must be HOST:NODE or HOST:NODE:ro")?;
+        ensure!(node.starts_with('/') || !host.contains(':'), "the option {node:?} is not ro or rw");
         Mount::new(&existing_path(host, base)?, node, text.ends_with(":ro"))
     }
 

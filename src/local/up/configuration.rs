@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::options::Options;
 use super::port::{self, free_port};
@@ -24,6 +24,9 @@ pub fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, C
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
     let mut cluster = merge(previous.as_ref(), options)?;
+    if let Some(previous) = previous.as_ref().filter(|_| !options.repair) {
+        refuse_mismatch(previous, &cluster, options.setup_of_file.is_some(), &files.root)?;
+    }
     cluster.port = match (options.port, &previous) {
         (None, None) => port::for_new_cluster(&files.root)?,
         (Some(0), None) => free_port()?,
@@ -52,6 +55,42 @@ pub fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, C
         crate::support::private_files::write(&path, &serde_json::to_vec_pretty(&cluster)?)?;
     }
     Ok((previous, cluster))
+}
+
+/// Refuses settings that belong to another project, or that the cluster's objects would contradict.
+fn refuse_mismatch(previous: &Cluster, cluster: &Cluster, has_file: bool, root: &Path) -> Result<()> {
+    if let (Some(old), Some(new)) = (&previous.setup.unnamed_file, &cluster.setup.unnamed_file)
+        && old != new
+        && old.exists()
+    {
+        bail!(
+            "the cluster is that of {}. Give this file a `name`, or select a cluster with --name",
+            old.display()
+        );
+    }
+    for (flag, default) in [("--cluster-cidr=", "10.244.0.0/16"), ("--service-cidr=", "10.96.0.0/16")] {
+        let [old, new] = [previous, cluster].map(|one| {
+            one.server_arguments
+                .iter()
+                .rev()
+                .find_map(|argument| argument.strip_prefix(flag))
+                .unwrap_or(default)
+        });
+        ensure!(
+            old == new || !has_file,
+            "the cluster's range {old} cannot change to {new}: delete the cluster with `trireme local down --purge{}`, or use another --name",
+            data_dir::option(root)
+        );
+    }
+    // A pod would get a new, empty directory.
+    for mount in cluster.setup.mounts.iter().chain(cluster.setup.nodes.iter().flat_map(|node| &node.mounts)) {
+        ensure!(
+            mount.host.exists(),
+            "{} is mounted, but does not exist: run the command with --config or --mount in its new place",
+            mount.host.display()
+        );
+    }
+    Ok(())
 }
 
 fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
@@ -126,7 +165,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
 }
 
 /// Returns notes about what the user has to do after a change of the cluster.
-pub fn notes(root: &Path, previous: &Cluster, current: &Cluster) -> Vec<String> {
+pub fn notes(root: &Path, previous: &Cluster, current: &Cluster, was_running: bool) -> Vec<String> {
     let mut notes = Vec::new();
     if previous.port != current.port {
         notes.push(format!(
@@ -141,7 +180,7 @@ pub fn notes(root: &Path, previous: &Cluster, current: &Cluster) -> Vec<String> 
         || previous.agent_arguments != current.agent_arguments
         || previous.setup.manifests.is_empty() != current.setup.manifests.is_empty()
         || (current.has_relay() && !previous.has_relay());
-    if needs_restart {
+    if needs_restart && was_running {
         notes.push(format!(
             "Running servers and agents keep their options: run `trireme local down{}`, then `up` again.\n",
             data_dir::option(root)
@@ -183,6 +222,27 @@ mod tests {
     }
 
     #[test]
+    fn another_file_other_ranges_and_missing_mounts_are_refused() {
+        let cluster = |file: &str, argument: &str, mount: &str| {
+            let mounts =
+                vec![crate::local::local_cluster::setup::Mount::new(Path::new(mount), "/a", false).unwrap()];
+            let setup = Setup { mounts, unnamed_file: Some(file.into()), ..Setup::default() };
+            Cluster { setup, server_arguments: vec![argument.to_owned()], ..Cluster::sample() }
+        };
+        for (changed, expected) in [
+            (cluster("/etc", "--service-cidr=10.96.0.0/16", "/"), None),
+            (cluster("/usr", "", "/"), Some("that of /etc")),
+            (cluster("/etc", "--cluster-cidr=10.1.0.0/16", "/"), Some("10.244.0.0/16 cannot change")),
+            (cluster("/etc", "", "/absent"), Some("/absent is mounted")),
+        ] {
+            let error = refuse_mismatch(&cluster("/etc", "", "/"), &changed, true, Path::new("/")).err();
+            let error = error.map(|error| error.to_string());
+            assert_eq!(error.is_some(), expected.is_some(), "{error:?}");
+            assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()), "{expected:?}");
+        }
+    }
+
+    #[test]
     fn a_port_in_use_is_not_recorded() {
         let dir = tempfile::tempdir().unwrap();
         let files = Files { root: dir.path().to_owned() };
@@ -201,8 +261,9 @@ mod tests {
     #[test]
     fn notes_describe_what_the_user_has_to_do() {
         let previous = Cluster::sample();
-        assert!(notes(Path::new("/"), &previous, &previous).is_empty());
-        let notes = notes(Path::new("/"), &previous, &Cluster { port: 9443, nodes: 4, ..previous.clone() });
+        assert!(notes(Path::new("/"), &previous, &previous, true).is_empty());
+        let notes =
+            notes(Path::new("/"), &previous, &Cluster { port: 9443, nodes: 4, ..previous.clone() }, true);
         assert!(notes[0].contains("16443 to 9443"), "{notes:?}");
     }
 }

@@ -68,6 +68,7 @@ pub fn run(mut options: Options) -> Result<()> {
     options.selection.link(&files.root)?;
     let (previous, recorded) = configuration::configure(&files, options)?;
     let cluster = Cluster { nodes: options.nodes.unwrap_or(recorded.nodes), ..recorded.clone() };
+    let was_running = local_cluster::is_running(&files, &recorded);
     previous.iter().try_for_each(|previous| remove_outdated(&files, previous, &cluster))?;
     if !options.repair {
         outside::record_settings(&files, &cluster)?;
@@ -85,7 +86,10 @@ pub fn run(mut options: Options) -> Result<()> {
             .context("the cluster runs, but lacks an image")?;
     }
     println!("\nThe cluster is ready after {:.1} s.", begun.elapsed().as_secs_f64());
-    for note in previous.iter().flat_map(|previous| configuration::notes(&files.root, previous, &cluster)) {
+    for note in previous
+        .iter()
+        .flat_map(|previous| configuration::notes(&files.root, previous, &cluster, was_running))
+    {
         println!("{note}");
     }
     next_steps::print(&files, &cluster);

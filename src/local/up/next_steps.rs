@@ -3,7 +3,7 @@
 use crate::daemons::balancer::HOST_NAME;
 use crate::host::caller;
 use crate::local::context;
-use crate::local::local_cluster::layout::{Cluster, Files};
+use crate::local::local_cluster::layout::{Cluster, Files, IpFamily};
 use crate::support::data_dir;
 
 /// Prints the limits of the cluster, and three commands that work in the caller's shell as they are.
@@ -32,7 +32,8 @@ pub fn print(files: &Files, cluster: &Cluster) {
         );
     }
     super::published::describe(cluster).for_each(|line| println!("{line}"));
-    for port in &cluster.setup.host_ports {
+    let has_ipv4 = cluster.ip_family != IpFamily::Ipv6;
+    for port in cluster.setup.host_ports.iter().filter(|_| has_ipv4) {
         println!("Pods reach port {port} of the host at {HOST_NAME}:{port}.");
     }
     println!(

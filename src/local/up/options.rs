@@ -113,7 +113,9 @@ impl Options {
             // The empty value removes those of earlier runs.
             given.splice(..0, kept.into_iter().chain([String::new()]));
         }
-        self.setup_of_file = Some(file.setup);
+        let is_named = self.selection.given()?.is_some();
+        let unnamed_file = std::fs::canonicalize(path).ok().filter(|path| path.is_file() && !is_named);
+        self.setup_of_file = Some(Setup { unnamed_file, ..file.setup });
         Ok(file.images)
     }
 }

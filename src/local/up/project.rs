@@ -70,7 +70,7 @@ pub fn label_nodes(files: &Files, cluster: &Cluster) -> Result<()> {
 }
 
 /// Prepares the commands that load images into the cluster in `root`, each with the image's name. An image that no engine
-/// has is pulled. They must start outside of the cluster's user namespace, in which an engine would not find its images.
+/// has is pulled, and the nodes' copy is enough if that fails. They must start outside of the cluster's user namespace, in which an engine would not find its images.
 pub fn prepare_images(images: &[String], root: &Path) -> Result<Vec<(String, PendingCommand)>> {
     let program = quoted(&std::env::current_exe().context("find the path of this program")?);
     let root = quoted(&std::path::absolute(root)?);
@@ -79,7 +79,7 @@ pub fn prepare_images(images: &[String], root: &Path) -> Result<Vec<(String, Pen
             |verb: &str| format!("{program} image {verb} --data-dir {root} {}", quoted(Path::new(image)));
         let script = match image.starts_with('/') {
             true => command("import"),
-            false => format!("{{ {} || {}; }}", command("load"), command("pull")),
+            false => format!("{{ {} || {} || {}; }}", command("load"), command("pull"), command("inspect")),
         };
         Ok((image.clone(), PendingCommand::prepare(&script)?))
     };

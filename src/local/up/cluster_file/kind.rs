@@ -78,6 +78,10 @@ pub fn translate(
     }
     translation.file.name = take_text(&mut document, "/name");
     translation.subnets(&mut document);
+    let nodes = &document["nodes"];
+    if nodes.is_object() || nodes.as_str().is_some_and(|text| !text.is_empty()) {
+        bail!("nodes must be a list, with a dash before each node");
+    }
     if items(&mut document, "nodes").next().is_none() {
         document["nodes"] = json!([{}]);
     }

@@ -103,6 +103,7 @@ fn parse_own(mut document: Node, base: &Path) -> Result<ClusterFile> {
         host_ports: parse_each("entry of allowHostPorts", &file.allow_host_ports, parse_port)?,
         mounts: mounts(&file.mounts)?,
         nodes: Vec::new(),
+        unnamed_file: None,
         registries: registries.map(|node| registries_text(&node, base).map(Into::into)).transpose()?,
         manifests: parse_each("entry of manifests", &file.manifests, |text| checked_manifests(text, base))?,
     };
@@ -176,6 +177,8 @@ fn checked_manifests(text: &str, base: &Path) -> Result<std::path::PathBuf> {
     for file in files {
         let has_ending = config_file::has_manifest_ending(&file.to_string_lossy());
         ensure!(has_ending, "only files that end with .yaml, .yml or .json are applied");
+        let is_kustomization = file.file_stem().is_some_and(|name| name == "kustomization");
+        ensure!(!is_kustomization, "Kustomize is not run: name the output of `kubectl kustomize` instead");
         let check = || manifests::files::parse(&std::fs::read(&file).and_then(config_file::decode)?);
         check().with_context(|| file.display().to_string())?;
     }

@@ -49,6 +49,8 @@ fn errors_name_the_invalid_part() {
         ("\nregistries: {mirrors: {a: {endpoint: 'ftp://b'}}}", "line 2: registries"),
         ("apiVersion: k3d.io/v1alpha5\nkind: Simple", "not that of kind"),
         (&format!("{HEAD}nodes: [{{role: worker}}]"), "control-plane"),
+        (&format!("{HEAD}nodes: 3"), "must be a list"),
+        (&format!("{HEAD}nodes: {{role: worker}}"), "must be a list"),
         (&format!("{HEAD}networking: {{ipFamily: both}}"), "ipFamily"),
     ] {
         let error = format!("{:#}", parse(text, Path::new("/")).unwrap_err());

@@ -36,8 +36,8 @@ scenarios:
   - name: roll-on-change
     controllers: [roll-on-change, deployment]
     always: [{of: replicasets, most: 2}]
-    # The annotation of the template has a revision, and the name of a ReplicaSet depends on it.
-    ignore: [replicasets, "deployments:spec.template.metadata.annotations", "deployments:status.conditions"]
+    # The stamp of the template has a revision, and the name of a ReplicaSet depends on it.
+    ignore: [replicasets, "deployments:spec.template.metadata", "deployments:status.conditions"]
     steps:
       - {create: configmaps/app, with: {data: {a: "1"}}}
       - {create: secrets/db, with: {data: {a: MQ==}}}
@@ -54,7 +54,7 @@ scenarios:
 
   - name: roll-on-change-sets
     controllers: [roll-on-change]
-    ignore: ["statefulsets:spec.template.metadata.annotations", "daemonsets:spec.template.metadata.annotations"]
+    ignore: ["statefulsets:spec.template.metadata", "daemonsets:spec.template.metadata"]
     steps:
       - {create: secrets/db, with: {data: {a: MQ==}}}
       - {create: statefulsets/web, with: *asks}

@@ -6,6 +6,10 @@ pub const CONFIGURATION_DIGESTS: &str = "trireme.io/configuration-digests";
 /// On a pod template: the change of a ConfigMap or Secret that caused the last roll.
 pub const ROLLED_FOR: &str = "trireme.io/rolled-for";
 
+/// Label of a pod template: the version of that change. A manifest with an empty `annotations` removes [`ROLLED_FOR`], but the
+/// labels of a template are never empty.
+pub const ROLL_LABEL: &str = "trireme.io/roll";
+
 /// On any object. While it has another value than `false`, the object cannot be deleted.
 pub const DELETE_PROTECTION: &str = "trireme.io/delete-protection";
 

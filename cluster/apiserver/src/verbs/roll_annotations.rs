@@ -1,16 +1,19 @@
-//! Keeps the annotations of rolls for changes of configuration (`cluster/controllers/src/roll_on_change`) when a workload is
+//! Keeps the annotations and the label of rolls for changes of configuration (`cluster/controllers/src/roll_on_change`) when a workload is
 //! replaced. Manifests do not have them, so `kubectl replace` would change the pod template, and roll the workload.
 
 use api::Resource;
-use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
+use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
 use api::json::Value;
 use api::value::{ensure, get};
 
-/// Paths of annotations, with the name of the one that is kept.
-const KEPT: [(&str, &str); 2] =
-    [("metadata.annotations", CONFIGURATION_DIGESTS), ("spec.template.metadata.annotations", ROLLED_FOR)];
+/// Paths of maps, with the key that is kept.
+const KEPT: [(&str, &str); 3] = [
+    ("metadata.annotations", CONFIGURATION_DIGESTS),
+    ("spec.template.metadata.annotations", ROLLED_FOR),
+    ("spec.template.metadata.labels", ROLL_LABEL),
+];
 
-/// Copies the annotations from `old` to the body of a PUT that lacks them. A patch can remove them, as `kubectl rollout undo` does.
+/// Copies them from `old` to the body of a PUT that lacks them. A patch can remove them, as `kubectl rollout undo` does.
 pub(super) fn keep(resource: &Resource, old: &Value, new: &mut Value) {
     if resource.group != "apps"
         || !["Deployment", "StatefulSet", "DaemonSet"].contains(&resource.kind.as_str())

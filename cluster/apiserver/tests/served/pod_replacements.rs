@@ -190,6 +190,31 @@ async fn a_correction_repairs_the_stuck_roll_of_an_ordered_stateful_set() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn applying_a_manifest_with_empty_annotations_does_not_cancel_a_roll() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let _controllers = cluster.start_controllers();
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}});
+    admin.post(&format!("{CORE}/secrets"), &secret).await.expect(201);
+    // The patch that client-side apply sends for such a manifest.
+    let apply = json!({"spec": {"template": {"metadata": {"annotations": null}}}});
+    let annotations = json!({
+        "trireme.io/roll-on-change": "true", "deployment.reloader.stakater.com/pause-period": "1ms",
+        "kubectl.kubernetes.io/last-applied-configuration": apply.to_string(),
+    });
+    let manifest = deployment("web", annotations);
+    admin.post(DEPLOYMENTS, &manifest).await.expect(201);
+    let seen = with_other_digests(&admin, "web", &Value::Null).await;
+    change_secret(&admin, "1").await;
+    let rolled = with_other_digests(&admin, "web", &seen).await;
+    assert_ne!(rolled["spec"], seen["spec"]);
+    let path = format!("{DEPLOYMENTS}/web");
+    assert_eq!(admin.merge(&path, &apply).await.expect(200)["spec"], rolled["spec"]);
+    assert_eq!(admin.put(&path, &manifest).await.expect(200)["spec"], rolled["spec"]);
+    cluster.stop().await;
+}
+
 /// Waits until the digests of the Deployment differ from `old`. Returns it.
 async fn with_other_digests(admin: &Client, name: &str, old: &Value) -> Value {
     let digests = |deployment: &Value| deployment["metadata"]["annotations"][DIGESTS].clone();

@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::PodTemplateSpec,
 };
 use kube::api::ObjectMeta;
-use rules::rolls::stamp;
+use rules::rolls::{remove_stamp, stamp};
 use std::sync::Arc;
 
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -63,9 +63,7 @@ pub(crate) fn is_earlier_roll(set: &ReplicaSet, deployment: &Deployment) -> bool
     is_rolled
         && compare(set, deployment, |theirs, ours| {
             let [theirs, ours] = [theirs.clone(), ours.clone()].map(|mut template| {
-                let annotations =
-                    template.metadata.get_or_insert_default().annotations.get_or_insert_default();
-                annotations.remove(api::annotations::ROLLED_FOR);
+                remove_stamp(template.metadata.get_or_insert_default());
                 template
             });
             templates::same_template(&theirs, &ours)

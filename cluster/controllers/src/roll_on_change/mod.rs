@@ -1,7 +1,7 @@
 //! Rolls Deployments, StatefulSets and DaemonSets that ask for it when their ConfigMaps or Secrets (sources) change.
 //!
-//! An annotation of the workload has a digest of each source. One patch updates it and an annotation of the pod template, so a
-//! change causes one roll, whichever leader finds it. The API server keeps both annotations when a workload is replaced
+//! An annotation of the workload has a digest of each source. One patch updates it and the stamp of the pod template, so a
+//! change causes one roll, whichever leader finds it. The API server keeps both when a workload is replaced
 //! (`cluster/apiserver/src/verbs/roll_annotations.rs`).
 //!
 //! Invariants, also across a failover:
@@ -30,16 +30,16 @@ use crate::{
     pods::node_name,
 };
 use ::rules::rolls::stamp;
-use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
+use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
 use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
-use kube::api::{DynamicObject, Patch, PatchParams};
+use kube::api::{DynamicObject, ObjectMeta, Patch, PatchParams};
 use parking_lot::Mutex;
 use pki::Pki;
 use plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, convert, plan};
 use progress::{Progress, State};
 use rules::Rules;
-use serde_json::json;
+use serde_json::{Value, json};
 use sources::{KINDS, Source, Sources, revision_of};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +49,7 @@ use std::{
 use tokio::time::Instant;
 use workload::Workload;
 
-/// Field manager of both annotations, and component of the events.
+/// Field manager of the digests and the stamp, and component of the events.
 const MANAGER: &str = "roll-on-change-controller";
 /// Maximum number of sources of one workload: their digests have to fit into an annotation.
 const MAX_SOURCES: usize = 256;
@@ -288,8 +288,10 @@ impl<K: Workload> RollController<K> {
             "resourceVersion": meta.resource_version, "annotations": { CONFIGURATION_DIGESTS: digests },
         } });
         if let Some(roll) = roll {
-            patch["spec"] =
-                json!({ "template": { "metadata": { "annotations": { ROLLED_FOR: roll.stamp } } } });
+            let annotation = (!has_empty_annotations(meta)).then_some(&roll.stamp);
+            patch["spec"] = json!({ "template": { "metadata": {
+                "labels": { ROLL_LABEL: roll.label }, "annotations": { ROLLED_FOR: annotation },
+            } } });
         }
         let api: Api<K> = api_in(&self.context.client, namespace(meta));
         let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
@@ -316,6 +318,15 @@ impl<K: Workload> RollController<K> {
     fn warn(&self, workload: &K, problem: String) {
         self.recorder.event_for(workload, EventType::Warning, "InvalidRollAnnotation", problem);
     }
+}
+
+/// Returns whether the applied manifest has an empty `annotations` in its pod template. kubectl and Argo CD would remove an
+/// annotation there, which replaces the pods once more, or report it as drift.
+fn has_empty_annotations(meta: &ObjectMeta) -> bool {
+    let manifest = annotation(meta, "kubectl.kubernetes.io/last-applied-configuration");
+    let manifest: Value = manifest.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let annotations = manifest.pointer("/spec/template/metadata/annotations");
+    annotations.is_some_and(|annotations| annotations.is_null() || *annotations == json!({}))
 }
 
 /// Updates the entry of a changed workload. Returns its key if it has to be reconciled.

@@ -87,6 +87,8 @@ pub(super) struct Roll {
     /// New value of the annotation of the pod template. It is the same if the same change is found again, so that a tool that
     /// keeps restoring old digests causes no further rolls.
     pub stamp: String,
+    /// New value of the label of the pod template.
+    pub label: String,
     /// Changed sources.
     pub sources: Vec<String>,
 }
@@ -167,7 +169,8 @@ pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
     if now < due || snapshot.is_rolling {
         return Plan { digests, roll: None, deferred, burst, again_after: (now < due).then(|| due - now) };
     }
-    let roll = Roll { stamp: newest.1, sources: changed.keys().cloned().collect() };
+    let label = snapshot.key.digest("roll", &newest.1);
+    let roll = Roll { stamp: newest.1, label, sources: changed.keys().cloned().collect() };
     digests.extend(changed);
     Plan { digests, roll: Some(roll), deferred, burst, again_after: None }
 }

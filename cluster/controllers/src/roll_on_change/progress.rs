@@ -18,7 +18,7 @@ const DEADLINE: Duration = Duration::from_secs(600);
 /// End state of a roll.
 pub(super) struct Goal<'a> {
     pub template: &'a PodTemplateSpec,
-    pub stamp: &'a str,
+    pub stamp: String,
     /// Number of available pods with the stamp.
     pub pods: usize,
     /// Set if no pod without the stamp may stay.
@@ -73,14 +73,14 @@ pub(super) fn observe(
 ) -> Progress {
     let running = pods.iter().map(|pod| &**pod).filter(|pod| !is_terminal(pod));
     let (mut new, old): (Vec<&Pod>, Vec<&Pod>) =
-        running.partition(|pod| stamp(&pod.metadata) == Some(goal.stamp));
+        running.partition(|pod| stamp(&pod.metadata).as_ref() == Some(&goal.stamp));
     new.retain(|pod| !is_deleting(pod));
     let ready = new.iter().filter(|pod| is_ready(pod)).count();
     let available = new.iter().filter(|pod| is_available(pod, goal.min_ready_seconds, clock)).count();
     let has_old = old.iter().any(|pod| is_active(pod));
     let mut next = Progress {
         state: State::InProgress,
-        stamp: goal.stamp.to_owned(),
+        stamp: goal.stamp.clone(),
         best: (old.len(), ready, available),
         advanced_at: now,
         backoff: 1,

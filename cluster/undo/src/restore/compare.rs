@@ -1,6 +1,6 @@
 //! Compares a deleted object with the one that has its name now.
 
-use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
+use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
 use api::json::Value;
 use api::value::{get_mut, items_mut, remove_empty, same, text};
 
@@ -29,6 +29,7 @@ pub(super) fn content(name: &ObjectName, object: &Value) -> Value {
         drop_keys(&mut object, path, &RECORDS);
         remove_empty(&mut object, path);
     }
+    drop_keys(&mut object, "spec.template.metadata.labels", &[ROLL_LABEL]);
     match (name.group.as_str(), name.resource.as_str()) {
         ("", "services") => drop_addresses(&mut object),
         ("", "persistentvolumeclaims") => drop_keys(&mut object, "spec", &["volumeName"]),

@@ -2,7 +2,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::value::{get_mut, items_mut, set, text};
+use api::value::{ensure, get_mut, items_mut, set, text};
 
 use super::order::{Stage, stage};
 use super::prepare::{drop_addresses, drop_keys};
@@ -72,6 +72,7 @@ impl<'a> Destination<'a> {
         if !name.namespace.is_empty() {
             set(object, "metadata.namespace", name.namespace.as_str());
         }
+        prevent_pruning(object);
         let old = self.root.name.as_str();
         let unchanged = object.clone();
         let note = match (name.group.as_str(), name.resource.as_str()) {
@@ -103,6 +104,19 @@ impl<'a> Destination<'a> {
 }
 
 const TAKES_TRAFFIC: &str = "it could take the traffic of the original";
+
+/// Argo CD can track the objects of an application by a label. It would delete a copy with that label, because Git lacks it.
+fn prevent_pruning(object: &mut Value) {
+    let labels = &object["metadata"]["labels"];
+    if ["app.kubernetes.io/instance", "argocd.argoproj.io/instance"]
+        .iter()
+        .any(|key| labels[*key].is_string())
+    {
+        let annotations = ensure(object, "metadata.annotations");
+        annotations.insert("argocd.argoproj.io/sync-options".to_owned(), "Prune=false,Delete=false".into());
+        annotations.insert("argocd.argoproj.io/compare-options".to_owned(), "IgnoreExtraneous".into());
+    }
+}
 
 fn is_route(name: &ObjectName) -> bool {
     matches!(name.resource.as_str(), "ingresses" | "gateways" | "listenersets" | "virtualservices")

@@ -235,6 +235,19 @@ fn a_copy_of_a_namespace_does_not_refer_to_the_original() {
 }
 
 #[test]
+fn argo_cd_does_not_prune_a_copy_that_it_tracks() {
+    let original = shop([]).root().name.clone();
+    let destination = Destination::new(&original, Some("copy")).unwrap();
+    for (label, expected) in
+        [("app.kubernetes.io/instance", json!("Prune=false,Delete=false")), ("app", json!(null))]
+    {
+        let mut copy = json!({"metadata": {"labels": {label: "shop"}}});
+        destination.adapt(&destination.name_of(&original).unwrap(), &mut copy).unwrap();
+        assert_eq!(copy["metadata"]["annotations"]["argocd.argoproj.io/sync-options"], expected);
+    }
+}
+
+#[test]
 fn lost_data_comes_from_the_chosen_backup_or_blocks_the_undo() {
     let chosen = json!({"action": {"restore": {"server": "s", "volume": "full", "id": "1"}}});
     for (last_claim, state, verdict, expected) in [

@@ -11,6 +11,10 @@ pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// Group with unrestricted access.
 pub const MASTERS: &str = "system:masters";
+/// User whose permissions all built-in controllers have.
+pub const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
+/// Request header in which [`CONTROLLER_MANAGER`] names the service account of one controller in `kube-system`.
+pub const CONTROLLER_HEADER: &str = "trireme-controller";
 
 /// An authenticated user (authentication.k8s.io UserInfo).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +27,9 @@ pub struct User {
     pub groups: Vec<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
+    /// Service account of the built-in controller that sends the request. Authorization does not use it.
+    #[serde(skip)]
+    pub controller: Option<Box<User>>,
 }
 
 impl User {
@@ -30,6 +37,20 @@ impl User {
     pub fn new(name: &str, groups: &[&str]) -> Self {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();
         Self { name: name.to_owned(), groups, ..Self::default() }
+    }
+
+    /// Returns the user of a service account, with its groups.
+    pub fn of_service_account(namespace: &str, name: &str) -> Self {
+        let of_namespace = format!("system:serviceaccounts:{namespace}");
+        Self::new(
+            &format!("system:serviceaccount:{namespace}:{name}"),
+            &["system:serviceaccounts", &of_namespace],
+        )
+    }
+
+    /// Returns the user that admission policies, webhooks and the audit log see.
+    pub fn presented(&self) -> &User {
+        self.controller.as_deref().unwrap_or(self)
     }
 
     /// User as which an API server itself writes.

@@ -27,7 +27,7 @@
 //! - `queue.rs` work queues
 //! - `elector.rs` leader election over a Lease; `lease_rules.rs` its decisions; `lease_duration.rs` longer Leases for slow holders;
 //!   `fenced_client.rs` the client of a leader
-//! - `unaggregated_client.rs` the client for resources behind an APIService
+//! - `controller_clients.rs` clients that name a controller, or bypass an APIService
 //! - `recorder.rs` Events
 //! - `machine_probe.rs` probes of the machines of nodes
 
@@ -37,6 +37,7 @@ mod codec;
 mod connect;
 mod connection;
 mod contents;
+mod controller_clients;
 mod disk;
 mod duplex;
 mod elector;
@@ -58,7 +59,6 @@ mod settings;
 mod store;
 mod stream;
 mod transport;
-mod unaggregated_client;
 mod wait;
 
 pub use base::lease_heartbeats::LeaseHeartbeats;
@@ -69,6 +69,7 @@ pub use connect::{
     ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
 };
 pub use connection::Detour;
+pub use controller_clients::{as_controller, without_aggregation};
 pub use duplex::Duplex;
 pub use elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
 pub use entry::Stored;
@@ -78,10 +79,9 @@ pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};
 pub use recorder::{EventType, Recorder};
 pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
-pub use requests::Requests;
+pub use requests::{Requests, error_message};
 pub use resource_api::Api;
 pub use stream::Stream;
-pub use unaggregated_client::without_aggregation;
 pub use wait::wait_for_object;
 
 pub use k8s_openapi;

@@ -11,6 +11,14 @@ use kube::{Client, Error, Resource, ResourceExt};
 use serde_json::Value;
 use std::marker::PhantomData;
 
+/// Returns the API's error message without the client's additions.
+pub fn error_message(error: &Error) -> String {
+    match error {
+        Error::Api(status) => status.message.clone(),
+        other => other.to_string(),
+    }
+}
+
 /// Sends requests about the objects of one kind in one namespace.
 pub struct Requests<'a, K> {
     client: &'a Client,

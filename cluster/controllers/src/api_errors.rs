@@ -1,12 +1,6 @@
 //! Errors of API requests.
 
-/// Returns the API's error message without the client's additions.
-pub fn error_message(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => status.message.clone(),
-        other => other.to_string(),
-    }
-}
+pub use client::error_message;
 
 /// Returns whether the API responded with this HTTP status.
 pub fn has_status_code(error: &kube::Error, code: u16) -> bool {

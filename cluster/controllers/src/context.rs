@@ -19,6 +19,11 @@ pub(crate) struct ControllerContext {
 }
 
 impl ControllerContext {
+    /// Returns a context whose requests admission attributes to a service account in `kube-system`.
+    pub fn acting_as(&self, account: &'static str) -> Self {
+        Self { client: client::as_controller(&self.client, account), ..self.clone() }
+    }
+
     /// Returns a recorder of Events for `component`.
     pub fn recorder(&self, component: &str) -> Recorder {
         Recorder::new(self.client.clone(), component, "")

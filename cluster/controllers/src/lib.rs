@@ -17,7 +17,7 @@
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
 //! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
 //! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates;
-//! `selection.rs` has the names for `--controllers`; `wall_clock.rs` notices steps of the clock;
+//! `selection.rs` has the names for `--controllers`, `accounts.rs` those that admission sees; `wall_clock.rs` notices steps of the clock;
 //! `slow_resources.rs` limits the workers that wait for an extension of the API; `sabotage.rs` has deliberate bugs for the
 //! simulator.
 //!
@@ -35,6 +35,7 @@
 //!   `pod_certificate_cleaner`
 //! - API: `custom_resources`, `admission_policies` (type checks), `flow_control`
 
+mod accounts;
 mod admission_policies;
 pub mod api_errors;
 mod autoscaler;
@@ -375,7 +376,9 @@ async fn run_term(context: ControllerContext, held: Leadership, inputs: &Inputs)
     let chosen =
         CONTROLLERS.iter().filter(|(name, _)| only.is_none_or(|only| only.iter().any(|one| one == name)));
     let chosen = chosen.filter(|(name, _)| inputs.options.selection.runs(name));
-    let mut tasks: JoinSet<()> = chosen.map(|(_, start)| start(context.clone(), inputs)).collect();
+    let context_of =
+        |name| accounts::account_of(name).map_or(context.clone(), |account| context.acting_as(account));
+    let mut tasks: JoinSet<()> = chosen.map(|(name, start)| start(context_of(*name), inputs)).collect();
     tasks.extend(inputs.options.external.iter().map(|run| run(Term::new(&context))));
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {

@@ -1,7 +1,7 @@
 //! Deletes the contents of terminating namespaces, and reports what blocks their deletion.
 
 use crate::{
-    api_errors::{has_status_code, ignore_not_found},
+    api_errors::{error_message, has_status_code, ignore_not_found},
     context::ControllerContext,
     controller::{Controller, changed_keys, pod_keys, run_controller},
     discovered::{Discovered, Meta, discover},
@@ -143,7 +143,7 @@ impl NamespaceController {
         let mut resources = match discover(&self.context.client).await {
             Ok(resources) => resources,
             Err(error) => {
-                content.discovery_error = Some(error.to_string());
+                content.discovery_error = Some(error_message(&error));
                 return content;
             }
         };
@@ -157,7 +157,9 @@ impl NamespaceController {
                     Ok(left) => content.add(resource, left),
                     // A resource that is no longer served has no objects.
                     Err(error) if has_status_code(&error, 404) || has_status_code(&error, 405) => {}
-                    Err(error) => content.failures.push(format!("{}: {error}", resource.name())),
+                    Err(error) => {
+                        content.failures.push(format!("{}: {}", resource.name(), error_message(&error)))
+                    }
                 }
             }
             if !content.is_empty() {

@@ -82,7 +82,8 @@ pub fn user_of_certificate(certificate: &CertificateDer<'_>) -> Option<User> {
         .ok()?;
     let id = format!("X509SHA256={}", hex::encode(Sha256::digest(certificate)));
     let extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![id])]);
-    let user = User { name: subject.common_name, uid, groups: subject.organizations, extra };
+    let user =
+        User { name: subject.common_name, uid, groups: subject.organizations, extra, controller: None };
     Some(user).filter(|user| !user.name.is_empty())
 }
 

@@ -171,7 +171,7 @@ fn write_user(out: &mut Vec<u8>, user: &User) {
     let write_strings = |out: &mut Vec<u8>, texts: &Vec<String>| {
         write_array(out, texts.iter().map(String::as_str), write_string)
     };
-    let User { name, uid, groups, extra } = user;
+    let User { name, uid, groups, extra, .. } = user.presented();
     let mut object = ObjectWriter::new(out);
     object.string("username", name);
     object.string_unless_empty("uid", uid);

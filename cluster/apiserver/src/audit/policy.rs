@@ -203,7 +203,8 @@ impl Rule {
 
     fn matches(&self, info: &RequestInfo, user: Option<&User>) -> bool {
         let has = |list: &[String], wanted: &str| list.iter().any(|one| one == wanted);
-        let user_matches = |ok: &dyn Fn(&User) -> bool| user.is_some_and(ok);
+        let user_matches =
+            |ok: &dyn Fn(&User) -> bool| user.is_some_and(|user| ok(user) || ok(user.presented()));
         if !self.users.is_empty() && !user_matches(&|u| has(&self.users, &u.name)) {
             return false;
         }

@@ -80,7 +80,7 @@ pub(crate) async fn authenticate(
         Err(_) => "error",
     };
     authn.metrics.attempt(result, begun);
-    let user = found?;
+    let user = with_controller(found?, &mut request);
     // The user and the impersonated user are set only here, once per request.
     _ = request.stage_results.user.set(user.clone());
     let user = match impersonate::impersonated_user(authorizer, &request, &user).await?.map(Arc::new) {
@@ -95,6 +95,17 @@ pub(crate) async fn authenticate(
     websocket::strip(&mut request.headers);
     impersonated::strip(&mut request.headers);
     Ok(AuthenticatedRequest { request, user })
+}
+
+/// Adds the service account that the controller manager names. That grants nothing: it may create tokens for each of them.
+fn with_controller(user: Arc<User>, request: &mut Request) -> Arc<User> {
+    if user.name != api::user::CONTROLLER_MANAGER {
+        return user;
+    }
+    let header = request.headers.remove(api::user::CONTROLLER_HEADER);
+    let Some(name) = header.as_ref().and_then(|value| value.to_str().ok()) else { return user };
+    let account = User::of_service_account("kube-system", name).authenticated();
+    Arc::new(User { controller: Some(Box::new(account)), ..User::clone(&user) })
 }
 
 async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Result<Arc<User>, Status> {

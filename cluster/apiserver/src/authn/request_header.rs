@@ -66,7 +66,7 @@ fn user_from_headers(headers: &HeaderMap) -> Result<Option<User>, Status> {
         extra.entry(key).or_default().push(text(value)?);
     }
     let uid = texts(UID)?.into_iter().next().unwrap_or_default();
-    Ok(Some(User { name, uid, groups: texts(GROUP)?, extra }))
+    Ok(Some(User { name, uid, groups: texts(GROUP)?, extra, controller: None }))
 }
 
 fn text(value: &HeaderValue) -> Result<String, Status> {

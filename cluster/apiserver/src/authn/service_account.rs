@@ -214,12 +214,7 @@ fn bound_token_user(view: &View, claims: &Value) -> Result<User, BoundObjectErro
 }
 
 fn service_account_user(namespace: &str, name: &str, uid: &str) -> User {
-    let all_in_namespace = format!("system:serviceaccounts:{namespace}");
-    let user = User::new(
-        &format!("system:serviceaccount:{namespace}:{name}"),
-        &["system:serviceaccounts", &all_in_namespace],
-    );
-    User { uid: uid.to_owned(), ..user }
+    User { uid: uid.to_owned(), ..User::of_service_account(namespace, name) }
 }
 
 /// Label that invalidates the token of a Secret.

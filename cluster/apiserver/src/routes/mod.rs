@@ -26,8 +26,6 @@ use crate::verbs::{self, Call};
 /// APIService for the same group and version has a backend with other objects. Ignored in requests of other users,
 /// because the backend authorizes access to these resources.
 const SKIP_AGGREGATION: &str = "trireme-skip-aggregation";
-/// User that may send it.
-const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 
 /// The destinations of requests.
 pub(crate) struct Routes {
@@ -52,8 +50,8 @@ pub(crate) async fn dispatch(routes: &Routes, permitted: AuthorizedRequest) -> R
     if verbs::is_for_pod_identities(&permitted.request.info) {
         return Box::pin(verbs::watch_pod_identities(writer, &routes.resource.watches, permitted)).await;
     }
-    let skips_aggregation =
-        permitted.request.headers.contains_key(SKIP_AGGREGATION) && permitted.user.name == CONTROLLER_MANAGER;
+    let skips_aggregation = permitted.request.headers.contains_key(SKIP_AGGREGATION)
+        && permitted.user.name == api::user::CONTROLLER_MANAGER;
     if !skips_aggregation && let Some(backend) = aggregation.backend_of(&permitted.request.info) {
         return Ok(aggregation.proxy(&backend, &permitted.request, &permitted.user).await);
     }

@@ -10,6 +10,7 @@ mod backup_hooks;
 mod byte_values;
 mod certificates;
 mod cluster_info;
+mod controller_names;
 mod controllers;
 mod custom_resources;
 mod definition_changes;

@@ -5,6 +5,7 @@ mod replicas;
 pub(crate) mod stale_condition;
 
 use crate::{
+    api_errors::error_message,
     context::ControllerContext,
     controller::{Controller, changed_keys, pod_keys, run_controller},
     indexes::{selectable, selecting},
@@ -89,7 +90,7 @@ impl Controller for DisruptionController {
                 plan(&budget, &selected, number, now)
             }
             Err(ScaleError::Api(error)) => {
-                let status = failed_status(&budget, &error.to_string(), now);
+                let status = failed_status(&budget, &error_message(&error), now);
                 failure = Some(error);
                 status
             }

@@ -22,6 +22,7 @@ pub(crate) async fn run(context: ControllerContext, selection: Selection) {
     };
     let taints = async {
         if selection.has("device-taint-eviction") {
+            let context = context.acting_as("device-taint-eviction-controller");
             let evicted = taint_eviction::EvictedPods::default();
             tokio::join!(
                 taint_eviction::run(context.clone(), evicted.clone()),

@@ -87,7 +87,8 @@ impl Controller for VolumeProtectionController {
             let Some(volume) = caches.volumes.get("", &key.name) else { return Ok(None) };
             let bound = volume.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Bound");
             if let Some(metadata) = with_finalizer(&volume.metadata, VOLUME_FINALIZER, bound) {
-                let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
+                let api: Api<PersistentVolume> =
+                    Api::all(self.context.acting_as("pv-protection-controller").client);
                 let changed = PersistentVolume { metadata, ..(*volume).clone() };
                 ignore_not_found(api.replace(&key.name, &params, &changed).await)?;
             }

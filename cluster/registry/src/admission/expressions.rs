@@ -10,7 +10,7 @@ use api::{Resource, Status};
 use super::Attributes;
 use super::attributes::{Kind, kind_of};
 use crate::authorization::{self, Target};
-use api::user::User;
+use api::user::{CONTROLLER_MANAGER, User};
 
 /// Metadata of the Namespace that expressions can read.
 const NAMESPACE_METADATA: [&str; 12] = [
@@ -37,7 +37,6 @@ const MAX_CHECKS: usize = 256;
 pub(super) struct Expressions<'a> {
     attributes: &'a Attributes<'a>,
     decisions: Decisions,
-    user: Value,
     options: Value,
     resource: Arc<ResourceCheck>,
 }
@@ -52,6 +51,8 @@ pub(super) struct EvaluationInput<'v> {
     pub params: Option<&'v Value>,
     /// From [`Expressions::namespace`]; none for match conditions.
     pub namespace: Option<&'v Value>,
+    /// Result of [`names_controller_manager`] for the expressions.
+    pub names_controller_manager: bool,
 }
 
 impl<'a> Expressions<'a> {
@@ -67,7 +68,6 @@ impl<'a> Expressions<'a> {
         Self {
             attributes,
             decisions: Decisions::new(),
-            user: api::json::to_value(attributes.write.user).unwrap_or_default(),
             options: attributes.options(),
             resource: Arc::new(resource),
         }
@@ -98,7 +98,7 @@ impl<'a> Expressions<'a> {
         evaluate: impl Fn(&Input<'_>) -> Result<T, Ask>,
     ) -> Result<T, Status> {
         let null = Value::Null;
-        let request = self.request(seen.resource);
+        let request = self.request(seen);
         for _ in 0..MAX_CHECKS {
             let input = Input {
                 object: seen.object.unwrap_or(&null),
@@ -120,8 +120,13 @@ impl<'a> Expressions<'a> {
         Err(Status::internal(format!("an expression needs more than {MAX_CHECKS} authorizer checks")))
     }
 
-    fn request(&self, resource: &Resource) -> Value {
-        let attributes = self.attributes;
+    fn request(&self, seen: EvaluationInput<'_>) -> Value {
+        let (attributes, resource) = (self.attributes, seen.resource);
+        let is_named = || seen.names_controller_manager || seen.params.is_some_and(names_controller_manager);
+        let user = match &attributes.write.user.controller {
+            Some(account) if !is_named() => account,
+            _ => attributes.write.user,
+        };
         let kind = |k: Kind<'a>| [k.group, k.version, k.kind];
         let own = attributes.resource();
         let wanted = kind_of(resource, attributes.subresource());
@@ -134,7 +139,7 @@ impl<'a> Expressions<'a> {
             name: attributes.name,
             namespace: attributes.namespace(),
             operation: attributes.operation.as_str(),
-            user: &self.user,
+            user: &api::json::to_value(user).unwrap_or_default(),
             dry_run: attributes.dry_run(),
             options: &self.options,
         })
@@ -164,7 +169,7 @@ impl<'a> Expressions<'a> {
         let user = match principal {
             Principal::Requester => write.user,
             Principal::ServiceAccount { namespace, name } => {
-                account = service_account(namespace, name);
+                account = User::of_service_account(namespace, name);
                 &account
             }
         };
@@ -179,11 +184,14 @@ impl<'a> Expressions<'a> {
     }
 }
 
-/// Returns a service account's user as authentication would.
-fn service_account(namespace: &str, name: &str) -> User {
-    let of_namespace = format!("system:serviceaccounts:{namespace}");
-    let groups = ["system:serviceaccounts", of_namespace.as_str()];
-    User::new(&format!("system:serviceaccount:{namespace}:{name}"), &groups)
+/// Returns whether a string in a policy, its parameters or match conditions has the user name of the controller manager. They
+/// then see that user in the requests of all controllers, which had no names of their own before release 0.5.
+pub(super) fn names_controller_manager(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(names_controller_manager),
+        Value::Object(members) => members.iter().any(|(_, member)| names_controller_manager(member)),
+        _ => value.as_str().is_some_and(|text| text.contains(CONTROLLER_MANAGER)),
+    }
 }
 
 /// Returns the object name for error messages: the `generateName` if the object has no name yet.

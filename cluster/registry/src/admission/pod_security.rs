@@ -41,7 +41,8 @@ pub(super) fn check(
         _ => return Ok(()),
     };
     let name = attributes.write.namespace;
-    let user = &attributes.write.user.name;
+    let user = attributes.write.user;
+    let user = if configuration.exempts_user(&user.name) { &user.name } else { &user.presented().name };
     let found = attributes.view.get(&format!("/core/namespaces/{name}"));
     let Some(found) = found else {
         let why = format!("failed to lookup namespace {name:?}");

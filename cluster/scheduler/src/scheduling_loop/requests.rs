@@ -25,7 +25,7 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BindError {
-    #[error(transparent)]
+    #[error("{}", client::error_message(.0))]
     Api(#[from] kube::Error),
     #[error(transparent)]
     Extender(#[from] ExtenderError),

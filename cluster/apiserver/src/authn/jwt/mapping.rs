@@ -37,7 +37,7 @@ impl CompiledClaims {
             Some(AttributeSource::Expression(e)) => evaluate_string(e, &claims_value)
                 .map_err(|why| format!("error evaluating uid claim expression: {why}"))?,
         };
-        let user = User { name, uid, groups, extra: self.extras(claims, &claims_value)? };
+        let user = User { name, uid, groups, extra: self.extras(claims, &claims_value)?, controller: None };
         self.check(claims, &claims_value, &user)?;
         Ok(user)
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use api::json::Value;
 use api::policy::{MutatingPolicy, ValidatingPolicy};
 
+use super::super::expressions::names_controller_manager;
 use super::super::matching::Criteria;
 
 pub(super) const VALIDATING: &str = "/admissionregistration.k8s.io/validatingadmissionpolicies/";
@@ -25,6 +26,7 @@ pub struct Policy<P> {
     /// `paramKind`: apiVersion and kind of its parameters.
     pub param_kind: Option<(String, String)>,
     pub ignores_failures: bool,
+    pub names_controller_manager: bool,
     pub compiled: P,
     /// Set after a slow evaluation.
     pub is_slow: AtomicBool,
@@ -124,6 +126,7 @@ fn policy<P>(object: &Value, compiled: P) -> Arc<Policy<P>> {
         criteria: Criteria::of_policy(&spec["matchConstraints"]),
         param_kind: kind.is_object().then(|| (text(&kind["apiVersion"]), text(&kind["kind"]))),
         ignores_failures: spec["failurePolicy"] == "Ignore",
+        names_controller_manager: names_controller_manager(spec),
         compiled,
         is_slow: AtomicBool::new(false),
     })

@@ -183,6 +183,7 @@ impl Work<'_, '_> {
             old: old.as_deref(),
             params: Some(self.params),
             namespace: None,
+            names_controller_manager: self.invocation.policy.names_controller_manager,
         };
         match self.expressions.evaluate(seen, |input| conditions.matched(input)).await? {
             Matched::Yes => Ok(true),
@@ -215,6 +216,7 @@ impl Work<'_, '_> {
             old: old.as_deref(),
             params: Some(self.params),
             namespace: Some(self.namespace),
+            names_controller_manager: self.invocation.policy.names_controller_manager,
         };
         let was_slow = policy.is_slow.load(Ordering::Relaxed);
         let mutate = |input: &Input<'_>| run(was_slow, || policy.compiled.mutated(number, input, &schema));

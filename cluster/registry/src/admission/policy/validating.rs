@@ -107,6 +107,7 @@ async fn invoke(
             old: old.as_deref(),
             params: Some(params),
             namespace: Some(namespace),
+            names_controller_manager: policy.names_controller_manager,
         };
         let start = Instant::now();
         let was_slow = policy.is_slow.load(Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Calls a webhook, and classifies failures.
 
-use api::Status;
 use api::json::Value;
+use api::{Status, User};
 
 use super::super::Attributes;
 use super::super::attributes::kind_of;
@@ -56,12 +56,42 @@ impl Failure {
 }
 
 /// Calls a webhook for a request. Records its warnings and audit annotations.
+///
+/// A webhook's rules cannot be read, and may exempt the controller manager instead of the service accounts of its controllers.
+/// So a controller's request that is denied is sent once more under that name.
 pub(super) async fn call(
     attributes: &Attributes<'_>,
     matched: &Matched,
     mutating: bool,
     object: Option<&Value>,
     old: Option<&Value>,
+) -> Result<Decision, Failure> {
+    let user = attributes.write.user;
+    let first = call_as(user.presented(), attributes, matched, mutating, (object, old)).await;
+    let (Err(Failure::Denied(_)), Some(account)) = (&first, &user.controller) else { return first };
+    // A failure of the second call must not replace the denial: the failure policy could ignore it.
+    let Ok(decision) = Box::pin(call_as(user, attributes, matched, mutating, (object, old))).await else {
+        return first;
+    };
+    static LIMIT: base::LogLimit = base::LogLimit::new();
+    if LIMIT.allows() {
+        let webhook = &matched.hook.name;
+        tracing::warn!(
+            webhook,
+            denied = account.name,
+            allowed = user.name,
+            "webhook admits a controller only under the shared name"
+        );
+    }
+    Ok(decision)
+}
+
+async fn call_as(
+    user: &User,
+    attributes: &Attributes<'_>,
+    matched: &Matched,
+    mutating: bool,
+    objects: (Option<&Value>, Option<&Value>),
 ) -> Result<Decision, Failure> {
     let hook = &*matched.hook;
     if attributes.dry_run() && !hook.without_side_effects {
@@ -73,7 +103,7 @@ pub(super) async fn call(
         return Err(Failure::called(why.to_owned(), 400));
     };
     let uid = uuid::Uuid::new_v4().to_string();
-    let body = body(attributes, matched, (&uid, version), object, old).await.map_err(Failure::Internal)?;
+    let body = body(user, attributes, matched, (&uid, version), objects).await.map_err(Failure::Internal)?;
     let limit = attributes.remaining().map_or(hook.timeout, |left| left.min(hook.timeout));
     let caller = exempt::caller(attributes);
     let handles = attributes.handles;
@@ -101,11 +131,11 @@ pub(super) async fn call(
 }
 
 async fn body(
+    user: &User,
     attributes: &Attributes<'_>,
     matched: &Matched,
     (uid, version): (&str, &str),
-    object: Option<&Value>,
-    old: Option<&Value>,
+    (object, old): (Option<&Value>, Option<&Value>),
 ) -> Result<bytes::Bytes, Status> {
     let object = match object {
         Some(object) => Some(attributes.in_version_of(&matched.resource, object).await?),
@@ -124,7 +154,7 @@ async fn body(
         name: attributes.name,
         namespace: attributes.namespace(),
         operation: attributes.operation.as_str(),
-        user: attributes.write.user,
+        user,
         object: object.as_deref(),
         old: old.as_deref(),
         dry_run: attributes.dry_run(),

@@ -51,6 +51,7 @@ impl<'a> Conditions<'a> {
             old: old.as_deref(),
             params: None,
             namespace: None,
+            names_controller_manager: hook.conditions_name_controller_manager,
         };
         let expressions = self.expressions.get_or_insert_with(|| Expressions::new(attributes));
         let met = expressions.evaluate(seen, |input| hook.conditions.matched(input)).await?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::json::Value;
 use api::policy::Conditions;
 
+use super::super::expressions::names_controller_manager;
 use super::super::matching::Criteria;
 
 /// Kubernetes' default of `timeoutSeconds`.
@@ -28,6 +29,7 @@ pub struct Hook {
     /// `reinvocationPolicy: IfNeeded`.
     pub reinvoked: bool,
     pub conditions: Conditions,
+    pub conditions_name_controller_manager: bool,
     /// AdmissionReview version sent to the webhook; none if it supports no known one.
     pub review_version: Option<&'static str>,
 }
@@ -58,6 +60,7 @@ impl Hook {
                 hook["matchConditions"].as_array().map_or(&[][..], Vec::as_slice),
                 false,
             ),
+            conditions_name_controller_manager: names_controller_manager(&hook["matchConditions"]),
             review_version: versions.find_map(|version| match version.as_str() {
                 Some("v1") => Some("v1"),
                 Some("v1beta1") => Some("v1beta1"),

@@ -130,13 +130,7 @@ pub fn succeeded(result: Result<(), kube::Error>, action: &str) -> bool {
     result.is_ok()
 }
 
-/// Returns the API's error message without the client's additions.
-pub fn message(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => status.message.clone(),
-        other => other.to_string(),
-    }
-}
+pub use client::error_message as message;
 
 #[cfg(test)]
 mod tests {

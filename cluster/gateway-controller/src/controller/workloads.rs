@@ -4,7 +4,7 @@ use super::{reports::message, secrets::put, watches::Watches};
 use crate::plan::{
     Removal,
     secrets::{Data, FORMAT, Files, ROUTES_KEY},
-    workload::{LABEL, RELEASE, REPLICAS, Workload, is_managed},
+    workload::{LABEL, RELEASE, REPLICAS, Workload, is_managed, service_type},
 };
 use client::Api;
 use gateway::config::HOST_PORTS_FILE;
@@ -59,7 +59,8 @@ impl Writer<'_> {
             return Ok(());
         }
         let service = self.watches.shared.services.get(namespace, name);
-        self.apply(workload, ApiResource::erase::<Service>(&()), workload.service(), json!(service)).await?;
+        let wanted = workload.service(service.as_deref().and_then(service_type));
+        self.apply(workload, ApiResource::erase::<Service>(&()), wanted, json!(service)).await?;
         let old = self.watches.shared.deployments.get(namespace, name);
         let spec = old.as_ref().and_then(|deployment| deployment.spec.as_ref());
         let old_release =
@@ -102,6 +103,11 @@ impl Writer<'_> {
                 replicas.clone_from(&stored.data["spec"]["replicas"]);
             }
             keep_resources(&stored.data, &mut wanted);
+            // The cache lacks a recent change of a Service's type, which must not be reverted. Its event starts another pass.
+            let stored_type = &stored.data["spec"]["type"];
+            if *stored_type != cached["spec"]["type"] {
+                return Ok(());
+            }
         }
         let applied =
             api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(wanted)).await;
@@ -159,6 +165,22 @@ fn contains(stored: &Value, wanted: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_annotation_or_else_the_stored_service_has_the_type() {
+        for (annotation, stored, expected) in [
+            (None, None, json!(["LoadBalancer", "Local"])),
+            (None, Some("ClusterIP"), json!(["ClusterIP", null])),
+            (None, Some("ExternalName"), json!(["LoadBalancer", "Local"])),
+            (Some("NodePort"), Some("ClusterIP"), json!(["NodePort", "Local"])),
+        ] {
+            let mut workload = Workload::new("ns", "proxy".into(), Default::default(), Default::default());
+            let key = crate::plan::workload::SERVICE_TYPE;
+            workload.annotations.extend(annotation.map(|name| (key.to_owned(), name.to_owned())));
+            let spec = &workload.service(stored)["spec"];
+            assert_eq!(json!([spec["type"], spec["externalTrafficPolicy"]]), expected);
+        }
+    }
 
     #[test]
     fn proxies_have_requests_unless_users_have_set_resources() {

@@ -14,7 +14,7 @@ use super::{
     routes::{self, Parent, Route},
     spec,
     status::{Condition, Problem, StatusUpdate, items, problem, render},
-    workload::{Workload, is_managed, name_for},
+    workload::{SERVICE_TYPE, SERVICE_TYPES, Workload, is_managed, name_for},
 };
 use gateway::{
     config::{self, Config, Protocol, Termination},
@@ -166,6 +166,11 @@ fn requested(gateway: &spec::Gateway) -> impl Iterator<Item = &str> {
 fn find_refusal(gateway: &spec::Gateway, listeners: &[Listener<'_>]) -> Option<Problem> {
     if gateway.infrastructure.parameters_ref.is_some() {
         let message = "infrastructure.parametersRef is not supported: change the Deployment and the Service of the Gateway";
+        return Some(problem("InvalidParameters", message));
+    }
+    let service_type = gateway.infrastructure.annotations.get(SERVICE_TYPE);
+    if service_type.is_some_and(|name| !SERVICE_TYPES.contains(&name.as_str())) {
+        let message = format!("The annotation {SERVICE_TYPE} must be one of {}", SERVICE_TYPES.join(", "));
         return Some(problem("InvalidParameters", message));
     }
     if gateway

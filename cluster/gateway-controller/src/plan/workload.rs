@@ -21,6 +21,9 @@ use std::{
 pub const LABEL: &str = "trireme.io/gateway";
 /// Annotation of pods with the release of the nodes. The pods are replaced when it changes.
 pub const RELEASE: &str = "trireme.io/release";
+/// Annotation of a Gateway's `infrastructure` with the type of its Service.
+pub const SERVICE_TYPE: &str = "trireme.io/service-type";
+pub const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
 /// Number of Secrets for the parts of a large table.
 pub const PART_SECRETS: usize = 80;
 /// Key of the changed endpoints in their Secret.
@@ -113,17 +116,21 @@ impl Workload {
         }
     }
 
-    pub fn service(&self) -> Value {
+    /// `stored_type` is that of the present Service, which users may change.
+    pub fn service(&self, stored_type: Option<&str>) -> Value {
+        let chosen = self.annotations.get(SERVICE_TYPE).map(String::as_str).or(stored_type);
+        let service_type = chosen.filter(|name| SERVICE_TYPES.contains(name)).unwrap_or("LoadBalancer");
         let port = |(number, is_udp): &(u16, bool)| {
             let (name, protocol) = if *is_udp { ("udp", "UDP") } else { ("tcp", "TCP") };
             json!({"name": format!("{name}-{number}"), "port": number, "targetPort": number, "protocol": protocol})
         };
-        // `Local` preserves the addresses of clients, which logs and source ranges need.
-        let mut spec = json!({
-            "type": "LoadBalancer", "externalTrafficPolicy": "Local", "selector": {LABEL: self.name},
-            "ports": self.ports.iter().map(port).collect::<Vec<_>>(),
-        });
-        if let Some(address) = self.address {
+        let ports = Vec::from_iter(self.ports.iter().map(port));
+        let mut spec = json!({"type": service_type, "selector": {LABEL: self.name}, "ports": ports});
+        if service_type != "ClusterIP" {
+            // This preserves the addresses of clients, which logs and source ranges need.
+            spec["externalTrafficPolicy"] = "Local".into();
+        }
+        if let (Some(address), "LoadBalancer") = (self.address, service_type) {
             spec["loadBalancerIP"] = address.to_string().into();
         }
         json!({"apiVersion": "v1", "kind": "Service", "metadata": self.metadata(), "spec": spec})
@@ -237,10 +244,21 @@ impl Workload {
         let refusal = conditions.into_iter().flatten().find(|condition| condition.status == "False");
         let reason =
             if refusal.and(self.address).is_some() { "AddressNotUsable" } else { "AddressNotAssigned" };
-        let hint = "it needs --load-balancer-addresses of the servers, or another load balancer";
+        let hint = match service.is_some_and(is_internal) {
+            true => "only the type LoadBalancer can have a requested one",
+            false => "it needs --load-balancer-addresses of the servers, or another load balancer",
+        };
         let why = refusal.map_or(hint, |condition| &condition.message);
         problem(reason, format!("Service {namespace}/{name} has no address: {why}"))
     }
+}
+
+pub fn service_type(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.type_.as_deref()
+}
+
+fn is_internal(service: &Service) -> bool {
+    matches!(service_type(service), Some("ClusterIP" | "NodePort"))
 }
 
 fn addresses(service: &Service) -> Vec<String> {
@@ -248,5 +266,9 @@ fn addresses(service: &Service) -> Vec<String> {
     let assigned =
         assigned.into_iter().flatten().filter_map(|entry| entry.ip.as_ref().or(entry.hostname.as_ref()));
     let external = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
-    assigned.chain(external).cloned().collect()
+    let cluster = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
+    match is_internal(service) {
+        true => external.chain(cluster).cloned().collect(),
+        false => assigned.chain(external).cloned().collect(),
+    }
 }

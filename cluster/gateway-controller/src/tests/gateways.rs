@@ -116,6 +116,8 @@ fn listeners_report_their_problems() {
 #[test]
 fn a_gateway_is_programmed_when_its_proxy_runs_at_its_address() {
     let unavailable = "{kind: Deployment, name: gw-trireme, labels: {trireme.io/gateway: gw-trireme}}";
+    let internal = "{kind: Service, name: gw-trireme, labels: {trireme.io/gateway: gw-trireme},
+        spec: {type: ClusterIP, clusterIPs: [10.96.0.9]}}";
     for (spec, more, expected) in [
         ("", "", ""),
         ("", unavailable, "Programmed:Pending"),
@@ -124,6 +126,13 @@ fn a_gateway_is_programmed_when_its_proxy_runs_at_its_address() {
         ("addresses: [{value: 192.0.2.1}],", "", "Programmed:AddressNotAssigned"),
         ("addresses: [{type: Hostname, value: a}],", "", "Accepted:UnsupportedAddress Programmed:Invalid"),
         ("infrastructure: {parametersRef: {name: a}},", "", "Accepted:InvalidParameters Programmed:Invalid"),
+        ("", internal, ""),
+        ("addresses: [{value: 192.0.2.1}],", internal, "Programmed:AddressNotAssigned"),
+        (
+            "infrastructure: {annotations: {trireme.io/service-type: internal}},",
+            "",
+            "Accepted:InvalidParameters Programmed:Invalid",
+        ),
         ("allowedListeners: {},", "", "trireme.io/FieldsIgnored:UnsupportedField"),
     ] {
         let listeners = "listeners: [{name: a, port: 80, protocol: HTTP}]";

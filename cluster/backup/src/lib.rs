@@ -31,7 +31,7 @@ mod schedule;
 mod storage;
 mod writer;
 
-pub use contents::Header;
+pub use contents::{Header, read_keys};
 pub use encryption::{Encryptor, InvalidKey, PrivateKey, PublicKey, decrypt};
 pub use name::{BackupName, CLUSTER_LENGTH};
 pub use reader::{ReadError, Reader};

@@ -11,6 +11,7 @@
 //! - `rules`: excluded objects and old API versions; `definition`: CustomResourceDefinitions; `objects`: conversion to the
 //!   objects of the new cluster
 //! - `report`: excluded and unreadable objects
+//! - `export`: the other direction
 
 #![forbid(unsafe_code)]
 
@@ -18,6 +19,7 @@ mod bbolt;
 mod decrypt;
 mod definition;
 mod etcd;
+mod export;
 mod kine;
 mod networks;
 mod objects;
@@ -27,6 +29,7 @@ mod rules;
 mod sqlite;
 
 pub use self::decrypt::OldKeys;
+pub use self::export::{Exported, export, is_object_key};
 pub use self::networks::Networks;
 pub use self::objects::{Imported, convert};
 pub use self::report::Report;

@@ -5,18 +5,28 @@ use std::fmt::{Display, Formatter, Result};
 
 use api::other_products::{foreign_keys, foreign_kinds};
 
-/// Objects of the old cluster that were not imported.
+/// Objects of the old cluster that were not imported or exported.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Report {
+    is_export: bool,
     /// Number of excluded objects by kind and reason.
     left_out: BTreeMap<(String, &'static str), usize>,
     /// Key and reason of each object that cannot be read.
     unreadable: Vec<(String, String)>,
-    /// Number of imported objects that need a controller of another product, by kind and advice.
+    /// Number of objects that need a controller of another product, by kind and advice.
     foreign: BTreeMap<(String, &'static str), usize>,
 }
 
 impl Report {
+    pub(crate) fn of_export() -> Self {
+        Self { is_export: true, ..Self::default() }
+    }
+
+    /// Counts an object that has no effect, or less, in the new cluster.
+    pub(crate) fn needs_replacement(&mut self, kind: &str, advice: &'static str) {
+        *self.foreign.entry((kind.to_owned(), advice)).or_default() += 1;
+    }
+
     pub fn leave_out(&mut self, kind: &str, reason: &'static str) {
         *self.left_out.entry((kind.to_owned(), reason)).or_default() += 1;
     }
@@ -27,7 +37,7 @@ impl Report {
         let keys =
             foreign_keys(object).filter(|_| matches!(kind, "Service" | "Node")).map(|(_, advice)| advice);
         if let Some(advice) = foreign_kinds(object).map(|kinds| kinds.advice).into_iter().chain(keys).next() {
-            *self.foreign.entry((kind.to_owned(), advice)).or_default() += 1;
+            self.needs_replacement(kind, advice);
         }
     }
 
@@ -38,20 +48,24 @@ impl Report {
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let (moved, foreign) = match self.is_export {
+            true => ("exported", "Exported, but Kubernetes needs something else for them"),
+            false => ("imported", "Imported, but without effect unless you keep their controller"),
+        };
         if !self.left_out.is_empty() {
-            writeln!(f, "\nNot imported:")?;
+            writeln!(f, "\nNot {moved}:")?;
         }
         for ((kind, reason), count) in &self.left_out {
             writeln!(f, "  {count:>6}  {kind}: {reason}")?;
         }
         if !self.unreadable.is_empty() {
-            writeln!(f, "\nNot imported, because they cannot be read:")?;
+            writeln!(f, "\nNot {moved}, because they cannot be read:")?;
         }
         for (key, reason) in &self.unreadable {
             writeln!(f, "  {key}: {reason}")?;
         }
         if !self.foreign.is_empty() {
-            writeln!(f, "\nImported, but without effect unless you keep their controller:")?;
+            writeln!(f, "\n{foreign}:")?;
         }
         self.foreign
             .iter()

@@ -73,6 +73,32 @@ fn objects_are_those_that_the_old_api_server_returned() {
 }
 
 #[test]
+fn an_export_has_the_keys_of_etcd_and_is_imported_as_the_same_objects() {
+    let dir = fixtures();
+    let objects = |imported: Imported| -> Vec<(String, Value)> {
+        let objects = imported.objects.iter().filter(|object| import::is_object_key(&object.put.key));
+        let mut objects =
+            Vec::from_iter(objects.map(|object| (object.put.key.clone(), served(object).unwrap())));
+        objects
+            .iter_mut()
+            .for_each(|(_, object)| drop(api::value::remove(object, "metadata.resourceVersion")));
+        objects.retain(|(key, _)| !key.starts_with("/core/events/"));
+        objects.sort_by(|a, b| a.0.cmp(&b.0));
+        objects
+    };
+    let first = objects(convert(dir.path(), "snapshot.db"));
+    let exported = import::export(first.clone(), Timestamp::now());
+    let original = import::read(&dir.path().join("snapshot.db")).unwrap();
+    for (key, _) in &exported.rows {
+        assert!(original.rows.iter().any(|row| row.key == *key), "etcd had no key {key}");
+    }
+    let row =
+        |(key, value): (String, String)| Row { key, value: value.into(), revision: 1, create_revision: 1 };
+    let rows = Rows { rows: exported.rows.into_iter().map(row).collect(), revision: 1, verified: true };
+    assert_eq!(objects(import::convert(rows, &OldKeys::default(), Timestamp::now()).unwrap()), first);
+}
+
+#[test]
 fn an_imported_cluster_has_the_old_keys_and_encrypted_secrets() {
     let dir = fixtures();
     let pki_dir = dir.path().join("new/pki");

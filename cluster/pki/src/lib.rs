@@ -19,7 +19,7 @@
 //! - `renew`, `presented`, `verify`, `client_certificate`, `tls`, `front_proxy`: identities and verifiers that
 //!   follow key changes
 //! - `rotation`, `change`, `seal`: rotation of keys without downtime
-//! - `imported`: keys of a cluster of kubeadm or k3s; `external`: a serving certificate and client CAs of the user
+//! - `imported`: keys of a cluster of kubeadm or k3s; `exported`: keys for kubeadm; `external`: a serving certificate and client CAs of the user
 //! - `token`, `join`, `kubeconfig`: credentials of new servers, nodes and clients
 //! - `error`: errors
 
@@ -31,6 +31,7 @@ mod change;
 mod client_certificate;
 mod der;
 mod error;
+mod exported;
 mod external;
 mod files;
 mod front_proxy;
@@ -61,6 +62,7 @@ pub use certificate_token::CERTIFICATE_TOKEN;
 pub use change::{KeyUpdate, NewKeys};
 pub use client_certificate::{ClientCertificate, ClientTrust, OutOfDate};
 pub use error::PkiError;
+pub use exported::kubeadm_files;
 pub use files::KeyFiles;
 pub use front_proxy::ALLOWED_NAME as FRONT_PROXY;
 pub use identity::IssuedCertificate;

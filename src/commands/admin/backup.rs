@@ -1,9 +1,11 @@
 //! Backups of the cluster for `trireme admin snapshot`: requests and lists them, and reads them from a directory or S3.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -11,10 +13,12 @@ use backup::record::{self, Backup, Record};
 use backup::{BackupName, PrivateKey, Reader, Target};
 use client::{Api, wait_for_object};
 use k8s_openapi::api::core::v1::ConfigMap;
+use registry::encryption::{KEY_FILE, Vault, VaultConfig};
 use store::OpenError;
 
 use super::connect;
 use crate::support::output::{OutputFormat, table};
+use crate::support::private_files;
 use crate::support::requests::api_error;
 
 /// Time to wait for a requested backup.
@@ -160,6 +164,22 @@ pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
     let (target, name) = Target::of_file(backup)?;
     let content = target.open()?.read(&name).await?;
     Reader::open(content, key).await.with_context(|| backup.to_owned())
+}
+
+/// Loads encryption keys from the files of a directory `pki`, and the text of `--encryption-provider-config`.
+pub fn open_vault(pki: &BTreeMap<String, String>, text: Option<&String>) -> Result<Arc<Vault>> {
+    // The vault reads files. They are removed when this function returns.
+    let dir = tempfile::tempdir().context("create a temporary directory")?;
+    if let Some(keys) = pki.get(KEY_FILE) {
+        private_files::write(&dir.path().join(KEY_FILE), keys.as_bytes())?;
+    }
+    let path = dir.path().join("encryption-provider-config.yaml");
+    text.map(|text| private_files::write(&path, text.as_bytes())).transpose()?;
+    let configuration = text.map(|_| path.as_path());
+    let registry = prometheus::Registry::new();
+    let config =
+        VaultConfig { key_dir: dir.path(), seed: rand::random(), configuration, registry: &registry };
+    Vault::load(&config).context("load the encryption keys of the backup")
 }
 
 /// Calls `read` with the path of a pipe from which it reads the snapshot: it needs no space on a disk.

@@ -1,12 +1,13 @@
 //! `trireme admin`: administers the cluster's store, certificates, tokens and encryption keys.
 //!
 //! `member`, `certs`, `token`, `kubeconfig`, `secrets`, `drill` and `snapshot save` need a running cluster. `snapshot verify`,
-//! `snapshot restore`, `recover` and `import` work on files.
+//! `snapshot restore`, `recover` and `import` work on files. `export` reads either.
 
 pub mod backup;
 mod certs;
 pub mod connect;
 mod drill;
+mod export;
 mod import;
 mod kubeconfig;
 mod member;
@@ -46,6 +47,8 @@ pub enum Action {
     Recover(recover::Options),
     /// Create a new cluster with one server from the data and the keys of a cluster of kubeadm or k3s.
     Import(import::Options),
+    /// Write the cluster or a backup into an empty etcd, and its keys for kubeadm, to continue with Kubernetes.
+    Export(Box<export::Options>),
 }
 
 /// Runs the subcommand.
@@ -61,5 +64,6 @@ pub fn run(action: Action) -> Result<()> {
         Action::Support(options) => support::run(&options),
         Action::Recover(options) => recover::run(&options),
         Action::Import(options) => import::run(&options),
+        Action::Export(options) => export::run(&options),
     }
 }

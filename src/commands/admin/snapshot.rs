@@ -128,6 +128,13 @@ fn convert(data_dir: &Path) -> Result<()> {
 }
 
 async fn save(file: &Path, target: &Target) -> Result<()> {
+    let summary = save_quietly(file, target).await?;
+    println!("Saved to {}.", file.display());
+    print_summary(&summary);
+    Ok(())
+}
+
+pub(super) async fn save_quietly(file: &Path, target: &Target) -> Result<SnapshotSummary> {
     if file.exists() {
         bail!("{} already exists: specify another file", file.display());
     }
@@ -136,9 +143,7 @@ async fn save(file: &Path, target: &Target) -> Result<()> {
         .with_context(|| format!("create {}", partial.display()))?;
     let summary = download(&staged, target).await?;
     staged.commit(Durability::Durable).with_context(|| format!("write {}", file.display()))?;
-    println!("Saved to {}.", file.display());
-    print_summary(&summary);
-    Ok(())
+    Ok(summary)
 }
 
 /// Downloads the snapshot to a file and verifies it.

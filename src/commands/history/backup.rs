@@ -1,16 +1,13 @@
 //! Reads the objects of one namespace from a backup.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use api::value::text;
-use registry::encryption::{KEY_FILE, Vault, VaultConfig};
 use registry::storage::View;
 use undo::{Deleted, ObjectName};
 
 use crate::commands::admin::backup;
-use crate::support::private_files;
 
 /// Returns the namespace with its objects.
 pub(super) async fn read_namespace(
@@ -19,7 +16,11 @@ pub(super) async fn read_namespace(
     namespace: &str,
 ) -> Result<Deleted> {
     let reader = backup::open(path, key_file).await?;
-    let vault = open_vault(reader.header.as_ref())?;
+    let vault = match &reader.header {
+        Some(header) => backup::open_vault(&header.pki, header.encryption_provider_config.as_ref())?,
+        // A snapshot has no keys: its encrypted objects cannot be read.
+        None => backup::open_vault(&Default::default(), None)?,
+    };
     let saved_at = reader.header.as_ref().map(|header| header.created_at);
     let view =
         View::from_snapshot(backup::read_snapshot(reader, path, store::offline::read).await?, vault).await;
@@ -59,21 +60,4 @@ fn name_in(key: &str, wanted: &str) -> Option<ObjectName> {
     };
     let [group, resource, namespace, name] = [group, resource, namespace, name].map(str::to_owned);
     Some(ObjectName { group, resource, namespace, name })
-}
-
-/// Returns the encryption keys of a backup. A snapshot has none: its encrypted objects cannot be read.
-fn open_vault(header: Option<&::backup::Header>) -> Result<Arc<Vault>> {
-    // The vault reads files. They are removed when this function returns.
-    let dir = tempfile::tempdir().context("create a temporary directory")?;
-    if let Some(keys) = header.and_then(|header| header.pki.get(KEY_FILE)) {
-        private_files::write(&dir.path().join(KEY_FILE), keys.as_bytes())?;
-    }
-    let text = header.and_then(|header| header.encryption_provider_config.as_ref());
-    let path = dir.path().join("encryption-provider-config.yaml");
-    text.map(|text| private_files::write(&path, text.as_bytes())).transpose()?;
-    let configuration = text.map(|_| path.as_path());
-    let registry = prometheus::Registry::new();
-    let config =
-        VaultConfig { key_dir: dir.path(), seed: rand::random(), configuration, registry: &registry };
-    Vault::load(&config).context("load the encryption keys of the backup")
 }

@@ -11,7 +11,7 @@ use crate::cluster::images::BUSYBOX;
 use crate::cluster::local::Cluster;
 use crate::cluster::{oci, tools};
 
-const SERVER: &str = "10.200.0.11:6443";
+pub const SERVER: &str = "10.200.0.11:6443";
 
 /// Running machine. Its processes end when it is dropped.
 pub struct Machine {
@@ -122,7 +122,7 @@ impl Machine {
     }
 
     /// Starts a service. Its process ID is in the file `NAME.pid`.
-    fn start(&self, name: &str, command: &str) {
+    pub fn start(&self, name: &str, command: &str) {
         let log = File::options()
             .create(true)
             .append(true)
@@ -136,6 +136,13 @@ impl Machine {
     #[track_caller]
     pub fn sh(&self, script: &str) -> String {
         run(&mut self.command(script))
+    }
+
+    /// Like [`Machine::sh`]. The error is the output of a script that has failed.
+    pub fn try_sh(&self, script: &str) -> Result<String, String> {
+        let output = self.command(script).output().expect("nsenter runs");
+        let text = crate::cluster::local::text(&output);
+        if output.status.success() { Ok(text) } else { Err(text) }
     }
 
     fn command(&self, script: &str) -> Command {

@@ -1,6 +1,7 @@
 //! A mixed cluster: two nodes of Trireme, and two with a kubelet, containerd and `trireme agent --network-only`. The first of
 //! those has kube-proxy. These tests run only with `--ignored`: they need `kubeadm`, `kubelet` and `kube-proxy` on the PATH.
 
+mod export;
 mod machine;
 
 use libtest_mimic::Trial;
@@ -31,15 +32,21 @@ pub fn tests() -> Vec<Trial> {
         group.step("local_volumes", |mixed| local_volume(&mixed.cluster)),
         group.step("kill_leader_and_agent", survives_kills),
         group.end("reset", |mixed| reset_leaves_the_kubelet(&mixed.machines[1])),
+        crate::steps::test("kubelet::an_exported_cluster_runs_on_kubernetes", export::run),
     ]
+}
+
+/// Checks that the programs of a node and these further ones are on the PATH.
+fn require(programs: &[&str]) {
+    for program in ["kubeadm", "kubelet"].iter().chain(programs) {
+        let found = std::process::Command::new(program).arg("--help").output();
+        assert!(found.is_ok(), "{program} is not on the PATH: see docs/develop/contributing.md");
+    }
 }
 
 /// Starts the cluster, with a web server and its Service for each of [`NODES`], named like the node.
 fn start() -> Mixed {
-    for program in ["kubeadm", "kubelet", "kube-proxy"] {
-        let found = std::process::Command::new(program).arg("--help").output();
-        assert!(found.is_ok(), "{program} is not on the PATH: see docs/develop/contributing.md");
-    }
+    require(&["kube-proxy"]);
     let cluster = super::start(&[]);
     let mixed = Mixed { machines: [1, 2].map(|number| Machine::boot(&cluster, number)), cluster };
     let Mixed { machines: [first, second], cluster } = &mixed;

@@ -1,0 +1,80 @@
+//! Objects that rely on a part of Trireme which Kubernetes lacks, and what replaces that part.
+
+use api::json::Value;
+use api::value::{members, text, texts};
+
+type Condition = fn(&Value) -> bool;
+
+const BY_CONTENT: [(Condition, &str); 6] = [
+    (
+        |object| text(object, "kind") == "Service" && text(object, "spec.type") == "LoadBalancer",
+        "the type LoadBalancer needs a controller, such as MetalLB",
+    ),
+    (
+        |object| text(object, "kind").ends_with("NetworkPolicy"),
+        "choose a network plugin that enforces them, such as Calico or Cilium",
+    ),
+    (
+        |object| {
+            text(object, "kind") == "Deployment"
+                && object["metadata"]["labels"]["trireme.io/gateway"].is_string()
+        },
+        "these proxies run only on Trireme's nodes. Delete them, install a controller such as Envoy Gateway or Traefik, and \
+         give Ingresses and Gateways its class",
+    ),
+    (
+        |object| text(object, "provisioner") == "trireme.io/local-path",
+        "existing volumes keep their directories. New ones need another class, such as that of local-path-provisioner",
+    ),
+    (
+        |object| texts(object, "metadata.finalizers").any(|name| name == "trireme.io/volume-move"),
+        "their data is being moved, and nothing completes that. Export again after the move",
+    ),
+    (
+        |object| text(object, "apiVersion").starts_with("trireme.io/"),
+        "they have no effect. The program restic reads the backups of volumes",
+    ),
+];
+
+/// Beginnings of annotations of an object or its pod template.
+const BY_ANNOTATION: [(&str, &str); 8] = [
+    ("trireme.io/configuration-digests", RELOADER),
+    ("trireme.io/roll-on-change", RELOADER),
+    ("trireme.io/delete-protection", "delete protection ends. Write a ValidatingAdmissionPolicy for it"),
+    (
+        "trireme.io/fencing",
+        "fencing ends. After a node has failed, give it the taint node.kubernetes.io/out-of-service",
+    ),
+    (
+        "trireme.io/replace-before-eviction",
+        "drains evict a pod before it is replaced. Run two replicas with a PodDisruptionBudget",
+    ),
+    (
+        "trireme.io/move-on-drain",
+        "volumes do not move with a drain. Use replicated storage, such as Longhorn",
+    ),
+    ("trireme.io/backup", "backups of volumes end. Install a tool such as Velero"),
+    ("trireme.io/acme", "certificates are not renewed. Install cert-manager"),
+];
+const RELOADER: &str =
+    "changes of ConfigMaps and Secrets cause no roll. Install Reloader, and use its annotations";
+const PRERELEASE: &str = "kube-apiserver serves this version only with --runtime-config and its feature gate";
+
+/// Returns each advice for an object once.
+pub(super) fn advice(object: &Value, is_builtin: bool) -> impl Iterator<Item = &'static str> {
+    // A controller copies the annotations of its owner.
+    let is_copy = object["metadata"]["ownerReferences"].is_array();
+    let has_annotation = |start: &str| {
+        let mut annotations = ["metadata.annotations", "spec.template.metadata.annotations"]
+            .into_iter()
+            .flat_map(|path| members(object, path));
+        !is_copy && annotations.any(|(key, value)| key.starts_with(start) && *value != "false")
+    };
+    let version = text(object, "apiVersion");
+    let is_prerelease = is_builtin && (version.contains("alpha") || version.contains("beta"));
+    let mut found = Vec::from_iter(is_prerelease.then_some(PRERELEASE));
+    found.extend(BY_CONTENT.iter().filter(|(applies, _)| applies(object)).map(|(_, advice)| *advice));
+    found.extend(BY_ANNOTATION.iter().filter(|(start, _)| has_annotation(start)).map(|(_, advice)| *advice));
+    found.dedup();
+    found.into_iter()
+}

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Default ranges of pods and of Services, for IPv4 and IPv6.
 pub const CLUSTER_CIDRS: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
-const SERVICE_CIDRS: [&str; 2] = ["10.96.0.0/16", "fd00:10:96::/112"];
+pub const SERVICE_CIDRS: [&str; 2] = ["10.96.0.0/16", "fd00:10:96::/112"];
 
 /// One network or address, or one of each family, separated by a comma.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,12 +36,14 @@ const EXCLUDED: [(&str, Condition, &str); 7] = [
 
 /// Versions whose messages have the same fields as a current version: `apiVersion`, kind (empty: all kinds), current
 /// `apiVersion`. kube-apiserver converts an object only when it is written, so old ones are common.
-const SAME_FIELDS: [(&str, &str, &str); 20] = [
+const SAME_FIELDS: [(&str, &str, &str); 23] = [
     ("admissionregistration.k8s.io/v1beta1", "", "admissionregistration.k8s.io/v1"),
     ("apiregistration.k8s.io/v1beta1", "APIService", "apiregistration.k8s.io/v1"),
     ("autoscaling/v2beta2", "HorizontalPodAutoscaler", "autoscaling/v2"),
     ("batch/v1beta1", "CronJob", "batch/v1"),
     ("certificates.k8s.io/v1beta1", "CertificateSigningRequest", "certificates.k8s.io/v1"),
+    ("certificates.k8s.io/v1beta1", "ClusterTrustBundle", "certificates.k8s.io/v1"),
+    ("certificates.k8s.io/v1beta1", "PodCertificateRequest", "certificates.k8s.io/v1"),
     ("coordination.k8s.io/v1beta1", "Lease", "coordination.k8s.io/v1"),
     ("discovery.k8s.io/v1beta1", "EndpointSlice", "discovery.k8s.io/v1"),
     ("events.k8s.io/v1beta1", "Event", "events.k8s.io/v1"),
@@ -57,6 +59,7 @@ const SAME_FIELDS: [(&str, &str, &str); 20] = [
     ("resource.k8s.io/v1beta2", "", "resource.k8s.io/v1"),
     ("scheduling.k8s.io/v1beta1", "PriorityClass", "scheduling.k8s.io/v1"),
     ("storage.k8s.io/v1beta1", "", "storage.k8s.io/v1"),
+    ("storagemigration.k8s.io/v1beta1", "StorageVersionMigration", "storagemigration.k8s.io/v1"),
 ];
 
 /// Returns the kind of an excluded key and the reason, without reading its value.

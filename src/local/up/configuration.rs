@@ -14,6 +14,11 @@ use crate::local::local_cluster::server_options::ServerOptions;
 use crate::local::local_cluster::setup::Setup;
 use crate::local::local_cluster::{self, host_link, user_namespace};
 use crate::support::data_dir;
+use crate::support::families::{CLUSTER_CIDRS, SERVICE_CIDRS};
+
+/// Flags of the ranges that objects have addresses from, with their defaults.
+const RANGE_FLAGS: [(&str, [&str; 2]); 2] =
+    [("--cluster-cidr", CLUSTER_CIDRS), ("--service-cidr", SERVICE_CIDRS)];
 
 /// Merges the options into the recorded configuration, if there is one, and records the result. Returns both.
 pub fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Cluster)> {
@@ -68,14 +73,10 @@ fn refuse_mismatch(previous: &Cluster, cluster: &Cluster, has_file: bool, root: 
             old.display()
         );
     }
-    for (flag, default) in [("--cluster-cidr=", "10.244.0.0/16"), ("--service-cidr=", "10.96.0.0/16")] {
-        let [old, new] = [previous, cluster].map(|one| {
-            one.server_arguments
-                .iter()
-                .rev()
-                .find_map(|argument| argument.strip_prefix(flag))
-                .unwrap_or(default)
-        });
+    for (flag, defaults) in RANGE_FLAGS {
+        let default = cluster.ip_family.select(defaults).join(",");
+        let [old, new] =
+            [previous, cluster].map(|one| value_of(&one.server_arguments, flag).unwrap_or(&default));
         ensure!(
             old == new || !has_file,
             "the cluster's range {old} cannot change to {new}: delete the cluster with `trireme local down --purge{}`, or use another --name",
@@ -86,11 +87,20 @@ fn refuse_mismatch(previous: &Cluster, cluster: &Cluster, has_file: bool, root: 
     for mount in cluster.setup.mounts.iter().chain(cluster.setup.nodes.iter().flat_map(|node| &node.mounts)) {
         ensure!(
             mount.host.exists(),
-            "{} is mounted, but does not exist: run the command with --config or --mount in its new place",
+            "{} is mounted, but does not exist: run the command in its new place, with the --config or --mount that named it",
             mount.host.display()
         );
     }
     Ok(())
+}
+
+/// Returns the last value of a flag, which is written as one argument or as two.
+fn value_of<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
+    let value = |(index, argument): (usize, &'a String)| match argument.strip_prefix(flag)? {
+        "" => arguments.get(index + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
+    };
+    arguments.iter().enumerate().rev().find_map(value)
 }
 
 fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
@@ -158,7 +168,10 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         (&mut cluster.agent_arguments, &options.agent_arg),
     ] {
         if !given.is_empty() {
-            *kept = given.iter().filter(|text| !text.is_empty()).cloned().collect();
+            let dropped = RANGE_FLAGS.iter().filter(|(flag, _)| value_of(given, flag).is_none());
+            let ranges = dropped.filter_map(|(flag, _)| Some(format!("{flag}={}", value_of(kept, flag)?)));
+            // The ranges outlast other arguments, because the cluster's objects do.
+            *kept = given.iter().filter(|text| !text.is_empty()).cloned().chain(ranges).collect();
         }
     }
     Ok(cluster)

@@ -103,15 +103,18 @@ impl Writer<'_> {
                 replicas.clone_from(&stored.data["spec"]["replicas"]);
             }
             keep_resources(&stored.data, &mut wanted);
-            // The cache lacks a recent change of a Service's type, which must not be reverted. Its event starts another pass.
-            let stored_type = &stored.data["spec"]["type"];
-            if *stored_type != cached["spec"]["type"] {
-                return Ok(());
+            // A user's change of the type must not be reverted. The event of a change starts another pass.
+            if resource.kind == "Service" {
+                wanted["metadata"]["resourceVersion"] = cached["metadata"]["resourceVersion"].clone();
+                if wanted["metadata"]["resourceVersion"] != json!(stored.metadata.resource_version) {
+                    return Ok(());
+                }
             }
         }
-        let applied =
-            api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(wanted)).await;
-        applied.map(drop).map_err(|error| failed(message(&error)))
+        match api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(wanted)).await {
+            Err(kube::Error::Api(status)) if status.code == 409 && resource.kind == "Service" => Ok(()),
+            applied => applied.map(drop).map_err(|error| failed(message(&error))),
+        }
     }
 
     pub async fn remove(

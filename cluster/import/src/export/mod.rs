@@ -27,6 +27,14 @@ const DIRECTORIES: [(&str, &str); 7] = [
     ("networking.k8s.io/ingresses", "ingress"),
 ];
 
+/// Resources whose stable version Kubernetes 1.36 lacks, with the version that it has.
+const BETA_VERSIONS: [(&str, &str); 4] = [
+    ("certificates.k8s.io/clustertrustbundles", "certificates.k8s.io/v1beta1"),
+    ("certificates.k8s.io/podcertificaterequests", "certificates.k8s.io/v1beta1"),
+    ("resource.k8s.io/devicetaintrules", "resource.k8s.io/v1beta2"),
+    ("storagemigration.k8s.io/storageversionmigrations", "storagemigration.k8s.io/v1beta1"),
+];
+
 /// Contents of the new etcd.
 pub struct Exported {
     /// Keys and values.
@@ -59,6 +67,9 @@ pub fn export(objects: Vec<(String, Value)>, now: Timestamp) -> Exported {
         if let Some(reason) = reason {
             report.leave_out(&kind, reason);
             continue;
+        }
+        if let Some((_, version)) = BETA_VERSIONS.iter().find(|(name, _)| *name == resource) {
+            object["apiVersion"] = (*version).into();
         }
         let is_builtin = builtin.contains(resource);
         replacements::advice(&object, is_builtin).for_each(|advice| report.needs_replacement(&kind, advice));
@@ -106,6 +117,16 @@ mod tests {
         let exported = export(vec![("/apps/controllerrevisions/a/b".to_owned(), revision)], Timestamp::MIN);
         let value = r#"{"data":{"$patch":"é","b":"x \u0026\u0026 y \u003ez"},"kind":"ControllerRevision"}"#;
         assert_eq!(exported.rows, [("/registry/controllerrevisions/a/b".to_owned(), value.to_owned())]);
+    }
+
+    #[test]
+    fn the_beta_versions_can_be_imported_again() {
+        let registry = Registry::builtin();
+        for (resource, version) in BETA_VERSIONS {
+            let (group, plural) = resource.split_once('/').unwrap();
+            let kind = &registry.get(group, "v1", plural).unwrap().kind;
+            assert_eq!(crate::rules::current_version(version, kind), Some(format!("{group}/v1").as_str()));
+        }
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Objects that rely on a part of Trireme which Kubernetes lacks, and what replaces that part.
 
+use api::annotations::CRON_TIME_ZONE;
 use api::json::Value;
 use api::value::{members, text, texts};
 
 type Condition = fn(&Value) -> bool;
 
-const BY_CONTENT: [(Condition, &str); 6] = [
+const BY_CONTENT: [(Condition, &str); 9] = [
     (
         |object| text(object, "kind") == "Service" && text(object, "spec.type") == "LoadBalancer",
         "the type LoadBalancer needs a controller, such as MetalLB",
@@ -31,6 +32,23 @@ const BY_CONTENT: [(Condition, &str); 6] = [
         "their data is being moved, and nothing completes that. Export again after the move",
     ),
     (
+        |object| texts(object, "metadata.finalizers").any(|name| name == "trireme.io/local-path"),
+        "to delete such a volume, remove its finalizer trireme.io/local-path, and delete its directory on the node",
+    ),
+    (
+        |object| {
+            let is_map =
+                text(object, "kind") == "ConfigMap" && text(object, "metadata.namespace") == "kube-system";
+            is_map && matches!(text(object, "metadata.name"), "coredns" | "coredns-custom")
+        },
+        "CoreDNS reads only the key Corefile of kube-system/coredns, which needs the plugins kubernetes, health and ready. \
+         Complete it, or delete it before the export",
+    ),
+    (
+        |object| object["metadata"]["annotations"][CRON_TIME_ZONE].as_str().is_some_and(|zone| zone != "UTC"),
+        "CronJobs without timeZone follow UTC under kubeadm. Set that field",
+    ),
+    (
         |object| text(object, "apiVersion").starts_with("trireme.io/"),
         "they have no effect. The program restic reads the backups of volumes",
     ),
@@ -42,7 +60,7 @@ const BY_ANNOTATION: [(&str, &str); 8] = [
     ("trireme.io/roll-on-change", RELOADER),
     ("trireme.io/delete-protection", "delete protection ends. Write a ValidatingAdmissionPolicy for it"),
     (
-        "trireme.io/fencing",
+        "trireme.io/fenc",
         "fencing ends. After a node has failed, give it the taint node.kubernetes.io/out-of-service",
     ),
     (
@@ -63,7 +81,8 @@ const PRERELEASE: &str = "kube-apiserver serves this version only with --runtime
 /// Returns each advice for an object once.
 pub(super) fn advice(object: &Value, is_builtin: bool) -> impl Iterator<Item = &'static str> {
     // A controller copies the annotations of its owner.
-    let is_copy = object["metadata"]["ownerReferences"].is_array();
+    let is_copy = object["metadata"]["ownerReferences"].is_array()
+        && matches!(text(object, "kind"), "Pod" | "ReplicaSet" | "ControllerRevision");
     let has_annotation = |start: &str| {
         let mut annotations = ["metadata.annotations", "spec.template.metadata.annotations"]
             .into_iter()

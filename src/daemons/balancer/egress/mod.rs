@@ -152,10 +152,11 @@ impl Flows {
         }
     }
 
-    /// Ends the flow that has been silent longest if they are near their limit. The rest is for pings, and for flows that are ending.
+    /// Near the limit, ends the flow in which a pod has sent nothing for longest, first one of DNS. The rest is for pings, and for flows that are ending.
     fn make_room(&mut self) {
         if self.senders.len() >= self.limit / 8 * 7
-            && let Some((&oldest, _)) = self.senders.iter().min_by_key(|(_, (_, used))| *used)
+            && let Some((&oldest, _)) =
+                self.senders.iter().min_by_key(|(ends, (_, used))| (ends.server.port() != 53, *used))
         {
             self.senders.remove(&oldest);
         }

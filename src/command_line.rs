@@ -126,7 +126,7 @@ enum Command {
 enum Local {
     /// Create, start, repair or resize a local cluster.
     #[command(visible_aliases = ["create", "start"])]
-    Up(up::Options),
+    Up(Box<up::Options>),
     /// Stop a local cluster, and with --purge delete it.
     #[command(visible_alias = "stop")]
     Down(down::Options),
@@ -202,7 +202,8 @@ impl Arguments {
     /// Runs the command.
     pub fn run(self) -> Result<()> {
         match self.command {
-            Command::Local(Local::Up(options)) | Command::Up(options) => up::run(options),
+            Command::Local(Local::Up(options)) => up::run(*options),
+            Command::Up(options) => up::run(options),
             Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
             Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()?),

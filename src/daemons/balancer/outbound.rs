@@ -17,6 +17,8 @@ use crate::host::user_settings::UserSettings;
 pub const HOST_NAME: &str = "host.trireme.internal";
 /// Less than the time for which a node waits, so that its event has the reason.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Ends a connection whose request is lost in a change of network. The kernel would repeat it for 15 minutes.
+const UNACKNOWLEDGED_TIMEOUT_MS: u32 = 30_000;
 
 /// Options that `trireme local up` passes to its balancer.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -112,7 +114,9 @@ impl Outbound {
             (None, name) => name.trim_matches(['[', ']']).to_owned(),
         };
         let stream = within_limit(async { Ok(dial::connect(&host, port).await?) }).await;
-        Ok(Box::new(stream.with_context(|| format!("connect to {}", target(url)))?))
+        let stream = stream.with_context(|| format!("connect to {}", target(url)))?;
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_TIMEOUT_MS)?;
+        Ok(Box::new(stream))
     }
 }
 

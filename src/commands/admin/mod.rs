@@ -48,7 +48,7 @@ pub enum Action {
     /// Create a new cluster with one server from the data and the keys of a cluster of kubeadm or k3s.
     Import(import::Options),
     /// Write the cluster or a backup into an empty etcd, and its keys for kubeadm, to continue with Kubernetes.
-    Export(Box<export::Options>),
+    Export(export::Options),
 }
 
 /// Runs the subcommand.

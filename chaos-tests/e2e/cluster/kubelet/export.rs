@@ -8,7 +8,7 @@ use test_support::wait::{check, until};
 
 use super::machine::{Machine, SERVER};
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, text};
+use crate::cluster::local::{Cluster, program};
 
 const TRIREME: &str = env!("CARGO_BIN_EXE_trireme");
 const KUBECTL: &str = "kubectl --kubeconfig /etc/kubernetes/super-admin.conf";
@@ -25,7 +25,7 @@ pub fn run() {
         "kube-scheduler",
         "kubectl",
     ]);
-    let cluster = crate::cluster::start(&["--servers=1", "--nodes=1"]);
+    let cluster = crate::cluster::start(&[]);
     cluster.k_with_input("-n box apply -f -", &include_str!("export.yaml").replace("IMAGE", BUSYBOX));
     cluster.k("wait --for=condition=Established crd/widgets.example.com");
     cluster.k_create("-n box", &json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}}));
@@ -60,14 +60,16 @@ pub fn run() {
 
 /// Returns the objects that the cluster has during the export.
 fn export(cluster: &Cluster, machine: &Machine) -> BTreeMap<String, Value> {
-    let saved = text(&cluster.trireme(&["admin", "snapshot", "save"]));
+    test_support::run(
+        program().args(["admin", "snapshot", "save", "--kubeconfig"]).arg(cluster.kubeconfig()),
+    );
     let server = cluster.host_dir("server-1").display().to_string();
     let notes = machine.sh(&format!(
-        "{TRIREME} admin export $(find {server}/backups -maxdepth 1 -type f | tail -n 1) --keys-only"
+        "{TRIREME} admin export $(find {server}/../server-*/backups -maxdepth 1 -type f | tail -n 1) --keys-only"
     ));
     assert!(
         notes.contains("local-path-provisioner") && notes.contains("--service-cidr 10.96.0.0/16"),
-        "{saved}{notes}"
+        "{notes}"
     );
     let version = machine.sh("kubeadm version -o short");
     let init = json!({"apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "InitConfiguration", "patches": {"directory": "/etc/kubernetes/patches"}});
@@ -80,12 +82,14 @@ fn export(cluster: &Cluster, machine: &Machine) -> BTreeMap<String, Value> {
         machine.sh(&format!("kubeadm init phase {phase} --config kubeadm.yaml"));
     }
     machine.sh("mv /etc/kubernetes/manifests/* .");
+    // The packages have etcd 3.4, which lacks these flags.
+    machine.sh("sed -i '/--feature-gates/d; /--watch-progress/d' etcd.yaml");
     start(machine, "etcd");
     until("etcd is ready", || machine.try_sh(&etcdctl("endpoint health")));
     let live =
         format!("{TRIREME} admin export --data-dir {server} --server https://{SERVER} --pki {server}/pki");
     let expected = objects(&cluster.k(&format!("-n box get {KINDS} -o json --show-managed-fields")));
-    machine.sh(&live);
+    print!("{}", machine.sh(&live));
     let refusal = machine.try_sh(&live).expect_err("etcd is not empty");
     assert!(refusal.contains("must be empty"), "{refusal}");
     expected
@@ -109,7 +113,7 @@ fn start_controllers_and_kubelet(machine: &Machine) {
     start(machine, "kube-controller-manager");
     start(machine, "kube-scheduler");
     machine.sh("kubeadm init phase kubelet-start --config kubeadm.yaml");
-    machine.sh("kubeadm init --config kubeadm.yaml --skip-phases preflight,certs,kubeconfig,etcd,control-plane,kubelet-start");
+    machine.sh("kubeadm init --config kubeadm.yaml --skip-phases preflight,certs,kubeconfig,etcd,control-plane,kubelet-start,wait-control-plane");
     // A change outside of the pod template shows when its controller has compared the template with the revisions.
     for workload in ["deployment/web", "statefulset/db", "daemonset/agent"] {
         let patch = r#"{"spec": {"revisionHistoryLimit": 7}}"#;
@@ -147,7 +151,21 @@ fn objects(list: &str) -> BTreeMap<String, Value> {
 
 fn assert_same(found: &BTreeMap<String, Value>, expected: &BTreeMap<String, Value>) {
     assert_eq!(Vec::from_iter(found.keys()), Vec::from_iter(expected.keys()));
-    let different = expected.iter().filter(|(name, object)| found[*name] != **object);
-    let different = Vec::from_iter(different.map(|(name, object)| format!("{}\n{object}\n", found[name])));
+    let mut different = Vec::new();
+    expected.iter().for_each(|(name, object)| compare(name, &found[name], object, &mut different));
+    // Kubernetes before 1.35 lacks these fields of pods.
+    different.retain(|line| {
+        !line.contains(".status.allocatedResources: null,") && !line.contains(".status.resources: null,")
+    });
     assert!(different.is_empty(), "kube-apiserver, then Trireme:\n{}", different.join("\n"));
+}
+
+fn compare(path: &str, a: &Value, b: &Value, different: &mut Vec<String>) {
+    if let (Some(left), Some(right)) = (a.as_object(), b.as_object()) {
+        for key in left.keys().chain(right.keys().filter(|key| !left.contains_key(*key))) {
+            compare(&format!("{path}.{key}"), &a[key], &b[key], different);
+        }
+    } else if a != b {
+        different.push(format!("{path}: {a}, {b}"));
+    }
 }

@@ -54,15 +54,14 @@ const BY_CONTENT: [(Condition, &str); 9] = [
     ),
 ];
 
-/// Beginnings of annotations of an object or its pod template.
-const BY_ANNOTATION: [(&str, &str); 8] = [
+/// Annotations of an object or its pod template.
+const BY_ANNOTATION: [(&str, &str); 10] = [
     ("trireme.io/configuration-digests", RELOADER),
     ("trireme.io/roll-on-change", RELOADER),
     ("trireme.io/delete-protection", "delete protection ends. Write a ValidatingAdmissionPolicy for it"),
-    (
-        "trireme.io/fenc",
-        "fencing ends. After a node has failed, give it the taint node.kubernetes.io/out-of-service",
-    ),
+    ("trireme.io/fencing", FENCING),
+    ("trireme.io/fence-by-default", FENCING),
+    ("trireme.io/fence-by-toleration", FENCING),
     (
         "trireme.io/replace-before-eviction",
         "drains evict a pod before it is replaced. Run two replicas with a PodDisruptionBudget",
@@ -76,6 +75,8 @@ const BY_ANNOTATION: [(&str, &str); 8] = [
 ];
 const RELOADER: &str =
     "changes of ConfigMaps and Secrets cause no roll. Install Reloader, and use its annotations";
+const FENCING: &str =
+    "fencing ends. After a node has failed, give it the taint node.kubernetes.io/out-of-service";
 const PRERELEASE: &str = "kube-apiserver serves this version only with --runtime-config and its feature gate";
 
 /// Returns each advice for an object once.
@@ -83,17 +84,17 @@ pub(super) fn advice(object: &Value, is_builtin: bool) -> impl Iterator<Item = &
     // A controller copies the annotations of its owner.
     let is_copy = object["metadata"]["ownerReferences"].is_array()
         && matches!(text(object, "kind"), "Pod" | "ReplicaSet" | "ControllerRevision");
-    let has_annotation = |start: &str| {
+    let has_annotation = |name: &str| {
         let mut annotations = ["metadata.annotations", "spec.template.metadata.annotations"]
             .into_iter()
             .flat_map(|path| members(object, path));
-        !is_copy && annotations.any(|(key, value)| key.starts_with(start) && *value != "false")
+        !is_copy && annotations.any(|(key, value)| key == name && *value != "false")
     };
     let version = text(object, "apiVersion");
     let is_prerelease = is_builtin && (version.contains("alpha") || version.contains("beta"));
     let mut found = Vec::from_iter(is_prerelease.then_some(PRERELEASE));
     found.extend(BY_CONTENT.iter().filter(|(applies, _)| applies(object)).map(|(_, advice)| *advice));
-    found.extend(BY_ANNOTATION.iter().filter(|(start, _)| has_annotation(start)).map(|(_, advice)| *advice));
+    found.extend(BY_ANNOTATION.iter().filter(|(name, _)| has_annotation(name)).map(|(_, advice)| *advice));
     found.dedup();
     found.into_iter()
 }

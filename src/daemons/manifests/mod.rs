@@ -171,11 +171,10 @@ async fn apply(
 
 fn message(error: kube::Error) -> String {
     match error {
-        kube::Error::Api(status) => status.message,
         kube::Error::Discovery(kube::error::DiscoveryError::MissingKind(_)) => {
             "check the spelling of `kind` and `apiVersion` with `kubectl api-resources`".to_owned()
         }
-        other => other.to_string(),
+        other => client::error_message(&other),
     }
 }
 

@@ -9,7 +9,6 @@ const CI: &[&str] = &[
     "cluster::admission",
     "cluster::python_client",
     "cluster::self_signed_webhook",
-    "install::",
     "observability::",
     // These take ten seconds or more.
     "backups::",

@@ -17,6 +17,10 @@ fn program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_chaos-tests"))
 }
 
+fn seeds() -> u64 {
+    std::env::var("CHAOS_SEEDS").map_or(SEEDS, |text| text.parse().expect("a number"))
+}
+
 fn batch(first_seed: u64, seeds: u64) -> Batch {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     Batch {
@@ -42,7 +46,7 @@ fn runs_are_deterministic() {
 #[test]
 #[ignore = "ci: takes minutes"]
 fn long_simulation_of_seeds_violates_no_invariant() {
-    let seeds = std::env::var("CHAOS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
+    let seeds = seeds();
     let summary = batch(1, seeds).run_with(program()).expect("runs");
     assert_eq!(summary.runs, seeds);
     assert!(summary.operations > seeds * 100, "too few client operations: {}", summary.operations);
@@ -55,7 +59,9 @@ fn long_simulation_of_scenarios_violates_no_invariant() {
     for scenario in
         Scenario::value_variants().iter().copied().filter(|scenario| *scenario != Scenario::Random)
     {
-        let seeds = (1_800 / scenario.seconds()).clamp(1, 20);
+        // Each scenario gets a fifteenth of the simulated time of the random faults.
+        let seconds = seeds() * Scenario::Random.seconds() / 15;
+        let seeds = (seconds / scenario.seconds()).clamp(1, 20);
         let summary = Batch { scenario, ..batch(1, seeds) }.run_with(program()).expect("runs");
         assert!(summary.operations > seeds * 100, "{scenario:?}: too few client operations");
         assert!(summary.failed.is_empty(), "{scenario:?}: {:#?}", summary.failed);

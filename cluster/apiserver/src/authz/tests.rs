@@ -56,7 +56,17 @@ fn bootstrap_policy_matches_kubernetes() {
     for (role, user) in [("view", "vera"), ("edit", "eddy"), ("admin", "ada")] {
         bind(&mut index, "shop", role, user);
     }
+    // Access reviews, such as those of Prometheus Operator, may have both names in `resource`.
+    let joined = |joined_names| {
+        let mut attributes = on("get", "", "", "shop", "p");
+        if let Target::Resource { resource, .. } = &mut attributes.target {
+            *resource = joined_names;
+        }
+        attributes
+    };
     let table = [
+        ("vera", joined("pods/log"), true),
+        ("vera", joined("pods/exec"), false),
         ("vera", on("list", "", "pods", "shop", ""), true),
         ("vera", on("list", "", "pods", "other", ""), false),
         ("vera", on("get", "", "secrets", "shop", "s"), false),

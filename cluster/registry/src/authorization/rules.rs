@@ -105,12 +105,14 @@ pub fn uncovered(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> 
 }
 
 fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
-    if pattern == "*" {
-        return true;
-    }
-    match pattern.split_once('/') {
-        None => subresource.is_empty() && pattern == resource,
-        Some((r, s)) => !subresource.is_empty() && s == subresource && (r == "*" || r == resource),
+    match subresource {
+        _ if pattern == "*" => true,
+        // An access review may have the subresource in the name of its resource, as in `pods/log`.
+        "" => pattern == resource,
+        _ => {
+            let parent = pattern.strip_suffix(subresource).and_then(|rest| rest.strip_suffix('/'));
+            parent.is_some_and(|parent| parent == "*" || parent == resource)
+        }
     }
 }
 

@@ -118,7 +118,20 @@ fn read(path: &Path) -> Result<Value, String> {
     let text = std::fs::read(path).and_then(base::config_file::decode).map_err(|error| error.to_string())?;
     serde_json::from_str(&text)
         .or_else(|_| api::schema::parse_yaml(&text).map(|parsed| parsed.value.into()))
+        .map(without_null_fields)
         .map_err(|error| error.to_string())
+}
+
+/// Removes the fields that are `null`, so that they get their defaults as in Go.
+fn without_null_fields(value: Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let set = fields.into_iter().filter(|(_, value)| !value.is_null());
+            Value::Object(set.map(|(name, value)| (name, without_null_fields(value))).collect())
+        }
+        Value::Array(items) => Value::Array(items.into_iter().map(without_null_fields).collect()),
+        other => other,
+    }
 }
 
 impl Edits {
@@ -186,6 +199,7 @@ containerEdits: {env: [COMMON=1]}
 devices:
 - {name: 0, containerEdits: {env: [A=1]}}
 - {name: b, containerEdits: {env: [B=1]}}
+- {name: nulls, containerEdits: {env: null, hooks: [{hookName: createContainer, path: /bin/x, args: null}]}}
 - {name: net, containerEdits: {netDevices: [{name: eth1}]}}
 - {name: late, containerEdits: {hooks: [{hookName: poststop, path: /bin/x}]}}
 ";
@@ -204,6 +218,7 @@ devices:
             Ok::<Vec<String>, String>(spec.env.into_exposed().into_iter().map(|(name, _)| name).collect())
         };
         assert_eq!(variables("0 b").unwrap(), ["COMMON", "A", "B"]);
+        assert_eq!(variables("nulls").unwrap(), ["COMMON"]);
         for (devices, expected) in
             [("0 c", "example.com/gpu=c"), ("c", "other.json"), ("net", "netDevices"), ("late", "poststop")]
         {

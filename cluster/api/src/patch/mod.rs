@@ -43,8 +43,10 @@ pub enum PatchError {
 
 /// Applies a JSON patch, RFC 6902. `patch` is the request body.
 pub fn json(current: &Value, patch: &[u8]) -> Result<Value, PatchError> {
-    let operations: Vec<Value> = serde_json::from_slice(patch)
-        .map_err(|e| PatchError::Malformed(format!("error decoding patch: {e}")))?;
+    // Go encodes a nil slice as `null`.
+    let operations = serde_json::from_slice::<Option<Vec<Value>>>(patch)
+        .map_err(|e| PatchError::Malformed(format!("error decoding patch: {e}")))?
+        .unwrap_or_default();
     if operations.len() > MAX_JSON_PATCH_OPERATIONS {
         return Err(PatchError::TooManyOperations {
             count: operations.len(),

@@ -18,6 +18,7 @@ fn json_patches_are_atomic() {
     let failed = patch::json(&current, br#"[{"op":"test","path":"/b/c","value":"x"}]"#);
     assert!(matches!(failed, Err(PatchError::NotApplicable(_))));
     // As in Kubernetes, not as in the RFC.
+    assert_eq!(patch::json(&current, b"null"), Ok(current.clone()));
     let absent = br#"[{"op":"test","path":"/nope","value":null},{"op":"replace","path":"/nope","value":1}]"#;
     assert_eq!(patch::json(&current, absent).unwrap()["nope"], 1);
     let from_end = br#"[{"op":"remove","path":"/a/-1"},{"op":"add","path":"/a/-2","value":9}]"#;

@@ -81,8 +81,15 @@ fn parse_review_status(status: &Value) -> ReviewResult {
     if status["authenticated"] != Value::Bool(true) {
         return Err(status["error"].as_str().unwrap_or_default().to_owned());
     }
-    let user: User =
-        api::json::from_value(status["user"].clone()).map_err(|e| format!("status.user: {e}"))?;
+    // As in Go, `null` is the zero value of a field, and an empty list in `extra`.
+    let mut user = status["user"].clone();
+    if let Some(fields) = user.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    if let Some(extra) = user.get_mut("extra").and_then(Value::as_object_mut) {
+        extra.values_mut().filter(|values| values.is_null()).for_each(|values| *values = json!([]));
+    }
+    let user: User = api::json::from_value(user).map_err(|e| format!("status.user: {e}"))?;
     if user.name.is_empty() {
         return Err("status.user.username: Required value".to_owned());
     }
@@ -119,6 +126,15 @@ mod tests {
             (json!({"authenticated": false, "user": user, "error": "expired"}), Err("expired".to_owned())),
             (json!({"authenticated": "true", "user": user}), Err(String::new())),
             (json!({"user": user}), Err(String::new())),
+            (json!({"authenticated": null, "user": user}), Err(String::new())),
+            (
+                json!({"authenticated": true, "user": {"username": "ada", "uid": null, "groups": null, "extra": null}}),
+                Ok((User::new("ada", &[]), None)),
+            ),
+            (
+                json!({"authenticated": true, "user": {"username": "ada", "extra": {"k": null}}}),
+                Ok((User { extra: [("k".to_owned(), Vec::new())].into(), ..User::new("ada", &[]) }, None)),
+            ),
             (Value::Null, Err(String::new())),
             (
                 json!({"authenticated": true, "user": {"username": ""}}),

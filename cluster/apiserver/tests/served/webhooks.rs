@@ -50,6 +50,8 @@ async fn webhooks_mutate_and_reject_objects() {
         "/stage2" if request["object"]["data"]["stage-1"] == "yes" => {
             patch(&json!([{"op": "add", "path": "/data/stage-2", "value": "yes"}]))
         }
+        // Webhooks in Go send this for an empty patch.
+        "/null" => patch(&Value::Null),
         "/check" if request["object"]["data"]["bad"] == "yes" => HookResponse::Response(json!({
             "allowed": false, "status": {"message": "the map contains bad data", "code": 403, "reason": "Forbidden"},
         })),
@@ -58,7 +60,7 @@ async fn webhooks_mutate_and_reject_objects() {
     })
     .await;
     let rules = [rule("CREATE,UPDATE v1 configmaps")];
-    configure(&admin, MUTATING, "b", &[hooks.webhook("stage2", &rules)]).await;
+    configure(&admin, MUTATING, "b", &[hooks.webhook("stage2", &rules), hooks.webhook("null", &rules)]).await;
     configure(&admin, MUTATING, "a", &[hooks.webhook("stage1", &rules)]).await;
     configure(&admin, VALIDATING, "c", &[hooks.webhook("check", &rules)]).await;
     let answer = admin.post(MAPS, &map("m", json!({"start": "yes"}))).await;

@@ -90,6 +90,16 @@ struct Verdict {
     audit_annotations: BTreeMap<String, String>,
 }
 
+impl Verdict {
+    /// An invalid response counts as denied. As in Go, `null` is the zero value of a field.
+    fn from_status(mut status: Value) -> Self {
+        if let Some(fields) = status.as_object_mut() {
+            fields.retain(|_, value| !value.is_null());
+        }
+        api::json::from_value(status).unwrap_or_default()
+    }
+}
+
 /// The webhook and its cached responses.
 pub struct ImageReviews {
     url: String,
@@ -109,8 +119,7 @@ impl ImageReviews {
             "kind": "ImageReview", "apiVersion": "imagepolicy.k8s.io/v1alpha1", "metadata": {}, "spec": spec,
         });
         let response = self.outbound.post_with_retries(&self.url, &review, TIMEOUT).await?;
-        // An invalid response counts as denied.
-        let verdict: Verdict = api::json::from_value(response["status"].clone()).unwrap_or_default();
+        let verdict = Verdict::from_status(response["status"].clone());
         let [yes, no] = self.policy.keep;
         let end = Instant::now() + if verdict.allowed { yes } else { no };
         Ok((verdict, end))
@@ -180,6 +189,19 @@ mod tests {
             [json!({}), json!({"kubeConfigFile": "/k", "allowTTL": 9999}), json!({"kubeConfig": "/k"})]
         {
             assert!(read(wrong.clone()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_an_explicit_success_allows_images() {
+        for (status, allowed, reason) in [
+            (json!({"allowed": true, "reason": null, "auditAnnotations": null}), true, ""),
+            (json!({"allowed": null, "reason": "unsigned"}), false, "unsigned"),
+            (json!({"allowed": "true"}), false, ""),
+            (Value::Null, false, ""),
+        ] {
+            let verdict = Verdict::from_status(status.clone());
+            assert_eq!((verdict.allowed, verdict.reason.as_str()), (allowed, reason), "{status}");
         }
     }
 

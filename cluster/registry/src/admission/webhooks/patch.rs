@@ -29,6 +29,8 @@ pub(super) async fn apply(
     }
     let operations: Value = serde_json::from_slice(patch).map_err(|e| undecodable(&e.to_string()))?;
     match operations.as_array() {
+        // Go encodes a nil slice as `null`.
+        None if operations.is_null() => return Ok(None),
         None => return Err(undecodable("a JSON patch is a list of operations")),
         Some(list) if list.is_empty() => return Ok(None),
         Some(_) => {}

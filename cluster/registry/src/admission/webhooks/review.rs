@@ -133,26 +133,23 @@ pub(super) struct Decision {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Answered {
-    #[serde(default)]
-    kind: String,
-    #[serde(default)]
-    api_version: String,
+    kind: Option<String>,
+    api_version: Option<String>,
     response: Option<Response>,
 }
 
+/// As in Go, `null` is the zero value of every field.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Response {
-    #[serde(default)]
-    uid: String,
-    #[serde(default)]
-    allowed: bool,
+    uid: Option<String>,
+    allowed: Option<bool>,
     #[serde(default)]
     status: Value,
     patch: Option<String>,
     patch_type: Option<String>,
-    audit_annotations: Option<BTreeMap<String, String>>,
-    warnings: Option<Vec<String>>,
+    audit_annotations: Option<BTreeMap<String, Option<String>>>,
+    warnings: Option<Vec<Option<String>>>,
 }
 
 /// Reason why a response is invalid.
@@ -180,13 +177,16 @@ pub(super) fn decision(
     let patch = byte_string::decode(response.patch.as_deref().unwrap_or_default());
     let patch = patch.map_err(|e| ReviewError::Unreadable(format!("response.patch: {e}")))?;
     if version == "v1" {
-        if response.uid != uid {
-            return invalid(format!("expected response.uid={uid:?}, got {:?}", response.uid));
+        let given_uid = response.uid.as_deref().unwrap_or_default();
+        if given_uid != uid {
+            return invalid(format!("expected response.uid={uid:?}, got {given_uid:?}"));
         }
         let expected = format!("{GROUP}/v1, Kind=AdmissionReview");
-        let given = match answered.api_version.split_once('/') {
-            Some(_) => format!("{}, Kind={}", answered.api_version, answered.kind),
-            None => format!("/{}, Kind={}", answered.api_version, answered.kind),
+        let api_version = answered.api_version.unwrap_or_default();
+        let kind = answered.kind.unwrap_or_default();
+        let given = match api_version.split_once('/') {
+            Some(_) => format!("{api_version}, Kind={kind}"),
+            None => format!("/{api_version}, Kind={kind}"),
         };
         if given != expected {
             return invalid(format!("expected webhook response of {expected}, got {given}"));
@@ -194,12 +194,13 @@ pub(super) fn decision(
         check_patch(patch.is_empty(), response.patch_type.as_deref(), mutating)
             .map_err(ReviewError::Invalid)?;
     }
+    let annotations = response.audit_annotations.into_iter().flatten();
     Ok(Decision {
-        allowed: response.allowed,
+        allowed: response.allowed == Some(true),
         result: response.status,
         patch: if mutating { patch } else { Vec::new() },
-        annotations: response.audit_annotations.unwrap_or_default(),
-        warnings: response.warnings.unwrap_or_default(),
+        annotations: annotations.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
+        warnings: response.warnings.into_iter().flatten().flatten().collect(),
     })
 }
 
@@ -267,6 +268,12 @@ mod tests {
             let found = decision(unreadable.as_bytes(), "1", "v1", true);
             assert!(matches!(found, Err(ReviewError::Unreadable(_))), "{unreadable}");
         }
+        // A denial is not an error: `failurePolicy: Ignore` would admit the request.
+        let nulls =
+            review(json!({"uid": "1", "allowed": null, "warnings": [null], "auditAnnotations": {"a": null}}));
+        let denied =
+            Decision { annotations: [("a".to_owned(), String::new())].into(), ..Decision::default() };
+        assert_eq!(decision(nulls.to_string().as_bytes(), "1", "v1", true), Ok(denied));
         // v1beta1 has less strict checks.
         let beta = json!({"response": {"allowed": true, "patch": patch}}).to_string();
         assert!(decision(beta.as_bytes(), "1", "v1beta1", true).unwrap().allowed);

@@ -125,6 +125,7 @@ impl Connection for Injector {
             ["trireme", "v1", "storage", "migrate"] => self.migrate().await,
             [.., "subjectaccessreviews"] => Ok(json!({"spec": {}, "status": {"allowed": true}})),
             [.., "proxy", "localVolumes", directory] => Ok(json!({"path": format!("/volumes/{directory}")})),
+            ["apis", "external.metrics.k8s.io", .., "idle"] => Ok(json!({"items": [{"value": "0"}]})),
             ["apis", "external.metrics.k8s.io", ..] => Ok(json!({"items": [{"value": "30"}]})),
             _ => Err(Status::no_such_path()),
         }

@@ -141,6 +141,26 @@ scenarios:
             metrics: [{type: External, external: {metric: {name: jobs}, target: {type: AverageValue, averageValue: "10"}}}]
       - {expect: deployments/web, with: {spec: {replicas: 3}}}
 
+  - name: autoscaler-to-zero
+    controllers: [autoscaler]
+    ignore: ["horizontalpodautoscalers:status"]
+    steps:
+      - {create: deployments/web, with: {status: {replicas: 0}}}
+      - create: horizontalpodautoscalers/web
+        with:
+          spec:
+            scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}
+            minReplicas: 0
+            maxReplicas: 5
+            metrics: [{type: External, external: {metric: {name: idle}, target: {type: AverageValue, averageValue: "10"}}}]
+            behavior: {scaleDown: {stabilizationWindowSeconds: 0}}
+      - {expect: deployments/web, with: {spec: {replicas: 0}}}
+      - patch: horizontalpodautoscalers/web
+        with:
+          spec:
+            metrics: [{type: External, external: {metric: {name: jobs}, target: {type: AverageValue, averageValue: "10"}}}]
+      - {expect: deployments/web, with: {spec: {replicas: 3}}}
+
   - name: disruption
     controllers: [disruption]
     steps:

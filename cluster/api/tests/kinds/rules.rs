@@ -303,7 +303,6 @@ const SCALERS: &[Row] = &[
         SCALER,
         "{metadata: {name: h}, spec: {minReplicas: 0, scaleTargetRef: {kind: Deployment, name: d}}}",
         &[
-            "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1",
             "spec.maxReplicas: Required value: must be set and greater than 0",
             "spec.scaleTargetRef.apiVersion: Invalid value: \"\": apiVersion must specify API group",
             "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas",

@@ -132,7 +132,9 @@ impl Calculator<'_> {
     /// Calculates a metric with one value, which should equal `target`.
     pub fn total(&self, value: i64, target: i64) -> Result<Calculated, String> {
         let ratio = value as f64 / target as f64;
-        let replicas = if self.tolerance.covers(ratio) {
+        let replicas = if self.replicas.spec == 0 {
+            ceil(ratio)
+        } else if self.tolerance.covers(ratio) {
             self.replicas.spec
         } else if self.pods.is_empty() {
             return Err(format!("unable to calculate ready pods: {NO_PODS}"));
@@ -367,5 +369,8 @@ mod tests {
         let none = Calculator { replicas: Replicas { spec: 1, status: 0 }, pods: &[], ..calculator };
         assert_eq!(none.shared(250, 100), Calculated { replicas: 3, value: 250, utilization: None });
         assert!(none.total(300, 100).is_err());
+        let zero = Calculator { replicas: Replicas { spec: 0, status: 0 }, ..none };
+        assert_eq!([0, 1, 100, 250].map(|value| zero.total(value, 100).unwrap().replicas), [0, 1, 1, 3]);
+        assert_eq!([0, 1, 100, 250].map(|value| zero.shared(value, 100).replicas), [0, 1, 1, 3]);
     }
 }

@@ -96,7 +96,7 @@ impl Controller for AutoscalerController {
         };
         let autoscaler = &*autoscaler;
         let mut report = Report::new(autoscaler, Timestamp::now());
-        self.scale(autoscaler, &mut report).await;
+        let delay = self.scale(autoscaler, &mut report).await;
         // An earlier write of the status may have failed.
         if let Some(at) = self.with_state(autoscaler, |state| state.history.last_scale_time()) {
             report.set_last_scale_time(at);
@@ -120,7 +120,7 @@ impl Controller for AutoscalerController {
                         error_message(&error),
                     );
                 }
-                Ok(()) => {}
+                Ok(()) => return Ok(Some(delay)),
             }
         }
         Ok(Some(SYNC_PERIOD))
@@ -129,7 +129,8 @@ impl Controller for AutoscalerController {
 
 impl AutoscalerController {
     /// Decides and changes the target. Failures become conditions and events; the next period retries.
-    async fn scale(&self, autoscaler: &HorizontalPodAutoscaler, report: &mut Report) {
+    /// Returns the time from the write of the status to the next decision.
+    async fn scale(&self, autoscaler: &HorizontalPodAutoscaler, report: &mut Report) -> Duration {
         let spec = &autoscaler.spec;
         let client = &self.context.client;
         let space = namespace(&autoscaler.metadata);
@@ -142,7 +143,8 @@ impl AutoscalerController {
                 let message =
                     format!("the HPA controller was unable to get the target's current scale: {why}");
                 report.condition(ABLE_TO_SCALE, false, "FailedGetScale", message);
-                return report.warn("FailedGetScale", why);
+                report.warn("FailedGetScale", why);
+                return SYNC_PERIOD;
             }
         };
         let current = target.replicas().spec;
@@ -152,9 +154,31 @@ impl AutoscalerController {
             Bounds::Outside(rescale) => Some(rescale),
             Bounds::Within => self.decide(autoscaler, &target, report).await,
         };
-        let Some(Rescale { replicas, reason }) = rescale else { return };
+        let stops_target = rescale.as_ref().is_some_and(|rescale| rescale.replicas == 0);
+        if current > 0 {
+            report.set_scaled_to_zero(stops_target);
+        }
+        // The condition is stored first. If it were lost, the target would stay at zero like one that a user has stopped.
+        if stops_target && !report.was_scaled_to_zero() {
+            return Duration::ZERO;
+        }
+        if let Some(rescale) = rescale {
+            self.rescale(autoscaler, &target, rescale, report).await;
+        }
+        SYNC_PERIOD
+    }
+
+    async fn rescale(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        target: &Target,
+        Rescale { replicas, reason }: Rescale,
+        report: &mut Report,
+    ) {
+        let current = target.replicas().spec;
         match target.write(replicas).await {
             Ok(()) => {
+                report.set_scaled_to_zero(replicas == 0);
                 let now = Timestamp::now();
                 self.with_state(autoscaler, |state| state.history.record_change(replicas - current, now));
                 report.status.desired_replicas = replicas;
@@ -166,7 +190,13 @@ impl AutoscalerController {
                     format!("New size: {replicas}; reason: {reason}"),
                 );
             }
-            Err(why) => {
+            Err(error) => {
+                // After any other error, the write may have stopped the target.
+                let is_refused = matches!(&error, kube::Error::Api(status) if status.code < 500);
+                if is_refused && replicas == 0 {
+                    report.set_scaled_to_zero(false);
+                }
+                let why = error_message(&error);
                 let message = format!("the HPA controller was unable to update the target scale: {why}");
                 report.condition(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
                 report.warn("FailedRescale", format!("New size: {replicas}; reason: {reason}; error: {why}"));

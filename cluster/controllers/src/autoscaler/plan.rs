@@ -24,7 +24,7 @@ pub(super) struct Rescale {
 /// Position of the target's replicas in the autoscaler's range.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Bounds {
-    /// The target was scaled to zero, which switches the autoscaler off.
+    /// A user has scaled the target to zero, which switches the autoscaler off.
     Disabled,
     Outside(Rescale),
     /// Metrics decide.
@@ -48,7 +48,7 @@ pub(super) fn check_bounds(spec: &HorizontalPodAutoscalerSpec, current: i32, rep
     report.status.current_metrics = None;
     let min = spec.min_replicas.unwrap_or(1);
     let outside = |replicas, reason: &str| Bounds::Outside(Rescale { replicas, reason: reason.into() });
-    if current == 0 {
+    if current == 0 && !report.was_scaled_to_zero() {
         let message = "scaling is disabled since the replica count of the target is zero";
         report.condition(SCALING_ACTIVE, false, "ScalingDisabled", message);
         report.status.desired_replicas = 0;
@@ -171,6 +171,25 @@ mod tests {
         assert_eq!([0, 2, 8].map(check), [Bounds::Disabled, Bounds::Within, Bounds::Within]);
         assert!(matches!(check(1), Bounds::Outside(Rescale { replicas: 2, .. })));
         assert!(matches!(check(9), Bounds::Outside(Rescale { replicas: 8, .. })));
+    }
+
+    #[test]
+    fn only_a_target_that_the_autoscaler_has_stopped_is_started_again() {
+        let to_minimum =
+            Rescale { replicas: 2, reason: "Current number of replicas below Spec.MinReplicas".into() };
+        for (min, condition, expected) in [
+            (0, "True", Bounds::Within),
+            (0, "False", Bounds::Disabled),
+            (2, "True", Bounds::Outside(to_minimum)),
+            (2, "False", Bounds::Disabled),
+        ] {
+            let mut autoscaler = autoscaler();
+            autoscaler.spec.min_replicas = Some(min);
+            let conditions = json!([{"type": "ScaledToZero", "status": condition}]);
+            autoscaler.status = Some(object(json!({"desiredReplicas": 0, "conditions": conditions})));
+            let found = check_bounds(&autoscaler.spec, 0, &mut Report::new(&autoscaler, at(0)));
+            assert_eq!(found, expected, "{min} {condition}");
+        }
     }
 
     #[test]

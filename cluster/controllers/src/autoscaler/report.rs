@@ -10,6 +10,8 @@ use k8s_openapi::api::autoscaling::v2::{
 pub(super) const ABLE_TO_SCALE: &str = "AbleToScale";
 pub(super) const SCALING_ACTIVE: &str = "ScalingActive";
 pub(super) const SCALING_LIMITED: &str = "ScalingLimited";
+/// Tells a target that its autoscaler has scaled to zero from one that a user has stopped.
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// Type, reason and message.
 pub(super) type Event = (EventType, &'static str, String);
@@ -47,6 +49,26 @@ impl Report {
         match conditions.iter_mut().find(|c| c.type_ == kind) {
             Some(found) => *found = condition,
             None => conditions.push(condition),
+        }
+    }
+
+    /// Returns whether the stored status says that the autoscaler has scaled its target to zero.
+    pub fn was_scaled_to_zero(&self) -> bool {
+        self.stored.conditions.iter().flatten().any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
+    }
+
+    /// Sets the condition `ScaledToZero`. An autoscaler that never scales to zero does not have it.
+    pub fn set_scaled_to_zero(&mut self, is_zero: bool) {
+        if is_zero {
+            self.condition(
+                SCALED_TO_ZERO,
+                true,
+                "ScaledToZero",
+                "the HPA controller scaled the workload to zero",
+            );
+        } else if self.was_scaled_to_zero() {
+            let message = "the HPA controller did not scale the workload to zero";
+            self.condition(SCALED_TO_ZERO, false, "NotScaledToZero", message);
         }
     }
 

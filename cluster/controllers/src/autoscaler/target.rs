@@ -67,7 +67,7 @@ impl Target {
     }
 
     /// Sets the number of replicas, unless another client has changed it since it was read.
-    pub async fn write(&self, replicas: i32) -> Result<(), String> {
+    pub async fn write(&self, replicas: i32) -> Result<(), kube::Error> {
         let mut scale = self.scale.clone();
         let mut attempts = 0;
         loop {
@@ -77,11 +77,11 @@ impl Target {
             };
             attempts += 1;
             if !has_status_code(&error, 409) || attempts == WRITE_ATTEMPTS {
-                return Err(error_message(&error));
+                return Err(error);
             }
-            scale = self.api.get_scale(&self.name).await.map_err(|error| error_message(&error))?;
+            scale = self.api.get_scale(&self.name).await?;
             if wanted(&scale) != wanted(&self.scale) || scale.metadata.uid != self.scale.metadata.uid {
-                return Err(error_message(&error));
+                return Err(error);
             }
         }
     }

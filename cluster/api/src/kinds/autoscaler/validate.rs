@@ -24,7 +24,7 @@ const SOURCES: [(&str, &str); 5] = [
 pub fn spec(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = get(object, "spec");
-    replicas(spec, old, &mut errors);
+    replicas(spec, &mut errors);
     let target = get(spec, "scaleTargetRef");
     let unchanged = |field: &str| old.is_some_and(|o| get(o, "spec.scaleTargetRef")[field] == target[field]);
     let group = match text(target, "kind") {
@@ -60,13 +60,11 @@ pub fn spec(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-fn replicas(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
+fn replicas(spec: &Value, errors: &mut Errors) {
     let low = int(spec, "minReplicas");
     let high = int(spec, "maxReplicas").unwrap_or_default();
-    let scaled_to_zero = old.is_some_and(|o| int(o, "spec.minReplicas") == Some(0));
-    let least = if scaled_to_zero { 0 } else { 1 };
-    if let Some(low) = low.filter(|low| *low < least) {
-        errors.invalid("spec.minReplicas", low, format!("must be greater than or equal to {least}"));
+    if let Some(low) = low.filter(|low| *low < 0) {
+        errors.invalid("spec.minReplicas", low, "must be greater than or equal to 0");
     }
     match high {
         0 => errors.required("spec.maxReplicas", "must be set and greater than 0"),

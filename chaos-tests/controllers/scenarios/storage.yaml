@@ -91,7 +91,10 @@ scenarios:
       - {create: persistentvolumeclaims/data}
       - {expect: persistentvolumeclaims/data, with: {metadata: {finalizers: [~protection]}}}
       - {expect: persistentvolumes/disk, with: {metadata: {finalizers: [~protection]}}}
+      - {patch: persistentvolumeclaims/data, with: *bound}
+      - {expect: persistentvolumeclaims/data, with: {status: {conditions: [{type: Unused, status: "True"}]}}}
       - {create: pods/a, with: *uses_data, wait: 2}
+      - {expect: persistentvolumeclaims/data, with: {status: {conditions: [{type: Unused, status: "False"}]}}}
       - {delete: persistentvolumes/disk}
       - {delete: persistentvolumeclaims/data, wait: 3}
       - {expect: persistentvolumeclaims/data}

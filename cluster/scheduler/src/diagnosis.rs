@@ -58,8 +58,8 @@ pub(crate) fn histogram(filters: &Filters, groups: &[(Reason, Vec<NodeId>)]) -> 
                     );
                 }
             }
-            Reason::Extender { .. } => {
-                nodes.iter().for_each(|node| add(extender_reason(filters.attempt, *node), 1))
+            Reason::Extender { .. } | Reason::DriverMissing => {
+                nodes.iter().for_each(|node| add(shortfall(filters, *reason, *node), 1))
             }
             other => other.texts().into_iter().for_each(|text| add(text.to_owned(), nodes.len())),
         }
@@ -148,6 +148,12 @@ fn shortfall(filters: &Filters, reason: Reason, node: NodeId) -> String {
             }
         }
         Reason::Extender { .. } => extender_reason(filters.attempt, node),
+        Reason::DriverMissing => {
+            format!(
+                "{} CSI driver is not installed on the node",
+                filters.limits.missing_driver(node).unwrap_or_default()
+            )
+        }
         Reason::Cordoned => "cordoned".to_owned(),
         Reason::Affinity => "no pod that the pod affinity requires is in its domain".to_owned(),
         Reason::AntiAffinity => "a pod that the anti-affinity excludes is in its domain".to_owned(),
@@ -183,6 +189,7 @@ fn remedy(reason: Reason) -> &'static str {
         Reason::Resources { .. } => "Lower the request, remove other pods, or add a node",
         Reason::DiskInUse | Reason::ClaimInUse => "Stop the pod that uses the volume",
         Reason::VolumeLimit => "Move pods with volumes, or add a node",
+        Reason::DriverMissing => "Run the CSI driver of the volume on a node",
         Reason::Volumes { violates_affinity: false, is_missing: false, .. } => {
             "Create a matching PersistentVolume, or add capacity to the StorageClass"
         }

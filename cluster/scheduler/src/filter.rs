@@ -29,7 +29,7 @@ pub(crate) struct Filters<'a> {
     pub volumes: Option<PodVolumes<'a>>,
     pub spread: Vec<RequiredConstraint<'a>>,
     pub devices: Option<PodDevices<'a>>,
-    limits: VolumeLimits,
+    pub limits: VolumeLimits,
     affinity: Option<PodAffinity<'a>>,
     /// The pod's `nodeName`.
     requested_node: Option<&'a str>,

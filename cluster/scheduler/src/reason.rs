@@ -20,6 +20,7 @@ pub(crate) enum Reason {
     DiskInUse,
     ClaimInUse,
     VolumeLimit,
+    DriverMissing,
     Volumes {
         violates_affinity: bool,
         unbindable: Option<Unbindable>,
@@ -63,7 +64,7 @@ impl Reason {
             Self::Ports => Plugin::NodePorts,
             Self::Resources { .. } => Plugin::NodeResourcesFit,
             Self::DiskInUse | Self::ClaimInUse => Plugin::VolumeRestrictions,
-            Self::VolumeLimit => Plugin::NodeVolumeLimits,
+            Self::VolumeLimit | Self::DriverMissing => Plugin::NodeVolumeLimits,
             Self::Volumes { .. } => Plugin::VolumeBinding,
             Self::VolumeZone => Plugin::VolumeZone,
             Self::SpreadLabel | Self::Spread => Plugin::PodTopologySpread,
@@ -85,10 +86,10 @@ impl Reason {
         }
     }
 
-    /// Returns the texts. Those of resources and extenders depend on the pod, and are not included.
+    /// Returns the texts. Those of resources, drivers and extenders depend on the pod, and are not included.
     pub fn texts(self) -> Vec<&'static str> {
         let text = match self {
-            Self::Resources { .. } | Self::Extender { .. } => return Vec::new(),
+            Self::Resources { .. } | Self::DriverMissing | Self::Extender { .. } => return Vec::new(),
             Self::Volumes { violates_affinity, unbindable, is_missing } => {
                 let texts = [
                     (violates_affinity, "node(s) didn't match PersistentVolume's node affinity"),

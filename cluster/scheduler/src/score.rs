@@ -44,6 +44,7 @@ pub(crate) fn totals(filters: &Filters, fit: &Fit) -> Vec<i64> {
             Plugin::InterPodAffinity => pod_affinity::scores(pod, profile, cluster, nodes),
             Plugin::ImageLocality => image_locality::scores(pod.spec(), &cluster.nodes, nodes),
             Plugin::DynamicResources => by_devices(&fit.devices),
+            Plugin::VolumeBinding => filters.volumes.as_ref().and_then(|volumes| volumes.scores(nodes)),
             _ => None,
         };
         totals.iter_mut().zip(scores.unwrap_or_default()).for_each(|(total, score)| *total += weight * score);

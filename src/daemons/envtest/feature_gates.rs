@@ -5,14 +5,18 @@ use anyhow::{Result, bail};
 /// The gates that Kubernetes 1.36 enables by default, an empty line, and those that it disables.
 const DEFAULTS: &str = include_str!("feature_gates.txt");
 /// Gates that Kubernetes disables and Trireme implements. `--runtime-config` enables their API.
-const IMPLEMENTED: [&str; 7] = [
+const IMPLEMENTED: [&str; 11] = [
     "ClusterTrustBundle",
     "ClusterTrustBundleProjection",
     "DRADeviceTaintRules",
     "GangScheduling",
     "GenericWorkload",
+    "HPAScaleToZero",
+    "PersistentVolumeClaimUnusedSinceTime",
     "PodCertificateRequest",
+    "StorageCapacityScoring",
     "StorageVersionMigrator",
+    "VolumeLimitScaling",
 ];
 
 /// Checks one entry such as `WatchList=true`.

@@ -6,6 +6,7 @@
 //! - `ephemeral`: claims of generic ephemeral volumes
 //! - `attach`: attaches CSI volumes to nodes
 //! - `protection`: keeps claims and volumes while they are in use; `class_protection` keeps VolumeAttributesClasses
+//! - `unused`: the condition of claims that no pod needs
 
 pub(crate) mod attach;
 pub(crate) mod binder;
@@ -15,6 +16,7 @@ pub(crate) mod keep_data;
 pub(crate) mod local;
 mod plan;
 pub(crate) mod protection;
+mod unused;
 
 use client::EventType;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

@@ -1,17 +1,19 @@
 //! Protection of storage in use: finalizers keep claims while a pod uses them, and volumes while they are bound.
 //! This controller adds and removes them. Before it releases a claim, it passes `trireme.io/keep-data` on to the volume.
+//! It also writes the condition `Unused` of claims.
 
-use super::keep_data;
+use super::{keep_data, unused};
 use crate::{
     api_errors::ignore_not_found,
     caches::{BY_CLAIM, claim_key},
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, name, namespace},
-    pods::node_name,
+    objects::{api_in, name, namespace, update_status},
+    pods::{is_active, node_name},
     selection::Selection,
 };
 use client::{Api, ObjectKey};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use rules::volumes::{claim_of, claims_of, class_of_claim, is_made_for};
@@ -26,9 +28,9 @@ const USER_RECHECK: Duration = Duration::from_secs(5);
 /// Keys with a namespace are claims, those without are volumes.
 pub(crate) async fn run(context: ControllerContext, selection: Selection) {
     let pods = pod_keys(&context.caches.pods, |change| {
-        let ends = change.new.as_ref().is_none_or(|pod| crate::pods::is_deleting(pod));
+        let starts_or_ends = change.old.is_none() || change.new.as_ref().is_none_or(|pod| !is_active(pod));
         let pod = change.latest();
-        let claims = claims_of(pod).filter(|_| ends);
+        let claims = claims_of(pod).filter(|_| starts_or_ends);
         claims.map(|claim| ObjectKey::new(namespace(&pod.metadata), claim)).collect::<Vec<_>>()
     });
     let mut sources = Vec::from_iter(selection.has("persistentvolumeclaim-protection").then_some(pods));
@@ -98,23 +100,30 @@ impl Controller for VolumeProtectionController {
         // The update below fails if the claim has changed since, so the volume gets its last annotation.
         keep_data::pass_on(&self.context, &claim).await?;
         let is_deleting = claim.metadata.deletion_timestamp.is_some();
-        let in_use = is_deleting && self.has_cached_user(&claim);
+        let in_use = is_deleting && self.has_cached_pod(&claim, blocks_deletion);
         if is_deleting && !in_use && self.has_user(&claim).await? {
             return Ok(Some(USER_RECHECK));
         }
+        let api: Api<PersistentVolumeClaim> = api_in(&self.context.client, &key.namespace);
+        let is_needed = self.has_cached_pod(&claim, unused::needs_claim);
         if let Some(metadata) = with_finalizer(&claim.metadata, CLAIM_FINALIZER, in_use) {
-            let api: Api<PersistentVolumeClaim> = api_in(&self.context.client, &key.namespace);
             let changed = PersistentVolumeClaim { metadata, ..(*claim).clone() };
             ignore_not_found(api.replace(&key.name, &params, &changed).await)?;
+        } else if let Some(changed) = unused::with_condition(&claim, is_needed, Timestamp::now()) {
+            ignore_not_found(update_status(&api, &caches.claims, &changed).await)?;
         }
         Ok(None)
     }
 }
 
 impl VolumeProtectionController {
-    fn has_cached_user(&self, claim: &PersistentVolumeClaim) -> bool {
+    fn has_cached_pod(
+        &self,
+        claim: &PersistentVolumeClaim,
+        uses: fn(&Pod, &PersistentVolumeClaim) -> bool,
+    ) -> bool {
         let key = claim_key(namespace(&claim.metadata), name(&claim.metadata));
-        self.context.caches.pods.by_index(BY_CLAIM, &key).iter().any(|pod| blocks_deletion(pod, claim))
+        self.context.caches.pods.by_index(BY_CLAIM, &key).iter().any(|pod| uses(pod, claim))
     }
 
     /// Queries the API before a claim is released, as the cache may lack a new pod.

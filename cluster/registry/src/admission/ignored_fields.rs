@@ -57,11 +57,6 @@ const IGNORED: &[Ignored] = &[
         effect: "no node can mount this volume: clone the repository in an init container",
     },
     Ignored { parent: "PersistentVolumeSpec", fields: VOLUMES, effect: VOLUME },
-    Ignored {
-        parent: "CSIDriverSpec",
-        fields: &["preventPodSchedulingIfMissing"],
-        effect: "no effect: pods are also placed on nodes without the driver",
-    },
 ];
 
 /// Annotations of pods for the CNI plugin `bandwidth`.

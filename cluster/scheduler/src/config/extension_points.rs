@@ -41,12 +41,11 @@ const DEPENDENT: [&str; 7] =
     ["preFilter", "preScore", "reserve", "preBind", "postBind", "placementGenerate", "placementScore"];
 
 /// Plugins at extension points where kube-scheduler has them, too, and where they have no switch here.
-const WITHOUT_SWITCH: [(&str, Plugin); 5] = [
+const WITHOUT_SWITCH: [(&str, Plugin); 4] = [
     ("preEnqueue", DynamicResources),
     ("preEnqueue", DefaultPreemption),
     ("preEnqueue", GangScheduling),
     ("postFilter", DynamicResources),
-    ("score", VolumeBinding),
 ];
 
 /// Sets the plugins and weights of a profile. Errors and warnings begin with the path below `plugins`.

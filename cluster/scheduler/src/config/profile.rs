@@ -8,10 +8,11 @@ use k8s_openapi::api::core::v1::{NodeAffinity, TopologySpreadConstraint};
 use std::time::Duration;
 
 /// Plugins that score nodes, with their default weights.
-pub(super) const SCORES: [(Plugin, i64); 8] = [
+pub(super) const SCORES: [(Plugin, i64); 9] = [
     (Plugin::TaintToleration, 3),
     (Plugin::NodeAffinity, 2),
     (Plugin::NodeResourcesFit, 1),
+    (Plugin::VolumeBinding, 1),
     (Plugin::PodTopologySpread, 2),
     (Plugin::InterPodAffinity, 2),
     (Plugin::DynamicResources, 2),

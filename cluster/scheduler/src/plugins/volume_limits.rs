@@ -1,4 +1,5 @@
-//! Limit of attached volumes per node and CSI driver (`allocatable.count` of the CSINode).
+//! Limit of attached volumes per node and CSI driver (`allocatable.count` of the CSINode), and drivers that must be on the node
+//! before a pod is (`preventPodSchedulingIfMissing`).
 
 use crate::{
     reason::Reason,
@@ -22,6 +23,8 @@ struct DriverVolumes {
     driver: String,
     handles: Vec<String>,
     usage: Arc<Column<Option<VolumeUsage>>>,
+    /// By node. It is empty if pods need not wait for the driver.
+    is_missing: Vec<bool>,
 }
 
 /// Additional users of each volume.
@@ -37,14 +40,24 @@ impl VolumeLimits {
             let changes = &cluster.nodes.volume_changes;
             let usage =
                 cluster.cached.volume_usage.get(&driver, changes, |(), node| usage(&driver, node, cluster));
-            DriverVolumes { driver, handles, usage }
+            let is_missing = missing_on_nodes(&driver, cluster);
+            DriverVolumes { driver, handles, usage, is_missing }
         };
         Self(by_driver.into_iter().map(with_usage).collect())
     }
 
     #[inline]
     pub fn check(&self, node: NodeId, change: &Change) -> Option<Reason> {
+        if self.missing_driver(node).is_some() {
+            return Some(Reason::DriverMissing);
+        }
         self.0.iter().any(|volumes| volumes.exceed_limit(node, change)).then_some(Reason::VolumeLimit)
+    }
+
+    /// Returns a driver for which the pod must wait on this node.
+    pub fn missing_driver(&self, node: NodeId) -> Option<&str> {
+        let missing = self.0.iter().find(|volumes| volumes.is_missing.get(node) == Some(&true));
+        missing.map(|volumes| volumes.driver.as_str())
     }
 
     pub fn count(&self, other: &PodInfo, cluster: &ClusterState, sign: i64, change: &mut Change) {
@@ -77,6 +90,19 @@ impl DriverVolumes {
     }
 }
 
+fn missing_on_nodes(driver: &str, cluster: &ClusterState) -> Vec<bool> {
+    let storage = &cluster.storage;
+    match storage.drivers.get(driver).and_then(|driver| driver.spec.prevent_pod_scheduling_if_missing) {
+        Some(true) => cluster
+            .nodes
+            .infos
+            .iter()
+            .map(|info| storage.registration(&info.name, driver).is_none())
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
 fn usage(driver: &str, node: NodeId, cluster: &ClusterState) -> Option<VolumeUsage> {
     let info = &cluster.nodes.infos[node];
     let storage = &cluster.storage;
@@ -93,12 +119,41 @@ fn usage(driver: &str, node: NodeId, cluster: &ClusterState) -> Option<VolumeUsa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{node, object, pod, put_storage};
+    use crate::decision::Decision;
+    use crate::testing::{node, object, plan, pod, put_storage};
     use serde_json::json;
 
     fn pod_with_claims(name: &str, claims: &[&str]) -> Arc<PodInfo> {
         let volume = |claim: &&str| json!({ "name": claim, "persistentVolumeClaim": { "claimName": claim } });
         pod(name, json!({ "spec": { "volumes": claims.iter().map(volume).collect::<Vec<_>>() } }))
+    }
+
+    #[test]
+    fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
+        let mut cluster = ClusterState::default();
+        cluster.put_node(node("with", json!({})));
+        cluster.put_node(node("without", json!({})));
+        let class = json!({ "metadata": { "name": "dynamic" }, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer" });
+        put_storage(&mut cluster, "class", class);
+        let claim = json!({ "metadata": { "name": "c" }, "spec": { "storageClassName": "dynamic" } });
+        put_storage(&mut cluster, "claim", claim);
+        let csi_node = object(json!({ "spec": { "drivers": [{ "name": "d", "nodeID": "n" }] } }));
+        cluster.storage.set_csi_node("with", Some(csi_node), &mut cluster.nodes);
+        for (prevents, expected) in [(false, None), (true, Some(Reason::DriverMissing))] {
+            let driver = object(json!({ "spec": { "preventPodSchedulingIfMissing": prevents } }));
+            cluster.storage.drivers.insert("d".into(), driver);
+            let limits = VolumeLimits::new(&pod_with_claims("p", &["c"]), &cluster);
+            assert_eq!([0, 1].map(|node| limits.check(node, &Change::new())), [None, expected]);
+        }
+        cluster.storage.set_csi_node("with", None, &mut cluster.nodes);
+        let Decision::Unschedulable(failure) = plan(&cluster, &pod_with_claims("p", &["c"])) else {
+            panic!("no node fits")
+        };
+        assert!(
+            failure.message.contains("2 d CSI driver is not installed on the node"),
+            "{}",
+            failure.message
+        );
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl SchedulingLoop {
 
     pub(super) fn on_driver(&mut self, change: &Change<CSIDriver>) {
         storage::set(&mut self.cluster.storage.drivers, &change.key.name, change.new.clone());
-        self.wake("CSIDriverUpdate", Plugin::VolumeBinding);
+        self.wake("CSIDriverUpdate", PluginSet::new(&[Plugin::VolumeBinding, Plugin::NodeVolumeLimits]));
     }
 
     pub(super) fn on_capacity(&mut self, change: &Change<CSIStorageCapacity>) {

@@ -8,7 +8,7 @@ use super::{
 use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
-    storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
+    storage::v1::{CSIDriver, CSINode, CSINodeDriver, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 use kube::ResourceExt;
 use rules::volume_space::Promises;
@@ -93,8 +93,12 @@ impl StorageObjects {
 
     /// Returns the number of volumes of a driver that can be attached to the node.
     pub fn volume_limit(&self, node: &str, driver: &str) -> Option<i64> {
-        let registered = self.csi_nodes.get(node)?.spec.drivers.iter().find(|own| own.name == driver)?;
-        Some(i64::from(registered.allocatable.as_ref()?.count?))
+        Some(i64::from(self.registration(node, driver)?.allocatable.as_ref()?.count?))
+    }
+
+    /// Returns the entry of a driver that runs on the node.
+    pub fn registration(&self, node: &str, driver: &str) -> Option<&CSINodeDriver> {
+        self.csi_nodes.get(node)?.spec.drivers.iter().find(|registered| registered.name == driver)
     }
 
     /// Returns the CSI volumes of the pod's claims, those to be provisioned included.

@@ -14,8 +14,13 @@ use std::collections::HashMap;
 /// node, so they are filed by a label that they require.
 #[derive(Default)]
 pub(super) struct Segments {
-    by_label: HashMap<String, HashMap<String, Vec<LabelSelector>>>,
-    others: Vec<LabelSelector>,
+    by_label: HashMap<String, HashMap<String, Vec<Segment>>>,
+    others: Vec<Segment>,
+}
+
+struct Segment {
+    nodes: LabelSelector,
+    free_bytes: i64,
 }
 
 impl Segments {
@@ -52,14 +57,20 @@ impl Segments {
                     .or_default(),
                 None => &mut segments.others,
             };
-            list.push(selector);
+            let free_bytes = capacity.capacity.as_ref().and_then(bytes).unwrap_or(0);
+            list.push(Segment { nodes: selector, free_bytes });
         }
         Some(segments)
     }
 
-    pub fn contain(&self, node: &Node) -> bool {
+    /// Returns the free space of the node's largest segment; `None` if none has room for the volume.
+    pub fn free_bytes(&self, node: &Node) -> Option<i64> {
         let filed = self.by_label.iter().filter_map(|(key, by_value)| by_value.get(node.labels().get(key)?));
-        filed.flatten().chain(&self.others).any(|selector| selector.matches_labels(node.labels()))
+        let segments = filed.flatten().chain(&self.others);
+        segments
+            .filter(|segment| segment.nodes.matches_labels(node.labels()))
+            .map(|segment| segment.free_bytes)
+            .max()
     }
 }
 

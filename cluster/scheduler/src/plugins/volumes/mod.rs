@@ -12,6 +12,7 @@ mod zone;
 use crate::{
     config::Profile,
     plugin_set::Plugin,
+    plugins::MAX_SCORE,
     reason::{Reason, Unbindable},
     state::{
         ClusterState, NodeMatch,
@@ -28,7 +29,7 @@ use rules::volumes::{
     PROVISIONING_FAILURE, SELECTED_NODE, claim_of, class_of_claim, fits_node, is_bound, is_made_for,
     requested, volume_name, waits_for_consumer,
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 use unbound::{Source, UnboundClaim};
 
 pub(crate) use transfer::spec_for_return;
@@ -144,6 +145,28 @@ impl<'a> PodVolumes<'a> {
     pub fn steps(&self, node: &Node) -> Vec<VolumeStep> {
         let sources = self.sources(node).unwrap_or_default();
         self.unbound.iter().zip(sources).filter_map(|(claim, source)| claim.step(source, node)).collect()
+    }
+
+    /// Prefers the nodes on which the new volumes take the smallest share of the published capacity.
+    pub fn scores(&self, nodes: &[NodeId]) -> Option<Vec<i64>> {
+        let has_capacities = self.unbound.iter().any(|claim| claim.segments.is_some());
+        has_capacities.then(|| nodes.iter().map(|node| self.score(self.nodes.object(*node))).collect())
+    }
+
+    fn score(&self, node: &Node) -> i64 {
+        // Requested and free bytes.
+        let mut by_class: BTreeMap<&str, (i128, i128)> = BTreeMap::new();
+        for (unbound, source) in self.unbound.iter().zip(self.sources(node).unwrap_or_default()) {
+            let free_bytes = unbound.segments.as_ref().and_then(|segments| segments.free_bytes(node));
+            if let (Source::New, Some(free_bytes)) = (source, free_bytes) {
+                let (sum, _) =
+                    by_class.entry(class_of_claim(unbound.claim)).or_insert((0, free_bytes.into()));
+                *sum += i128::from(requested(unbound.claim));
+            }
+        }
+        let max = i128::from(MAX_SCORE);
+        let scores = by_class.values().map(|(sum, free)| max - (sum * max / free.max(&1)).min(max));
+        scores.sum::<i128>() as i64 / by_class.len().max(1) as i64
     }
 
     fn sources(&self, node: &Node) -> Result<Vec<Source<'a>>, Unbindable> {

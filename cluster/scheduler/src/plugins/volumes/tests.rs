@@ -187,7 +187,12 @@ fn published_capacity_restricts_provisioning() {
     assert_eq!(decide(&cluster), "volumes on n1: provision on n1");
     track(&mut cluster, true);
     assert_eq!(decide(&cluster), "volumes on n2: provision on n2");
+    for (free, emptiest) in [("3Gi", "n2"), ("20Gi", "n1")] {
+        publish(&mut cluster, "a", json!({ "capacity": free }));
+        assert_eq!(decide(&cluster), format!("volumes on {emptiest}: provision on {emptiest}"));
+    }
 
+    publish(&mut cluster, "a", json!({ "capacity": "1Gi" }));
     publish(&mut cluster, "b", json!({ "capacity": "9Gi", "maximumVolumeSize": "1Gi" }));
     assert_eq!(decide(&cluster), format!("0/2 nodes are available: 2 {REASON_CAPACITY}."));
     cluster.storage.capacities.clear();

@@ -28,7 +28,7 @@ pub(super) struct UnboundClaim<'a> {
     /// Positions in `volumes`, by the only host that can use them; `None` for the others.
     by_host: HashMap<Option<&'a str>, Vec<usize>>,
     /// Topology segments with room for a new volume; `None` if the driver does not track capacity.
-    segments: Option<capacity::Segments>,
+    pub segments: Option<capacity::Segments>,
     /// Policy and bytes of a new local volume; `None` if it needs no promise of space, or has one.
     pub space: Option<(SizePolicy, u64)>,
 }
@@ -84,7 +84,7 @@ impl<'a> UnboundClaim<'a> {
             return Err(Unbindable::NoMatch);
         }
         match &self.segments {
-            Some(segments) if !segments.contain(node) => Err(Unbindable::Capacity),
+            Some(segments) if segments.free_bytes(node).is_none() => Err(Unbindable::Capacity),
             _ => Ok(Source::New),
         }
     }

@@ -86,8 +86,40 @@ pub fn all(cluster: &Cluster) {
     assert_eq!(read("both.pem"), key + &chain);
     assert_eq!(name_of(&request_of(cluster, "issued")), name_of(&request));
 
-    cluster.k("-n box delete pod issued denied --timeout=120s");
+    many_bundles(cluster, &next);
+    cluster.k("-n box delete pod issued denied bundles --timeout=120s");
     cluster.k(&format!("delete clustertrustbundle {BUNDLE}"));
+}
+
+/// A pod waits for a bundle that it requires, but not for optional ones, and can have more than 100.
+fn many_bundles(cluster: &Cluster, ca: &Ca) {
+    let by_name = (0..101).map(|number| json!({"name": BUNDLE, "path": format!("{number}.pem")}));
+    let others = [
+        json!({"name": "late", "path": "late.pem"}),
+        json!({"name": "missing", "optional": true, "path": "missing.pem"}),
+        json!({"signerName": SIGNER, "optional": true, "path": "no-selector.pem"}),
+    ];
+    let volume = |name: &str, bundles: Vec<Value>| {
+        let sources = Vec::from_iter(bundles.iter().map(|bundle| json!({"clusterTrustBundle": bundle})));
+        json!({"name": name, "projected": {"sources": sources}})
+    };
+    let mounts = ["many", "others"].map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
+    let container =
+        json!({"name": "main", "image": BUSYBOX, "command": ["sleep", "3600"], "volumeMounts": mounts});
+    let volumes = [volume("many", by_name.collect()), volume("others", others.into())];
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "bundles", "namespace": "box"},
+        "spec": {"terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes}});
+    cluster.apply(&pod.to_string());
+    wait_for_event(cluster, "bundles", "late");
+    assert_eq!(cluster.field("pod/bundles -n box", ".status.phase"), "Pending");
+
+    let late = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
+        "metadata": {"name": "late"}, "spec": {"trustBundle": ca.pem()}});
+    cluster.apply(&late.to_string());
+    cluster.k("-n box wait --for=condition=Ready pod/bundles --timeout=120s");
+    let files = "/many/0.pem /many/100.pem /others/late.pem /others/missing.pem /others/no-selector.pem";
+    assert_eq!(cluster.k(&format!("-n box exec bundles -- cat {files}")), ca.pem().repeat(3));
+    cluster.k("delete clustertrustbundle late");
 }
 
 fn new_ca() -> Ca {

@@ -397,6 +397,7 @@ fn sources_of_certificates_are_validated() {
         (&certificate("keyPath: k, certificateChainPath: k"), "conflicting duplicate paths"),
         (&certificate("maxExpirationSeconds: 3600"), "specify at least one of"),
         (&certificate("keyPath: k, maxExpirationSeconds: 60"), "must be >= 3600"),
+        (&certificate("keyPath: k, maxExpirationSeconds: 7862401"), "must be <= 7862400"),
     ] {
         let message = refusal(created(source));
         assert!(message.contains(expected), "{source}: {message}");

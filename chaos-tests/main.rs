@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use chaos::live::plan::Fault;
-use chaos::live::run;
-use chaos::sim::batch::{self, Batch};
-use chaos::sim::scenario::Scenario;
-use chaos::{history, invariants};
+use chaos_tests::live::plan::Fault;
+use chaos_tests::live::run;
+use chaos_tests::sim::batch::{self, Batch};
+use chaos_tests::sim::scenario::Scenario;
+use chaos_tests::{history, invariants};
 use clap::{Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 

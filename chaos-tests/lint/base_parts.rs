@@ -14,27 +14,30 @@ const SECRET_FIELD: &str = concat!(
 
 /// Files that may rename, each with its reason.
 const RENAMES: &[(&str, &str)] = &[
-    ("cluster/agent/src/network_only/files.rs", "replaces a symbolic link"),
-    ("cluster/agent/src/volumes/atomic.rs", "replaces a symbolic link"),
-    ("cluster/agent/src/volumes/by_claim.rs", "hides a symbolic link"),
-    ("cluster/agent/src/volumes/empty_dir.rs", "publishes a directory"),
-    ("cluster/agent/src/volumes/kept.rs", "moves the data of volumes"),
-    ("cluster/agent/src/volumes/kept_copy.rs", "publishes a directory"),
-    ("cluster/agent/src/volumes/local.rs", "moves the data of volumes"),
-    ("cluster/agent/src/volumes/removal.rs", "moves files to lost+found"),
-    ("cluster/agent/src/volumes/scratch.rs", "publishes a directory"),
-    ("cluster/apiserver/src/audit/file.rs", "rotates a log"),
-    ("cluster/network/src/dns/process.rs", "replaces a socket"),
-    ("cluster/observe/src/logs/retention.rs", "moves logs"),
-    ("cluster/runtime/src/image/cache.rs", "publishes a blob that its caller creates by path"),
-    ("cluster/runtime/src/image/loaded.rs", "moves an extracted layer to the name of its digest"),
-    ("cluster/runtime/src/image/store/garbage.rs", "moves a directory before its removal"),
-    ("cluster/runtime/src/image/store/layers.rs", "publishes a directory"),
-    ("cluster/runtime/src/requirements.rs", "tries a rename in an overlay"),
-    ("cluster/runtime/src/shim/log.rs", "rotates a log"),
-    ("cluster/runtime/src/trash.rs", "moves a directory before its removal"),
-    ("cluster/runtime/src/tree.rs", "moves a directory before its removal"),
-    ("cluster/store/src/disk.rs", "the simulator replaces this layer, to crash between any two operations"),
+    ("cluster/node/agent/src/network_only/files.rs", "replaces a symbolic link"),
+    ("cluster/node/agent/src/volumes/atomic.rs", "replaces a symbolic link"),
+    ("cluster/node/agent/src/volumes/by_claim.rs", "hides a symbolic link"),
+    ("cluster/node/agent/src/volumes/empty_dir.rs", "publishes a directory"),
+    ("cluster/node/agent/src/volumes/kept.rs", "moves the data of volumes"),
+    ("cluster/node/agent/src/volumes/kept_copy.rs", "publishes a directory"),
+    ("cluster/node/agent/src/volumes/local.rs", "moves the data of volumes"),
+    ("cluster/node/agent/src/volumes/removal.rs", "moves files to lost+found"),
+    ("cluster/node/agent/src/volumes/scratch.rs", "publishes a directory"),
+    ("cluster/control-plane/apiserver/src/audit/file.rs", "rotates a log"),
+    ("cluster/node/network/src/dns/process.rs", "replaces a socket"),
+    ("cluster/shared/observe/src/logs/retention.rs", "moves logs"),
+    ("cluster/node/runtime/src/image/cache.rs", "publishes a blob that its caller creates by path"),
+    ("cluster/node/runtime/src/image/loaded.rs", "moves an extracted layer to the name of its digest"),
+    ("cluster/node/runtime/src/image/store/garbage.rs", "moves a directory before its removal"),
+    ("cluster/node/runtime/src/image/store/layers.rs", "publishes a directory"),
+    ("cluster/node/runtime/src/requirements.rs", "tries a rename in an overlay"),
+    ("cluster/node/runtime/src/shim/log.rs", "rotates a log"),
+    ("cluster/node/runtime/src/trash.rs", "moves a directory before its removal"),
+    ("cluster/node/runtime/src/tree.rs", "moves a directory before its removal"),
+    (
+        "cluster/control-plane/store/src/disk.rs",
+        "the simulator replaces this layer, to crash between any two operations",
+    ),
     ("src/commands/envtest.rs", "replaces a symbolic link"),
     ("src/daemons/agent/kubelet_dir.rs", "replaces a directory by a symbolic link"),
     ("src/daemons/balancer/image_registry/storage.rs", "publishes an upload that spans several requests"),
@@ -52,7 +55,7 @@ fn product_code() -> Vec<(String, String)> {
         let name = path.strip_prefix(super::root()).unwrap().display().to_string();
         let is_product = name.starts_with("src/") || name.starts_with("cluster/");
         let is_test = name.contains("/tests/") || name.ends_with("tests.rs");
-        if is_product && !is_test && !name.starts_with("cluster/base/") {
+        if is_product && !is_test && !name.starts_with("cluster/shared/base/") {
             let mut text = std::fs::read_to_string(&path).expect("readable source");
             text.truncate(text.find("mod tests {").unwrap_or(text.len()));
             files.push((name, text));
@@ -107,7 +110,7 @@ fn the_label_selector_of_kube_is_unused() {
 #[test]
 fn the_api_crate_uses_neither_files_nor_jitter() {
     let mut users = files_with("atomic_file|Backoff::jittered");
-    users.retain(|name| name.starts_with("cluster/api/"));
+    users.retain(|name| name.starts_with("cluster/shared/api/"));
     assert_only(users, &[], "the api crate must stay free of I/O and randomness");
 }
 

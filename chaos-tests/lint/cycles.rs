@@ -236,7 +236,7 @@ fn tests_and_benchmarks_are_covered() {
     let crates = crates();
     for (dir, file) in [
         ("src", "main.rs"),
-        ("cluster/api/src", "lib.rs"),
+        ("cluster/shared/api/src", "lib.rs"),
         ("benches/src", "api/mod.rs"),
         ("chaos-tests", "sim/mod.rs"),
         ("chaos-tests/e2e", "cluster/mod.rs"),

@@ -30,5 +30,8 @@ fn every_package_uses_the_same_features() {
             }
         }
     }
-    assert!(missing.is_empty(), "cluster/features/Cargo.toml needs these crates and features: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "cluster/shared/features/Cargo.toml needs these crates and features: {missing:#?}"
+    );
 }

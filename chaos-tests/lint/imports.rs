@@ -1,125 +1,20 @@
 //! Allowed dependencies between the crates of this workspace, and banned third-party crates.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// Crate, and the workspace crates that it may import. Every crate must be listed.
-const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
-    ("trireme-api", &[]),
-    ("trireme-store", &[]),
-    ("trireme-volume-data", &[]),
-    ("trireme-test-support", &[]),
-    ("trireme-test-runner", &["trireme-test-support"]),
-    ("trireme-fake-api", &["trireme-rules", "trireme-api", "trireme-client"]),
-    ("trireme-features", &[]),
-    ("trireme-base", &[]),
-    ("trireme-https", &[]),
-    ("trireme-console", &[]),
-    ("trireme-undo", &["trireme-api", "trireme-rules"]),
-    // Traces connections and predicts drains with the code that decides them.
-    (
-        "trireme-why",
-        &[
-            "trireme-api",
-            "trireme-client",
-            "trireme-rules",
-            "trireme-fencing",
-            "trireme-network",
-            "trireme-scheduler",
-        ],
-    ),
-    ("trireme-client", &["trireme-api"]),
-    ("trireme-fencing", &[]),
-    ("trireme-fencing-model", &["trireme-fencing"]),
-    ("trireme-rules", &["trireme-api", "trireme-fencing"]),
-    ("trireme-corefile", &["trireme-api"]),
-    ("trireme-grpc", &[]),
-    ("trireme-observe", &["trireme-api"]),
-    ("trireme-pki", &["trireme-api"]),
-    (
-        "trireme-registry",
-        &[
-            "trireme-api",
-            "trireme-store",
-            "trireme-pki",
-            "trireme-grpc",
-            "trireme-corefile",
-            "trireme-observe",
-        ],
-    ),
-    ("trireme-import", &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry"]),
-    (
-        "trireme-apiserver",
-        &[
-            "trireme-api",
-            "trireme-store",
-            "trireme-pki",
-            "trireme-registry",
-            "trireme-rules",
-            "trireme-observe",
-        ],
-    ),
-    ("trireme-backup", &["trireme-api", "trireme-client", "trireme-store"]),
-    ("trireme-terminal", &["trireme-api"]),
-    // Signs certificates and rotates keys.
-    (
-        "trireme-controllers",
-        &["trireme-api", "trireme-client", "trireme-rules", "trireme-fencing", "trireme-pki"],
-    ),
-    ("trireme-faults", &["trireme-client", "trireme-pki"]),
-    ("trireme-cluster-chaos", &["trireme-faults", "trireme-test-support"]),
-    ("trireme-gateway", &["trireme-api"]),
-    ("trireme-gateway-controller", &["trireme-api", "trireme-client", "trireme-rules", "trireme-gateway"]),
-    ("trireme-scheduler", &["trireme-api", "trireme-client", "trireme-rules"]),
-    ("trireme-runtime", &["trireme-fencing"]),
-    ("trireme-network", &["trireme-api", "trireme-client", "trireme-rules", "trireme-corefile"]),
-    (
-        "trireme-agent",
-        &[
-            "trireme-api",
-            "trireme-client",
-            "trireme-rules",
-            "trireme-fencing",
-            "trireme-runtime",
-            "trireme-network",
-            "trireme-pki",
-            "trireme-volume-data",
-            "trireme-grpc",
-            "trireme-observe",
-        ],
-    ),
-    // A feature imports the crates in which it registers. None of them imports it.
-    (
-        "trireme-volumes",
-        &[
-            "trireme-agent",
-            "trireme-api",
-            "trireme-apiserver",
-            "trireme-backup",
-            "trireme-client",
-            "trireme-controllers",
-            "trireme-registry",
-            "trireme-rules",
-            "trireme-runtime",
-            "trireme-store",
-            "trireme-terminal",
-            "trireme-volume-data",
-            "trireme-why",
-        ],
-    ),
+/// Each directory of `cluster`, and those whose crates it may import besides its own. The product imports no tests.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("shared", &[]),
+    ("control-plane", &["shared"]),
+    ("node", &["shared"]),
+    ("additions", &["shared", "control-plane", "node"]),
 ];
 
-/// Crates that all may import.
-const COMMON_CRATES: &[&str] = &["trireme-base", "trireme-features", "trireme-https"];
-
-/// Crates that may import all others. No crate may import them.
-const TOP_LEVEL_CRATES: &[&str] =
-    &["trireme", "chaos-tests", "chaos-controllers", "trireme-benches", "trireme-lint"];
-
 /// Crates that `api` and `rules` must not import: they do no I/O and use no async runtime or randomness.
-const BANNED_WITHOUT_IO: &[&str] =
-    &["tokio", "hyper", "rand", "rustix", "trireme-https", "reqwest", "openraft"];
+const BANNED_WITHOUT_IO: &[&str] = &["tokio", "hyper", "rand", "rustix", "https", "reqwest", "openraft"];
 
 /// Crates that no dependency may pull in: second TLS backends, C++ code, and unsafe or unmaintained crates.
 const BANNED: &[&str] = &["aws-lc-sys", "aws-lc-rs", "openssl-sys", "native-tls", "rsa", "serde_yml", "im"];
@@ -159,30 +54,80 @@ pub fn dependencies() -> BTreeMap<String, Vec<String>> {
         .collect()
 }
 
+/// Returns the packages of the workspace with their metadata, by their directories.
+fn members() -> BTreeMap<&'static Path, &'static serde_json::Value> {
+    let packages = metadata()["packages"].as_array().unwrap().iter();
+    let with_directory = |package: &'static serde_json::Value| {
+        let directory = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
+        (directory.strip_prefix(super::root()).unwrap(), package)
+    };
+    packages.filter(|package| package["source"].is_null()).map(with_directory).collect()
+}
+
+/// Returns whether the crate in one directory may import the crate in another.
+fn may_import(importer: &Path, imported: &Path) -> bool {
+    let is_in = |directory: &Path, layer: &str| directory.starts_with(Path::new("cluster").join(layer));
+    match LAYERS.iter().find(|(layer, _)| is_in(importer, layer)) {
+        Some((layer, lower)) => lower.iter().chain([layer]).any(|allowed| is_in(imported, allowed)),
+        None => !importer.starts_with("cluster"),
+    }
+}
+
 #[test]
-fn crates_import_only_allowed_crates() {
+fn imports_go_down() {
+    let members = members();
+    let dependencies = dependencies();
     let mut wrong = Vec::new();
-    for (name, imports) in dependencies() {
-        if TOP_LEVEL_CRATES.contains(&name.as_str()) {
-            continue;
-        }
-        let Some((_, allowed)) = ALLOWED_IMPORTS.iter().find(|(known, _)| *known == name) else {
-            wrong.push(format!("{name} is not in ALLOWED_IMPORTS"));
-            continue;
-        };
-        for import in imports.iter().filter(|import| *import == "trireme" || import.starts_with("trireme-")) {
-            if !allowed.contains(&import.as_str()) && !COMMON_CRATES.contains(&import.as_str()) {
-                wrong.push(format!("{name} imports {import}"));
+    for (importer, package) in &members {
+        let imports = &dependencies[package["name"].as_str().unwrap()];
+        for (imported, other) in &members {
+            if imports.iter().any(|name| other["name"] == **name) && !may_import(importer, imported) {
+                wrong.push(format!("{} imports {}", importer.display(), imported.display()));
             }
         }
     }
+    assert!(members.len() > 30, "only {} crates were found", members.len());
     assert!(wrong.is_empty(), "forbidden imports:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn imports_against_the_layers_are_found() {
+    for (importer, imported, expected) in [
+        ("cluster/node/agent", "cluster/node/runtime", true),
+        ("cluster/additions/undo", "cluster/control-plane/store", true),
+        ("chaos-tests", "cluster/additions/undo", true),
+        ("cluster/node/agent", "cluster/control-plane/store", false),
+        ("cluster/control-plane/apiserver", "cluster/additions/undo", false),
+        ("cluster/shared/api", "cluster/node/network", false),
+        ("cluster/additions/undo", "chaos-tests/fake-api", false),
+        ("cluster/other/crate", "cluster/shared/api", false),
+    ] {
+        assert_eq!(may_import(Path::new(importer), Path::new(imported)), expected, "{importer} {imported}");
+    }
+}
+
+#[test]
+fn a_crate_has_the_name_of_its_directory() {
+    for (directory, package) in members() {
+        let name = directory.file_name().map_or("trireme", |name| name.to_str().unwrap());
+        assert_eq!(package["name"], name);
+        for library in
+            package["targets"].as_array().unwrap().iter().filter(|target| target["kind"][0] == "lib")
+        {
+            assert_eq!(library["name"], name.replace('-', "_"));
+        }
+        for import in
+            package["dependencies"].as_array().unwrap().iter().filter(|import| import["path"].is_string())
+        {
+            assert!(import["rename"].is_null(), "{name} renames {}", import["name"]);
+        }
+    }
 }
 
 #[test]
 fn the_api_and_rules_crates_do_no_io() {
     let dependencies = dependencies();
-    for package in ["trireme-api", "trireme-rules"] {
+    for package in ["api", "rules"] {
         let imports = &dependencies[package];
         let wrong: Vec<_> =
             imports.iter().filter(|name| BANNED_WITHOUT_IO.contains(&name.as_str())).collect();
@@ -193,10 +138,7 @@ fn the_api_and_rules_crates_do_no_io() {
 #[test]
 fn only_the_store_imports_openraft() {
     for (name, imports) in dependencies() {
-        assert!(
-            name == "trireme-store" || !imports.iter().any(|i| i == "openraft"),
-            "{name} imports openraft"
-        );
+        assert!(name == "store" || !imports.iter().any(|i| i == "openraft"), "{name} imports openraft");
     }
 }
 

@@ -4,7 +4,7 @@ use test_support::root;
 
 use crate::{sources, tokens};
 
-const WRAPPER: &str = "cluster/client/src/resource_api.rs";
+const WRAPPER: &str = "cluster/shared/client/src/resource_api.rs";
 
 fn uses_kube_api(text: &str) -> bool {
     let code = tokens::without_tests(text).to_string();

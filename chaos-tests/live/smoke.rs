@@ -3,8 +3,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use chaos::live::plan::Fault;
-use chaos::live::run::{self, Options};
+use chaos_tests::live::plan::Fault;
+use chaos_tests::live::run::{self, Options};
 use test_support::{debian, program, releases};
 
 /// Held while a cluster runs: the tests would compete for the machine.

@@ -22,7 +22,7 @@ done
 
 program=$(CARGO_TARGET_DIR=$target_dir/instrumented deploy/release/compile.sh "$(dpkg --print-architecture)" \
     --instrument "$counters")
-cargo build --release --locked --package trireme-benches
+cargo build --release --locked --package benches
 
 work=$(mktemp -d)
 trap 'rm -r "$work"' EXIT

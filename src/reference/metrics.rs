@@ -14,12 +14,12 @@ A metric appears with its first sample. [Paths and permissions](../operate/monit
 
 /// Headings of the page, and the source files whose metrics are below them. The first match applies.
 const SECTIONS: [(&str, &str); 7] = [
-    ("Gateways: `/metrics` on port 10254 of their pods", "cluster/gateway/"),
-    ("Probes: `/metrics/probes` of nodes", "cluster/agent/src/server/info.rs"),
-    ("Containers: `/metrics/cadvisor` of nodes", "cluster/agent/src/server/stats/cadvisor.rs"),
-    ("Resources: `/metrics/resource` of nodes", "cluster/agent/src/server/stats/resource.rs"),
-    ("Nodes: `/metrics`", "cluster/agent/"),
-    ("Nodes: `/metrics`", "cluster/network/"),
+    ("Gateways: `/metrics` on port 10254 of their pods", "cluster/additions/gateway/"),
+    ("Probes: `/metrics/probes` of nodes", "cluster/node/agent/src/server/info.rs"),
+    ("Containers: `/metrics/cadvisor` of nodes", "cluster/node/agent/src/server/stats/cadvisor.rs"),
+    ("Resources: `/metrics/resource` of nodes", "cluster/node/agent/src/server/stats/resource.rs"),
+    ("Nodes: `/metrics`", "cluster/node/agent/"),
+    ("Nodes: `/metrics`", "cluster/node/network/"),
     ("Servers: `/metrics`", "cluster/"),
 ];
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use chaos::sim::batch::Batch;
-use chaos::sim::observe::OTHER_OBJECTS;
-use chaos::sim::scenario::Scenario;
+use chaos_tests::sim::batch::Batch;
+use chaos_tests::sim::observe::OTHER_OBJECTS;
+use chaos_tests::sim::scenario::Scenario;
 use clap::ValueEnum;
 
 /// Default number of seeds; `CHAOS_SEEDS` overrides it.

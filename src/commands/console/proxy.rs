@@ -54,7 +54,7 @@ impl Proxy {
         session: Session,
         settings: &Value,
     ) -> Proxy {
-        let files = console::FILES.iter().map(|(name, text)| (*name, Bytes::from(*text))).collect();
+        let files = web_console::FILES.iter().map(|(name, text)| (*name, Bytes::from(*text))).collect();
         let forwards = Forwards::new(endpoints.clone());
         Proxy { client, endpoints, session, files, settings: settings.to_string(), forwards }
     }

@@ -82,7 +82,7 @@ impl ObservabilityOptions {
                 "clientId": self.console_oidc_client_id,
                 "scopes": self.console_oidc_scopes.as_deref().unwrap_or("openid email profile"),
             });
-            config.console = console::FILES.iter().map(|(name, text)| (*name, (*text).into())).collect();
+            config.console = web_console::FILES.iter().map(|(name, text)| (*name, (*text).into())).collect();
             config.console.push(("settings.json", settings.to_string().into()));
         }
         Ok(())

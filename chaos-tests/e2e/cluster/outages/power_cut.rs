@@ -23,7 +23,7 @@ use crate::steps::test;
 const YEAR_S: i64 = 365 * 86_400;
 const NODES: [&str; 2] = ["node-1", "node-2"];
 /// Source of the library that gives a daemon its own clock and boot ID.
-const LIBRARY: &str = include_str!("../../../cluster/guests/machine.rs");
+const LIBRARY: &str = include_str!("../../../cluster-chaos/guests/machine.rs");
 
 /// The pod has a token and a claim, so it starts only when its node reaches a quorum of servers.
 const MANIFEST: &str = r#"

@@ -12,7 +12,7 @@ use super::lab::{Lab, assert_contains};
 use crate::cluster::local::{Cluster, cluster_program};
 
 /// Data directory of the server. It has the changed ConfigMap `keep/shop`, and the deleted namespace `gone`.
-const ARCHIVE: &str = "cluster/apiserver/tests/releases/0.3.tar.gz";
+const ARCHIVE: &str = "cluster/control-plane/apiserver/tests/releases/0.3.tar.gz";
 /// The volume of that namespace, and the time of its deletion.
 const VOLUME: &str = "pvc-638cf24a-2e95-401b-b6f3-84d41d69ef75";
 const DELETED_MS: u64 = 1_798_740_633_125;

@@ -26,19 +26,14 @@
 #[allow(dead_code, reason = "only servers and agents release unused memory")]
 mod allocator;
 mod api;
-mod cluster;
 mod connection;
 mod control_plane;
 mod envtest;
-mod frames;
 mod gateway;
-mod grpc;
 mod idle;
 mod lab;
-mod load;
 mod local;
 mod measure;
-mod member;
 mod node;
 mod pairs;
 mod program;
@@ -48,7 +43,6 @@ mod store_bench;
 mod tls;
 mod values;
 mod volume_backup;
-mod wire;
 
 use std::path::PathBuf;
 
@@ -90,7 +84,7 @@ enum Command {
     Gateway(gateway::Args),
     /// Runs one member of the store. Started by the benchmarks.
     #[command(hide = true)]
-    Member(member::Args),
+    Member(store_bench::member::Args),
 }
 
 /// Options of all store benchmarks.
@@ -120,7 +114,9 @@ impl Options {
 fn main() -> Result<()> {
     match Command::parse() {
         // A write passes many short tasks in sequence. On one thread this needs no wake-up of another core.
-        Command::Member(args) => runtime(Builder::new_current_thread())?.block_on(member::run(args)),
+        Command::Member(args) => {
+            runtime(Builder::new_current_thread())?.block_on(store_bench::member::run(args))
+        }
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
         Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
         Command::Envtest(args) => runtime(Builder::new_current_thread())?.block_on(envtest::run(args)),

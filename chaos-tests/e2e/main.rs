@@ -43,7 +43,7 @@ test_support::sandbox!(
 fn main() -> std::process::ExitCode {
     // SAFETY: there is no other thread yet.
     unsafe {
-        std::env::set_var(cluster::tools::USE_WEBSOCKETS, "false");
+        std::env::set_var(cluster::support::tools::USE_WEBSOCKETS, "false");
         // No test may cause traffic outside of this machine.
         std::env::set_var("TRIREME_EGRESS", "false");
     }

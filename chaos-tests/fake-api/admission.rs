@@ -1,9 +1,9 @@
 //! Admission of new objects, as far as controllers depend on it.
 
 use api::json::{Value, json};
-use api::kinds::custom_resource_definition::FINALIZER;
+use api::json::{items, set};
+use api::kinds::api_objects::custom_resource_definition::FINALIZER;
 use api::status::Cause;
-use api::value::{items, set};
 use api::{Status, meta};
 use rules::fencing::UNREACHABLE;
 

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use api::delete::DeleteOptions;
 use api::json::Value;
-use api::pipeline::PatchKind;
+use api::json::{int, items, set};
+use api::responses::discovery;
 use api::selector::{FieldSelector, LabelSelector};
-use api::value::{int, items, set};
-use api::{Registry, Status, discovery, scale};
+use api::writes::delete::DeleteOptions;
+use api::writes::scale;
+use api::writes::steps::PatchKind;
+use api::{Registry, Status};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;

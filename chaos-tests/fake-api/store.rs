@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::json::Value;
-use api::value::{items, set, text};
+use api::json::{items, set, text};
 use api::{Registry, Resource, meta};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use serde::de::DeserializeOwned;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use api::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
 use api::json::Value;
-use api::pipeline::{self, FieldValidation, PatchKind};
+use api::writes::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
+use api::writes::steps;
+use api::writes::steps::{FieldValidation, PatchKind};
 use api::{Ctx, Resource, Status, User, meta};
 
 use crate::admission::admit;
@@ -23,10 +24,10 @@ impl Store {
         let resource = &target.resource;
         let mut object = decode(resource, body)?;
         let ctx = self.context(target);
-        pipeline::identify(resource, &mut object, true, &ctx)?;
-        pipeline::prepare_create(resource, &mut object, &ctx)?;
+        steps::identify(resource, &mut object, true, &ctx)?;
+        steps::prepare_create(resource, &mut object, &ctx)?;
         admit(self, target, &mut object)?;
-        pipeline::validate_create(resource, &object)?;
+        steps::validate_create(resource, &object)?;
         let name = meta::name(&object);
         if self.get(&resource.plural, &target.namespace, name).is_some() {
             return Err(Status::already_exists(&resource.group, &resource.plural, name));
@@ -40,8 +41,8 @@ impl Store {
         let subresource = target.subresource.as_deref();
         let old = self.read(target)?;
         let mut new = decode(resource, body)?;
-        pipeline::prepare_update(resource, subresource, &mut new, &old.value, &self.context(target))?;
-        pipeline::validate_update(resource, subresource, &new, &old.value)?;
+        steps::prepare_update(resource, subresource, &mut new, &old.value, &self.context(target))?;
+        steps::validate_update(resource, subresource, &new, &old.value)?;
         if finished_by_update(resource, &new, &old.value) {
             self.remove(author, resource, &old);
             return Ok(old);
@@ -57,7 +58,7 @@ impl Store {
         patch: &[u8],
     ) -> Result<Arc<Object>, Status> {
         let _writing = self.lock_writes();
-        let patched = pipeline::apply_patch(&target.resource, kind, &self.read(target)?.value, patch)?;
+        let patched = steps::apply_patch(&target.resource, kind, &self.read(target)?.value, patch)?;
         self.update(author, target, patched.to_string().as_bytes())
     }
 
@@ -95,7 +96,7 @@ impl Store {
 }
 
 fn decode(resource: &Resource, body: &[u8]) -> Result<Value, Status> {
-    let mut object = pipeline::decode(body, "application/json", resource, FieldValidation::Strict)?.object;
-    pipeline::default(resource, &mut object);
+    let mut object = steps::decode(body, "application/json", resource, FieldValidation::Strict)?.object;
+    steps::default(resource, &mut object);
     Ok(object)
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::json::set;
 use api::selector::{FieldSelector, LabelSelector};
-use api::value::set;
 use api::{Status, meta};
 use futures::stream::{self, BoxStream, StreamExt};
 

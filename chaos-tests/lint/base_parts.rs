@@ -14,15 +14,15 @@ const SECRET_FIELD: &str = concat!(
 
 /// Files that may rename, each with its reason.
 const RENAMES: &[(&str, &str)] = &[
-    ("cluster/node/agent/src/network_only/files.rs", "replaces a symbolic link"),
-    ("cluster/node/agent/src/volumes/atomic.rs", "replaces a symbolic link"),
-    ("cluster/node/agent/src/volumes/by_claim.rs", "hides a symbolic link"),
+    ("cluster/node/agent/src/run/network_only/files.rs", "replaces a symbolic link"),
+    ("cluster/node/agent/src/volumes/projected/atomic.rs", "replaces a symbolic link"),
+    ("cluster/node/agent/src/volumes/persistent/by_claim.rs", "hides a symbolic link"),
     ("cluster/node/agent/src/volumes/empty_dir.rs", "publishes a directory"),
-    ("cluster/node/agent/src/volumes/kept.rs", "moves the data of volumes"),
-    ("cluster/node/agent/src/volumes/kept_copy.rs", "publishes a directory"),
-    ("cluster/node/agent/src/volumes/local.rs", "moves the data of volumes"),
+    ("cluster/node/agent/src/volumes/local_path/kept.rs", "moves the data of volumes"),
+    ("cluster/node/agent/src/volumes/local_path/kept_copy.rs", "publishes a directory"),
+    ("cluster/node/agent/src/volumes/local_path/local.rs", "moves the data of volumes"),
     ("cluster/node/agent/src/volumes/removal.rs", "moves files to lost+found"),
-    ("cluster/node/agent/src/volumes/scratch.rs", "publishes a directory"),
+    ("cluster/node/agent/src/volumes/local_path/scratch.rs", "publishes a directory"),
     ("cluster/control-plane/apiserver/src/audit/file.rs", "rotates a log"),
     ("cluster/node/network/src/dns/process.rs", "replaces a socket"),
     ("cluster/shared/observe/src/logs/retention.rs", "moves logs"),
@@ -35,7 +35,7 @@ const RENAMES: &[(&str, &str)] = &[
     ("cluster/node/runtime/src/trash.rs", "moves a directory before its removal"),
     ("cluster/node/runtime/src/tree.rs", "moves a directory before its removal"),
     (
-        "cluster/control-plane/store/src/disk.rs",
+        "cluster/control-plane/store/src/disk/mod.rs",
         "the simulator replaces this layer, to crash between any two operations",
     ),
     ("src/commands/envtest.rs", "replaces a symbolic link"),

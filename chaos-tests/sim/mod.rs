@@ -23,7 +23,6 @@
 pub mod batch;
 pub mod clients;
 pub mod cluster;
-mod connection;
 pub mod disk;
 pub mod entropy;
 mod expect;
@@ -37,6 +36,5 @@ mod restore;
 pub mod rng;
 pub mod run;
 pub mod scenario;
-mod socket;
 pub mod watchers;
 pub mod world;

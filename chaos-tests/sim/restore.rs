@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use store::{Consistency, Disk, Limits, MemberId, OpenError, View, offline};
+use store::files::offline;
+use store::{Consistency, Disk, Limits, MemberId, OpenError, View};
 
 use super::cluster::{Crash, DATA_DIR, SimCluster};
 use super::disk::SimDisk;

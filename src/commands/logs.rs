@@ -131,7 +131,7 @@ fn write_line(line: &str) -> Result<()> {
 
 /// Returns the kind and the name, if the text names an object that has logs.
 fn parse_object(text: &str) -> Option<(Kind, String)> {
-    let is_name = |name: &str| api::names::subdomain(name).is_empty();
+    let is_name = |name: &str| api::formats::names::subdomain(name).is_empty();
     let (kind, name) =
         text.split_once('/').filter(|(kind, name)| is_name(&kind.to_lowercase()) && is_name(name))?;
     let kind = parse_kind(kind).ok()?;
@@ -163,9 +163,9 @@ impl Options {
         let path = format!("{collection}?fieldSelector=metadata.name%3D{name}");
         let list: Value =
             client.request(request("GET", &path, None)?).await.map_err(|error| self.refusal(error))?;
-        let found = api::value::items(&list, "items");
+        let found = api::json::items(&list, "items");
         let namespaces =
-            Vec::from_iter(found.iter().map(|own| api::value::text(&own["metadata"], "namespace")));
+            Vec::from_iter(found.iter().map(|own| api::json::text(&own["metadata"], "namespace")));
         let selector = match found {
             [] => {
                 self.use_object_as_pattern("was not found")?;
@@ -221,7 +221,7 @@ impl Options {
             Query::parse(parameters.map(|(name, value)| (name, value.as_deref().unwrap_or_default())));
         let query = query.map_err(anyhow::Error::msg)?.encode();
         let Some(namespace) = &self.namespace else { return Ok(format!("/trireme/v1/logs?{query}")) };
-        if let Some(reason) = api::names::subdomain(namespace).first() {
+        if let Some(reason) = api::formats::names::subdomain(namespace).first() {
             bail!("invalid namespace {namespace:?}: {reason}");
         }
         Ok(format!("/trireme/v1/namespaces/{namespace}/logs?{query}"))

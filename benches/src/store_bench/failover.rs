@@ -6,10 +6,11 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 
-use crate::cluster::{StoreCluster, System, etcd_version};
-use crate::grpc::GrpcChannel;
 use crate::measure::{Latencies, median};
-use crate::{Options, load, values, wire};
+use crate::store_bench::cluster::{StoreCluster, System, etcd_version};
+use crate::store_bench::grpc::GrpcChannel;
+use crate::store_bench::{load, wire};
+use crate::{Options, values};
 
 /// Interval between write attempts at each member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);

@@ -6,16 +6,22 @@
 //! | `watch.rs` | delivery time of watch events |
 //! | `failover.rs` | write outage after a leader failure and during a leadership transfer |
 
+mod cluster;
 mod failover;
+mod frames;
+mod grpc;
+mod load;
+pub(crate) mod member;
 mod pairs;
 mod watch;
+mod wire;
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use crate::Options;
-use crate::cluster::etcd_version;
+use cluster::etcd_version;
 
 /// Benchmark of the store.
 #[derive(clap::Subcommand)]

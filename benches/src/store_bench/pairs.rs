@@ -5,9 +5,10 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::Options;
-use crate::cluster::{StoreCluster, System, etcd_version};
-use crate::load::{self, LoadResult, Work};
 use crate::measure::{fsyncs, median};
+use crate::store_bench::cluster::{StoreCluster, System, etcd_version};
+use crate::store_bench::load;
+use crate::store_bench::load::{LoadResult, Work};
 
 /// A workload for both clusters.
 #[derive(Clone, Copy)]

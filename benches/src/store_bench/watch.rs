@@ -8,11 +8,12 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use crate::cluster::{StoreCluster, System, etcd_version};
-use crate::grpc::ResponseStream;
 use crate::measure::{Latencies, cpu_seconds};
-use crate::wire::WatchResponse;
-use crate::{Options, load, values, wire};
+use crate::store_bench::cluster::{StoreCluster, System, etcd_version};
+use crate::store_bench::grpc::ResponseStream;
+use crate::store_bench::wire::WatchResponse;
+use crate::store_bench::{load, wire};
+use crate::{Options, values};
 
 const PREFIX: &str = "/core/pods/";
 /// Number of watch connections per member.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::json::{Value, json};
-use api::value::{has, set};
+use api::json::{has, set};
 use async_trait::async_trait;
 use fake_api::{Author, Change, Connection, Delivery, Store};
 use http::Method;

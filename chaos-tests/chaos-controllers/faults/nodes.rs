@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::delete::DeleteOptions;
 use api::json::{Value, json};
+use api::json::{get, has, int, items, set, set_default};
 use api::meta;
-use api::value::{get, has, int, items, set, set_default};
+use api::writes::delete::DeleteOptions;
 use fake_api::{Author, Object, Store};
 use jiff::Timestamp;
 

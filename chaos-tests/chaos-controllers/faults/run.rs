@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::value::get;
+use api::json::get;
 use controllers::{Environment, NodeMonitoring};
 use fake_api::{Author, Store, timeline};
 use pki::Pki;

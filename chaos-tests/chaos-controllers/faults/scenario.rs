@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use api::delete::DeleteOptions;
 use api::json::{Value, json};
-use api::pipeline::PatchKind;
-use api::value::{copy, has};
-use api::{meta, patch};
+use api::json::{copy, has};
+use api::meta;
+use api::writes::delete::DeleteOptions;
+use api::writes::patch;
+use api::writes::steps::PatchKind;
 use fake_api::{Author, Store, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -64,7 +65,7 @@ pub fn load() -> Result<Vec<Scenario>, String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let read = |path: &Path| {
         let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        api::codec::parse_body(&bytes, "application/yaml")
+        api::writes::codec::parse_body(&bytes, "application/yaml")
             .map_err(|error| format!("{}: {error}", path.display()))
     };
     let entries = std::fs::read_dir(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
@@ -109,7 +110,7 @@ impl Step {
             return store.delete(Author::User, &target, &DeleteOptions::parse(&with)?).map(drop);
         }
         let written = if self.create.is_some() {
-            api::value::set(&mut with, "metadata.name", target.name.as_str());
+            api::json::set(&mut with, "metadata.name", target.name.as_str());
             store.create(Author::User, &target, with.to_string().as_bytes())?
         } else {
             store.patch(Author::User, &target, PatchKind::Merge, with.to_string().as_bytes())?

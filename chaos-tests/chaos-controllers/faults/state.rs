@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::json::Value;
+use api::json::remove;
 use api::meta;
-use api::value::remove;
 use fake_api::{Change, Object, Store};
 
 /// Returns one sorted line for each field of each object. `ignored`: `PLURAL` or `PLURAL:PATH`.

@@ -1,9 +1,9 @@
 //! Objects of a run, their placement on nodes, and the actions of users.
 
-use api::delete::DeleteOptions;
 use api::json::{Value, json};
+use api::json::{items, remove, set};
 use api::meta;
-use api::value::{items, remove, set};
+use api::writes::delete::DeleteOptions;
 use fake_api::{Author, Store, condition};
 use rules::fencing::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING, UNREACHABLE};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::{Output, Stdio};
 
-use crate::cluster::local::{Cluster, program, text};
+use crate::cluster::support::local::{Cluster, program, text};
 
 pub fn admin(cluster: &Cluster, arguments: &[&str]) -> Output {
     let mut command = program();

@@ -3,8 +3,8 @@
 use std::process::{Command, Stdio};
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, text};
-use crate::cluster::tools;
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::tools;
 
 /// The official Python client, from Debian's package.
 pub fn python(cluster: &Cluster) {

@@ -6,9 +6,9 @@ use serde_json::Value;
 use test_support::wait;
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::kubectl::Follow;
-use crate::cluster::local::{Cluster, text};
-use crate::cluster::{tools, writer};
+use crate::cluster::support::kubectl::Follow;
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::{tools, writer};
 
 /// Number of writes that must be acknowledged during a failover.
 const WRITES: usize = 600;
@@ -117,7 +117,7 @@ pub fn agent(cluster: &Cluster) {
     drop(log);
     cluster.kill("node-1");
     let at_death = last_number(cluster);
-    let busybox = crate::cluster::tools::busybox();
+    let busybox = crate::cluster::support::tools::busybox();
     let name = "kubernetes.default.svc.cluster.local";
     let resolved = text(&cluster.on("node-1", &[&busybox.to_string_lossy(), "nslookup", name, "10.96.0.10"]));
     assert!(resolved.contains("Address: 10.96.0.1\n"), "no cluster DNS without the agent: {resolved}");

@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 
 use test_support::wait;
 
-use crate::cluster::local::{Cluster, PRIVATE_REGISTRY_PORT, REGISTRY_PORT, text};
-use crate::cluster::oci;
-use crate::cluster::tools;
+use crate::cluster::support::local::{Cluster, PRIVATE_REGISTRY_PORT, REGISTRY_PORT, text};
+use crate::cluster::support::oci;
+use crate::cluster::support::tools;
 
 /// htpasswd file with the user `captain` and the password `oar`.
 pub const PASSWORDS: &str = "captain:$2b$04$XJKFep1R9sjwos0FmZG0N.cfiHKUDERHOOdYYnyonb7mNaAKQHj86\n";

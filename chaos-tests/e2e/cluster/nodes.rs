@@ -1,6 +1,6 @@
 //! Removal of a node: its pods are replaced on the other node.
 
-use crate::cluster::local::{Cluster, text};
+use crate::cluster::support::local::{Cluster, text};
 
 pub fn remove(cluster: &Cluster) {
     cluster.kill("node-2");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use test_support::wait;
 
 use super::qemu::{self, Machine, succeeded};
-use crate::cluster::tools;
+use crate::cluster::support::tools;
 
 pub const NAME: &str = "m1";
 

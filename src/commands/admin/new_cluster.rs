@@ -83,7 +83,7 @@ impl NewCluster {
     fn new(data_dir: &Path) -> Result<NewCluster> {
         let id = server::new_member_id();
         let new = NewCluster { data_dir: data_dir.to_owned(), id, has_keys: true, wrote_keys: false };
-        if new.store().exists() || store::offline::interrupted_recovery(&new.store()).is_some() {
+        if new.store().exists() || store::files::offline::interrupted_recovery(&new.store()).is_some() {
             bail!(
                 "{} already exists, or its recovery was interrupted: stop the server and move the directory away, or set another --data-dir",
                 new.store().display()

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use store::offline::{self, Recovery, Replica, StoppedReplica};
+use store::files::offline;
+use store::files::offline::{Recovery, Replica, StoppedReplica};
 
 use super::new_cluster::now_ms;
 use crate::daemons::server;

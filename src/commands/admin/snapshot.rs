@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::AsyncReadExt;
-use store::offline::{self, SnapshotSummary};
+use store::files::offline;
+use store::files::offline::SnapshotSummary;
 
 use super::backup;
 use super::connect::Target;

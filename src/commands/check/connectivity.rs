@@ -115,7 +115,7 @@ fn port(address: SocketAddr, protocol: &str, alternative: &str) -> Finding {
     };
     match bound {
         Ok(()) => Finding::ok(&name, "free"),
-        Err(_) if network::placeholder::is_placeholder(address.ip()) => Finding::warning(
+        Err(_) if network::kernel::placeholder::is_placeholder(address.ip()) => Finding::warning(
             &name,
             "other machines cannot reach it: this machine has no address",
             "Connect it to a network, unless it is to run alone",

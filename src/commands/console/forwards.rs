@@ -62,7 +62,7 @@ impl Forwards {
     pub async fn start(self: &Arc<Self>, mut forward: Forward) -> Result<()> {
         for name in [&forward.namespace, &forward.pod] {
             ensure!(
-                api::names::subdomain(name).is_empty(),
+                api::formats::names::subdomain(name).is_empty(),
                 "{name:?} is not the name of a namespace or a pod"
             );
         }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use api::value::text;
+use api::json::text;
 use registry::storage::View;
 use undo::{Deleted, ObjectName};
 
@@ -23,7 +23,8 @@ pub(super) async fn read_namespace(
     };
     let saved_at = reader.header.as_ref().map(|header| header.created_at);
     let view =
-        View::from_snapshot(backup::read_snapshot(reader, path, store::offline::read).await?, vault).await;
+        View::from_snapshot(backup::read_snapshot(reader, path, store::files::offline::read).await?, vault)
+            .await;
     let root = view.get(&format!("/core/namespaces/{namespace}"));
     let root = root.with_context(|| format!("{path} has no namespace {namespace}"))?;
     let mut deleted = Deleted::from_namespace(root.parse_value().context("read the namespace")?);

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use api::json::Value;
-use api::value::{get_mut, text};
+use api::json::{get_mut, text};
 
 use crate::support::output::controls_layout;
 
@@ -18,7 +18,7 @@ pub(super) fn unified(before: &Value, after: &Value, shows_secrets: bool) -> Res
         if let Some(annotations) = get_mut(side, "metadata.annotations").and_then(Value::as_object_mut) {
             annotations.remove(LAST_APPLIED);
         }
-        api::value::remove_empty(side, "metadata.annotations");
+        api::json::remove_empty(side, "metadata.annotations");
     }
     if !shows_secrets
         && sides.iter().any(|side| (text(side, "apiVersion"), text(side, "kind")) == ("v1", "Secret"))

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use api::json::Value;
-use api::value::{flag, items, text};
+use api::json::{flag, items, text};
 use undo::{Cluster, ObjectName, comparable};
 use why::plural::counted;
 
@@ -79,7 +79,7 @@ async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options
 
 async fn print_deleted(cluster: &Cluster, options: &Options) -> Result<()> {
     let path = match options.selection.list_namespace(options.all_namespaces)? {
-        Some(name) if api::names::subdomain(name).is_empty() => {
+        Some(name) if api::formats::names::subdomain(name).is_empty() => {
             format!("/trireme/v1/namespaces/{name}/deleted")
         }
         Some(name) => bail!("invalid namespace {name:?}"),
@@ -123,11 +123,11 @@ async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
     let counts = cluster.send("DELETE", &object.view_path("history"), None).await.map_err(error)?;
     let purged = counted(&counts["purged"], "entry", "entries");
     println!("Purged {purged} from the history of {}.", printable(&object.to_string()));
-    for volume in api::value::texts(&counts, "erased") {
+    for volume in api::json::texts(&counts, "erased") {
         println!("Erased the data of persistentvolumes/{}.", printable(volume));
     }
     for (list, outcome) in [("left", "Left"), ("outOfReach", "Could not erase")] {
-        for (volume, reason) in api::value::members(&counts, list) {
+        for (volume, reason) in api::json::members(&counts, list) {
             let reason = reason.as_str().unwrap_or_default();
             println!(
                 "{}",
@@ -135,7 +135,7 @@ async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
             );
         }
     }
-    for (volume, reason) in api::value::members(&counts, "remaining") {
+    for (volume, reason) in api::json::members(&counts, "remaining") {
         let reason = reason.as_str().unwrap_or_default();
         println!("{}", printable(&format!("Left the data of persistentvolumes/{volume}: {reason}.")));
         println!("  To erase it, run: trireme history pv/{} --purge", printable(volume));
@@ -148,7 +148,7 @@ async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
 
 /// Fails if entries or data may remain.
 fn purge_result(counts: &Value) -> Result<()> {
-    let has_any = |list: &str| api::value::members(counts, list).next().is_some();
+    let has_any = |list: &str| api::json::members(counts, list).next().is_some();
     let incomplete = text(counts, "incomplete");
     match counts["withheld"].as_u64() {
         Some(1) => bail!(

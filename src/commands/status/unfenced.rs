@@ -63,7 +63,7 @@ fn line(missing: &MissingFencing, names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rules::fencing_conditions::{FENCED, REQUESTED};
+    use rules::fencing::conditions::{FENCED, REQUESTED};
 
     use super::*;
 

@@ -160,7 +160,7 @@ impl ImageOptions {
         }
         let age = |text: &Option<String>| {
             let parse = |text: &str| {
-                api::duration::parse(text)
+                api::formats::duration::parse(text)
                     .with_context(|| format!("invalid duration {text:?}: must be like 2m or 48h"))
             };
             text.as_deref().map(parse).transpose()

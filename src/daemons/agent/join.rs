@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use agent::credentials::{self, Credentials};
+use agent::contact::credentials;
+use agent::contact::credentials::Credentials;
 use anyhow::{Context, Result, bail};
 use base::Version;
 use pki::{self, JoinToken};

@@ -2,7 +2,7 @@
 
 use agent::AgentConfig;
 use anyhow::{Context, Result};
-use api::quantity::Quantity;
+use api::formats::quantity::Quantity;
 use serde::Deserialize;
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]

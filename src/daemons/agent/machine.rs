@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use agent::{AgentConfig, CloudProvider, Eviction, EvictionOptions, IdPrefix, ShutdownGrace};
 use anyhow::{Context, Result, bail};
-use api::quantity::Quantity;
+use api::formats::quantity::Quantity;
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
 
@@ -184,7 +184,7 @@ impl MachineOptions {
 
     fn status_refresh(&self) -> Result<Option<std::time::Duration>> {
         let Some(text) = &self.node_status_report_frequency else { return Ok(None) };
-        match api::duration::parse(text) {
+        match api::formats::duration::parse(text) {
             // kubeadm writes 0s for the default.
             Some(interval) if interval.is_zero() => Ok(None),
             Some(interval) if interval.as_secs() >= 10 => Ok(Some(interval)),
@@ -194,7 +194,7 @@ impl MachineOptions {
 
     fn max_restart_delay_s(&self) -> Result<Option<u32>> {
         let Some(text) = &self.max_container_restart_period else { return Ok(None) };
-        match api::duration::parse(text).map(|period| period.as_secs()) {
+        match api::formats::duration::parse(text).map(|period| period.as_secs()) {
             Some(seconds @ 1..=300) => Ok(Some(seconds as u32)),
             _ => bail!("invalid --max-container-restart-period {text:?}: must be from 1s to 5m"),
         }
@@ -254,7 +254,7 @@ impl MachineOptions {
     fn shutdown(&self) -> Result<ShutdownGrace> {
         let parse = |text: &Option<String>| -> Result<Duration> {
             let Some(text) = text else { return Ok(Duration::ZERO) };
-            api::duration::parse(text).with_context(|| {
+            api::formats::duration::parse(text).with_context(|| {
                 format!("invalid shutdown grace period {text:?}: must be a duration such as 30s")
             })
         };

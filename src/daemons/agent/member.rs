@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use agent::credentials::{self, CertificateManager};
+use agent::contact::credentials;
+use agent::contact::credentials::CertificateManager;
 use anyhow::Result;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -155,7 +155,9 @@ async fn run_node(settings: Settings, log: &LogOptions, stop: CancellationToken)
     config.servers = Some(servers);
     config.trials = Some(trial_config(&settings, is_new)?);
     config.warnings.extend(warning.map(|message| ("KubeletDirectoryNotLinked", message)));
-    for stack in settings.stacks.iter().filter(|stack| network::placeholder::is_placeholder(stack.node_ip)) {
+    for stack in
+        settings.stacks.iter().filter(|stack| network::kernel::placeholder::is_placeholder(stack.node_ip))
+    {
         let message = format!(
             "Other machines cannot reach the placeholder {}: connect this one to a network",
             stack.node_ip

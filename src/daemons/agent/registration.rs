@@ -1,7 +1,8 @@
 //! Checks the settings with which a node joins and registers, so that the servers will not refuse it.
 
 use anyhow::{Result, bail, ensure};
-use api::{names, node_restriction};
+use api::admission::node_restriction;
+use api::formats::names;
 use k8s_openapi::api::core::v1::Taint;
 
 use super::join::has_joined;

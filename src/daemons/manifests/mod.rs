@@ -108,7 +108,7 @@ async fn apply_file(
     let text = tokio::fs::read(&path).await.and_then(base::config_file::decode).context("read the file")?;
     let objects = files::parse(&text)?;
     record::claim(client, name, record::Entry::new(&text, stamp.modified, server)).await?;
-    let foreign = objects.iter().find_map(api::other_products::foreign_kinds);
+    let foreign = objects.iter().find_map(api::annotations::other_products::foreign_kinds);
     let advice = foreign
         .map_or(String::new(), |kinds| format!(". Unless {} runs: {}", kinds.controller, kinds.advice));
     match apply_all(client, &objects, FIELD_MANAGER).await {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
-use api::names;
+use api::formats::names;
 use ipnet::IpNet;
 use pki::Pki;
 

@@ -7,7 +7,7 @@ use pki::Pki;
 use tokio_util::sync::CancellationToken;
 use volumes::VolumeOptions;
 
-use super::backup_options::{BackupSettings, DEFAULT_RETENTION};
+use super::options::backup_options::{BackupSettings, DEFAULT_RETENTION};
 use super::settings::Settings;
 
 /// The parts that exist before the API starts: it needs the routes of volumes, and it can change the keys.

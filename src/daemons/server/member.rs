@@ -47,7 +47,7 @@ pub fn new_member_id() -> store::MemberId {
 /// Returns the recorded member ID, or a new one. A new ID is recorded after the server has joined.
 pub(super) fn load(data_dir: &Path) -> Result<Member> {
     let recorded = read(data_dir)?;
-    if store::offline::interrupted_recovery(&data_dir.join(STORE_DIR)).is_some() {
+    if store::files::offline::interrupted_recovery(&data_dir.join(STORE_DIR)).is_some() {
         bail!("the recovery of {} was interrupted: repeat `trireme admin recover`", data_dir.display());
     }
     if recorded.as_ref().is_some_and(|member| member.joined) && !has_store(data_dir) {

@@ -11,31 +11,20 @@
 
 mod address;
 mod admin_kubeconfig;
-mod admission;
 mod api_config;
-mod audit;
-mod backup_options;
 mod backups;
 mod disk;
-mod eviction;
 mod gateways;
-mod history;
-mod identity;
 mod leaders;
-mod load_balancer;
 mod member;
 mod member_record;
-mod observability;
-mod oidc;
 mod options;
 mod promotion;
 pub mod restart;
 mod scheduler_caches;
 mod service_range;
-mod set_options;
 mod settings;
 mod store_config;
-mod switches;
 mod virtual_ip;
 
 pub use api_config::validate;
@@ -163,7 +152,11 @@ async fn serve(
         store.shutdown().await;
         return Ok(());
     };
-    load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
+    options::load_balancer::check_outside(
+        &settings.load_balancer_addresses,
+        &service_cidrs,
+        "--service-cidr",
+    )?;
     let backups = Backups::new(settings, &pki, &registry)?;
     let api = start_api(settings, &service_cidrs, &pki, &registry, &store, &backups, nodes).await?;
     let id = member.id;

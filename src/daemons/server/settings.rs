@@ -10,14 +10,15 @@ use anyhow::{Context, Result};
 use base::Secret;
 use ipnet::IpNet;
 
-use super::backup_options::BackupSettings;
-use super::eviction::EvictionSettings;
-use super::identity::Identity;
-use super::observability::ObservabilityOptions;
+use super::member_record;
 use super::options::Options;
-use super::set_options::set_options;
-use super::switches::Switches;
-use super::{admission, audit, load_balancer, member_record};
+use super::options::backup_options::BackupSettings;
+use super::options::eviction::EvictionSettings;
+use super::options::identity::Identity;
+use super::options::observability::ObservabilityOptions;
+use super::options::set_options::set_options;
+use super::options::switches::Switches;
+use super::options::{admission, audit, load_balancer};
 use crate::host::address::DetectedAddress;
 use crate::support::config;
 use crate::support::data_dir::Defaults;
@@ -257,7 +258,7 @@ fn node_ports(text: &str) -> Result<RangeInclusive<u16>> {
 }
 
 fn request_timeout(text: &str) -> Result<Duration> {
-    api::duration::parse(text)
+    api::formats::duration::parse(text)
         .filter(|timeout| !timeout.is_zero())
         .with_context(|| format!("invalid --request-timeout {text:?}: must be a duration such as 300s"))
 }

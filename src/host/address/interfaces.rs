@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 
-use network::placeholder::is_placeholder;
+use network::kernel::placeholder::is_placeholder;
 
 use super::choice::{Address, Observation};
 

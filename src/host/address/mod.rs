@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use network::placeholder::{self, is_placeholder};
+use network::kernel::placeholder;
+use network::kernel::placeholder::is_placeholder;
 use tokio_util::sync::CancellationToken;
 
 use crate::support::private_files;

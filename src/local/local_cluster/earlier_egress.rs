@@ -22,6 +22,6 @@ pub fn remove(files: &Files, cluster: &Cluster) -> Result<()> {
         return Ok(());
     }
     let name: &'static str = name.leak();
-    network::nat::remove(name).context("remove NAT on the host")?;
+    network::kernel::nat::remove(name).context("remove NAT on the host")?;
     in_namespace(Path::new("/proc/self/ns/net"), move |links| async move { links.delete(name).await })
 }

@@ -23,7 +23,7 @@ impl ServerOptions {
         for name in &given.tls_san {
             ensure!(
                 name.parse::<IpAddr>().is_ok()
-                    || api::names::subdomain(&name.to_ascii_lowercase()).is_empty(),
+                    || api::formats::names::subdomain(&name.to_ascii_lowercase()).is_empty(),
                 "invalid --tls-san {name:?}: must be a host name or an IP address, without a scheme or a port"
             );
         }

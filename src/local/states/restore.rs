@@ -107,7 +107,7 @@ pub fn needs(files: &Files, name: &str) -> Result<bool> {
     Ok(pending_plan(files)?.is_some_and(|plan| plan.state.as_deref() == Some(name)))
 }
 
-/// Calls [`store::offline::rewind`] for the copied servers in `dir`.
+/// Calls [`store::files::offline::rewind`] for the copied servers in `dir`.
 pub fn rewind(
     dir: &Path,
     cluster: &Cluster,
@@ -120,7 +120,7 @@ pub fn rewind(
         return Ok(floor);
     }
     let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
-    store::offline::rewind(&stores, floor, now_ms, edit).context("copy the store")
+    store::files::offline::rewind(&stores, floor, now_ms, edit).context("copy the store")
 }
 
 fn replace(files: &Files, state: Option<&str>, from: &Path, cluster: Cluster) -> Result<Vec<Awaited>> {

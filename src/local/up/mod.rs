@@ -25,7 +25,7 @@ mod port;
 mod project;
 mod published;
 mod ready;
-mod start;
+pub(crate) mod start;
 mod tokens;
 
 use std::path::Path;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::json::{Value, json};
+use api::json::{get, set};
 use api::meta;
-use api::value::{get, set};
 use fake_api::{Author, condition};
 use k8s_openapi::api::core::v1::Node;
 

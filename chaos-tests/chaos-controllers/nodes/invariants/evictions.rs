@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use api::value::items;
+use api::json::items;
 use fake_api::{Author, Change, condition};
-use rules::fencing_conditions::FENCED;
+use rules::fencing::conditions::FENCED;
 
 use super::replicas::Replicas;
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, TOLERANCE, Tick};

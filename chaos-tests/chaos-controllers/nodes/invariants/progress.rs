@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use api::json::items;
 use api::meta;
-use api::value::items;
 use fake_api::condition;
-use rules::fencing_conditions::FENCED;
+use rules::fencing::conditions::FENCED;
 
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, Tick};
 use crate::nodes::machine::Container;

@@ -8,7 +8,7 @@ use test_support::wait::{check, until};
 
 use super::machine::{Machine, SERVER};
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, program};
+use crate::cluster::support::local::{Cluster, program};
 
 const TRIREME: &str = env!("CARGO_BIN_EXE_trireme");
 const KUBECTL: &str = "kubectl --kubeconfig /etc/kubernetes/super-admin.conf";

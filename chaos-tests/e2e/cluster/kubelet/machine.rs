@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 use test_support::{debian, run, wait};
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::Cluster;
-use crate::cluster::{oci, tools};
+use crate::cluster::support::local::Cluster;
+use crate::cluster::support::{oci, tools};
 
 pub const SERVER: &str = "10.200.0.11:6443";
 
@@ -81,7 +81,7 @@ impl Machine {
 
     /// Runs the command of `trireme admin token create`, and then starts the agent with these further lines in its file.
     pub fn join(&self, cluster: &Cluster, options: &str) {
-        let mut create = crate::cluster::local::program();
+        let mut create = crate::cluster::support::local::program();
         create.args(["admin", "token", "create", "--role=node", "--kubeconfig"]).arg(cluster.kubeconfig());
         let output = create.output().expect("the program runs");
         std::fs::write(self.dir.join("FILE"), output.stdout).expect("a file");
@@ -109,7 +109,7 @@ impl Machine {
 
     /// Starts kube-proxy with the permissions of its usual role.
     pub fn start_kube_proxy(&self, cluster: &Cluster) {
-        let mut create = crate::cluster::local::program();
+        let mut create = crate::cluster::support::local::program();
         create
             .args(["admin", "kubeconfig", "--user=system:kube-proxy", "--kubeconfig"])
             .arg(cluster.kubeconfig());
@@ -141,7 +141,7 @@ impl Machine {
     /// Like [`Machine::sh`]. The error is the output of a script that has failed.
     pub fn try_sh(&self, script: &str) -> Result<String, String> {
         let output = self.command(script).output().expect("nsenter runs");
-        let text = crate::cluster::local::text(&output);
+        let text = crate::cluster::support::local::text(&output);
         if output.status.success() { Ok(text) } else { Err(text) }
     }
 

@@ -8,8 +8,8 @@ use libtest_mimic::Trial;
 use serde_json::json;
 
 use super::images::BUSYBOX;
-use super::local::Cluster;
-use super::webhook;
+use super::security::webhook;
+use super::support::local::Cluster;
 use crate::steps::Group;
 use machine::Machine;
 
@@ -92,10 +92,10 @@ fn streams_and_usage(cluster: &Cluster) {
     });
     cluster.k_until("-n box logs kubelet-1", |log| log == "kubelet-1\n");
     assert_eq!(cluster.k_with_input("-n box exec -i kubelet-1 -- cat", "typed"), "typed");
-    let port = super::local::free_port();
+    let port = super::support::local::free_port();
     let forward = cluster.k_follow(&format!("-n box port-forward kubelet-1 {port}:80"));
     forward.wait_for(|line| line.contains("Forwarding from 127.0.0.1"));
-    assert_eq!(super::oci::http(&format!("127.0.0.1:{port}"), "GET", "/", "text/plain", &[]).0, 200);
+    assert_eq!(super::support::oci::http(&format!("127.0.0.1:{port}"), "GET", "/", "text/plain", &[]).0, 200);
     cluster.k_until("top node kubelet-1", |shown| shown.contains("Mi"));
     cluster.k_until("-n box top pod kubelet-1", |shown| shown.contains("Mi"));
     cluster.k_until("get --raw /api/v1/namespaces/box/services/kubelet-1:80/proxy/", |page| {

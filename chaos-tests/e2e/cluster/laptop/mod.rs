@@ -18,8 +18,8 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 use test_support::wait;
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, text};
-use crate::cluster::{oci, tools};
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::{oci, tools};
 use world::{PROXY, World, ip};
 
 const DOCKER_RULES: &str =

@@ -15,7 +15,7 @@ use hickory_proto::rr::{RData, Record, RecordType};
 use rustix::thread::{UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
 use crate::cluster::images::{PASSWORDS, Registry};
-use crate::cluster::{oci, tools};
+use crate::cluster::support::{oci, tools};
 
 /// The address of all outside servers.
 pub const SERVER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, text};
-use crate::cluster::tools;
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::tools;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chaos-tests/e2e/cluster/observability/console.py");
 const OPERATIONS: &str =

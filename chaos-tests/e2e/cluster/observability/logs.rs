@@ -6,8 +6,8 @@ use serde_json::json;
 use test_support::wait;
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::kubectl::Follow;
-use crate::cluster::local::{Cluster, program, text};
+use crate::cluster::support::kubectl::Follow;
+use crate::cluster::support::local::{Cluster, program, text};
 
 fn logs(cluster: &Cluster, arguments: &str) -> Command {
     let mut command = program();

@@ -8,7 +8,7 @@ mod traces;
 use libtest_mimic::Trial;
 use tempfile::TempDir;
 
-use super::local::Cluster;
+use super::support::local::Cluster;
 use crate::steps::{self, Group};
 
 pub fn tests() -> Vec<Trial> {

@@ -6,8 +6,8 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, text};
-use crate::cluster::tools;
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::tools;
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monitoring");
 const API: &str = "get --raw /api/v1/namespaces/monitoring/pods/prometheus:9090/proxy/api/v1";

@@ -13,7 +13,7 @@ use prost::Message;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::json;
 
-use crate::cluster::local::Cluster;
+use crate::cluster::support::local::Cluster;
 use test_support::wait::TIMEOUT;
 
 /// Address of the receiver, on node-1.

@@ -9,7 +9,7 @@ use rustix::ioctl::{Setter, ioctl, opcode};
 use test_support::{debian, run};
 
 use super::faults::Fault;
-use crate::cluster::local::Cluster;
+use crate::cluster::support::local::Cluster;
 
 /// `EXT4_IOC_SHUTDOWN`, and its flag for writing neither data nor the journal.
 const SHUTDOWN: u32 = opcode::read::<u32>(b'X', 125);

@@ -5,7 +5,7 @@ use std::process::Output;
 use serde_json::Value;
 
 use crate::cluster::admin::{admin, succeeded};
-use crate::cluster::local::{Cluster, program, text};
+use crate::cluster::support::local::{Cluster, program, text};
 
 use super::SERVERS;
 use super::faults::Fault;
@@ -84,7 +84,7 @@ pub fn local_chaos(cluster: &Cluster, _: &Workload) {
         command.arg("--data-dir").arg(cluster.host_dir("")).arg("--report-dir").arg(&dir).args(options);
         report(&command.output().expect("the program runs"))
     };
-    crate::cluster::tools::nft();
+    crate::cluster::support::tools::nft();
     // A process that a killed run has left frozen.
     let _frozen = Fault::stop(cluster, &["node-2"]);
     let passed = chaos(&["--for=6s", "--fault=kill-server", "--max-gap=10s"]);

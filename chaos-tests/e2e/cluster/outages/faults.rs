@@ -5,8 +5,8 @@ use std::process::Command;
 use rustix::process::{Pid, Signal, kill_process};
 use test_support::wait;
 
-use crate::cluster::local::{Cluster, text};
-use crate::cluster::tools;
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::tools;
 
 /// State of a switch's port that forwards nothing, and of one that works (`bridge-link`).
 const PORT_DISABLED: &str = "0";

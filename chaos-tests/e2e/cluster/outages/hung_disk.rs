@@ -7,7 +7,7 @@ use test_support::wait;
 
 use super::disks::{self, ClusterWithDisks};
 use crate::cluster::images::{self, BUSYBOX};
-use crate::cluster::local::cluster_program;
+use crate::cluster::support::local::cluster_program;
 use crate::cluster::why::why;
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
@@ -16,7 +16,7 @@ const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
 pub fn run() {
     let machines = ClusterWithDisks::up(cluster_program(), &["--servers=1", "--nodes=1"], &["node-1"]);
     let cluster = &machines.cluster;
-    images::import(cluster, &crate::cluster::oci::busybox());
+    images::import(cluster, &crate::cluster::support::oci::busybox());
     let shared = cluster.scratch("shared");
     std::fs::create_dir(&shared).expect("a directory");
     for name in ["healthy", "fails", "dies"] {

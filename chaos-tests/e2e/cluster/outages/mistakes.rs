@@ -7,7 +7,7 @@ use std::time::Duration;
 use test_support::wait;
 
 use crate::cluster::admin::{admin, data_path, succeeded};
-use crate::cluster::local::{Cluster, text};
+use crate::cluster::support::local::{Cluster, text};
 
 use super::pods::Pods;
 use super::workload::{self, Workload};

@@ -22,7 +22,7 @@ mod workload;
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::local::{Cluster, text};
+use crate::cluster::support::local::{Cluster, text};
 use crate::steps::Group;
 use faults::Fault;
 use libtest_mimic::Trial;

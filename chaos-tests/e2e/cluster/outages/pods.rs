@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::cluster::local::Cluster;
+use crate::cluster::support::local::Cluster;
 
 /// Applications whose pods are replaced when their node is gone, and how many pods each has.
 const REPLACED: [(&str, usize); 2] = [("web", 4), ("db", 4)];

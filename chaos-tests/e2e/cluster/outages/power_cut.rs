@@ -16,8 +16,8 @@ use rand::seq::SliceRandom;
 use test_support::{run, wait};
 
 use crate::cluster::images::{self, BUSYBOX};
-use crate::cluster::local::{Cluster, cluster_program, text};
-use crate::cluster::{oci, tools};
+use crate::cluster::support::local::{Cluster, cluster_program, text};
+use crate::cluster::support::{oci, tools};
 use crate::steps::test;
 
 const YEAR_S: i64 = 365 * 86_400;
@@ -83,7 +83,7 @@ fn two_years_off() {
     site.wait_for_data();
     for node in NODES {
         wait::until(&format!("{node} has a new certificate"), || {
-            let stored = agent::credentials::load(&site.daemons.dir(node).join("pki")).ok()??;
+            let stored = agent::contact::credentials::load(&site.daemons.dir(node).join("pki")).ok()??;
             let end = pki::not_after(&stored.client.cert_pem).ok()?;
             (end.as_second() > jiff::Timestamp::now().as_second() + 2 * YEAR_S).then_some(())
         });

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::cluster::local::Cluster;
+use crate::cluster::support::local::Cluster;
 
 /// Time between two requests.
 const PAUSE: Duration = Duration::from_millis(250);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use test_support::wait;
 
 use crate::cluster::images::{self, BUSYBOX};
-use crate::cluster::local::Cluster;
+use crate::cluster::support::local::Cluster;
 
 use super::NODES;
 use super::pods::Pods;
@@ -138,7 +138,7 @@ pub struct Workload {
 impl Workload {
     /// Starts the applications and waits until they are ready and served.
     pub fn start(cluster: &Cluster) -> Workload {
-        images::import(cluster, &crate::cluster::oci::busybox());
+        images::import(cluster, &crate::cluster::support::oci::busybox());
         let shared = tempfile::tempdir().expect("a directory");
         let path = shared.path().display().to_string();
         cluster.apply(&MANIFEST.replace("SHARED", &path).replace("BUSYBOX", BUSYBOX));

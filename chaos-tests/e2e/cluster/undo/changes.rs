@@ -6,7 +6,7 @@ use super::lab::{Lab, assert_contains};
 use super::manifests::{object, settings, workload};
 use super::state::assert_same;
 use crate::cluster::admin::succeeded;
-use crate::cluster::local::text;
+use crate::cluster::support::local::text;
 
 pub fn field_managers(lab: &Lab) {
     let apply = |manager: &str, manifest: Value| {

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use test_support::wait;
 
 use super::lab::{Lab, assert_contains};
-use crate::cluster::local::{Cluster, cluster_program};
+use crate::cluster::support::local::{Cluster, cluster_program};
 
 /// Data directory of the server. It has the changed ConfigMap `keep/shop`, and the deleted namespace `gone`.
 const ARCHIVE: &str = "cluster/control-plane/apiserver/tests/releases/0.3.tar.gz";

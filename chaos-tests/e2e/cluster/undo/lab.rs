@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use test_support::wait;
 
 use crate::cluster::admin::succeeded;
-use crate::cluster::local::{Cluster, program, text};
-use crate::cluster::{images, oci};
+use crate::cluster::images;
+use crate::cluster::support::local::{Cluster, program, text};
+use crate::cluster::support::oci;
 
 /// Number of concurrent requests in a bulk change.
 const BULK_WRITERS: usize = 16;

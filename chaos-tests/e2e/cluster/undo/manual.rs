@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::{Cluster, program, text};
-use crate::cluster::{examples, tools};
+use crate::cluster::support::local::{Cluster, program, text};
+use crate::cluster::support::{examples, tools};
 
 const SHOP: &str = r#"
 apiVersion: v1

@@ -7,7 +7,7 @@ use test_support::wait;
 use super::lab::{Lab, assert_contains};
 use super::manifests::object;
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::local::text;
+use crate::cluster::support::local::text;
 
 /// Without encoding, a request for the second name reaches the first.
 const NAMES: [&str; 6] = [

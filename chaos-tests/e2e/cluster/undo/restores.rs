@@ -10,7 +10,7 @@ use super::manifests::{
     binding, claim_spec, database, job, object, pod_spec, secret, settings, shop, workload,
 };
 use super::state::assert_same;
-use crate::cluster::local::text;
+use crate::cluster::support::local::text;
 
 const POLICY_DEFINITION: &str = "
 apiVersion: apiextensions.k8s.io/v1

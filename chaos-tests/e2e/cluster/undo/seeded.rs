@@ -20,7 +20,7 @@ use super::lab::{Lab, User};
 use super::manifests::{settings, shop};
 use super::state::{Objects, REFUSED, assert_same};
 use crate::cluster::admin::succeeded;
-use crate::cluster::local::text;
+use crate::cluster::support::local::text;
 
 const TENANTS: [&str; 2] = ["ann", "bob"];
 const SHOP: &str = "shop";

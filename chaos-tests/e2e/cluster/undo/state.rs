@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use test_support::wait;
 
 use super::lab::{Lab, assert_contains};
-use crate::cluster::local;
+use crate::cluster::support::local;
 
 /// Every refusal prints this text.
 pub const REFUSED: &str = "Nothing was changed";

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use test_support::debian;
 
 use crate::cluster::images::BUSYBOX;
-use crate::cluster::oci;
+use crate::cluster::support::oci;
 
 /// An image, and scripts for its shell.
 pub struct Application {

@@ -7,7 +7,7 @@ use std::process::Command;
 use test_support::{debian, run};
 use volumes::kinds::Backup;
 
-use crate::cluster::local::program;
+use crate::cluster::support::local::program;
 
 pub struct Target {
     pub dir: PathBuf,

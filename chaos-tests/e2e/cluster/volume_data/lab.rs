@@ -14,7 +14,7 @@ use volumes::kinds::Backup;
 use super::application::Application;
 use super::backups::Target;
 use crate::cluster::images;
-use crate::cluster::local::{Cluster, cluster_program, text};
+use crate::cluster::support::local::{Cluster, cluster_program, text};
 use crate::cluster::undo::lab::User;
 
 pub const SHOP: &str = "/api/v1/namespaces/shop";

@@ -14,9 +14,10 @@ use super::backups::children;
 use super::lab::{CLAIM, Lab, SHOP, administrator, assert_includes, start_cluster};
 use super::transfers::Volume;
 use crate::cluster::admin::succeeded;
-use crate::cluster::local::{Cluster, program, text};
+use crate::cluster::images;
+use crate::cluster::support::local::{Cluster, program, text};
+use crate::cluster::support::tools;
 use crate::cluster::undo::lab::assert_contains;
-use crate::cluster::{images, tools};
 
 /// One node loses its power, and returns after the restore. Then the other one is destroyed.
 pub fn node() {

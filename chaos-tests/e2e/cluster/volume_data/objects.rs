@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use test_support::wait;
 
 use super::lab::{CLAIM, Lab, Saved, assert_includes};
-use crate::cluster::local::text;
+use crate::cluster::support::local::text;
 use crate::cluster::undo::lab::{User, assert_contains};
 
 const OF_SHOP: &str = "/apis/trireme.io/v1/namespaces/shop";

@@ -10,8 +10,8 @@ use super::application::SMALL;
 use super::lab::{CLAIM, Lab, SHOP, Saved};
 use super::transfers::Volume;
 use super::{moves, objects};
-use crate::cluster::kubectl::Follow;
-use crate::cluster::local::text;
+use crate::cluster::support::kubectl::Follow;
+use crate::cluster::support::local::text;
 use crate::cluster::undo::lab::{User, assert_contains};
 
 const MIB: u64 = 1 << 20;

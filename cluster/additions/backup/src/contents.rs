@@ -3,7 +3,7 @@
 //! ```text
 //! trireme-backup 1 SHA-256 of the second line
 //! {"createdAt": ..., "server": ..., "pki": {"ca.crt": ...}}
-//! TRSNAP...                                 see `cluster/control-plane/store/src/snapshot/format.rs`
+//! TRSNAP...                                 see `cluster/control-plane/store/src/files/snapshot/format.rs`
 //! ```
 //!
 //! The snapshot has checksums of its own, and a mark at its end.

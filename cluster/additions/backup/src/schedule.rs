@@ -44,7 +44,8 @@ impl FromStr for Schedule {
         }
         let days = |text: &str| text.strip_suffix('d')?.parse::<u32>().ok();
         let days = days(text).map(|days| SignedDuration::from_hours(24 * i64::from(days)));
-        let interval = api::duration::parse(text).and_then(|d| SignedDuration::try_from(d).ok()).or(days);
+        let interval =
+            api::formats::duration::parse(text).and_then(|d| SignedDuration::try_from(d).ok()).or(days);
         if let Some(interval) = interval {
             return (interval >= MIN_INTERVAL).then_some(Schedule::Every(interval)).ok_or_else(invalid);
         }

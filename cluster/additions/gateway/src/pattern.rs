@@ -24,7 +24,7 @@ const LOOK_AROUND_INPUT: usize = 1024;
 const BACKTRACKS: usize = 10_000;
 /// Most steps of one match in the worst case: states of the automaton times bytes of input.
 const STEPS: usize = 20_000_000;
-/// Bytes that are compiled in a unit of `api::pattern::estimate`.
+/// Bytes that are compiled in a unit of `api::formats::pattern::estimate`.
 const BYTES_PER_WORK: usize = 5;
 const BYTES_PER_STATE: usize = 64;
 /// CPU time for the matches of one request.
@@ -105,8 +105,8 @@ fn cached(text: &str, syntax: Syntax) -> Result<Arc<Matcher>, String> {
 }
 
 fn re2(text: &str) -> Result<Matcher, String> {
-    let work = api::pattern::estimate(text).map_err(|error| last_line(&error))?;
-    let (regex, bytes) = automaton(&api::go_regex::translate(text), syntax::Config::new())?;
+    let work = api::formats::pattern::estimate(text).map_err(|error| last_line(&error))?;
+    let (regex, bytes) = automaton(&api::formats::go_regex::translate(text), syntax::Config::new())?;
     // Case folding can take long and still leave little.
     Ok(Matcher::Automaton(regex, bytes.max(work as usize * BYTES_PER_WORK)))
 }
@@ -127,7 +127,8 @@ fn location(text: &str) -> Result<Matcher, String> {
     }
     if !groups.any(|rest| ["=", "!", "<=", "<!"].iter().any(|start| rest.starts_with(start))) {
         let syntax = syntax::Config::new().unicode(false).utf8(false).case_insensitive(true);
-        let (regex, bytes) = automaton(&api::go_regex::translate(&bytes), syntax.dot_matches_new_line(true))?;
+        let (regex, bytes) =
+            automaton(&api::formats::go_regex::translate(&bytes), syntax.dot_matches_new_line(true))?;
         return Ok(Matcher::Automaton(regex, bytes));
     }
     if text.len() > LOOK_AROUND_LENGTH {
@@ -136,7 +137,7 @@ fn location(text: &str) -> Result<Matcher, String> {
     if !has_bounded_cost(&Expr::parse_tree(text).map_err(|error| error.to_string())?.expr, false) {
         return Err("look-around cannot be nested, or combined with references or counted groups".into());
     }
-    let mut builder = fancy_regex::RegexBuilder::new(&api::go_regex::translate(&bytes));
+    let mut builder = fancy_regex::RegexBuilder::new(&api::formats::go_regex::translate(&bytes));
     builder.bytes_mode(BytesMode::Ascii).case_insensitive(true).dot_matches_new_line(true);
     builder.backtrack_limit(BACKTRACKS).delegate_size_limit(LOOK_AROUND_BYTES / 8);
     let built = builder.delegate_dfa_size_limit(LOOK_AROUND_BYTES / 8).build();
@@ -232,7 +233,7 @@ impl Pattern {
     pub fn whole(text: &str) -> Result<Self, String> {
         let whole = Self::new(&format!("^(?:{text})$"))?;
         // Unbalanced parentheses would escape from the group.
-        api::pattern::estimate(text)
+        api::formats::pattern::estimate(text)
             .map_err(|error| format!("{} is not valid: {}", quoted(text), last_line(&error)))?;
         Ok(whole)
     }

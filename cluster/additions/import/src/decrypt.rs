@@ -7,7 +7,7 @@ use std::path::Path;
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockModeDecrypt, KeyInit, KeyIvInit, StreamCipher};
 use anyhow::{Context, Result, bail};
-use api::byte_string;
+use api::formats::byte_string;
 use cbc::Decryptor;
 use poly1305::Poly1305;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};

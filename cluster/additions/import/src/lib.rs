@@ -19,7 +19,7 @@ mod bbolt;
 mod decrypt;
 mod definition;
 mod etcd;
-mod export;
+pub mod export;
 mod kine;
 mod networks;
 mod objects;
@@ -42,7 +42,8 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use registry::encryption::encrypt_new_cluster;
 use store::MemberId;
-use store::offline::{self, ImportedObject};
+use store::files::offline;
+use store::files::offline::ImportedObject;
 
 /// Reads a database of etcd or k3s. Its first bytes show which of them it is.
 ///

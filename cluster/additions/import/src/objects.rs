@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use api::json::{Value, json};
-use api::pipeline::{default, prepare_create};
-use api::{Ctx, Registry, Resource, Status, User, conversion, protobuf};
+use api::writes::conversion;
+use api::writes::steps::{default, prepare_create};
+use api::{Ctx, Registry, Resource, Status, User, protobuf};
 use jiff::Timestamp;
 use registry::alloc::reservations;
 use registry::write::encoded;
 use store::Put;
-use store::offline::ImportedObject;
+use store::files::offline::ImportedObject;
 
 use super::decrypt::OldKeys;
 use super::definition::to_v1;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result};
 
-use api::other_products::{foreign_keys, foreign_kinds};
+use api::annotations::other_products::{foreign_keys, foreign_kinds};
 
 /// Objects of the old cluster that were not imported or exported.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -7,7 +7,8 @@ use api::json::{Value, json};
 use import::{Imported, OldKeys, Row, Rows};
 use jiff::Timestamp;
 use pki::ImportedKeys;
-use store::offline::{self, ImportedObject};
+use store::files::offline;
+use store::files::offline::ImportedObject;
 
 /// Files of the old clusters, and the objects that their API server returned.
 fn fixtures() -> tempfile::TempDir {
@@ -81,7 +82,7 @@ fn an_export_has_the_keys_of_etcd_and_is_imported_as_the_same_objects() {
             Vec::from_iter(objects.map(|object| (object.put.key.clone(), served(object).unwrap())));
         objects
             .iter_mut()
-            .for_each(|(_, object)| drop(api::value::remove(object, "metadata.resourceVersion")));
+            .for_each(|(_, object)| drop(api::json::remove(object, "metadata.resourceVersion")));
         objects.retain(|(key, _)| !key.starts_with("/core/events/"));
         objects.sort_by(|a, b| a.0.cmp(&b.0));
         objects

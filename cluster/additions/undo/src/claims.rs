@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use api::json::Value;
-use api::value::{int, items, text};
+use api::json::{int, items, text};
 use api::{Status, meta};
 
 use crate::cluster::Cluster;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::json::{Value, json};
-use api::value::{items, text, texts};
+use api::json::{items, text, texts};
 use futures::{StreamExt, stream};
 
 use crate::object::ObjectName;
@@ -119,7 +119,7 @@ impl Cluster {
             kind.group == object.group && text(&kind.discovered, "resource") == object.resource
         };
         // A reference may have a name that no object can have.
-        let is_name = api::names::path_segment(&object.name).is_empty();
+        let is_name = api::formats::names::path_segment(&object.name).is_empty();
         match self.kinds.iter().find(matches).filter(|_| is_name) {
             Some(kind) => self.get(&object.path(&kind.api_version)).await,
             None => Ok(None),
@@ -221,7 +221,7 @@ impl Cluster {
         let accept = if matches!(path, "/api" | "/apis") { DISCOVERY } else { "application/json" };
         let request = http::Request::builder().method(method).uri(path);
         let request = request.header("content-type", content_type).header("accept", accept);
-        let request = request.body(body.map(api::json_value::to_vec).unwrap_or_default());
+        let request = request.body(body.map(api::json::to_vec).unwrap_or_default());
         let request =
             request.map_err(|error| Status::bad_request(format!("invalid path {path}: {error}")))?;
         match self.client.request_text(request).await {

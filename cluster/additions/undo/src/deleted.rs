@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use api::Status;
 use api::json::Value;
+use api::json::{flag, has, items, members, text};
 use api::status::qualified;
-use api::value::{flag, has, items, members, text};
 
 use crate::claims;
 use crate::cluster::{Cluster, Polling};

@@ -32,7 +32,7 @@ pub use request::{Existing, Need, Request};
 
 use api::Status;
 use api::json::{Value, json};
-use api::value::{items, text};
+use api::json::{items, text};
 use futures::future::BoxFuture;
 
 use outcome::Change;

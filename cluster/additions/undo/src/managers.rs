@@ -3,7 +3,7 @@
 //! The history records the field manager of a request as its `client`.
 
 use api::json::{Value, json};
-use api::value::{ensure, items, text};
+use api::json::{ensure, items, text};
 
 /// Changes existing objects, and deletes the pods of a swap.
 pub(crate) const UNDO: &str = "trireme-undo";

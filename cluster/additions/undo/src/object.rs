@@ -1,8 +1,8 @@
 //! Names and metadata of objects.
 
 use api::json::Value;
+use api::json::{ensure, text};
 use api::status::qualified;
-use api::value::{ensure, text};
 
 /// The address of an object, in any version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use api::Status;
 use api::json::{Value, json};
-use api::value::{remove, text};
+use api::json::{remove, text};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
@@ -88,7 +88,7 @@ impl Outcome {
         let names = [&self.skipped, &self.failed, &self.blocked]
             .map(|list| list.iter().map(|one| &one.object).collect::<Vec<_>>());
         let covered = json!({ "changes": self.changes, "leftOut": names, "writes": writes });
-        self.plan = hex::encode(Sha256::digest(api::json_value::to_vec(&covered)));
+        self.plan = hex::encode(Sha256::digest(api::json::to_vec(&covered)));
     }
 
     pub(crate) fn require_unblocked(&self) -> Result<(), Status> {

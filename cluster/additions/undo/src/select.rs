@@ -2,7 +2,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::value::{flag, items, text};
+use api::json::{flag, items, text};
 
 use crate::managers::{RESTORE, ROLLBACK, SWAP, is_being_restored};
 use crate::object::{ObjectName, uid};

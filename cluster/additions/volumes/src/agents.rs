@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use client::{Api, Cache, ObjectKey, url_encode};
-use controllers::api_errors::{error_message, has_status_code, ignore_not_found};
+use controllers::common::api_errors::{error_message, has_status_code, ignore_not_found};
 use futures::StreamExt;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};

@@ -79,7 +79,7 @@ pub enum VolumeError {
 impl VolumeError {
     /// Returns whether the API has responded with this status.
     pub fn has_code(&self, code: u16) -> bool {
-        matches!(self, VolumeError::Api(error) if controllers::api_errors::has_status_code(error, code))
+        matches!(self, VolumeError::Api(error) if controllers::common::api_errors::has_status_code(error, code))
     }
 }
 

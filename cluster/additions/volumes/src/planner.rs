@@ -129,7 +129,7 @@ async fn read_claim(
     client: &kube::Client,
     owner: Owner,
 ) -> kube::Result<Option<(PersistentVolumeClaim, Option<Namespace>)>> {
-    if [&owner.namespace, &owner.claim].iter().any(|name| !api::names::subdomain(name).is_empty()) {
+    if [&owner.namespace, &owner.claim].iter().any(|name| !api::formats::names::subdomain(name).is_empty()) {
         return Ok(None);
     }
     let namespace = Api::<Namespace>::all(client.clone()).get_opt(&owner.namespace).await?;

@@ -145,8 +145,9 @@ impl Records {
     pub async fn list(&self) -> kube::Result<(Vec<Arc<Record>>, Vec<VolumeError>)> {
         // A migration creates the object before it deletes the ConfigMap.
         let maps = self.maps.list(&ListParams::default().labels(MAP_LABEL)).await?;
-        let objects =
-            controllers::api_errors::ignore_not_found(self.objects.list(&ListParams::default()).await)?;
+        let objects = controllers::common::api_errors::ignore_not_found(
+            self.objects.list(&ListParams::default()).await,
+        )?;
         Ok(combine(maps.iter(), objects.iter().flatten()))
     }
 

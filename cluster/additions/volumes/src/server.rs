@@ -141,7 +141,7 @@ fn membership(store: &store::Store) -> Membership {
         ids: status.members.iter().map(|member| member.id.to_string()).collect(),
         has_earlier: releases.iter().flatten().any(|own| *own < WITH_KINDS),
         is_upgraded: releases.iter().all(|own| own.is_some_and(|own| own >= WITH_KINDS)),
-        was_restored: status.revision >= store::offline::MIN_SKIPPED_REVISIONS,
+        was_restored: status.revision >= store::files::offline::MIN_SKIPPED_REVISIONS,
         state_bytes: status.bytes,
     }
 }

@@ -80,7 +80,7 @@ pub fn veto(namespace: Option<&Namespace>, class: Option<&StorageClass>) -> Opti
 
 /// Parses the value of [`MAX_PAUSE`] or [`HOOK_TIMEOUT`].
 pub fn parse_limit(text: &str) -> Option<Duration> {
-    api::duration::parse(text.trim()).filter(|time| !time.is_zero() && *time <= LONGEST)
+    api::formats::duration::parse(text.trim()).filter(|time| !time.is_zero() && *time <= LONGEST)
 }
 
 #[cfg(test)]

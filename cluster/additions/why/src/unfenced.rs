@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use rules::fencing::FENCING;
-use rules::fencing_conditions::{FENCED, REQUESTED, Unfenced, declared, find};
+use rules::fencing::conditions::{FENCED, REQUESTED, Unfenced, declared, find};
 
 /// The withdrawals that last, each with its reason and remedy.
 const WITHDRAWALS: [(Unfenced, &str, &str); 4] = [

@@ -18,7 +18,7 @@ use crate::in_process::ApiService;
 use pki::Pki;
 use registry::admission::AdmissionConfig;
 use registry::history::HistoryLimits;
-use registry::runtime_config::RuntimeConfig;
+use registry::served::runtime_config::RuntimeConfig;
 
 /// Configuration of one API server replica.
 #[derive(Clone)]

@@ -11,7 +11,7 @@
 //!   new ones with 503. It also refuses all reads of objects, those with `resourceVersion=0` included: its state may
 //!   be arbitrarily old, and a client that lists here could not watch. As with a kube-apiserver that has lost etcd,
 //!   clients go to another server.
-//! - The runtime's worker threads also serve Raft: CPU-heavy work runs outside of them (`registry::offload`).
+//! - The runtime's worker threads also serve Raft: CPU-heavy work runs outside of them (`registry::request::offload`).
 //! - Stored bytes are sent unchanged: a plain JSON read decodes nothing.
 //! - A write's transaction is guarded by everything that its decision was based on, so a slightly old view is safe.
 //!
@@ -34,7 +34,6 @@
 
 #![forbid(unsafe_code)]
 
-mod admin;
 mod aggregate;
 mod audit;
 mod authn;
@@ -46,20 +45,14 @@ mod extension;
 mod fairness;
 mod health;
 mod in_process;
-mod meta;
 mod metrics;
 mod nodes;
 mod peers;
-mod proxy_wait;
 mod reply;
 mod request;
-mod resource_metrics;
 mod routes;
 mod server;
-mod sub;
 mod verbs;
-mod version;
-mod views;
 
 pub use audit::{
     AuditConfig, AuditError, Batching, LogConfig, Mode as AuditMode, Rotation, Truncation, WebhookConfig,
@@ -69,11 +62,11 @@ pub use authz::AuthorizationError;
 pub use config::{Config, NodeRuntimes, TokenReviewVersion, TokenWebhookConfig};
 pub use extension::{ByteStream, Extension, Handler, Route};
 pub use in_process::ApiService;
-pub use meta::console::serve as serve_console;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
 pub use registry::history::HistoryLimits;
-pub use registry::runtime_config::RuntimeConfig;
+pub use registry::served::runtime_config::RuntimeConfig;
 pub use registry::webhook::WebhookCredentials;
 pub use reply::{ApiBody, BoxError};
+pub use routes::meta::console::serve as serve_console;
 pub use routes::non_resource_routes;
 pub use server::{Apiserver, StartError, check_files, start};

@@ -1,11 +1,13 @@
 //! Caches shared by all controllers; kept up to date while another server leads, too, except that of pods.
 
-pub(crate) use crate::indexes::{BY_CONTROLLER, ORPHANS};
+pub(crate) use crate::common::indexes::{BY_CONTROLLER, ORPHANS};
 use crate::{
-    bootstrap_tokens, definitions,
-    indexes::{BY_LABEL, BY_SELECTOR, label_values, orphan_values, selector_values},
-    objects::controller_uid,
-    pods,
+    common::{
+        bootstrap_tokens, definitions,
+        indexes::{BY_LABEL, BY_SELECTOR, label_values, orphan_values, selector_values},
+        objects::controller_uid,
+        pods,
+    },
     sabotage::{self, Sabotage},
 };
 use client::newer_kinds::{
@@ -184,11 +186,15 @@ impl SharedCaches {
                 .index(BY_NODE, on_node)
                 .index(MAY_BE_FENCED, |pod: &Pod| {
                     Vec::from_iter(
-                        pod.metadata.namespace.as_ref().filter(|_| crate::pods::may_be_fenced(pod)).cloned(),
+                        pod.metadata
+                            .namespace
+                            .as_ref()
+                            .filter(|_| crate::common::pods::may_be_fenced(pod))
+                            .cloned(),
                     )
                 })
                 .index(DECLARED_BY_NODE, |pod: &Pod| {
-                    Vec::from_iter(crate::pods::fenced_by(pod).map(str::to_owned))
+                    Vec::from_iter(crate::common::pods::fenced_by(pod).map(str::to_owned))
                 })
                 .index(EXTRA_REPLICAS, |pod: &Pod| {
                     let space = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -399,8 +405,11 @@ where
 
 /// Returns `NAMESPACE/SERVICE` of an EndpointSlice.
 fn service_of(slice: &EndpointSlice) -> Vec<String> {
-    let service = crate::objects::labels(&slice.metadata).get("kubernetes.io/service-name");
-    service.map(|name| service_key(crate::objects::namespace(&slice.metadata), name)).into_iter().collect()
+    let service = crate::common::objects::labels(&slice.metadata).get("kubernetes.io/service-name");
+    service
+        .map(|name| service_key(crate::common::objects::namespace(&slice.metadata), name))
+        .into_iter()
+        .collect()
 }
 
 fn selector_of_service(service: &Service) -> Vec<String> {
@@ -445,7 +454,9 @@ fn selector_of_replication_controller(controller: &ReplicationController) -> Vec
 
 fn job_of_tracked_pod(pod: &Pod) -> Vec<String> {
     let job = pods::job_of(pod).filter(|_| pods::is_tracked(pod));
-    job.map(|(name, _)| format!("{}/{name}", crate::objects::namespace(&pod.metadata))).into_iter().collect()
+    job.map(|(name, _)| format!("{}/{name}", crate::common::objects::namespace(&pod.metadata)))
+        .into_iter()
+        .collect()
 }
 
 fn ending_of_pod(pod: &Pod) -> Vec<String> {
@@ -457,7 +468,7 @@ fn ending_of_pod(pod: &Pod) -> Vec<String> {
 }
 
 fn claims_of_pod(pod: &Pod) -> Vec<String> {
-    let namespace = crate::objects::namespace(&pod.metadata);
+    let namespace = crate::common::objects::namespace(&pod.metadata);
     claims_of(pod).map(|claim| claim_key(namespace, &claim)).collect()
 }
 
@@ -465,7 +476,7 @@ fn resource_claims_of_pod(pod: &Pod) -> Vec<String> {
     let templates = resource_claims::entries(pod)
         .iter()
         .filter_map(|entry| entry.resource_claim_template_name.as_deref());
-    let namespace = crate::objects::namespace(&pod.metadata);
+    let namespace = crate::common::objects::namespace(&pod.metadata);
     resource_claims::claim_names(pod).chain(templates).map(|name| claim_key(namespace, name)).collect()
 }
 

@@ -1,10 +1,12 @@
 //! Runs a controller: a work queue of keys, filled from the changes of caches and emptied by several workers.
 
 use crate::{
-    api_errors::{error_message, is_namespace_terminating},
+    common::{
+        api_errors::{error_message, is_namespace_terminating},
+        wall_clock::WallClock,
+    },
     context::ControllerContext,
     sabotage::{self, Sabotage},
-    wall_clock::WallClock,
 };
 use base::panics;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey, Queue};

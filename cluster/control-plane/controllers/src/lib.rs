@@ -36,67 +36,26 @@
 //! - API: `custom_resources`, `admission_policies` (type checks), `flow_control`
 
 mod accounts;
-mod admission_policies;
-pub mod api_errors;
-mod autoscaler;
-mod backends;
-mod batch;
-mod bootstrap_signer;
-mod bootstrap_tokens;
-mod builtin;
+mod api_objects;
 mod caches;
-mod certificate_authorities;
-mod certificates;
-mod cluster_role;
+pub mod common;
 mod context;
 mod controller;
-mod cron_job;
-mod custom_resources;
-mod daemon_set;
-mod definitions;
-mod deployment;
-mod discovered;
-mod disruption;
-mod endpoints;
 mod external;
-mod flow_control;
 mod gc;
-mod history;
-mod indexes;
-mod job;
+mod identity;
 mod key_changes;
-mod legacy_token_cleaner;
-mod load_balancer;
-mod namespace;
+mod namespaces;
 mod node;
-mod objects;
-mod pod_certificate_cleaner;
-mod pod_gc;
-pub mod pods;
-mod replicas;
 mod resource_claims;
-mod resource_quota;
 mod roll_on_change;
 pub mod sabotage;
 mod selection;
-mod servers;
-mod service_account;
-mod service_account_tokens;
-mod service_cidr;
-mod slices;
-mod slow_resources;
-mod stateful_set;
-mod storage_migration;
-mod storage_version_migrator;
-mod templates;
+mod services;
 #[cfg(test)]
 mod testing;
-mod token_cleaner;
-mod trust_bundle;
-mod ttl;
-mod used_addresses;
 mod volumes;
-mod wall_clock;
+mod workloads;
 
 use bytes::Bytes;
 use caches::Caches;
@@ -106,7 +65,7 @@ use context::ControllerContext;
 pub use controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys};
 pub use external::{ExternalController, Term};
 use futures::future::{BoxFuture, OptionFuture};
-pub use load_balancer::AddressRange;
+pub use identity::servers::ServerNames;
 use node::heartbeats::Heartbeats;
 pub use node::heartbeats::PromiseClock;
 pub use node::machine::MachineProbe;
@@ -114,7 +73,7 @@ pub use node::options::NodeMonitoring;
 use pki::Pki;
 use sabotage::Sabotage;
 pub use selection::Selection;
-pub use servers::ServerNames;
+pub use services::load_balancer::AddressRange;
 use std::sync::Arc;
 use tokio::{
     sync::{broadcast, watch},
@@ -184,72 +143,78 @@ type Start = fn(ControllerContext, &Inputs) -> BoxFuture<'static, ()>;
 
 /// All controllers by name. Each needs a scenario in `chaos-tests/chaos-controllers/scenarios`, and a row in `selection.rs`.
 const CONTROLLERS: &[(&str, Start)] = &[
-    ("deployment", |context, _| Box::pin(deployment::run(context))),
-    ("replicaset", |context, _| Box::pin(replicas::run_replica_sets(context))),
-    ("replicationcontroller", |context, _| Box::pin(replicas::run_replication_controllers(context))),
-    ("endpoint-slices", |context, _| Box::pin(slices::run(context))),
-    ("endpoint-slice-mirroring", |context, _| Box::pin(slices::run_mirror(context))),
-    ("endpoints", |context, _| Box::pin(endpoints::run(context))),
+    ("deployment", |context, _| Box::pin(workloads::deployment::run(context))),
+    ("replicaset", |context, _| Box::pin(workloads::replicas::run_replica_sets(context))),
+    ("replicationcontroller", |context, _| {
+        Box::pin(workloads::replicas::run_replication_controllers(context))
+    }),
+    ("endpoint-slices", |context, _| Box::pin(services::slices::run(context))),
+    ("endpoint-slice-mirroring", |context, _| Box::pin(services::slices::run_mirror(context))),
+    ("endpoints", |context, _| Box::pin(services::endpoints::run(context))),
     ("service-cidr", |context, inputs| {
-        Box::pin(service_cidr::run(
+        Box::pin(services::service_cidr::run(
             context,
             inputs.options.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect(),
         ))
     }),
     ("load-balancer", |context, inputs| {
-        Box::pin(load_balancer::run(context, inputs.options.load_balancer_addresses.clone()))
+        Box::pin(services::load_balancer::run(context, inputs.options.load_balancer_addresses.clone()))
     }),
-    ("namespace", |context, _| Box::pin(namespace::run(context))),
+    ("namespace", |context, _| Box::pin(namespaces::deletion::run(context))),
     ("garbage-collector", |context, _| Box::pin(gc::run(context))),
-    ("service-account", |context, _| Box::pin(service_account::run_accounts(context))),
+    ("service-account", |context, _| Box::pin(identity::service_account::run_accounts(context))),
     ("root-ca", |context, inputs| {
-        Box::pin(service_account::run_root_ca(context, inputs.options.pki.clone()))
+        Box::pin(identity::service_account::run_root_ca(context, inputs.options.pki.clone()))
     }),
     ("node-lifecycle", |context, inputs| Box::pin(monitor_nodes(context, inputs.clone()))),
     ("taint-eviction", |context, _| Box::pin(node::eviction::run(context))),
-    ("pod-gc", |context, inputs| Box::pin(pod_gc::run(context, inputs.options.terminated_pod_gc_threshold))),
+    ("pod-gc", |context, inputs| {
+        Box::pin(node::pod_gc::run(context, inputs.options.terminated_pod_gc_threshold))
+    }),
     ("node-ipam", |context, inputs| Box::pin(node::ipam::run(context, inputs.options.cluster_cidrs.clone()))),
     ("node-secret-ttl", |context, _| Box::pin(node::kubelets::run(context))),
-    ("daemonset", |context, _| Box::pin(daemon_set::run(context))),
-    ("statefulset", |context, _| Box::pin(stateful_set::run(context))),
+    ("daemonset", |context, _| Box::pin(workloads::daemon_set::run(context))),
+    ("statefulset", |context, _| Box::pin(workloads::stateful_set::run(context))),
     ("roll-on-change", |context, inputs| Box::pin(roll_on_change::run(context, inputs.options.pki.clone()))),
-    ("job", |context, _| Box::pin(job::run(context))),
-    ("cronjob", |context, inputs| Box::pin(cron_job::run(context, inputs.options.cron_time_zone))),
-    ("ttl-after-finished", |context, _| Box::pin(ttl::run(context))),
-    ("autoscaler", |context, _| Box::pin(autoscaler::run(context))),
-    ("disruption", |context, _| Box::pin(disruption::run(context))),
-    ("stale-pod-disruption", |context, _| Box::pin(disruption::stale_condition::run(context))),
-    ("resource-quota", |context, _| Box::pin(resource_quota::run(context))),
+    ("job", |context, _| Box::pin(workloads::job::run(context))),
+    ("cronjob", |context, inputs| Box::pin(workloads::cron_job::run(context, inputs.options.cron_time_zone))),
+    ("ttl-after-finished", |context, _| Box::pin(workloads::ttl::run(context))),
+    ("autoscaler", |context, _| Box::pin(workloads::autoscaler::run(context))),
+    ("disruption", |context, _| Box::pin(workloads::disruption::run(context))),
+    ("stale-pod-disruption", |context, _| Box::pin(workloads::disruption::stale_condition::run(context))),
+    ("resource-quota", |context, _| Box::pin(namespaces::resource_quota::run(context))),
     ("resource-claims", |context, inputs| {
         Box::pin(resource_claims::run(context, inputs.options.selection.clone()))
     }),
-    ("cluster-role", |context, _| Box::pin(cluster_role::run(context))),
+    ("cluster-role", |context, _| Box::pin(identity::cluster_role::run(context))),
     ("certificates", |context, inputs| {
         let Options { pki, server_names, selection, .. } = &*inputs.options;
-        Box::pin(certificates::run(context, pki.clone(), server_names.clone(), selection.clone()))
+        Box::pin(identity::certificates::run(context, pki.clone(), server_names.clone(), selection.clone()))
     }),
-    ("pod-certificate-cleaner", |context, _| Box::pin(pod_certificate_cleaner::run(context))),
-    ("trust-bundle", |context, inputs| Box::pin(trust_bundle::run(context, inputs.options.pki.clone()))),
+    ("pod-certificate-cleaner", |context, _| Box::pin(identity::pod_certificate_cleaner::run(context))),
+    ("trust-bundle", |context, inputs| {
+        Box::pin(identity::trust_bundle::run(context, inputs.options.pki.clone()))
+    }),
     ("certificate-authorities", |context, inputs| {
-        Box::pin(certificate_authorities::run(context, inputs.options.pki.clone()))
+        Box::pin(identity::certificate_authorities::run(context, inputs.options.pki.clone()))
     }),
     ("service-account-tokens", |context, inputs| {
-        Box::pin(service_account_tokens::run(context, inputs.options.pki.clone()))
+        Box::pin(identity::service_account_tokens::run(context, inputs.options.pki.clone()))
     }),
     ("bootstrap-signer", |context, inputs| {
-        Box::pin(bootstrap_signer::run(
+        Box::pin(identity::bootstrap_signer::run(
             context,
             inputs.options.pki.clone(),
             inputs.options.server_names.advertised.clone(),
         ))
     }),
-    ("token-cleaner", |context, _| Box::pin(token_cleaner::run(context))),
-    ("legacy-token-cleaner", |context, _| Box::pin(legacy_token_cleaner::run(context))),
-    ("custom-resources", |context, _| Box::pin(custom_resources::run(context))),
-    ("admission-policies", |context, _| Box::pin(admission_policies::run(context))),
-    ("flow-control", |context, _| Box::pin(flow_control::run(context))),
-    ("storage-migration", |context, _| Box::pin(storage_migration::run(context))),
-    ("storage-version-migrator", |context, _| Box::pin(storage_version_migrator::run(context))),
+    ("token-cleaner", |context, _| Box::pin(identity::token_cleaner::run(context))),
+    ("legacy-token-cleaner", |context, _| Box::pin(identity::legacy_token_cleaner::run(context))),
+    ("custom-resources", |context, _| Box::pin(api_objects::custom_resources::run(context))),
+    ("admission-policies", |context, _| Box::pin(api_objects::admission_policies::run(context))),
+    ("flow-control", |context, _| Box::pin(api_objects::flow_control::run(context))),
+    ("storage-migration", |context, _| Box::pin(api_objects::storage_migration::run(context))),
+    ("storage-version-migrator", |context, _| Box::pin(api_objects::storage_version_migrator::run(context))),
     ("attach-detach", |context, _| Box::pin(volumes::attach::run(context))),
     ("volume-binder", |context, _| Box::pin(volumes::binder::run(context))),
     ("local-volumes", |context, _| Box::pin(volumes::local::run(context))),
@@ -287,8 +252,12 @@ pub fn run_for_api(
         let synced = futures::future::join(caches.flow_schemas.synced(), caches.priority_levels.synced());
         if stop.run_until_cancelled(synced).await.is_some() {
             let context = ControllerContext { client, caches, metrics, stop };
-            let definitions = custom_resources::run(context.clone());
-            tokio::join!(definitions, flow_control::run(context.clone()), storage_migration::run(context));
+            let definitions = api_objects::custom_resources::run(context.clone());
+            tokio::join!(
+                definitions,
+                api_objects::flow_control::run(context.clone()),
+                api_objects::storage_migration::run(context)
+            );
         }
     })
 }
@@ -363,8 +332,8 @@ async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
             *stalled_at.lock() = Some(noticed);
         }
     });
-    let requests = node::fencing_requests::run(term.clone(), monitoring.clone());
-    tokio::join!(lifecycle, requests, node::release::run(term.clone(), heartbeats.clone()));
+    let requests = node::fencing::requests::run(term.clone(), monitoring.clone());
+    tokio::join!(lifecycle, requests, node::fencing::release::run(term.clone(), heartbeats.clone()));
 }
 
 /// Runs the controllers for one term of leadership.

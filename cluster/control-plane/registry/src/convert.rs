@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use api::json::Value;
 use api::resource::Family;
-use api::{Resource, Status, conversion};
+use api::writes::conversion;
+use api::{Resource, Status};
 use bytes::Bytes;
 
 use crate::storage::Object;

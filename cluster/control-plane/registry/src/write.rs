@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use api::json::Value;
-use api::pipeline::encode;
+use api::writes::steps::encode;
 use api::{Ctx, Resource, Status, User};
 use std::time::Duration;
 use store::{Guard, Op, Put};
 
-use crate::offload;
-use crate::request_context::RequestContext;
+use crate::request::context::RequestContext;
+use crate::request::offload;
 use crate::storage::{Object, Store, View};
 
 /// Kubernetes' default of `--event-ttl`.
@@ -75,7 +75,7 @@ impl Write<'_> {
         }
     }
 
-    /// See [`Load::record_size`](crate::offload::Load::record_size).
+    /// See [`Load::record_size`](crate::request::offload::Load::record_size).
     pub async fn record_size(&self, bytes: usize) {
         if let Some(request) = self.request {
             request.load.record_size(bytes).await;

@@ -32,15 +32,12 @@
 //! | `simulator.rs` | decisions without an API server; `drain/` predicts a drain with them |
 //! | `metrics.rs`, `trace.rs` | `scheduler_*` metrics; the work of one decision |
 
-mod caches;
-mod condition;
 mod config;
 mod decision;
 mod devices;
-mod diagnosis;
 mod drain;
+mod evaluation;
 mod extenders;
-mod filter;
 mod gang;
 mod metrics;
 mod plan;
@@ -49,9 +46,7 @@ mod plugins;
 mod preemption;
 mod queue;
 mod reason;
-mod resources;
 mod scheduling_loop;
-mod score;
 mod simulator;
 mod state;
 #[cfg(test)]
@@ -67,9 +62,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use caches::Caches;
 pub use config::{Config, ConfigError};
 pub use drain::{DRAIN_KINDS, Fate, Prediction, predict_drain};
+pub use scheduling_loop::caches::Caches;
 pub use simulator::{Placement, Simulator};
 
 /// Longest time that a new leader waits for its caches to reach the revision at which it was elected. An idle watch

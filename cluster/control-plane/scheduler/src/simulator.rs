@@ -3,11 +3,10 @@
 use crate::{
     config::Config,
     decision::{Attempt, Decision, Failure},
+    evaluation::{filter::Filters, score},
     extenders::Answers,
-    filter::Filters,
     plan::decide,
     plugin_set::Plugin,
-    score,
     state::{
         ClusterState,
         pod_info::PodInfo,

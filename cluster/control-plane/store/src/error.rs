@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::codec::CodecError;
-use crate::member::MemberId;
+use crate::common::codec::CodecError;
+use crate::common::member::MemberId;
 use crate::object::Revision;
-use crate::version::Version;
+use crate::state::version::Version;
 
 /// Error of [`crate::Store::open`], with its remedy.
 #[derive(Debug, thiserror::Error)]

@@ -111,81 +111,50 @@
 //! | `inspect.rs` | log access for the simulator |
 //! | `offline/` | snapshot files, and recovery from a lost quorum, while no member runs |
 
-mod aligned_timer;
-mod batch_delay;
-mod batcher;
-mod blocking;
-mod broadcast;
 mod clock;
-mod codec;
-mod components;
+mod common;
 mod config;
-mod consensus;
-mod directory_lock;
 mod disk;
-mod disk_space;
 mod error;
-mod failover;
-mod inspect;
-mod leader_health;
+pub mod files;
 mod leadership;
-mod locks;
-mod member;
-mod member_file;
-mod member_progress;
 mod membership;
-mod memory;
-mod metrics;
 mod object;
-pub mod offline;
 mod open;
 mod peer;
 mod peer_server;
-mod pending;
-mod proposer;
-mod quiescence;
 mod raft;
-mod raft_timer;
-mod read_index;
 mod reads;
 mod sabotage;
-mod shared_request;
-mod snapshot;
 mod state;
 mod state_machine;
-mod status;
 mod store;
-mod tasks;
-mod validation;
-mod value_files;
-mod version;
-mod view;
-mod wal;
 mod watch;
+mod writes;
 
-pub use aligned_timer::AlignedTimer;
-pub use blocking::{BlockingExecutor, SimulatedDelay, block_in_place, on_thread_idle};
-pub use broadcast::Broadcasts;
 pub use clock::Clock;
+pub use clock::aligned_timer::AlignedTimer;
+pub use common::member::{Member, MemberId};
 pub use config::{DEFAULT_HISTORY, Limits, StoreConfig, Timings};
+pub use disk::blocking::{BlockingExecutor, SimulatedDelay, block_in_place, on_thread_idle};
 pub use disk::{Disk, DiskFile, DiskSpace, HostDisk, disable_fsync};
 pub use error::{
     Compacted, MembershipError, OpenError, ReadError, Rejection, UnknownReason, WatchError, WriteError,
 };
-pub use inspect::LogRecord;
+pub use files::snapshot::SnapshotStream;
 pub use leadership::Leadership;
-pub use member::{Member, MemberId};
 pub use object::{
     Applied, EventKind, Guard, Head, Object, Op, PREFETCH_DISTANCE, Pairs, Put, Revision, SpliceRange, Txn,
     Value,
 };
 pub use open::Environment;
+pub use peer::broadcast::Broadcasts;
 pub use peer::{CertificateCheck, Incoming, Listener, Network, Socket};
 pub use sabotage::{SABOTAGES, Sabotage, choose as choose_sabotage};
-pub use snapshot::SnapshotStream;
-pub use status::Status;
+pub use state::version::Version;
+pub use state::view::{Consistency, View};
 pub use store::Store;
-pub use validation::Priority;
-pub use version::Version;
-pub use view::{Consistency, View};
+pub use store::inspect::LogRecord;
+pub use store::status::Status;
 pub use watch::{Event, WatchEnd, WatchItem, WatchRequest, WatchStream};
+pub use writes::validation::Priority;

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, CodecError, Raw};
-use crate::member::MemberId;
+use crate::common::codec;
+use crate::common::codec::{CodecError, Raw};
+use crate::common::member::MemberId;
 use crate::object::{Guard, Op, Txn};
 
 openraft::declare_raft_types!(

@@ -11,17 +11,17 @@ use observe::logs::archive::Archive;
 use observe::logs::retention::Retention;
 use tokio::sync::watch;
 
+use crate::contact::credentials::ServingIdentity;
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
-use crate::credentials::ServingIdentity;
 use crate::extension::Extension;
 use crate::images::{ImageSettings, ImagesError};
+use crate::node::trial::TrialConfig;
 use crate::node::{CloudProvider, HeartbeatError, Reserved, ShutdownGrace, Systemd};
 use crate::pod::container_id::IdPrefix;
-use crate::pressure::Eviction;
-use crate::security::SecurityConfig;
-use crate::trial::TrialConfig;
+use crate::pod_settings::security::SecurityConfig;
+use crate::resources::pressure::Eviction;
 use crate::volumes::HostPathMap;
-use crate::volumes::iscsi::IscsiHost;
+use crate::volumes::persistent::iscsi::IscsiHost;
 
 /// Location of the node's `resolv.conf`.
 #[derive(Clone, Debug)]

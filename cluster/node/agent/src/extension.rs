@@ -5,14 +5,16 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use runtime::Runtime;
 
-pub use crate::blocking::run_apart;
+pub use crate::common::blocking::run_apart;
+use crate::common::events::EventRecorder;
+pub use crate::common::events::pod_reference;
+pub use crate::common::keyed_lock::KeyedLock;
 use crate::contact::neighbours::Neighbours;
-use crate::events::EventRecorder;
-pub use crate::events::pod_reference;
-pub use crate::keyed_lock::KeyedLock;
 use crate::pod::workers::PodWorkers;
+pub use crate::volumes::KeptVolumes;
 pub use crate::volumes::layout::mounts_below;
-pub use crate::volumes::{KeptVolumes, local, quota, scratch, seals};
+pub use crate::volumes::local_path::{local, scratch, seals};
+pub use crate::volumes::usage::quota;
 
 /// The part of a feature on a node.
 #[derive(Clone, Copy, Debug)]

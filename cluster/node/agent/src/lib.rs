@@ -43,58 +43,25 @@
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
 //! | `blocking`, `inotify`, `keyed_lock` | file system work on its own threads, file change notifications, locks by name |
 
-mod admission;
-mod allocation;
-mod blocking;
-mod caches;
-mod cgroups;
-mod clock_steps;
+mod common;
 mod config;
 pub mod contact;
-mod container_spec;
-pub mod credentials;
-mod cri;
+mod containers;
 mod devices;
-mod directories;
-mod disk_usage;
-mod downward_text;
-mod env;
-mod env_files;
-mod events;
 pub mod extension;
 pub mod fencer;
-mod hooks;
 mod images;
-mod inotify;
-mod keyed_lock;
 mod logs;
 mod manager;
-mod metrics;
-mod network_files;
-mod network_only;
 mod node;
-mod offline;
-mod orphans;
-mod plugin_registry;
 pub mod pod;
-mod pod_cleanup;
+mod pod_settings;
 mod pod_worker;
-mod pressure;
-mod probe;
-mod rootless;
-mod run;
-mod runtime_class;
-mod security;
-mod selinux;
-mod server;
-mod service_account_token;
-mod sources;
-pub mod spdy;
-mod stall;
+mod resources;
+pub mod run;
+pub mod server;
 mod static_pods;
 mod status_writer;
-mod stop_pods;
-mod trial;
 mod volumes;
 
 #[cfg(test)]
@@ -109,34 +76,34 @@ test_support::sandbox!(
     ]
 );
 
-pub use blocking::may_wait_for_disk;
-pub use clock_steps::ClockSteps;
+pub use common::blocking::may_wait_for_disk;
+pub use common::clock_steps::ClockSteps;
+pub use common::events::EventRecorder;
 pub use config::{AgentConfig, AgentError, ResolvConf, Timings};
+pub use contact::credentials::ServingIdentity;
 pub use contact::neighbours::Neighbours;
 pub use contact::servers::{
     adapt_to_cluster_size, follow as follow_servers, follow_cluster_size, sort_servers,
 };
-pub use credentials::ServingIdentity;
-pub use directories::cleanup;
-pub use events::EventRecorder;
 pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, check_provider_config,
     gc::Policy as ImageGcPolicy,
 };
 pub use logs::{LogError, Options as LogOptions, stream as stream_log};
-pub use network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_cni_files};
+pub use node::trial::{TrialConfig, try_container, try_network};
 pub use node::{
     CloudProvider, Heartbeat, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd, WriteSchedule,
 };
 pub use pod::container_id::IdPrefix;
-pub use pressure::{Eviction, EvictionOptions, Signal, Threshold};
-pub use rootless::LIMITS_ADVICE;
+pub use pod_settings::rootless::LIMITS_ADVICE;
+pub use pod_settings::security::{SecurityConfig, check_allowed_sysctls};
+pub use resources::pressure::{Eviction, EvictionOptions, Signal, Threshold};
+pub use run::directories::cleanup;
+pub use run::network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_cni_files};
 pub use run::run;
-pub use security::{SecurityConfig, check_allowed_sysctls};
+pub use run::stop_pods::stop_pods;
 pub use server::handlers;
-pub use stop_pods::stop_pods;
-pub use trial::{TrialConfig, try_container, try_network};
 pub use volume_data::tree::{Treatment, copy_selected};
-pub use volumes::iscsi::IscsiHost;
+pub use volumes::persistent::iscsi::IscsiHost;
 pub use volumes::{HostPathMap, HostPathMapError, MappedPath};
 pub use volumes::{Layout, VOLUME_RETENTION};

@@ -12,24 +12,25 @@ use rules::trials::{Trial, skip_network};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::addresses::family::Stack;
+use crate::addresses::ports::Protocol;
 use crate::caches::Caches;
-use crate::drift::Monitor;
-use crate::family::Stack;
-use crate::files::remove_path;
 use crate::kernel::Kernel;
+use crate::kernel::drift::Monitor;
+use crate::kernel::netns;
 use crate::metrics::{PolicyMetrics, register_nodes_without_key};
-use crate::node_services::{self};
 use crate::overlay::{KEY_FILE, LocalNode, Overlay, OverlayConfig, OverlayController, PrivateKey};
+use crate::pod_network::files::remove_path;
 use crate::pods::{self, AttachedPods, Lease, Leases, NamespaceRef, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
-use crate::ports::Protocol;
 use crate::probe::{self, Endpoint, Prober};
 use crate::proxy::{
     Backend, Change, Frontend, Masquerade, Owner, Proxy, ServiceRules, Target, host_port_rules,
 };
+use crate::services::node_services;
 use crate::{
     DnsSettings, Encryption, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
-    host_firewall, netns, overlay,
+    host_firewall, overlay,
 };
 
 /// Starts the pod network, with Services and the cluster DNS.

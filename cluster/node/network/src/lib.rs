@@ -39,47 +39,25 @@
 //! - `nat.rs` rules for traffic that leaves a local cluster
 //! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses
 
-mod announce;
+mod addresses;
 mod backoff;
-mod bgp;
-mod bgp_config;
 mod built_in;
 mod caches;
 mod cni;
-mod cni_config;
-mod confirmations;
-mod conntrack_limits;
-mod controllers;
 mod dns;
-mod drift;
-mod family;
-mod files;
-mod health;
 mod host_firewall;
-mod identity;
-mod kernel;
+pub mod kernel;
+mod load_balancers;
 mod metrics;
-pub mod nat;
-mod netlink;
-mod netns;
-mod nft;
 mod node;
-mod node_network;
-mod node_services;
 mod overlay;
-pub mod placeholder;
 mod pod_network;
 mod pods;
 mod policy;
-mod ports;
 mod probe;
 mod proxy;
-mod ranges;
 pub mod requirements;
-mod reserved;
-mod service_ranges;
-mod service_routes;
-mod sysctl;
+mod services;
 pub mod trace;
 
 #[cfg(test)]
@@ -90,19 +68,19 @@ test_support::sandbox!(
     "overlay::wireguard::tests::families_of_generic_netlink" => "use the kernel's netlink interfaces",
 );
 
-pub use announce::{VirtualIp, VirtualIpError};
-pub use bgp_config::{BgpConfig, BgpPassword, BgpPeer};
+pub use addresses::family::Stack;
+pub use addresses::ports::{HEALTHZ_PORT, HostPort, PROBE_PORT, Protocol};
 pub use caches::Caches;
-pub use cni_config::{CniConfig, CniError};
 pub use dns::run_process as run_dns_process;
-pub use family::Stack;
-pub use identity::{NamedPort, PodAttributes};
+pub use kernel::netlink::RequestError;
+pub use kernel::netns::unpin as unpin_namespace;
 pub use kernel::{KernelError, NODE_LINK_PREFIX as POD_LINK_PREFIX};
-pub use netlink::RequestError;
-pub use netns::unpin as unpin_namespace;
+pub use load_balancers::announce::{VirtualIp, VirtualIpError};
 pub use node::{cleanup, start};
+pub use pod_network::bgp_config::{BgpConfig, BgpPassword, BgpPeer};
+pub use pod_network::cni_config::{CniConfig, CniError};
+pub use pod_network::identity::{NamedPort, PodAttributes};
 pub use pod_network::{
     DnsCommand, DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
 };
-pub use ports::{HEALTHZ_PORT, HostPort, PROBE_PORT, Protocol};
 pub use proxy::SyncError;

@@ -8,10 +8,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
 use crate::cni::{Attachments, CniNetwork};
-use crate::drift::Monitor;
+use crate::kernel::drift::Monitor;
 use crate::kernel::{Kernel, link_name};
 use crate::metrics::register_repairs;
-use crate::{NetworkConfig, NetworkError, PodNetwork, built_in, cni_config, node_services, pods};
+use crate::pod_network::cni_config;
+use crate::services::node_services;
+use crate::{NetworkConfig, NetworkError, PodNetwork, built_in, pods};
 
 /// Starts the network of this node in the current network namespace; returns as soon as all parts run. Waits
 /// for the node's pod CIDR in the background. When `shutdown` is cancelled, everything stops, but pods stay
@@ -75,7 +77,7 @@ pub async fn cleanup(state_dir: &Path) -> Result<(), NetworkError> {
     Attachments::new(state_dir).remove_all()?;
     built_in::remove(&kernel, state_dir).await?;
     for is_ipv6 in [false, true] {
-        crate::placeholder::remove(is_ipv6).await.map_err(NetworkError::Node)?;
+        crate::kernel::placeholder::remove(is_ipv6).await.map_err(NetworkError::Node)?;
     }
     node_services::remove(&kernel, state_dir).await
 }

@@ -6,12 +6,12 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 
-use crate::family::Address;
+use crate::addresses::family::Address;
 pub use crate::host_firewall::{ClosedChain, Opener, closed_chains};
+pub use crate::kernel::netlink::MissingFeature;
+use crate::kernel::netns;
+pub use crate::kernel::nft::{BaseChain, hook};
 use crate::kernel::{Kernel, KernelError, link_name};
-pub use crate::netlink::MissingFeature;
-use crate::netns;
-pub use crate::nft::{BaseChain, hook};
 pub use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
 use crate::proxy::{self, RulesetConfig};
 

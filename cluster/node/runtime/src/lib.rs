@@ -27,23 +27,19 @@
 
 mod cgroup;
 mod container;
-mod cpus;
 pub mod error;
 mod guard_order;
 pub mod handle;
 pub mod handler;
-mod id_map;
 pub mod image;
 mod purge;
 pub mod requirements;
 pub mod rootless;
-mod scm_rights;
 pub mod selinux;
 pub mod shim;
 pub mod spec;
 pub mod status;
-mod sys;
-pub mod sysctl;
+pub mod sys;
 mod trash;
 mod tree;
 mod wire;

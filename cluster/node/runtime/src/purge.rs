@@ -9,7 +9,7 @@ use rustix::process::Pid;
 
 use crate::cgroup::{Group, KILL_TIMEOUT, Layout};
 use crate::error::RuntimeError;
-use crate::id_map::is_rootless_node;
+use crate::sys::id_map::is_rootless_node;
 use crate::trash;
 use crate::wire::{self, ShimSpec, ShimState};
 

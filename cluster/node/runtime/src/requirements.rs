@@ -10,8 +10,8 @@ use rustix::mount::{FsOpenFlags, fsopen};
 use crate::cgroup::{Layout, Mode};
 pub use crate::container::apparmor::{check_default as check_apparmor, is_enabled as has_apparmor};
 use crate::container::new_mount;
-use crate::id_map::IdMap;
 use crate::sys::fd_path;
+use crate::sys::id_map::IdMap;
 use crate::tree::remove_tree;
 
 /// Oldest kernel with all system calls of this runtime; the newest of them is `mount_setattr`.

@@ -1,6 +1,6 @@
 //! Detects a node without root: one in a user namespace, whose user 0 is an ordinary user of the machine.
 
-use crate::id_map::IdMap;
+use crate::sys::id_map::IdMap;
 
 /// Remedy for a user namespace with one ID.
 pub const MORE_USERS_ADVICE: &str = "install newuidmap (package uidmap or shadow-utils), give your user 65536 IDs in \

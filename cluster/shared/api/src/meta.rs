@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use base::deadline;
 
 use crate::field::{self, FieldError};
+use crate::formats::names;
 use crate::json::Value;
-use crate::names;
-use crate::value::{has, int, members, set, text};
+use crate::json::{has, int, members, set, text};
 
 /// Kubernetes' alphabet for generated names: without vowels and similar-looking characters.
 pub const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";

@@ -2,8 +2,8 @@
 
 use crate::annotations::REPLACE_BEFORE_EVICTION;
 use crate::json::Value;
+use crate::json::{flag, get, has, items, text, texts};
 use crate::meta;
-use crate::value::{flag, get, has, items, text, texts};
 
 /// Upper bound of the time for which an eviction waits, which is the Deployment's `progressDeadlineSeconds`.
 pub const LONGEST_WAIT_S: i32 = 3600;

@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use crate::field::{self, FieldError, FieldErrorKind};
+use crate::json::brief;
 use crate::json::{Map, Value, json};
-use crate::value::brief;
 
 /// An item of `details.causes`.
 #[derive(Clone, Debug, PartialEq, Default)]

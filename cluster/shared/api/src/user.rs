@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::names;
+use crate::formats::names;
 use serde::{Deserialize, Serialize};
 
 /// Group of all authenticated users.

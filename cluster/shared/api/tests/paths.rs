@@ -12,7 +12,7 @@ use api::Registry;
 use api::schema::{Schema, Type};
 use regex::Regex;
 
-/// Calls of the functions in `api::value`, and of those that pass a path to them.
+/// Calls of the functions in `api::json`, and of those that pass a path to them.
 const ACCESSOR: &str = r#"\b(?:get|get_mut|text|texts|int|flag|has|items|items_mut|members|ensure|set|set_default|set_text|remove|copy|text_cell|int_cell|immutable|present|non_negative|positive|in_range|positive_quantity)\((?:[^()"]|\([^()"]*\))*,\s*"([a-z][\w.]*)""#;
 /// Any string that is a path from the root, as in tables, field selectors and errors.
 const LITERAL: &str = r#""((?:spec|status|metadata)\.[\w.\[\]{}]*[\w\]])""#;

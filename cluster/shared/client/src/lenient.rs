@@ -5,7 +5,7 @@
 //! logged and skipped.
 
 use crate::codec::FromJson;
-use api::json_reader;
+use api::json::reader;
 use kube::Error;
 use kube::core::watch::Bookmark;
 use serde::de::{Error as _, IgnoredAny};
@@ -21,7 +21,7 @@ pub(crate) enum Event<'a> {
 
 /// Parses a line of a watch response; `None` if the connection ended in the middle of it.
 pub(crate) fn event(line: &str) -> Result<Option<Event<'_>>, Error> {
-    let Ok([Some(kind), Some(object)]) = json_reader::members(line, ["type", "object"]) else {
+    let Ok([Some(kind), Some(object)]) = reader::members(line, ["type", "object"]) else {
         let error = match serde_json::from_str::<IgnoredAny>(line) {
             Err(error) if error.is_eof() => return Ok(None),
             Err(error) => error,
@@ -55,7 +55,7 @@ pub(crate) fn decode<K: FromJson>(object: &str) -> Option<(K, Option<String>)> {
 fn without_managed_fields(text: &str) -> Option<String> {
     let (head, metadata) = text.split_at(1 + text.get(1..)?.find('{')?);
     head.strip_suffix(r#","metadata":"#)?;
-    let fields = json_reader::find_member(metadata, "managedFields").ok()??;
+    let fields = reader::find_member(metadata, "managedFields").ok()??;
     let start = fields.as_ptr().addr() - text.as_ptr().addr();
     Some([&text[..start], "null", &text[start + fields.len()..]].concat())
 }

@@ -32,19 +32,9 @@
 //! - `machine_probe.rs` probes of the machines of nodes
 
 mod cache;
-mod changes;
 mod codec;
-mod connect;
-mod connection;
-mod contents;
-mod controller_clients;
-mod disk;
-mod duplex;
-mod elector;
-mod entry;
-mod fenced_client;
-mod lease_duration;
-mod lease_rules;
+pub mod connect;
+mod election;
 mod lenient;
 pub mod machine_probe;
 mod names;
@@ -52,37 +42,31 @@ pub mod newer_kinds;
 mod object;
 mod queue;
 mod recorder;
-mod reflector;
 mod requests;
 mod resource_api;
-mod settings;
-mod store;
-mod stream;
-mod transport;
-mod wait;
 
 pub use base::lease_heartbeats::LeaseHeartbeats;
+pub use cache::changes::{Change, Changes};
+pub use cache::entry::Stored;
+pub use cache::reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
+pub use cache::wait::wait_for_object;
 pub use cache::{Cache, CacheBuilder};
-pub use changes::{Change, Changes};
 pub use codec::{FromJson, ToJson, ToValue};
+pub use connect::connection::Detour;
+pub use connect::controller_clients::{as_controller, without_aggregation};
+pub use connect::duplex::Duplex;
+pub use connect::stream::Stream;
 pub use connect::{
     ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
 };
-pub use connection::Detour;
-pub use controller_clients::{as_controller, without_aggregation};
-pub use duplex::Duplex;
-pub use elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
-pub use entry::Stored;
-pub use fenced_client::{FENCE_HEADER, fenced};
+pub use election::elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
+pub use election::epoch_client::{FENCE_HEADER, fenced};
 pub use names::url_encode;
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};
 pub use recorder::{EventType, Recorder};
-pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
 pub use requests::{Requests, error_message};
 pub use resource_api::Api;
-pub use stream::Stream;
-pub use wait::wait_for_object;
 
 pub use k8s_openapi;
 pub use kube;

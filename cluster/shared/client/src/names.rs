@@ -22,7 +22,7 @@ pub(crate) fn name_selector(name: &str) -> String {
 /// # Errors
 /// 404 if no object can have the name. Servers and proxies would refuse the path, or read it as another one.
 pub(crate) fn segment(name: &str) -> Result<String, kube::Error> {
-    match api::names::path_segment(name).first() {
+    match api::formats::names::path_segment(name).first() {
         None => Ok(url_encode(name)),
         Some(reason) => {
             let status = Status::failure(&format!("{name:?} not found: a name {reason}"), "NotFound");

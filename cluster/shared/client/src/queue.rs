@@ -204,7 +204,7 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
         if delay.is_zero() {
             return self.add(key);
         }
-        let at = Instant::now() + delay.min(api::duration::LONGEST);
+        let at = Instant::now() + delay.min(api::formats::duration::LONGEST);
         let mut state = self.shared.state.lock();
         match state.delays.get(&key).copied() {
             Some(earlier) if earlier <= at => return,

@@ -107,7 +107,7 @@ fn send(
 }
 
 fn is_status(text: &str) -> bool {
-    matches!(api::json_reader::find_member(text, "kind"), Ok(Some(r#""Status""#)))
+    matches!(api::json::reader::find_member(text, "kind"), Ok(Some(r#""Status""#)))
 }
 
 fn encode(object: &impl ToJson) -> Result<Vec<u8>, Error> {

@@ -3,7 +3,8 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use api::pattern::{self, Dialect};
+use api::formats::pattern;
+use api::formats::pattern::Dialect;
 use regex::Regex;
 
 /// Maximum number of blocks around a line.

@@ -6,7 +6,7 @@
 //! - `history.rs` CPU, memory and network usage of the last day
 //! - `trace.rs` spans for OpenTelemetry
 
-pub mod history;
 pub mod logs;
 pub mod state;
 pub mod trace;
+pub mod usage_series;

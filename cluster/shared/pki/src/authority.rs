@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::error::PkiError;
-use super::identity::certificate_der;
-use super::templates;
+use super::x509::identity::certificate_der;
+use super::x509::templates;
 
 /// A CA: certificate and key.
 pub struct Authority {
@@ -43,7 +43,7 @@ impl Authority {
         let common_name =
             parsed.subject().iter_common_name().find_map(|n| n.as_str().ok()).unwrap_or_default().to_owned();
         let fingerprint = hex::encode(Sha256::digest(&der));
-        let pem = super::der::pem("CERTIFICATE", &der);
+        let pem = super::x509::der::pem("CERTIFICATE", &der);
         Ok(Self { pem, der, key_pem: key.serialize_pem(), key, common_name, fingerprint })
     }
 
@@ -115,7 +115,10 @@ impl Authorities {
             let position = found.iter().position(is_its).ok_or_else(|| {
                 PkiError::Authority(format!("{what} contains a certificate without its private key"))
             })?;
-            list.push(Authority::new(&super::der::pem("CERTIFICATE", &der), found.swap_remove(position))?);
+            list.push(Authority::new(
+                &super::x509::der::pem("CERTIFICATE", &der),
+                found.swap_remove(position),
+            )?);
         }
         Self::new(list)
     }

@@ -6,10 +6,10 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose};
 
 use super::authority::Authorities;
 use super::error::PkiError;
-use super::identity::IssuedCertificate;
 use super::keys::Pki;
-use super::subject::SERVER_UNIT;
-use super::templates::{LEAF_LIFETIME, alternative_names, leaf, new_key};
+use super::x509::identity::IssuedCertificate;
+use super::x509::subject::SERVER_UNIT;
+use super::x509::templates::{LEAF_LIFETIME, alternative_names, leaf, new_key};
 
 impl Pki {
     /// Issues a serving certificate for these DNS names and addresses.

@@ -14,9 +14,9 @@ use super::error::PkiError;
 use super::files::{
     FILES, FRONT_PROXY_CERTIFICATE, KeyFiles, add_front_proxy_ca, load_front_proxy_ca, write_files,
 };
-use super::inspect::CertificateInfo;
-use super::presented::{PresentedCertificate, PresentedCertificates};
 use super::signer::{Signers, SigningKey, TokenAlgorithm, TokenError};
+use super::x509::inspect::CertificateInfo;
+use super::x509::presented::{PresentedCertificate, PresentedCertificates};
 
 /// Parsed contents of the files.
 pub struct Keys {

@@ -26,61 +26,47 @@
 #![forbid(unsafe_code)]
 
 mod authority;
-mod certificate_token;
-mod change;
-mod client_certificate;
-mod der;
 mod error;
-mod exported;
-mod external;
 mod files;
-mod front_proxy;
-mod identity;
-mod imported;
-mod inspect;
 mod issue;
 mod join;
 mod keys;
-mod kubeconfig;
-mod presented;
+mod kubeadm;
+pub mod kubeconfig;
 mod private_file;
-mod renew;
 mod request;
 pub mod rotation;
 mod rsa;
-mod seal;
 mod signer;
-mod subject;
-mod templates;
 #[cfg(test)]
 mod tests;
 mod tls;
 mod token;
-mod verify;
+mod x509;
 
-pub use certificate_token::CERTIFICATE_TOKEN;
-pub use change::{KeyUpdate, NewKeys};
-pub use client_certificate::{ClientCertificate, ClientTrust, OutOfDate};
 pub use error::PkiError;
-pub use exported::kubeadm_files;
 pub use files::KeyFiles;
-pub use front_proxy::ALLOWED_NAME as FRONT_PROXY;
-pub use identity::IssuedCertificate;
-pub use imported::{ImportedKeys, check_public_keys};
-pub use inspect::{CertificateInfo, describe, not_after};
 pub use join::{JoinError, join_member, join_server, pinned_ca, post_to_servers};
 pub use keys::{Keys, Pki, SignersSnapshot};
+pub use kubeadm::exported::kubeadm_files;
+pub use kubeadm::imported::{ImportedKeys, check_public_keys};
 pub use kubeconfig::{Access, Credentials, KubeconfigError, kubeconfig, read_users};
 pub use private_file::write_private;
 pub use request::{
     CertificateRequest, CsrError, Signer, check_encoded, has_valid_signature, subject_of_request,
 };
+pub use rotation::change::{KeyUpdate, NewKeys};
+pub use rotation::seal::{PendingKeyRequest, SealError, seal};
 pub use rsa::{RsaSize, generate_rsa_key};
-pub use seal::{PendingKeyRequest, SealError, seal};
 pub use signer::TokenAlgorithm;
-pub use subject::{Subject, user_of_certificate};
 pub use tls::PeerTls;
+pub use tls::certificate_token::CERTIFICATE_TOKEN;
+pub use tls::client_certificate::{ClientCertificate, ClientTrust, OutOfDate};
+pub use tls::front_proxy::ALLOWED_NAME as FRONT_PROXY;
 pub use token::{
     InvalidJoinToken, JoinRole, JoinToken, SINGLE_USE, TOKEN_SECRET_PREFIX, TokenOptions, ca_hash,
     ca_key_hash, random_text,
 };
+pub use x509::identity::IssuedCertificate;
+pub use x509::inspect::{CertificateInfo, describe, not_after};
+pub use x509::subject::{Subject, user_of_certificate};

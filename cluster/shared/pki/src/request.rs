@@ -13,11 +13,11 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::der;
 use super::error::PkiError;
 use super::keys::Pki;
-use super::subject::{SERVER_UNIT, Subject};
-use super::templates::{BACKDATE, LEAF_LIFETIME};
+use super::x509::der;
+use super::x509::subject::{SERVER_UNIT, Subject};
+use super::x509::templates::{BACKDATE, LEAF_LIFETIME};
 
 /// Certificates with a shorter requested lifetime are valid for all of it from the time of issue. For longer ones the
 /// backdating is part of the lifetime.
@@ -124,7 +124,7 @@ fn parse_der(der: &[u8]) -> Result<X509CertificationRequest<'_>, CsrError> {
 
 /// Checks that all blocks of a base64 PEM value can be parsed as certificates or requests. Signatures are not verified.
 pub fn check_encoded(value: &str) -> Result<(), String> {
-    let blocks = api::pem::encoded(value).map_err(|why| why.to_string())?;
+    let blocks = api::formats::pem::encoded(value).map_err(|why| why.to_string())?;
     blocks.iter().try_for_each(|block| match block.label.as_str() {
         "CERTIFICATE" => x509_parser::parse_x509_certificate(&block.der)
             .map(drop)
@@ -135,14 +135,14 @@ pub fn check_encoded(value: &str) -> Result<(), String> {
 
 /// Returns the subject in a CertificateSigningRequest's `spec.request`, without verifying its signature.
 pub fn subject_of_request(spec_request: &str) -> Result<Subject, String> {
-    let der = api::pem::signing_request(spec_request).map_err(|why| why.to_string())?;
+    let der = api::formats::pem::signing_request(spec_request).map_err(|why| why.to_string())?;
     let request = parse_der(&der).map_err(|why| why.to_string())?;
     Subject::of(&request.certification_request_info.subject).map_err(|why| why.to_string())
 }
 
 /// Returns whether a PKCS #10 request, as DER in base64, is signed with its own key.
 pub fn has_valid_signature(encoded: &str) -> bool {
-    let der = api::byte_string::decode(encoded).unwrap_or_default();
+    let der = api::formats::byte_string::decode(encoded).unwrap_or_default();
     parse_der(&der).is_ok_and(|request| verify(&request).is_ok())
 }
 
@@ -170,8 +170,8 @@ pub struct CertificateRequest {
 impl CertificateRequest {
     /// Parses the `spec.request` of a CertificateSigningRequest and verifies its signature.
     pub fn parse(spec_request: &str) -> Result<Self, CsrError> {
-        let der =
-            api::pem::signing_request(spec_request).map_err(|why| CsrError::Unusable(why.to_string()))?;
+        let der = api::formats::pem::signing_request(spec_request)
+            .map_err(|why| CsrError::Unusable(why.to_string()))?;
         let request = parse_der(&der)?;
         let info = &request.certification_request_info;
         verify(&request)?;
@@ -391,9 +391,9 @@ mod tests {
         let csr = parse(&request.pem().unwrap()).unwrap();
         assert_eq!(csr.node(), Some("n1"));
         let signed = pki.sign(&csr, SERVING, Some(3600)).unwrap();
-        let der = crate::identity::certificate_der(&signed, "signed").unwrap();
+        let der = crate::x509::identity::certificate_der(&signed, "signed").unwrap();
         let (_, parsed) = X509Certificate::from_der(&der).unwrap();
-        let ca = crate::identity::certificate_der(&pki.ca_pem(), "ca").unwrap();
+        let ca = crate::x509::identity::certificate_der(&pki.ca_pem(), "ca").unwrap();
         let (_, ca) = X509Certificate::from_der(&ca).unwrap();
         parsed.verify_signature(Some(ca.public_key())).unwrap();
         assert_eq!(parsed.subject().as_raw(), &csr.subject[..]);
@@ -408,7 +408,7 @@ mod tests {
         assert!(names.contains(&GeneralName::IPAddress(&[10, 0, 0, 7])));
         // rustls accepts it with its key.
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(crate::identity::certificate_der(&pki.ca_pem(), "ca").unwrap()).unwrap();
+        roots.add(crate::x509::identity::certificate_der(&pki.ca_pem(), "ca").unwrap()).unwrap();
         let provider = https::provider();
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
             .build()

@@ -8,7 +8,7 @@ use crypto_primes::hazmat::{SetBits, SmallFactorsSieveFactory};
 use crypto_primes::{Flavor, is_prime, sieve_and_find};
 use p521::elliptic_curve::bigint::{U1024, U1536, U2048, U4096, Uint};
 
-use super::der;
+use super::x509::der;
 
 const EXPONENT: u32 = 65537;
 

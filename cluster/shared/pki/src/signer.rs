@@ -14,10 +14,10 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::der;
 use super::error::PkiError;
 use super::rsa::{RsaSize, generate_rsa_key};
-use super::templates::new_key;
+use super::x509::der;
+use super::x509::templates::new_key;
 
 /// Maximum length of a token in bytes.
 const MAX_TOKEN_BYTES: usize = 16 * 1024;

@@ -4,7 +4,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::signer::TokenError;
 use super::*;
-use crate::identity::certificate_der;
+use crate::x509::identity::certificate_der;
 use rustls_pki_types::CertificateDer;
 
 fn pki() -> (tempfile::TempDir, Pki) {

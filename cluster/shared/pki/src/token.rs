@@ -15,7 +15,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::error::PkiError;
-use super::identity::certificate_der;
+use super::x509::identity::certificate_der;
 
 /// Role of a joining machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

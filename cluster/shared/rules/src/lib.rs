@@ -18,7 +18,6 @@
 
 pub mod eviction;
 pub mod fencing;
-pub mod fencing_conditions;
 pub mod heartbeats;
 pub mod keep_data;
 pub mod nodes;

@@ -34,7 +34,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 pub fn toleration_limit(pod: &Pod, taint: &Taint) -> Option<Duration> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
     let first = tolerations.iter().find(|toleration| tolerates(toleration, taint));
-    first.map_or(Some(Duration::ZERO), |first| first.toleration_seconds.map(api::duration::seconds))
+    first.map_or(Some(Duration::ZERO), |first| first.toleration_seconds.map(api::formats::duration::seconds))
 }
 
 /// Returns the first taint with one of these effects that the pod does not tolerate.

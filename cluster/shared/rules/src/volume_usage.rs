@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use api::quantity::Quantity;
+use api::formats::quantity::Quantity;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::quantity::Quantity;
+use api::formats::quantity::Quantity;
 use api::selector::LabelSelector;
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},

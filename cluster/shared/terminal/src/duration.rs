@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 /// Parses a duration in Go's format (`90s`, `1h30m`) or in days (`7d`).
 pub fn parse(text: &str) -> Result<Duration> {
     let days = |text: &str| text.strip_suffix('d')?.parse::<u64>().ok()?.checked_mul(86_400);
-    let parsed = api::duration::parse(text).or_else(|| days(text).map(Duration::from_secs));
+    let parsed = api::formats::duration::parse(text).or_else(|| days(text).map(Duration::from_secs));
     parsed.with_context(|| format!("invalid duration {text:?}: must be like 90s, 15m, 1h30m, 24h or 7d"))
 }
 

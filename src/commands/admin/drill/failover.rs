@@ -6,7 +6,8 @@ use anyhow::Result;
 use faults::Api;
 use faults::api::{is_ready, text};
 use k8s_openapi::api::core::v1::Pod;
-use rules::fencing_conditions::{self as conditions, FENCED, Unfenced};
+use rules::fencing::conditions;
+use rules::fencing::conditions::{FENCED, Unfenced};
 use serde_json::Value;
 
 /// Number of failed witnesses after which no more are asked. Each may take seconds.

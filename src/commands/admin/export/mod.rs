@@ -87,7 +87,7 @@ async fn read(options: &Options) -> Result<(View, BTreeMap<String, String>)> {
     };
     let providers = reader.header.as_ref().and_then(|header| header.encryption_provider_config.as_ref());
     let vault = backup::open_vault(&keys, providers)?;
-    let objects = backup::read_snapshot(reader, &source, store::offline::read).await?;
+    let objects = backup::read_snapshot(reader, &source, store::files::offline::read).await?;
     Ok((View::from_snapshot(objects, vault).await, keys))
 }
 

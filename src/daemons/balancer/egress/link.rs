@@ -35,7 +35,7 @@ impl Link {
                 std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value)
                     .with_context(|| format!("set {name}"))?;
             }
-            network::nat::redirect_marked(interface, address).context("add the rules of nftables")?;
+            network::kernel::nat::redirect_marked(interface, address).context("add the rules of nftables")?;
             let leaving = socket_with(AddressFamily::INET, SocketType::RAW, flags(), Some(ipproto::RAW))?;
             Ok((packet_socket(interface).context("open a packet socket (CONFIG_PACKET)")?, leaving))
         })?;
@@ -66,7 +66,11 @@ impl Link {
 
     /// Passes a SYN on to the listener on `port` of the relay's address. The rest of its connection follows by itself.
     pub fn admit(&self, syn: &Packet, port: u16) -> io::Result<()> {
-        self.send_marked(&syn.with_tcp_checksum(), *syn.ends.server.ip(), network::nat::mark_for_port(port))
+        self.send_marked(
+            &syn.with_tcp_checksum(),
+            *syn.ends.server.ip(),
+            network::kernel::nat::mark_for_port(port),
+        )
     }
 
     fn send_marked(&self, packet: &[u8], to: Ipv4Addr, mark: u32) -> io::Result<()> {

@@ -87,7 +87,7 @@ fn parse(text: &str, base: &Path) -> Result<ClusterFile> {
     ensure!(file.nodes.unwrap_or(0) <= NODES_MAX, "a cluster has at most {NODES_MAX} nodes");
     ensure!(file.http_port != Some(0) && file.https_port != Some(0), "httpPort and httpsPort must not be 0");
     for (key, value) in file.setup.nodes.iter().flat_map(|node| &node.labels) {
-        let reasons = [api::names::qualified(key), api::names::label_value(value)].concat();
+        let reasons = [api::formats::names::qualified(key), api::formats::names::label_value(value)].concat();
         ensure!(reasons.is_empty(), "label {key}={value}: {}", reasons.join("; "));
     }
     Ok(file)

@@ -11,9 +11,10 @@ use test_support::termination::terminate;
 use test_support::wait;
 
 use crate::cluster::admin::succeeded;
-use crate::cluster::local::Cluster;
+use crate::cluster::images;
 use crate::cluster::outages::disks::ClusterWithDisks;
-use crate::cluster::{images, oci, tools};
+use crate::cluster::support::local::Cluster;
+use crate::cluster::support::{oci, tools};
 
 pub struct Lab {
     pub daemons: LocalCluster,

@@ -11,7 +11,7 @@ mod upgrade;
 
 use libtest_mimic::Trial;
 
-use crate::cluster::local::cluster_program;
+use crate::cluster::support::local::cluster_program;
 use crate::steps::{self, Group};
 use lab::Lab;
 

@@ -4,10 +4,10 @@ use test_support::wait;
 
 use super::application::Application;
 use super::lab::{Lab, hold};
-use crate::cluster::local::cluster_program;
 use crate::cluster::outages::faults::Fault;
 use crate::cluster::outages::{NODES, SERVERS};
-use crate::cluster::tools;
+use crate::cluster::support::local::cluster_program;
+use crate::cluster::support::tools;
 
 /// A fenced pod is killed 12 s after the last promise.
 const TOLERATION_S: u64 = 5;

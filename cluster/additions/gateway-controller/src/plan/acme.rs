@@ -120,7 +120,7 @@ fn check(
             "ConfigMap {namespace}/{name} needs directory=https://... and agreeToTerms=true"
         ));
     };
-    if !api::names::subdomain(&request.secret).is_empty() {
+    if !api::formats::names::subdomain(&request.secret).is_empty() {
         return Err("that is not a valid name".into());
     }
     if let Some(host) = &request.foreign_host {

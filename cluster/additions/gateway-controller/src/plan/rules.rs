@@ -218,7 +218,8 @@ impl<'a> Converter<'a, '_> {
 /// Parses a duration. Zero means none.
 fn milliseconds(text: &Option<String>) -> Result<Option<u64>, String> {
     let Some(text) = text else { return Ok(None) };
-    let duration = api::duration::parse(text).ok_or_else(|| format!("{text:?} is not a valid duration"))?;
+    let duration =
+        api::formats::duration::parse(text).ok_or_else(|| format!("{text:?} is not a valid duration"))?;
     Ok(u64::try_from(duration.as_millis()).ok().filter(|ms| *ms > 0))
 }
 

@@ -161,7 +161,7 @@ fn the_proxy_of_a_class_without_ingresses_is_removed_but_keeps_its_address() {
 #[test]
 fn names_of_proxies_are_valid_for_services() {
     for owner in ["web", "1st", "a.b", &"x".repeat(253)] {
-        assert!(api::names::label_1035(&name_for(owner, "trireme")).is_empty(), "{owner}");
+        assert!(api::formats::names::label_1035(&name_for(owner, "trireme")).is_empty(), "{owner}");
     }
     assert_ne!(name_for("a.b-c", "trireme"), name_for("a-b.c", "trireme"));
 }

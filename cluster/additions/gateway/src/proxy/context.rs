@@ -2,10 +2,9 @@
 
 use super::{
     exchange::{Outgoing, Target, as_text, cookie, is_replaced},
-    limits::Permit,
-    logins, matching,
+    matching,
     record::Client,
-    routing::Routing,
+    state::{limits::Permit, logins, routing::Routing},
 };
 use crate::{
     certificates,

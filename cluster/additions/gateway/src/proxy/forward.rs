@@ -1,13 +1,15 @@
 //! Sends a request to an upstream: failover, retries and time limits.
 
 use super::{
-    backend_http1::{ExchangeError, ResponseHead},
     body::{BodyError, RequestBody},
     exchange::Outgoing,
     http1::reader::ReadError,
-    metrics::Metrics,
-    pool::{CONNECT_TIMEOUT, Connect, Endpoint, Lease, Multiplexed, Pool, Sender},
     response::{Backend, Response, ResponseBody},
+    state::metrics::Metrics,
+    upstream::{
+        backend_http1::{ExchangeError, ResponseHead},
+        pool::{CONNECT_TIMEOUT, Connect, Endpoint, Lease, Multiplexed, Pool, Sender},
+    },
 };
 use crate::config::{Retry, Timeouts};
 use http::{Request, StatusCode, Uri, header};

@@ -3,7 +3,7 @@
 use super::{
     exchange::{Outgoing, Target},
     record::Client,
-    routing::Routing,
+    state::routing::Routing,
 };
 use crate::{
     config::{Entry, Listener, PathMatch, ValueMatch},

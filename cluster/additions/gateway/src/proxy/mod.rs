@@ -9,50 +9,27 @@
 //! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`; `replacements`
 //! - delivery: `session` pins clients; `forward` retries; `pool` has the connections; `body` and `response` stream
 
-mod access;
-mod access_log;
-mod admin;
-mod auth;
-mod backend_http1;
 mod body;
-mod compression;
-mod connection;
 mod context;
-mod cors;
 mod delivery;
 mod exchange;
 mod filters;
 mod forward;
-mod host_ports;
+mod frontend;
 mod http1;
-mod http2_targets;
-mod limits;
-mod logins;
 mod matching;
-mod metrics;
-mod origin;
-mod pool;
-mod ports;
 mod record;
-mod reload;
-mod replacements;
 mod request;
 mod response;
-mod routing;
-mod script;
-mod serve_http1;
-mod serve_http2;
-mod session;
 pub mod socket;
 mod state;
-mod tunnel;
-mod udp;
+mod upstream;
 
 use crate::config::{ADMIN_PORT, DRAIN_SECONDS};
-use ports::Ports;
-use reload::{Changes, Loader};
+use frontend::ports::Ports;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use state::State;
+use state::reload::{Changes, Loader};
 use std::{
     io,
     net::IpAddr,
@@ -144,9 +121,9 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
         () = drain => {}
         () = follow_endpoints => {}
         () = follow => {}
-        () = admin::serve(admin, state.clone()) => {}
+        () = frontend::admin::serve(admin, state.clone()) => {}
     }
-    state.access_log.iter().for_each(access_log::AccessLog::flush);
+    state.access_log.iter().for_each(state::access_log::AccessLog::flush);
     Ok(())
 }
 

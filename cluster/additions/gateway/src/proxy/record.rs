@@ -1,11 +1,13 @@
 //! A connection of a client, and the record of each of its requests for metrics and the access log.
 
 use super::{
-    access_log::{Line, RequestLine, milliseconds},
-    limits::Permit,
-    metrics::RouteMetrics,
-    pool::Endpoint,
-    state::State,
+    state::{
+        State,
+        access_log::{Line, RequestLine, milliseconds},
+        limits::Permit,
+        metrics::RouteMetrics,
+    },
+    upstream::pool::Endpoint,
 };
 use crate::{
     client_certificates::Authorities,

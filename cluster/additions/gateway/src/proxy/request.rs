@@ -2,18 +2,18 @@
 
 use super::{
     body::Source,
-    compression,
     context::Context,
     delivery,
-    exchange::{Outgoing, Target, requested_upgrade},
-    filters, host_ports,
+    exchange::{Outgoing, Target, origin::Origin, requested_upgrade},
+    filters::{
+        self, compression, host_ports,
+        script::{self, Outcome},
+    },
     http1::{head::HEADERS, incoming::Head},
     matching,
-    origin::Origin,
     record::{Client, Record},
     response::{self, Response, local},
-    routing::Routing,
-    script::{self, Outcome},
+    state::routing::Routing,
 };
 use crate::{config::Config, hosts::Flavor, path::ACME_CHALLENGES};
 use http::{Method, StatusCode, header};

@@ -2,9 +2,9 @@
 
 use super::{
     http1::head::Spellings,
-    pool::{Lease, Multiplexed},
     record::Record,
     socket::Stream,
+    upstream::pool::{Lease, Multiplexed},
 };
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};

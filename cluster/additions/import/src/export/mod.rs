@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use api::Registry;
 use api::json::Value;
-use api::value::{remove, text};
+use api::json::{remove, text};
 use jiff::Timestamp;
 
 use crate::networks::Networks;

@@ -2,7 +2,7 @@
 
 use api::annotations::CRON_TIME_ZONE;
 use api::json::Value;
-use api::value::{members, text, texts};
+use api::json::{members, text, texts};
 
 type Condition = fn(&Value) -> bool;
 

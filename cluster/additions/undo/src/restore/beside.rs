@@ -2,7 +2,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::value::{ensure, get_mut, items_mut, set, text};
+use api::json::{ensure, get_mut, items_mut, set, text};
 
 use super::order::{Stage, stage};
 use super::prepare::{drop_addresses, drop_keys};
@@ -23,9 +23,8 @@ impl<'a> Destination<'a> {
             (Some(name), _) if name.is_empty() || name == root.name => {
                 Some("choose a name that differs from the original")
             }
-            (Some(name), _) if root.is_namespace() => {
-                (!api::names::subdomain(name).is_empty()).then_some("the name is not valid for a namespace")
-            }
+            (Some(name), _) if root.is_namespace() => (!api::formats::names::subdomain(name).is_empty())
+                .then_some("the name is not valid for a namespace"),
             (_, Stage::Scopes) => Some("its name is fixed"),
             _ if root.is_volume() => Some("restore its claim under another name"),
             (_, Stage::Pods | Stage::ReplicaSets | Stage::Workloads) => Some(

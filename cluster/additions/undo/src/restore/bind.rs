@@ -6,7 +6,7 @@ use api::annotations::{
     COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA, RESTORED_CLAIMS,
 };
 use api::json::{Value, json};
-use api::value::{set, text};
+use api::json::{set, text};
 use api::{Status, meta};
 use rules::volume_transfer::{Phase, TRANSFER, Transfer};
 

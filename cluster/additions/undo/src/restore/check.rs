@@ -1,8 +1,8 @@
 //! Checks the steps of a plan with dry runs on the server.
 
 use api::Status;
+use api::json::text;
 use api::json::{Value, json};
-use api::value::text;
 
 use super::compare::content;
 use super::order::Stage;

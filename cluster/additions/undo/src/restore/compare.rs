@@ -2,7 +2,7 @@
 
 use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
 use api::json::Value;
-use api::value::{get_mut, items_mut, remove_empty, same, text};
+use api::json::{get_mut, items_mut, remove_empty, same, text};
 
 use super::prepare::{creatable, drop_addresses, drop_keys};
 use crate::object::ObjectName;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::json::Value;
-use api::value::items;
+use api::json::items;
 
 use super::order::Stage;
 use super::step::{Action, Importance, Step};

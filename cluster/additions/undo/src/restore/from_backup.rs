@@ -5,7 +5,7 @@
 use api::Status;
 use api::annotations::{COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::{Value, from_value, json};
-use api::value::{set, text};
+use api::json::{set, text};
 use jiff::Timestamp;
 use rules::volume_transfer::{BackupRef, NO_DIRECTORY, Source, TRANSFER, Transfer, set_node};
 

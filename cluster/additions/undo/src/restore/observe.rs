@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::annotations::VOLUME_NODE;
 use api::json::{Value, json};
-use api::value::{items, text};
+use api::json::{items, text};
 use api::{Status, meta};
 
 use super::beside::Destination;

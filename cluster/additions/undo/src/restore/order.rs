@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
+use api::json::{items, text};
 use api::status::qualified;
-use api::value::{items, text};
 use serde::Serialize;
 
 use crate::deleted::DeletedObject;

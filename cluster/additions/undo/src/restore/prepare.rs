@@ -1,7 +1,7 @@
 //! Turns a deleted object into one that can be created.
 
 use api::json::Value;
-use api::value::{flag, get_mut, items, items_mut, remove, text};
+use api::json::{flag, get_mut, items, items_mut, remove, text};
 
 use crate::object::ObjectName;
 
@@ -123,7 +123,7 @@ pub(super) fn release_address(service: &mut Value, field: &str) -> Option<String
         let at = field.strip_prefix("spec.ports[")?.strip_suffix("].nodePort")?.parse().ok()?;
         ("node port", remove(items_mut(service, "spec.ports").nth(at)?, "nodePort")?)
     };
-    Some(format!("its {what} {} is no longer free: it has a new one", api::value::go_text(&old)))
+    Some(format!("its {what} {} is no longer free: it has a new one", api::json::go_text(&old)))
 }
 
 /// Removes the addresses and ports of a Service that the server allocates.

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use api::Status;
 use api::json::Value;
-use api::value::{items, text};
+use api::json::{items, text};
 
 use crate::managers::restoring;
 use crate::object::ObjectName;

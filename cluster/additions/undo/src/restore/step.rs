@@ -1,7 +1,7 @@
 //! The steps of a restore. They contain no status and no resourceVersion, so a plan stays the same while controllers report.
 
 use api::json::Value;
-use api::value::text;
+use api::json::text;
 use rules::volume_transfer::BackupRef;
 use serde::Serialize;
 

@@ -8,9 +8,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use api::annotations::{RESERVED_CLAIMS, SWAP_LEASE};
+use api::formats::quantity::Quantity;
 use api::json::{Value, json};
-use api::quantity::Quantity;
-use api::value::{get, int, members, text};
+use api::json::{get, int, members, text};
 use api::{Status, meta};
 
 use super::snapshot::uses_claim;

@@ -1,7 +1,7 @@
 //! Tables of plans.
 
 use api::json::{Value, json};
-use api::value::{set, text};
+use api::json::{set, text};
 
 use super::beside::Destination;
 use super::snapshot::{Namespace, Snapshot, Volume};
@@ -15,7 +15,7 @@ fn object(address: &str, mut value: Value) -> (ObjectName, Value) {
     let (resource, name) = address.split_once('/').unwrap();
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
     for (path, text) in [("metadata.name", name), ("metadata.uid", name), ("metadata.namespace", "shop")] {
-        api::value::set_default(&mut value, path, text);
+        api::json::set_default(&mut value, path, text);
     }
     (ObjectName { group: group.to_owned(), ..ObjectName::core(resource, "shop", name) }, value)
 }

@@ -2,8 +2,8 @@
 
 use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::Value;
+use api::json::{flag, get, has, set, text};
 use api::meta;
-use api::value::{flag, get, has, set, text};
 use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY, is_same_claim};
 
 use super::prepare::{creatable, drop_keys};

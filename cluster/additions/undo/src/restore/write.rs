@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::json::{Value, json};
-use api::value::{copy, members, set, text};
+use api::json::{copy, members, set, text};
 
 use super::compare::{content, difference};
 use super::prepare::is_automatic;

@@ -6,7 +6,7 @@ use api::json::{Map, Value};
 pub(super) fn revert(object: &mut Value, before: &Value, after: &Value) {
     let none = Map::new();
     let [before, after] = [before, after].map(|part| part.as_object().unwrap_or(&none));
-    let members = api::value::ensure(object, "");
+    let members = api::json::ensure(object, "");
     for (key, added) in after.iter().filter(|(key, _)| !before.contains_key(*key)) {
         // Keeps what others have put into an added object since then.
         if let Some(current) = members.get_mut(key).filter(|current| current.is_object() && added.is_object())

@@ -7,7 +7,7 @@ mod scaling;
 
 use api::Status;
 use api::json::{Value, json};
-use api::value::{flag, items, set, text};
+use api::json::{flag, items, set, text};
 
 use crate::cluster::{Cluster, is_rejection};
 use crate::managers::{self, UNDO, has_manager};
@@ -43,7 +43,7 @@ impl Revert {
         let path = name.path(api_version);
         let mut current = cluster.send("GET", &path, None).await?;
         // The write must fail if the object has changed since its history was read.
-        api::value::copy(&seen, &mut current, "metadata.resourceVersion");
+        api::json::copy(&seen, &mut current, "metadata.resourceVersion");
         Ok(Self { name: name.clone(), path, current, changes: changes.to_vec() })
     }
 

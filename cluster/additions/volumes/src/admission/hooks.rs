@@ -5,7 +5,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::value::get;
+use api::json::get;
 use registry::admission::{Attributes, METADATA};
 use registry::authorization::{self, Target};
 

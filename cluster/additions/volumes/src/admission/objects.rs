@@ -2,7 +2,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::value::{remove, text};
+use api::json::{remove, text};
 use registry::admission::Attributes;
 use rules::volume_transfer::{Phase, Source, TRANSFER, Transfer};
 
@@ -46,7 +46,8 @@ fn fixed_spec(resource: &str, object: &Value) -> Value {
 /// Names become parts of paths.
 fn invalid(resource: &str, object: &Value) -> Option<&'static str> {
     let spec = &object["spec"];
-    let is_name = |field: &Value| field.as_str().is_some_and(|name| api::names::subdomain(name).is_empty());
+    let is_name =
+        |field: &Value| field.as_str().is_some_and(|name| api::formats::names::subdomain(name).is_empty());
     let is_absolute = |target: &str| target.starts_with('/') || target.starts_with("s3://");
     // An empty name, as from an unset variable of a template, must not select the default.
     let backup = &spec["restore"]["backupName"];

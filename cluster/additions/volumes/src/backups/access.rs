@@ -8,8 +8,8 @@ use api::Status;
 use kube::ResourceExt;
 use rules::volume_transfer::place_of;
 
-use super::deletion::restore_from;
-use super::job::RUN_PREFIX;
+use super::runs::deletion::restore_from;
+use super::runs::job::RUN_PREFIX;
 
 use super::site::{Session, Site};
 use crate::error::VolumeError;

@@ -30,22 +30,15 @@
 //! - `scheduler`: starts backups; `scan`: finds backups, and ages those of deleted volumes; `checks`: trial restores
 
 mod access;
-mod attempt;
-mod baseline;
 mod catalog;
-mod checks;
-mod damage;
-mod deletion;
-mod job;
 mod keys;
 mod label;
 mod lock;
-mod marks;
 mod metrics;
 mod operations;
-mod owner;
 mod relay;
 mod repository;
+mod runs;
 mod scan;
 mod scheduler;
 mod site;
@@ -60,10 +53,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::sync::watch;
 
-#[cfg(test)]
-pub use attempt::run as back_up;
 pub use relay::Relay;
 pub use repository::read_passwords;
+#[cfg(test)]
+pub use runs::attempt::run as back_up;
 pub use scan::{discover, read_attached, refresh};
 pub use site::{Caches, Membership, Site, VolumeOptions};
 #[cfg(test)]
@@ -77,10 +70,10 @@ const MIGRATION_INTERVAL: Duration = Duration::from_secs(5);
 pub async fn run(site: &Arc<Site>, leads: watch::Receiver<bool>) {
     tokio::join!(
         site.keys.store_at_rotation(),
-        owner::guard(site),
+        runs::owner::guard(site),
         migrate(site, leads.clone()),
         scan::run(site, leads.clone()),
-        checks::run(site, leads.clone()),
+        runs::checks::run(site, leads.clone()),
         scheduler::run(site, leads)
     );
 }

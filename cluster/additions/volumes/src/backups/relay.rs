@@ -20,8 +20,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::access::{self, Access};
-use super::marks;
 use super::repository::{self, KINDS, file_path, is_id};
+use super::runs::marks;
 use super::site::{Session, Site};
 use crate::error::VolumeError;
 use crate::protocol::{MAX_FILE_BYTES, RELAY};
@@ -67,7 +67,7 @@ impl Call {
         let origin = parts
             .next()
             .filter(|origin| origin.starts_with(char::is_alphanumeric) && !origin.contains('\\'))?;
-        let repository = parts.next().filter(|name| api::names::subdomain(name).is_empty())?;
+        let repository = parts.next().filter(|name| api::formats::names::subdomain(name).is_empty())?;
         let (kind, id) = (parts.next()?, parts.next());
         let is_file = KINDS.contains(&kind.as_str()) && id.as_deref().is_none_or(is_id);
         (is_file || (kind == "password" && id.is_none())).then_some(Call {

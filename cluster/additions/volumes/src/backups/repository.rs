@@ -67,7 +67,7 @@ pub async fn read_passwords(
     let mut passwords = BTreeMap::new();
     for entry in root.below("catalog").walk().await? {
         let volume = entry.name.split('/').next().unwrap_or_default();
-        if passwords.contains_key(volume) || !api::names::subdomain(volume).is_empty() {
+        if passwords.contains_key(volume) || !api::formats::names::subdomain(volume).is_empty() {
             continue;
         }
         let repository = root.below(&format!("repositories/{volume}"));

@@ -13,8 +13,9 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::catalog;
+use super::runs::deletion;
 use super::site::Site;
-use super::{catalog, deletion};
 use crate::error::VolumeError;
 use crate::kinds::{ATTACHED, Record, split_attached};
 
@@ -64,7 +65,7 @@ async fn stored_volumes(root: &Storage) -> Result<BTreeSet<String>, VolumeError>
     let files = [root.below("catalog").walk().await?, root.below("origins").walk().await?].concat();
     let names = files.iter().filter_map(|file| file.name.split('/').next());
     // Names become paths.
-    Ok(names.filter(|name| api::names::subdomain(name).is_empty()).map(str::to_owned).collect())
+    Ok(names.filter(|name| api::formats::names::subdomain(name).is_empty()).map(str::to_owned).collect())
 }
 
 /// Visits all volumes with a backup or a record, and returns the first error, or else whether the target exists.
@@ -72,7 +73,7 @@ pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<bool, VolumeE
     let is_present = site.label().await?.is_some();
     let mut volumes = if is_present { stored_volumes(&site.root()?).await? } else { BTreeSet::new() };
     volumes.extend(site.records.cached().iter().map(|record| record.volume.clone()));
-    volumes.retain(|name| api::names::subdomain(name).is_empty() && split_attached(name).is_none());
+    volumes.retain(|name| api::formats::names::subdomain(name).is_empty() && split_attached(name).is_none());
     let mut result = Ok(());
     if !volumes.is_empty() {
         let running = running_servers(site).await?;
@@ -105,7 +106,7 @@ pub async fn discover(site: &Site) -> Result<(), VolumeError> {
 /// Brings the records of some volumes up to date, before a backup is chosen. Returns whether this server's target exists.
 pub async fn refresh(site: &Site, volumes: &[String]) -> Result<bool, VolumeError> {
     let running = running_servers(site).await?;
-    for volume in volumes.iter().filter(|name| api::names::subdomain(name).is_empty()) {
+    for volume in volumes.iter().filter(|name| api::formats::names::subdomain(name).is_empty()) {
         if let (_, Some(id)) = compare(site, volume, &running).await? {
             return Err(VolumeError::Entry { volume: volume.clone(), id });
         }

@@ -18,9 +18,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::metrics::VolumeMetrics;
+use super::runs::{attempt, deletion};
 use super::site::{Caches, Site};
 use super::turns::{LONG_RUN, Run, Turns};
-use super::{attempt, deletion};
 use crate::error::VolumeError;
 use crate::identity::{Owner, backup_source};
 use crate::kinds::Record;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use controllers::api_errors::has_status_code;
+use controllers::common::api_errors::has_status_code;
 use jiff::Timestamp;
 use terminal::errors::api_error;
 use why::cause::printable;

@@ -69,7 +69,7 @@ pub(super) async fn beside(
     name: &str,
     options: &RestoreOptions,
 ) -> Result<()> {
-    ensure!(api::names::subdomain(name).is_empty(), "invalid claim name {name:?}");
+    ensure!(api::formats::names::subdomain(name).is_empty(), "invalid claim name {name:?}");
     let (namespace, original) = (&inventory.subject.namespace, inventory.volumes.first());
     let subject = match original {
         Some(volume) => Subject::Volume(Box::new(volume.object.clone())),

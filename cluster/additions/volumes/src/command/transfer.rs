@@ -24,7 +24,7 @@ pub(super) async fn move_volume(
 /// Fails if a requested node does not exist.
 pub(super) async fn check_node(client: &kube::Client, name: Option<&str>) -> Result<()> {
     let Some(name) = name else { return Ok(()) };
-    ensure!(api::names::subdomain(name).is_empty(), "invalid node name {name:?}");
+    ensure!(api::formats::names::subdomain(name).is_empty(), "invalid node name {name:?}");
     Api::<Node>::all(client.clone()).get(name).await.map(drop).map_err(api_error)
 }
 

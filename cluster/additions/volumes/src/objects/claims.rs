@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Api, EventType, ObjectKey, Recorder};
-use controllers::api_errors::has_status_code;
+use controllers::common::api_errors::has_status_code;
 use controllers::{Controller, Term, mapped_keys, unfilled_volume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
@@ -84,7 +84,7 @@ impl Claims {
     async fn find_backup(&self, claim: &PersistentVolumeClaim) -> kube::Result<Option<BackupRef>> {
         let namespace = claim.namespace().unwrap_or_default();
         let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
-        let is_name = |name: &str| api::names::subdomain(name).is_empty();
+        let is_name = |name: &str| api::formats::names::subdomain(name).is_empty();
         let (records, id) = match (BackupRef::from_claim(claim), source) {
             (Some(backup), _) if is_name(&backup.repository) => {
                 (vec![Arc::new(self.site.records.read(&backup.repository).await?)], backup.snapshot)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Api, ObjectKey};
-use controllers::api_errors::ignore_not_found;
+use controllers::common::api_errors::ignore_not_found;
 use controllers::{Controller, Term, mapped_keys};
 use futures::StreamExt;
 use kube::ResourceExt;
@@ -49,7 +49,7 @@ impl Controller for Jobs {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let mut jobs = self.site.agents.jobs.list();
         jobs.retain(|job| job.spec.volume_name == *key.name);
-        if jobs.is_empty() || !api::names::subdomain(&key.name).is_empty() {
+        if jobs.is_empty() || !api::formats::names::subdomain(&key.name).is_empty() {
             return Ok(None);
         }
         // A job is created after its run has begun, so the runs are read after the jobs.

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use client::{Api, Cache, Cacheable, ObjectKey};
-use controllers::api_errors::{has_status_code, ignore_not_found};
+use controllers::common::api_errors::{has_status_code, ignore_not_found};
 use controllers::{Keys, mapped_keys};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -2,7 +2,7 @@
 
 use super::snapshot::{Halt, Snapshot};
 use crate::agents::Call;
-use controllers::pods::{is_active, is_deleting, node_name};
+use controllers::common::pods::{is_active, is_deleting, node_name};
 use rules::volume_transfer::{Cleanup, Transfer, place_of};
 
 /// Time in which the controllers create the replacements of stopped pods.

@@ -8,7 +8,7 @@ use crate::agents::{Call, Manner};
 use crate::identity::{Identity, Origin};
 use crate::protocol::{DirectoryList, JobOutcome, JobRequest, JobStatus, RepositoryRef, SourceStatus, Task};
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
-use controllers::pods::{is_active, is_terminal, node_name};
+use controllers::common::pods::{is_active, is_terminal, node_name};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use rules::{

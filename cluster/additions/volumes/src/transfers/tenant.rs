@@ -24,7 +24,7 @@ pub(super) async fn ownership(
         Source::Backup(source) if transfer.is_open() && transfer.from.is_some() => source,
         _ => return Ok(Ownership::Own),
     };
-    let is_name = |name: &&String| api::names::subdomain(name).is_empty();
+    let is_name = |name: &&String| api::formats::names::subdomain(name).is_empty();
     if !is_name(&&source.repository) {
         return Ok(Ownership::Unknown);
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use anyhow::Result;
 use fencing::{Terms, release_delay};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use rules::fencing::conditions::{FENCED, REQUESTED, declared};
 use rules::fencing::{FENCING, keeps_declarations, must_run_once};
-use rules::fencing_conditions::{FENCED, REQUESTED, declared};
 
 use super::answer::Answer;
 use super::claim;

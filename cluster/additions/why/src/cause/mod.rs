@@ -97,7 +97,9 @@ pub fn explain(
 
 /// Fails unless `name` is valid for an object.
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    api::names::subdomain(name).first().map_or(Ok(()), |reason| bail!("invalid name {name:?}: {reason}"))
+    api::formats::names::subdomain(name)
+        .first()
+        .map_or(Ok(()), |reason| bail!("invalid name {name:?}: {reason}"))
 }
 
 /// Returns the kind with this name or short name.

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use kube::api::ListParams;
-use rules::fencing_conditions::{FENCED, REQUESTED};
+use rules::fencing::conditions::{FENCED, REQUESTED};
 use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR};
 
 use super::answer::Answer;

@@ -80,7 +80,7 @@ impl Objects {
     /// `namespace` is ignored for cluster-scoped kinds.
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Lookup> {
         // Names come from free text such as `claimName`, which must not become a part of the URL.
-        let is_name = |name: &str| api::names::subdomain(name).is_empty();
+        let is_name = |name: &str| api::formats::names::subdomain(name).is_empty();
         if !is_name(name) || !(namespace.is_empty() || is_name(namespace)) {
             return Ok(Lookup::Missing);
         }
@@ -135,7 +135,7 @@ impl Objects {
     /// Invariant: the request is the user's own for `pods/log`, so an answer has no line that its reader may not read.
     pub fn log_tail(&self, pod: &Object, container: &str, is_previous: bool) -> Result<Vec<String>> {
         // The name comes from the pod's status, and becomes a part of the URL.
-        ensure!(api::names::subdomain(container).is_empty(), "invalid container name");
+        ensure!(api::formats::names::subdomain(container).is_empty(), "invalid container name");
         let query = format!("container={container}&previous={is_previous}&tailLines={LOG_LINES}");
         let path = format!("{}/{}/log?{query}", POD.path(pod.namespace()), pod.name());
         let request = http::Request::get(path).body(Vec::new())?;
@@ -233,7 +233,7 @@ impl Object {
     /// Returns a command line of kubectl for this object.
     pub fn kubectl(&self, verb: &str, options: &str) -> String {
         // Users paste the line into a shell, and the name of a budget may have any character.
-        let object = match api::names::subdomain(self.name()).is_empty() {
+        let object = match api::formats::names::subdomain(self.name()).is_empty() {
             true => self.to_string(),
             false => format!("'{}'", self.to_string().replace('\'', r"'\''")),
         };

@@ -1,6 +1,6 @@
 //! Answers about fencing, rollouts, routes and crashes, from an API with fixed objects.
 
-use rules::fencing_conditions::{FENCED, REQUESTED};
+use rules::fencing::conditions::{FENCED, REQUESTED};
 use serde_json::{Value, json};
 
 const FAILED_AT: &str = "2026-03-04T06:00:00Z";

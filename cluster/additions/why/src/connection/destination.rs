@@ -61,7 +61,7 @@ impl Destination {
         });
         let port = match port.parse() {
             Ok(number @ 1..) => Port::Number(number),
-            _ if port.contains(char::is_alphabetic) && api::names::label(port).is_empty() => {
+            _ if port.contains(char::is_alphabetic) && api::formats::names::label(port).is_empty() => {
                 Port::Name(port.to_owned())
             }
             _ => bail!("the port must be a name, or a number from 1 to 65535"),

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::discovery::{self, Place};
 use api::json::{Value, json};
-use api::registry::Group;
+use api::resource_set::Group;
+use api::responses::discovery;
+use api::responses::discovery::Place;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::priorities::{CUSTOM_RESOURCE_PRIORITIES, OWN_GROUP, OWN_PRIORITIES, builtin};
 use super::table::{Aggregator, Table};
-use crate::resource_metrics;
+use crate::nodes::resource_metrics;
 use registry::served::ServedResources;
 
 /// The last aggregated discovery document and its inputs.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::openapi::{self, Foreign, Served};
+use api::responses::openapi;
+use api::responses::openapi::{Foreign, Served};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

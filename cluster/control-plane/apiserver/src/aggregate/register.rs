@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::Status;
-use api::delete::DeleteOptions;
 use api::json::{Value, json};
+use api::writes::delete::DeleteOptions;
 
 use super::availability::write_condition;
 use super::condition::Availability;

@@ -1,6 +1,6 @@
 //! A parsed APIService.
 
-use api::byte_string;
+use api::formats::byte_string;
 use api::json::{Value, json};
 
 /// The only condition type of APIServices.

@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::Status;
+use api::json;
 use api::json::Value;
-use api::json_value::{self, ObjectWriter, write_array, write_object, write_string};
+use api::json::{ObjectWriter, write_array, write_object, write_string};
 use http::HeaderMap;
 use http::header::{HeaderName, USER_AGENT};
 use jiff::Timestamp;
@@ -128,7 +129,7 @@ impl Event {
         for (key, object) in
             [("requestObject", &self.request_object), ("responseObject", &self.response_object)]
         {
-            object.iter().for_each(|object| json_value::write(event.key(key), object));
+            object.iter().for_each(|object| json::write(event.key(key), object));
         }
         write_display(event.key("requestReceivedTimestamp"), format_args!("{:.6}", self.received));
         write_display(event.key("stageTimestamp"), format_args!("{:.6}", self.stage_timestamp));
@@ -162,7 +163,7 @@ impl ResponseStatus {
             Self::Code(code) => {
                 write!(out, r#"{{"metadata":{{}},"code":{code}}}"#).expect("writing to a Vec cannot fail")
             }
-            Self::Fields(fields) => json_value::write(out, fields),
+            Self::Fields(fields) => json::write(out, fields),
         }
     }
 }

@@ -111,7 +111,7 @@ impl LogFile {
             0 => 0,
             max_backups => old.len().saturating_sub(max_backups),
         };
-        let oldest_kept = self.backup_path(now - self.rotation.max_age.min(api::duration::LONGEST));
+        let oldest_kept = self.backup_path(now - self.rotation.max_age.min(api::formats::duration::LONGEST));
         for (n, path) in old.iter().enumerate() {
             let too_old = !self.rotation.max_age.is_zero() && *path < oldest_kept;
             if n < surplus || too_old {

@@ -1,6 +1,6 @@
 //! Bootstrap tokens: Secrets of type `bootstrap.kubernetes.io/token` in kube-system.
 
-use api::byte_string;
+use api::formats::byte_string;
 use api::json::Value;
 
 use api::User;

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use api::formats::names;
 use api::user::MASTERS;
-use api::{Status, User, names};
+use api::{Status, User};
 use registry::authorization::{Attributes, Authorizer, Decision, Target};
 
 use super::impersonated::{AUTHENTICATION, ImpersonatedAttribute, build_user};

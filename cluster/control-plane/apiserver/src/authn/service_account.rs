@@ -2,7 +2,7 @@
 //! expiry, stored in Secrets of type `kubernetes.io/service-account-token`, are valid as long as their Secret
 //! contains them.
 
-use api::byte_string;
+use api::formats::byte_string;
 use api::json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

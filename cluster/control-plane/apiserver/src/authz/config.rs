@@ -5,8 +5,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use api::FieldError;
 use api::cel::{Expression, Type};
-use api::{FieldError, names};
+use api::formats::names;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 
@@ -101,7 +102,7 @@ impl GoDuration {
 impl<'de> Deserialize<'de> for GoDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let read = api::duration::parse_signed(&text);
+        let read = api::formats::duration::parse_signed(&text);
         read.map(Self).ok_or_else(|| D::Error::custom(format!("invalid duration {text:?}")))
     }
 }

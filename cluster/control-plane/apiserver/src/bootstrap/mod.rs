@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use api::Status;
 use api::json::Value;
-use api::kinds::flow_control::bootstrap::{mandatory, suggested};
-use api::value::text;
+use api::json::text;
+use api::kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
 use futures::future::try_join_all;
 use store::AlignedTimer;
 

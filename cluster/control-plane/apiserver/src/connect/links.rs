@@ -10,7 +10,7 @@ use html5gum::emitters::default::{DefaultEmitter, StartTag, Token};
 use html5gum::{HtmlString, Span, Tokenizer};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
 use http_body_util::BodyExt;
-use registry::offload;
+use registry::request::offload;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

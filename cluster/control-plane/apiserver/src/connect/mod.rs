@@ -1,10 +1,10 @@
 //! Access to agents of nodes (logs, exec, attach, port-forward), and to HTTP servers of pods, services and nodes
 //! (proxy).
 
-mod join;
+pub(crate) mod join;
 mod links;
 mod options;
-mod proxy;
+pub(crate) mod proxy;
 mod tunnel;
 
 pub(crate) use join::join;

@@ -17,7 +17,7 @@
 
 mod classify;
 mod demand;
-mod dump;
+pub(crate) mod dump;
 mod estimate;
 mod flow;
 mod metrics;

@@ -9,6 +9,7 @@ mod client;
 mod health;
 mod labels;
 mod process;
+pub(crate) mod version;
 
 pub(crate) use labels::{RequestLabels, verb};
 
@@ -28,7 +29,7 @@ use self::labels::{long_running_verb, values};
 use self::process::Process;
 use crate::reply::Reply;
 use crate::request::RequestInfo;
-use crate::version::Version;
+use version::Version;
 
 /// Kubernetes' buckets for request durations, in seconds.
 const REQUEST_BUCKETS: &[f64] = &[

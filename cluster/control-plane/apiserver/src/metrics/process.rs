@@ -6,7 +6,7 @@ use prometheus::{Counter, Gauge, GaugeVec, Opts};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::version::Version;
+use crate::metrics::version::Version;
 
 /// Resource usage of this process.
 #[derive(Clone, Copy, Default)]

@@ -8,6 +8,8 @@ mod address;
 mod dial;
 mod endpoint;
 mod get;
+pub(crate) mod proxy_wait;
+pub(crate) mod resource_metrics;
 mod routes;
 mod target;
 

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use api::annotations::reserved_addresses::ReservedAddresses;
 use api::json::Value;
-use api::reserved_addresses::ReservedAddresses;
 use registry::storage::View;
 use serde::{Deserialize, Serialize};
 

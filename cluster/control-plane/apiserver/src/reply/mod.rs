@@ -24,7 +24,7 @@ use http::header::{
 use http::{Response, StatusCode};
 
 use crate::request::{MediaType, Negotiated};
-use registry::offload;
+use registry::request::offload;
 
 pub(crate) type Reply = Response<ApiBody>;
 
@@ -91,7 +91,7 @@ fn convert_media_type(media_type: MediaType, body: &Bytes) -> Result<Bytes, Stat
 
 /// Responds with a JSON value in the accepted media type.
 pub(crate) fn value(code: StatusCode, accept: Negotiated, body: &Value, pretty: bool) -> Reply {
-    json(code, accept, api::json_value::to_vec(body).into(), pretty)
+    json(code, accept, api::json::to_vec(body).into(), pretty)
 }
 
 /// Removes `kind` and `apiVersion` from an object of a built-in kind, as Kubernetes does in lists. Go clients drop

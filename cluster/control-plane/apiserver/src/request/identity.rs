@@ -1,7 +1,7 @@
 //! Identity of the object in a request's body, for the audit log.
 
 use api::json::Value;
-use api::json_reader;
+use api::json::reader;
 
 const FIELDS: [&str; 4] = ["namespace", "name", "uid", "resourceVersion"];
 
@@ -23,8 +23,8 @@ impl ObjectIdentity {
     /// Reads a body that may be invalid. Of duplicate fields the last one counts, as for the decoder.
     pub(crate) fn from_json(body: &[u8]) -> Self {
         let fields = || {
-            let [metadata] = json_reader::members(str::from_utf8(body).ok()?, ["metadata"]).ok()?;
-            json_reader::members(metadata?, FIELDS).ok()
+            let [metadata] = reader::members(str::from_utf8(body).ok()?, ["metadata"]).ok()?;
+            reader::members(metadata?, FIELDS).ok()
         };
         let text = |json: Option<&str>| serde_json::from_str(json?).ok();
         Self::from_fields(fields().unwrap_or_default().map(|json| text(json).unwrap_or_default()))

@@ -17,7 +17,7 @@ pub(crate) use query::{Query, VersionMatch};
 pub(crate) use view::{PURGED, View};
 
 use registry::authorization::{Attributes, Decision, Target};
-use registry::request_context::RequestContext;
+use registry::request::context::RequestContext;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -53,7 +53,7 @@ impl Query {
         if text.is_empty() {
             return Ok(None);
         }
-        let timeout = api::duration::parse(text).ok_or_else(|| {
+        let timeout = api::formats::duration::parse(text).ok_or_else(|| {
             Status::bad_request(format!("invalid timeout specified in the request URL - {text:?}"))
         })?;
         Ok((!timeout.is_zero()).then_some(timeout))

@@ -2,9 +2,13 @@
 //!
 //! - `resource`: verbs and subresources; `non_resource`: all other paths; `extensions`: those of features
 
+mod admin;
 mod extensions;
+pub(crate) mod meta;
 mod non_resource;
 mod resource;
+pub(crate) mod subresources;
+pub(crate) mod views;
 
 pub(crate) use non_resource::NonResourceRoutes;
 pub use non_resource::non_resource_routes;
@@ -18,8 +22,9 @@ use registry::pipeline::Writer;
 use crate::aggregate::Aggregation;
 use crate::authz::AuthorizedRequest;
 use crate::metrics::Metrics;
+use crate::nodes::resource_metrics;
+use crate::nodes::resource_metrics::Collector;
 use crate::reply::{self, Reply};
-use crate::resource_metrics::{self, Collector};
 use crate::verbs::{self, Call};
 
 /// Request header that bypasses the aggregation layer. The controller that deletes custom resources sets it: an

@@ -14,16 +14,17 @@ use registry::pipeline::Writer;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::admin::{encryption, join, members};
 use crate::aggregate::Aggregation;
 use crate::authz::AuthorizedRequest;
 use crate::config::Config;
+use crate::fairness;
 use crate::fairness::Fairness;
 use crate::health::Health;
 use crate::metrics::Metrics;
-use crate::proxy_wait::ProxyWaits;
+use crate::nodes::proxy_wait::ProxyWaits;
 use crate::reply::Reply;
-use crate::{fairness, meta};
+use crate::routes::admin::{encryption, join, members};
+use crate::routes::meta;
 
 /// The handles that the table below passes on. Each handler receives only its own.
 pub(crate) struct NonResourceRoutes {

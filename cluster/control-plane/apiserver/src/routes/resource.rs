@@ -8,8 +8,9 @@ use futures::future::BoxFuture;
 use crate::authn::Authn;
 use crate::authz::Authorizers;
 use crate::reply::Reply;
+use crate::routes::subresources;
 use crate::verbs::Call;
-use crate::{connect, sub, verbs};
+use crate::{connect, verbs};
 
 /// Maximum number of times that a request is repeated because its CustomResourceDefinition has changed.
 const MAX_REPETITIONS: usize = 8;
@@ -54,7 +55,7 @@ pub(crate) struct ResourceRoutes {
     pub watches: verbs::Watches,
     pub patches: verbs::Patches,
     pub tunnels: connect::Tunnels,
-    pub token_issuer: sub::TokenIssuer,
+    pub token_issuer: subresources::TokenIssuer,
     pub authn: Arc<Authn>,
     pub authorizers: Arc<Authorizers>,
     pub replaces_before_eviction: bool,
@@ -94,7 +95,7 @@ async fn route_verb(call: &Call, routes: &ResourceRoutes) -> Result<Reply, Statu
         return Err(not_allowed());
     }
     if !call.resource.is_stored() {
-        return sub::virtual_resource(call, &routes.authn, &routes.authorizers).await;
+        return subresources::virtual_resource(call, &routes.authn, &routes.authorizers).await;
     }
     match info.verb {
         "get" => verbs::get(call, &routes.encodings).await,
@@ -136,9 +137,9 @@ async fn route_subresource(call: &Call, routes: &ResourceRoutes) -> Result<Reply
         (Subresource::ObjectPart, "update") => verbs::update(call, &routes.authorizers, Some(name)).await,
         (Subresource::ObjectPart, _) => verbs::patch(call, &routes.patches, Some(name)).await,
         (Subresource::Scale, _) => verbs::scale(call).await,
-        (Subresource::Binding, _) => sub::bind_pod(call).await,
-        (Subresource::Eviction, _) => sub::evict(call, routes.replaces_before_eviction).await,
-        (Subresource::Token, _) => sub::request_token(call, &routes.token_issuer).await,
+        (Subresource::Binding, _) => subresources::bind_pod(call).await,
+        (Subresource::Eviction, _) => subresources::evict(call, routes.replaces_before_eviction).await,
+        (Subresource::Token, _) => subresources::request_token(call, &routes.token_issuer).await,
         (Subresource::Log, _) => connect::log(call, &routes.tunnels).await,
         (Subresource::Session, _) => connect::session(call, &routes.tunnels).await,
         (Subresource::Proxy, _) => {

@@ -8,10 +8,10 @@ use registry::alloc::Ranges;
 use registry::encryption::{Vault, VaultConfig};
 use registry::history::History;
 use registry::keys::KeyManager;
-use registry::offload;
 use registry::pipeline::Writer;
+use registry::request::offload;
+use registry::request::stages::Stages;
 use registry::served::ServedCell;
-use registry::stages::Stages;
 use registry::storage::Store;
 use registry::webhook::Webhooks;
 use tokio_util::sync::CancellationToken;
@@ -30,15 +30,15 @@ use crate::fairness::Fairness;
 use crate::health::{Health, Startup, Step};
 use crate::metrics::Metrics;
 use crate::nodes::Agents;
+use crate::nodes::proxy_wait::ProxyWaits;
+use crate::nodes::resource_metrics::Collector;
 use crate::peers::heartbeats::HeartbeatRelay;
-use crate::proxy_wait::ProxyWaits;
 use crate::reply::StallMonitor;
 use crate::request::OpenRequests;
-use crate::resource_metrics::Collector;
+use crate::routes::subresources::TokenIssuer;
+use crate::routes::views::{HistoryViews, LogSources, Views};
 use crate::routes::{NonResourceRoutes, ResourceRoutes, Routes};
-use crate::sub::TokenIssuer;
 use crate::verbs::{EncodingCache, Patches, Watches};
-use crate::views::{HistoryViews, LogSources, Views};
 
 /// Returns the stages of requests, and the background tasks that they need.
 pub(super) fn server(

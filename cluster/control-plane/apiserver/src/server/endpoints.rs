@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::annotations::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use api::json::{Value, json};
-use api::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use futures::StreamExt;
 use store::{AlignedTimer, Op, Txn};
 use tokio_util::sync::CancellationToken;

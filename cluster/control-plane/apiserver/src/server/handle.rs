@@ -10,22 +10,23 @@ use bytes::Bytes;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use observe::trace::Span;
+use registry::request::stages::Stages;
 use registry::served::ServedCell;
-use registry::stages::Stages;
 use tokio::sync::Semaphore;
 
 use crate::audit::{Audit, Audited};
 use crate::in_process::ApiService;
-use crate::meta::console;
 use crate::metrics::{self, Outcome, RequestLabels};
 use crate::peers::heartbeats;
 use crate::reply::{self, Reply};
 use crate::request::{
     Negotiated, OpenRequests, Peer, Permit, Query, Request, RequestBody, RequestInfo, StageResults, View,
 };
-use crate::{audit, authn, authz, fairness, routes, views};
-use registry::offload;
-use registry::request_context::RequestContext;
+use crate::routes::meta::console;
+use crate::routes::views;
+use crate::{audit, authn, authz, fairness, routes};
+use registry::request::context::RequestContext;
+use registry::request::offload;
 
 /// Kubernetes' message.
 const PANIC_MESSAGE: &str = "This request caused apiserver to panic. Look in the logs for details.";
@@ -43,7 +44,7 @@ pub(super) struct RequestStages {
     pub views: views::Views,
     pub audit: Option<Arc<Audit>>,
     pub durations: Stages,
-    /// See [`registry::offload`].
+    /// See [`registry::request::offload`].
     pub heavy: Arc<Semaphore>,
 }
 
@@ -254,7 +255,7 @@ async fn run_stages(
     stages.durations.observe("authorize", start);
     // Thousands of heartbeats a second wait for their batches, which takes no work.
     let seat = seat.filter(|_| !heartbeats::may_relay(&permitted.request, &permitted.user));
-    let seat = seat.filter(|_| !crate::proxy_wait::is_wait(&permitted.request));
+    let seat = seat.filter(|_| !crate::nodes::proxy_wait::is_wait(&permitted.request));
     let seat = seat.filter(|_| !stages.routes.is_extension(&permitted.request.info.path));
     let is_watch = permitted.request.info.verb == "watch";
     let open = count_long_running(&stages.open_requests, &permitted)?;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::delete::DeleteOptions;
 use api::json::{Value, json};
 use api::meta::RENEWED_BY_HEARTBEATS;
+use api::writes::delete::DeleteOptions;
 use api::{Status, User};
 use base::lease_heartbeats::LeaseHeartbeats;
 use jiff::Timestamp;
@@ -78,7 +78,7 @@ async fn renew(
     } else {
         let mut metadata = json!({"name": name, "labels": {IDENTITY_LABEL: IDENTITY}});
         metadata["annotations"] = json!({RENEWED_BY_HEARTBEATS: holder});
-        if api::names::label_value(server_name).is_empty() {
+        if api::formats::names::label_value(server_name).is_empty() {
             metadata["labels"]["kubernetes.io/hostname"] = server_name.into();
         }
         let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec});

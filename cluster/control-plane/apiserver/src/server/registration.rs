@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use api::annotations::reserved_addresses::ReservedAddresses;
 use api::json::{Value, json};
-use api::reserved_addresses::ReservedAddresses;
 use parking_lot::Mutex;
 use registry::storage::{Revision, Store};
 use store::{AlignedTimer, Guard, Op, Put, Txn};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::json::{Value, json};
-use api::pipeline::FieldValidation;
-use api::table::IncludeObject;
+use api::responses::table::IncludeObject;
+use api::writes::steps::FieldValidation;
 use api::{Resource, Status};
 use bytes::Bytes;
 use http::StatusCode;
@@ -291,7 +291,7 @@ impl Call {
     pub(crate) fn value_reply(&self, code: StatusCode, value: Value) -> Result<Reply, Status> {
         let body = match self.accept.representation {
             Representation::Object => value,
-            Representation::Metadata => api::table::partial_metadata(&value),
+            Representation::Metadata => api::responses::table::partial_metadata(&value),
             Representation::MetadataList => {
                 return Err(Status::failure(
                     406,
@@ -305,7 +305,14 @@ impl Call {
             Representation::Table => {
                 let meta = json!({"resourceVersion": value["metadata"]["resourceVersion"]});
                 let now = jiff::Timestamp::now();
-                api::table::table(&self.resource, &[value], meta, self.include_object()?, true, now)
+                api::responses::table::table(
+                    &self.resource,
+                    &[value],
+                    meta,
+                    self.include_object()?,
+                    true,
+                    now,
+                )
             }
         };
         Ok(reply::value(code, self.accept, &self.accept.with_requested_version(body), self.pretty()))
@@ -319,12 +326,12 @@ impl Call {
         let body = match self.accept.representation {
             Representation::Table => {
                 let now = jiff::Timestamp::now();
-                api::table::table(&self.resource, &items, meta, self.include_object()?, true, now)
+                api::responses::table::table(&self.resource, &items, meta, self.include_object()?, true, now)
             }
             Representation::Metadata => return Err(self.list_not_acceptable()),
             Representation::MetadataList => json!({
                 "kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": meta,
-                "items": items.iter().map(api::table::partial_metadata).collect::<Vec<_>>(),
+                "items": items.iter().map(api::responses::table::partial_metadata).collect::<Vec<_>>(),
             }),
             Representation::Object => json!({
                 "kind": self.resource.list_kind, "apiVersion": self.resource.api_version(), "metadata": meta,

@@ -4,7 +4,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use api::json::{Value, parse_lazily};
-use api::{Resource, Status, json_value};
+use api::{Resource, Status, json};
 use bytes::Bytes;
 use registry::convert;
 use registry::storage::Object;
@@ -56,7 +56,7 @@ pub(super) async fn served_objects(
             Some(value) => value,
             None => {
                 let value = convert::served(webhooks, resource, object.parse_value()?).await?;
-                let json = json_value::to_vec(&value).into();
+                let json = json::to_vec(&value).into();
                 cache.insert(form, object, &json);
                 // As text, a long list takes a fraction of the memory.
                 parse_lazily(&json).unwrap_or(value)

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::Status;
-use api::codec::{decode_patched, duplicates_of_patch};
-use api::pipeline::{FieldValidation, PatchKind, apply_patch};
+use api::writes::codec::{decode_patched, duplicates_of_patch};
+use api::writes::steps::{FieldValidation, PatchKind, apply_patch};
 use bytes::Bytes;
 use http::StatusCode;
 use registry::convert;
@@ -13,9 +13,9 @@ use rules::eviction::cordon_warning;
 use tokio_util::sync::CancellationToken;
 
 use super::apply::Apply;
+use super::apply::unchanged_applies::UnchangedApplies;
 use super::call::Call;
 use super::stored_objects::StoredObjects;
-use super::unchanged_applies::UnchangedApplies;
 use crate::authz::Authorizers;
 use crate::peers::heartbeats::{self, HeartbeatRelay};
 use crate::reply::Reply;
@@ -186,5 +186,5 @@ fn is_cordon(write: &Write<'_>, patch: &Diff) -> bool {
         && write.resource.plural == "nodes"
         && write.subresource.is_none()
         && serde_json::from_slice::<api::json::Value>(&patch.bytes)
-            .is_ok_and(|own| api::value::flag(&own, "spec.unschedulable"))
+            .is_ok_and(|own| api::json::flag(&own, "spec.unschedulable"))
 }

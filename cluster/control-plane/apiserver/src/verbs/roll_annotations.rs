@@ -4,7 +4,7 @@
 use api::Resource;
 use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
 use api::json::Value;
-use api::value::{ensure, get};
+use api::json::{ensure, get};
 
 /// Paths of maps, with the key that is kept.
 const KEPT: [(&str, &str); 3] = [

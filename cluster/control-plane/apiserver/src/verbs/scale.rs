@@ -1,10 +1,10 @@
 //! The `scale` subresource: an `autoscaling/v1` Scale, read from and written to its parent object.
 
 use api::Status;
-use api::codec::{check_as, parse_body};
 use api::json::Value;
-use api::pipeline::server_side_apply;
-use api::scale::{KIND, applied_to_parent, read, to_scale, write as write_scale};
+use api::writes::codec::{check_as, parse_body};
+use api::writes::scale::{KIND, applied_to_parent, read, to_scale, write as write_scale};
+use api::writes::steps::server_side_apply;
 use http::StatusCode;
 use registry::convert;
 use registry::write::Stored;
@@ -145,8 +145,8 @@ fn with_scale_version(mut status: Status, parent: &str) -> Status {
 /// A Scale has no lists, so a strategic merge patch is a merge patch.
 fn patch_scale(scale: &Value, content_type: &str, patch: &[u8]) -> Result<Value, Status> {
     if content_type == "application/json-patch+json" {
-        return api::patch::json(scale, patch).map_err(|e| Status::bad_request(e.to_string()));
+        return api::writes::patch::json(scale, patch).map_err(|e| Status::bad_request(e.to_string()));
     }
     let patch = serde_json::from_slice(patch).map_err(|e| Status::bad_request(e.to_string()))?;
-    Ok(api::patch::merge(scale, &patch))
+    Ok(api::writes::patch::merge(scale, &patch))
 }

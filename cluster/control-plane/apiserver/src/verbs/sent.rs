@@ -2,7 +2,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::pipeline::decode;
+use api::writes::steps::decode;
 use bytes::Bytes;
 use parking_lot::Mutex;
 

@@ -1,6 +1,6 @@
 //! Graph of objects and their owners, as far as they were received.
 
-use crate::{
+use crate::common::{
     discovered::{Discovered, Meta},
     objects::{name, namespace, uid},
 };

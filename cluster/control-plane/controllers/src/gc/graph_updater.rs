@@ -1,7 +1,7 @@
 //! Applies the events of one resource's watch to the graph.
 
 use super::graph::{Graph, Item, Source};
-use crate::discovered::{Discovered, Meta};
+use crate::common::discovered::{Discovered, Meta};
 use client::{Queue, WatchHandler};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use kube::api::ObjectMeta;

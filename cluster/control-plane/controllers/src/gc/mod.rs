@@ -10,12 +10,14 @@ mod plan;
 mod watches;
 
 use crate::{
-    api_errors::{error_message, has_status_code, ignore_not_found, is_delete_protected},
+    common::{
+        api_errors::{error_message, has_status_code, ignore_not_found, is_delete_protected},
+        discovered::{Discovered, Meta},
+        objects::name,
+        slow_resources::SlowResources,
+    },
     context::ControllerContext,
     controller::WORKERS,
-    discovered::{Discovered, Meta},
-    objects::name,
-    slow_resources::SlowResources,
 };
 use base::panics;
 use client::{Api, EventType, Queue, Recorder};

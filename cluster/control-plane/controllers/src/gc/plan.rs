@@ -92,7 +92,7 @@ fn plan_deleting(item: &Item, dependents: &[Item]) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{discovered::Discovered, gc::graph::Graph};
+    use crate::{common::discovered::Discovered, gc::graph::Graph};
     use kube::core::ApiResource;
     use std::sync::Arc;
 

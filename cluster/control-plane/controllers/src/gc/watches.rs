@@ -1,7 +1,7 @@
 //! Watches the metadata of every resource, as resources are added and removed.
 
 use super::{Collector, graph_updater::GraphUpdater};
-use crate::discovered::{Discovered, Meta, discover};
+use crate::common::discovered::{Discovered, Meta, discover};
 use client::{Api, Cache, Change};
 use futures::{StreamExt, stream::BoxStream};
 use kube::core::{ApiResource, GroupVersionKind};

@@ -3,12 +3,14 @@
 
 use super::taints::{condition, is_about_readiness};
 use crate::{
-    api_errors::ignore_not_found,
     caches::BY_NODE,
+    common::{
+        api_errors::ignore_not_found,
+        objects::{api_in, name, namespace, time, uid, uid_precondition},
+        pods::{fenced_by, is_deleting, node_name},
+    },
     context::ControllerContext,
     controller::{Controller, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, name, namespace, time, uid, uid_precondition},
-    pods::{fenced_by, is_deleting, node_name},
     sabotage::{self, Sabotage},
 };
 use client::{Api, EventType, ObjectKey, Recorder};
@@ -93,7 +95,7 @@ struct TaintTimer {
 }
 
 fn is_evicted(pod: &Pod) -> bool {
-    let target = crate::pods::condition(pod, "DisruptionTarget");
+    let target = crate::common::pods::condition(pod, "DisruptionTarget");
     is_deleting(pod) && target.is_some_and(|target| target.reason.as_deref() == Some(EVICTED))
 }
 
@@ -257,7 +259,7 @@ mod tests {
         assert_eq!(decide(tolerates(json!(5)), unreachable.clone(), 5), Decision::Evict);
         assert_eq!(decide(tolerates(Value::Null), unreachable.clone(), 500), Decision::Keep);
         // A toleration may have any length.
-        let longest = Decision::EvictAfter(api::duration::LONGEST);
+        let longest = Decision::EvictAfter(api::formats::duration::LONGEST);
         assert_eq!(decide(tolerates(json!(i64::MAX)), unreachable.clone(), 0), longest);
         assert_eq!(decide(json!([]), json!([{ "key": "k", "effect": "NoSchedule" }]), 0), Decision::Keep);
         // Of several taints the shortest toleration counts.

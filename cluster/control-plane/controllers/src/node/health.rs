@@ -5,7 +5,7 @@ use super::{
     taints::{condition, desired_taints},
     zones::Eviction,
 };
-use crate::objects::time;
+use crate::common::objects::time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use rules::placement::taints;

@@ -1,9 +1,9 @@
 //! Node IPAM: assigns a range of pod addresses to every node.
 
 use crate::{
+    common::objects::name,
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
-    objects::name,
 };
 use client::{Api, Changes, EventType, ObjectKey, Recorder};
 use futures::{FutureExt, StreamExt};

@@ -2,10 +2,9 @@
 //! ConfigMaps, which is longer in larger clusters.
 
 use crate::{
-    api_errors::ignore_not_found,
+    common::{api_errors::ignore_not_found, objects::annotation},
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
-    objects::annotation,
 };
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::Node;

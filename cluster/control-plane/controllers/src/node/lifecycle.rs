@@ -2,23 +2,25 @@
 //! taints them for eviction at a limited rate.
 
 use super::{
+    fencing::release::time_until_release,
     health::{Observed, Plan, plan},
     heartbeats::Heartbeats,
     is_ready as is_node_ready, is_unreachable,
     late_agents::{WriteLimit, may_postpone},
     machine::{MachineProbe, OVERDUE, Prober},
     options::NodeMonitoring,
-    release::time_until_release,
     taints::has_eviction_taint,
     zones::{Member, Zones},
 };
 use crate::{
-    api_errors::ignore_not_found,
     caches::BY_NODE,
+    common::{
+        api_errors::ignore_not_found,
+        objects::{api_in, labels, name, namespace, time},
+        pods::is_ready,
+    },
     context::ControllerContext,
     controller::{Controller, Keys, mapped_keys, run_controller},
-    objects::{api_in, labels, name, namespace, time},
-    pods::is_ready,
     sabotage::{self, Sabotage},
 };
 use client::{Api, EventType, ObjectKey, Recorder};
@@ -253,7 +255,7 @@ mod tests {
     use super::*;
     use crate::caches::{Caches, SharedCaches};
     use fake_api::FakeApi;
-    use rules::{fencing_conditions::FENCED, nodes::LARGE_CLUSTER_NODES};
+    use rules::{fencing::conditions::FENCED, nodes::LARGE_CLUSTER_NODES};
     use serde_json::{Value, json};
 
     /// Returns a large cluster of agents. The node `n0` has a fenced pod, whose release is due after 12.1 s.

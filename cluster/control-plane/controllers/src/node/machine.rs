@@ -5,8 +5,8 @@
 
 use super::heartbeats::Heartbeats;
 use crate::{
+    common::objects::name,
     context::ControllerContext,
-    objects::name,
     sabotage::{self, Sabotage},
 };
 use client::ObjectKey;

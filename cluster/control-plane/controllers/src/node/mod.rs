@@ -13,7 +13,7 @@
 
 pub(crate) mod eviction;
 pub(crate) mod failover;
-pub(crate) mod fencing_requests;
+pub(crate) mod fencing;
 mod health;
 pub(crate) mod heartbeats;
 pub(crate) mod ipam;
@@ -22,7 +22,7 @@ pub(crate) mod late_agents;
 pub(crate) mod lifecycle;
 pub(crate) mod machine;
 pub(crate) mod options;
-pub(crate) mod release;
+pub(crate) mod pod_gc;
 mod taints;
 pub(crate) mod zones;
 

@@ -1,7 +1,7 @@
 //! Taints that represent the conditions of a node.
 
 use super::zones::Eviction;
-use crate::objects::time;
+use crate::common::objects::time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use rules::{fencing::UNREACHABLE, placement::taints};

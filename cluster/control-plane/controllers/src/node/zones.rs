@@ -185,7 +185,7 @@ impl Zones {
     /// Permits the eviction of one node if it is due; returns the time until the next one.
     fn allow_next(&mut self, zone: &str, members: &[&Member], rate: f64, now: Instant) -> Option<Duration> {
         let pause = Duration::try_from_secs_f64(1.0 / rate)
-            .map_or(api::duration::LONGEST, |pause| pause.min(api::duration::LONGEST));
+            .map_or(api::formats::duration::LONGEST, |pause| pause.min(api::formats::duration::LONGEST));
         let left = self.last.get(zone).and_then(|last| (*last + pause).checked_duration_since(now));
         if let Some(left) = left.filter(|left| !left.is_zero()) {
             return Some(left);

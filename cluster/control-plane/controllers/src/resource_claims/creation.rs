@@ -2,12 +2,14 @@
 
 use super::POD_CLAIM_NAME;
 use crate::{
-    api_errors::error_message,
     caches::{BY_CONTROLLER, BY_RESOURCE_CLAIM, claim_key},
+    common::{
+        api_errors::error_message,
+        objects::{annotation, api_in, name, namespace, owner_reference, uid, update_status},
+        pods::{is_active, node_name},
+    },
     context::ControllerContext,
     controller::{Controller, Keys, keys_of_changes, mapped_keys, run_controller},
-    objects::{annotation, api_in, name, namespace, owner_reference, uid, update_status},
-    pods::{is_active, node_name},
 };
 use client::{Cache, Cacheable, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{

@@ -3,14 +3,16 @@
 
 use super::POD_CLAIM_NAME;
 use crate::{
-    api_errors::ignore_not_found,
     caches::BY_CONTROLLER,
+    common::{
+        api_errors::ignore_not_found,
+        objects::{annotation, api_in, controller_of, uid, uid_precondition, update_status},
+        pods::{is_deleting, is_terminal, node_name},
+    },
     context::ControllerContext,
     controller::{Controller, changed_keys, pod_keys, run_controller},
-    objects::{annotation, api_in, controller_of, uid, uid_precondition, update_status},
-    pods::{is_deleting, is_terminal, node_name},
 };
-use api::extended_resources;
+use api::pods::extended_resources;
 use client::{Api, ObjectKey};
 use k8s_openapi::api::{
     core::v1::Pod,

@@ -1,13 +1,15 @@
 //! Evicts the pods of a ResourceClaim if a driver or a DeviceTaintRule gives one of its devices a `NoExecute` taint that is not tolerated.
 
 use crate::{
-    api_errors::ignore_not_found,
     caches::{BY_POOL, Caches},
+    common::{
+        api_errors::ignore_not_found,
+        objects::{api_in, name, namespace, remaining, uid, uid_precondition},
+        pods::is_active,
+    },
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     node::eviction::add_disruption_target,
-    objects::{api_in, name, namespace, remaining, uid, uid_precondition},
-    pods::is_active,
 };
 use client::{
     EventType, ObjectKey, Recorder,

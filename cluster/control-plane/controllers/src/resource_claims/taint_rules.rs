@@ -3,9 +3,9 @@
 use super::taint_eviction::{EvictedPods, time_left_by_rule, users};
 use crate::{
     caches::Caches,
+    common::objects::{set_condition, update_status},
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
-    objects::{set_condition, update_status},
 };
 use client::{ObjectKey, newer_kinds::DeviceTaintRule};
 use jiff::Timestamp;

@@ -22,12 +22,14 @@ mod workload;
 
 use crate::{
     caches::{BY_CONTROLLER, reloader_values},
+    common::{
+        objects::{annotation, api_in, name, namespace, uid},
+        pods::node_name,
+    },
     context::ControllerContext,
     controller::{Controller, Keys, mapped_keys, run_controller},
     key_changes::on_key_change,
     node::has_failed,
-    objects::{annotation, api_in, name, namespace, uid},
-    pods::node_name,
 };
 use ::rules::rolls::stamp;
 use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};

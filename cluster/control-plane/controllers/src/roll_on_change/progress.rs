@@ -1,8 +1,10 @@
 //! Decides from the pods of a workload whether its last roll has finished, is in progress, or is stuck.
 
-use crate::pods::{cannot_start, is_active, is_available, is_deleting, is_ready, is_terminal, restart_count};
+use crate::common::pods::{
+    cannot_start, is_active, is_available, is_deleting, is_ready, is_terminal, restart_count,
+};
 use ::rules::rolls::stamp;
-use api::duration::seconds;
+use api::formats::duration::seconds;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodTemplateSpec};
 use std::{sync::Arc, time::Duration};

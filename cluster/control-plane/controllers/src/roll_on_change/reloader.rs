@@ -2,8 +2,8 @@
 
 use crate::{
     caches::RELOADERS,
+    common::objects::{name, namespace},
     context::ControllerContext,
-    objects::{name, namespace},
 };
 use client::Api;
 use k8s_openapi::api::{

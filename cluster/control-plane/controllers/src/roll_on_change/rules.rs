@@ -1,7 +1,7 @@
 //! Sources that a workload follows, by its annotations and its pod template.
 
 use super::sources::{KINDS, Kind};
-use crate::objects::annotation;
+use crate::common::objects::annotation;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kube::api::ObjectMeta;
 use regex::bytes::{Regex, RegexBuilder};
@@ -76,7 +76,7 @@ impl Rules {
             native => rules.is_native = native.is_some(),
         }
         if let Some(text) = annotation(meta, PAUSE_PERIOD) {
-            rules.pause = api::duration::parse(text);
+            rules.pause = api::formats::duration::parse(text);
             if rules.pause.is_none() {
                 rules.problems.push(format!("{PAUSE_PERIOD} must be a duration such as 5m, not {text:?}"));
             }

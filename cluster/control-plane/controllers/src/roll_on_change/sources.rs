@@ -1,6 +1,6 @@
 //! ConfigMaps and Secrets, without their data.
 
-use crate::{
+use crate::common::{
     api_errors::ignore_not_found,
     objects::{annotation, name},
 };

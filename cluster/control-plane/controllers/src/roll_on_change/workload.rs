@@ -40,7 +40,8 @@ impl Workload for Deployment {
         let spec = self.spec.as_ref().filter(|spec| spec.paused != Some(true))?;
         let goal = Goal::new(&spec.template, spec.replicas.unwrap_or(1), spec.min_ready_seconds)?;
         let deadline = spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX);
-        let deadline = deadline.map_or(goal.deadline, |seconds| api::duration::seconds(seconds.into()));
+        let deadline =
+            deadline.map_or(goal.deadline, |seconds| api::formats::duration::seconds(seconds.into()));
         Some(Goal { deadline, replaces_all: true, ..goal })
     }
 }

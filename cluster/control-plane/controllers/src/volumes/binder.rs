@@ -5,11 +5,13 @@ use super::{
     plan::{self, ClaimSnapshot, ClaimStep, VolumeStep},
 };
 use crate::{
-    api_errors::has_status_code,
     caches::{BY_CLAIM, NO_CLASS, UNBOUND, claim_key},
+    common::{
+        api_errors::has_status_code,
+        objects::{api_in, name, namespace, uid},
+    },
     context::ControllerContext,
     controller::{Controller, Keys, mapped_keys, run_controller},
-    objects::{api_in, name, namespace, uid},
 };
 use client::{Api, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};

@@ -2,7 +2,7 @@
 
 use super::protection::with_finalizer;
 use crate::{
-    api_errors::ignore_not_found,
+    common::api_errors::ignore_not_found,
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
 };

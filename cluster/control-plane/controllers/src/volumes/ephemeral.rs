@@ -2,13 +2,15 @@
 //! A claim that delete protection has kept passes to the next pod of the same name, which could not start otherwise.
 
 use crate::{
-    api_errors::{error_message, has_status_code},
     caches::{BY_CLAIM, claim_key},
+    common::{
+        api_errors::{error_message, has_status_code},
+        objects::{annotation, api_in, name, namespace, owner_reference},
+        pods::is_deleting,
+    },
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, run_controller},
     gc::FORMER_OWNERS,
-    objects::{annotation, api_in, name, namespace, owner_reference},
-    pods::is_deleting,
 };
 use client::{Api, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};

@@ -1,7 +1,7 @@
 //! Passes [`KEEP_DATA`] from claims and classes to their volumes, by the rule of [`rules::keep_data`].
 
 use super::LOCAL_PROVISIONER;
-use crate::{context::ControllerContext, objects::annotation};
+use crate::{common::objects::annotation, context::ControllerContext};
 use api::annotations::KEEP_DATA;
 use client::Api;
 use k8s_openapi::api::{
@@ -38,7 +38,7 @@ pub(super) async fn pass_on(
     claim: &PersistentVolumeClaim,
 ) -> Result<(), kube::Error> {
     // A tenant can write any text into the name, which becomes part of a path.
-    if !is_bound(claim) || !api::names::subdomain(volume_name(claim)).is_empty() {
+    if !is_bound(claim) || !api::formats::names::subdomain(volume_name(claim)).is_empty() {
         return Ok(());
     }
     let is_local =

@@ -4,12 +4,14 @@
 
 use super::{keep_data, unused};
 use crate::{
-    api_errors::ignore_not_found,
     caches::{BY_CLAIM, claim_key},
+    common::{
+        api_errors::ignore_not_found,
+        objects::{api_in, name, namespace, update_status},
+        pods::{is_active, node_name},
+    },
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, name, namespace, update_status},
-    pods::{is_active, node_name},
     selection::Selection,
 };
 use client::{Api, ObjectKey};

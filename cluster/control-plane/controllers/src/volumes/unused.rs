@@ -1,6 +1,6 @@
 //! The condition `Unused` of claims, whose time tells since when no pod has needed the data.
 
-use crate::{
+use crate::common::{
     objects::{name, time},
     pods::is_terminal,
 };

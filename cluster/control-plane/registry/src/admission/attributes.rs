@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::storage::View;
-use api::delete::DeleteOptions;
 use api::json::{Value, json};
-use api::{Resource, Status, scale};
+use api::writes::delete::DeleteOptions;
+use api::writes::scale;
+use api::{Resource, Status};
 
 use super::enabled::Plugin;
 use super::handles::Handles;
 use crate::convert;
-use crate::latency::WaitTime;
-use crate::notes::Notes;
+use crate::request::latency::WaitTime;
+use crate::request::notes::Notes;
 use crate::write::{Operation, Write};
 
 /// Kinds of `admissionregistration.k8s.io` for which no webhook or policy is called: otherwise a faulty one could

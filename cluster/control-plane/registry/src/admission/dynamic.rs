@@ -8,10 +8,12 @@ use api::json::Value;
 
 use super::attributes::Attributes;
 use super::configured::Configured;
-use super::namespace;
-use super::plugins::{self, PluginState};
-use super::policy;
-use super::webhooks::{self, Rounds};
+use super::configured::policy;
+use super::configured::webhooks;
+use super::configured::webhooks::Rounds;
+use super::order;
+use super::order::PluginState;
+use super::plugins::namespace;
 use crate::write::Operation;
 
 /// Runs the mutating policies and webhooks.
@@ -55,7 +57,7 @@ pub(super) async fn mutate(
             break;
         }
         *object = attributes.from_request_version(object, converted)?;
-        plugins::mutate(state, attributes, object).await?;
+        order::mutate(state, attributes, object).await?;
         converted = attributes.to_request_version(object)?;
     }
     *object = attributes.from_request_version(object, converted)?;

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use api::json::json;
-use api::pipeline::{default, prepare_create, validate_create};
 use api::status::Cause;
+use api::writes::steps::{default, prepare_create, validate_create};
 use api::{Ctx, Registry, Status};
 use serde::Deserialize;
 use store::Put;
 
-use super::namespace::default_account;
-use crate::request_context::RequestContext;
+use super::plugins::namespace::default_account;
+use crate::request::context::RequestContext;
 use crate::served::ServedCell;
 use crate::storage::View;
 use crate::write::{Stored, Write, encoded};

@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use super::enabled::EnabledPlugins;
 use super::metrics::{PolicyMetrics, WebhookMetrics};
 use crate::authorization::Authorizer;
+use crate::request::stages::Stages;
 use crate::served::ServedCell;
-use crate::stages::Stages;
 use crate::storage::Store;
 use crate::webhook::{WebhookCredentials, Webhooks};
 

@@ -13,72 +13,44 @@
 //! - `extension`: checks of features in other crates
 //! - `misspelled_keys`: warnings about annotations and labels; `metrics`
 
-mod admin_access;
 mod attributes;
-mod certificates;
-mod claim_status;
-mod classes;
-mod cluster_policies;
-mod cluster_settings;
+mod checks;
 mod config;
 mod configured;
-mod definition;
-mod dns_config;
 mod dynamic;
 mod enabled;
-mod escalation;
-mod event_limits;
 mod expected_namespace;
-mod expressions;
 mod extension;
 mod handles;
-mod ignored_fields;
-mod images;
-mod limit_range;
-mod matching;
 mod metrics;
-mod misspelled_keys;
-mod namespace;
-mod node_restriction;
-mod nodes;
-mod optional;
+mod order;
 mod plugins;
-mod pod_security;
-mod policy;
-mod priority;
 mod protection;
-mod quota;
 mod reserved_claims;
-mod runtime_class;
-mod service_account;
-mod service_addresses;
-mod service_families;
-mod tolerations;
 mod unreadable;
-mod unserved;
-mod webhooks;
+mod warnings;
 
 pub use attributes::{Attributes, kind_of};
-pub use cluster_settings::initialize_cluster_settings;
+pub use checks::cluster_settings::initialize_cluster_settings;
 pub use config::AdmissionConfig;
 pub use configured::{CONFIGURATIONS, ConfiguredCell};
-pub use event_limits::EventLimits;
 pub(crate) use expected_namespace::with_expected_namespace;
 pub use extension::AdmissionExtension;
 pub use handles::Handles;
-pub use images::ImagePolicy;
 pub use metrics::{PolicyMetrics, WebhookMetrics};
-pub use misspelled_keys::METADATA;
-pub use optional::ClusterTolerations;
+pub use plugins::event_limits::EventLimits;
+pub use plugins::images::ImagePolicy;
+pub use plugins::optional::ClusterTolerations;
+pub use plugins::tolerations::DefaultTolerations;
 pub(crate) use protection::is_protected;
-pub use tolerations::DefaultTolerations;
+pub use warnings::misspelled_keys::METADATA;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use api::Status;
-use api::delete::DeleteOptions;
 use api::json::Value;
+use api::writes::delete::DeleteOptions;
 use store::EventKind;
 
 use crate::encryption::DecryptError;
@@ -86,9 +58,9 @@ use crate::outbound::KubeconfigError;
 use crate::storage::{Event, Object, View};
 use crate::write::{Operation, Stored, TxnAdditions, Write};
 use configured::Configured;
-use event_limits::EventCounts;
-use images::ImageReviews;
-use plugins::PluginState;
+use order::PluginState;
+use plugins::event_limits::EventCounts;
+use plugins::images::ImageReviews;
 
 /// Admits objects.
 pub struct Admission {
@@ -146,7 +118,11 @@ impl Admission {
         let configured = self.configured.get(view);
         match &configured.unreadable {
             Some(error) => Err(error.clone()),
-            None => policy::check_keys(&configured.policies, &self.handles.served.get().registry, view),
+            None => configured::policy::check_keys(
+                &configured.policies,
+                &self.handles.served.get().registry,
+                view,
+            ),
         }
     }
 
@@ -188,7 +164,7 @@ impl Admission {
     /// Runs the mutating stages for a create or update, before validation.
     pub async fn mutate(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         let start = Instant::now();
-        plugins::mutate(&self.plugins, attributes, object).await?;
+        order::mutate(&self.plugins, attributes, object).await?;
         self.handles.stages.observe("admit_plugins", start);
         let configured = self.configured_for(attributes)?;
         dynamic::mutate(&configured, &self.plugins, attributes, object).await
@@ -197,7 +173,7 @@ impl Admission {
     /// Sets the fields that only the server may set, after clients' values for them were removed.
     pub fn complete(&self, write: &Write<'_>, view: &View, object: &mut Value, old: Option<&Value>) {
         if write.storage.group == "apiextensions.k8s.io" && write.subresource.is_none() {
-            definition::complete(&self.handles.served.get().registry, write, view, object, old);
+            checks::definition::complete(&self.handles.served.get().registry, write, view, object, old);
         }
     }
 
@@ -210,15 +186,15 @@ impl Admission {
         additions: &mut TxnAdditions,
     ) -> Result<(), Status> {
         let start = Instant::now();
-        plugins::validate(&self.plugins, attributes, object, additions).await?;
+        order::validate(&self.plugins, attributes, object, additions).await?;
         extension::check(&self.extensions, attributes, object).await?;
         self.handles.stages.observe("check_plugins", start);
         let configured = self.configured_for(attributes)?;
         dynamic::check(&configured, attributes, Some(object)).await?;
-        quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
-        unserved::warn(attributes, object);
-        ignored_fields::warn(attributes, object);
-        misspelled_keys::warn(&self.extensions, attributes, object);
+        plugins::quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
+        warnings::unserved::warn(attributes, object);
+        warnings::ignored_fields::warn(attributes, object);
+        warnings::misspelled_keys::warn(&self.extensions, attributes, object);
         self.extensions.iter().for_each(|extension| (extension.warn)(attributes, object));
         Ok(())
     }
@@ -232,7 +208,7 @@ impl Admission {
         options: &DeleteOptions,
     ) -> Result<TxnAdditions, Status> {
         let attributes = Attributes::of_delete(&self.handles, write, view, &old.value, options);
-        plugins::validate_deletion(&attributes, &old.value)?;
+        order::validate_deletion(&attributes, &old.value)?;
         let additions = protection::check_deletion(&attributes, old, options).await?;
         dynamic::check_delete(&*self.configured_for(&attributes)?, &attributes).await?;
         Ok(additions)
@@ -272,7 +248,7 @@ impl Admission {
         let attributes =
             &Attributes { handles, write, view: &view, operation, name, old: None, delete: None };
         if operation == Operation::Create {
-            plugins::mutate(&self.plugins, attributes, object).await?;
+            order::mutate(&self.plugins, attributes, object).await?;
             extension::check(&self.extensions, attributes, object).await?;
         }
         let configured = self.configured_for(attributes)?;

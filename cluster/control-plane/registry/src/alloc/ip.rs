@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::pipeline::{default, prepare_create};
+use api::writes::steps::{default, prepare_create};
 use api::{Ctx, Resource, Status};
 use ipnet::IpNet;
 use rand::RngExt;

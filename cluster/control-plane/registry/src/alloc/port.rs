@@ -82,7 +82,9 @@ fn check_numbers(write: &Write<'_>, service: &Value) -> Result<(), Status> {
     let health = needs_health_port(spec)
         .then(|| ("spec.healthCheckNodePort".to_owned(), &spec["healthCheckNodePort"]));
     match ports.chain(health).find(|(_, port)| !port.is_null() && **port != 0 && number(port).is_none()) {
-        Some((path, port)) => Err(invalid(write, service, &path, port.clone(), api::names::range(1, 65535))),
+        Some((path, port)) => {
+            Err(invalid(write, service, &path, port.clone(), api::formats::names::range(1, 65535)))
+        }
         None => Ok(()),
     }
 }

@@ -6,7 +6,7 @@
 //! after, keys are wrapped and objects encrypted with AES-256-GCM (see `wrap`, `envelope`), because CBC would not
 //! detect changes. Unencrypted objects can always be read, also without `identity` among the providers.
 
-use api::byte_string;
+use api::formats::byte_string;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -329,7 +329,7 @@ fn kms_of(kms: &Kms, at: &str, found: &mut Found<'_>) -> Option<Provider> {
     }
     let timeout = match &kms.timeout {
         None => Some(KMS_TIMEOUT),
-        Some(text) => api::duration::parse(text).filter(|d| !d.is_zero()),
+        Some(text) => api::formats::duration::parse(text).filter(|d| !d.is_zero()),
     };
     if timeout.is_none() {
         problems.add(&format!("{at}.timeout"), "Invalid value: timeout should be a positive value");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::keyring::{CLUSTER, WrappedDek};
 use super::kms::Plugin;
 use super::wrap::Kek;
-use crate::history_key::HistoryKey;
+use crate::encryption::history_key::HistoryKey;
 
 /// Fields that are encrypted with their object (key prefix, field). All others stay in plain text, because the store
 /// uses them to find watches.

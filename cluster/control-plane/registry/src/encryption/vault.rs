@@ -21,7 +21,7 @@ use super::keyring::{CLUSTER, KEYRING, Keyring, WrappedDek, keyring_guard};
 use super::metrics::Metrics;
 use super::rules::{Provider, Rules, is_secret_field, resource_name};
 use super::{DecryptError, EncryptError};
-use crate::history_key::HistoryKey;
+use crate::encryption::history_key::HistoryKey;
 
 /// Keys and rules of this server. Encrypting and decrypting never wait: the keys are unwrapped before a view is
 /// returned.

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::entries::{self, Entry};
-use crate::history_key::{HistoryKey, PREFIX};
+use crate::encryption::history_key::{HistoryKey, PREFIX};
 use crate::storage::{Revision, View};
 
 /// Returns the deletions that followed from `deletion`: the contents of a namespace, the objects of a definition, and

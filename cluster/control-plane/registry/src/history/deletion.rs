@@ -1,18 +1,19 @@
 //! The contents and fields of the entry of a deletion, and the deletions that need none.
 
 use api::annotations::KEEP_DATA;
+use api::json;
+use api::json::write_string;
 use api::json::{Map, Value, json};
-use api::json_value::{self, write_string};
+use api::json::{flag, has, items, text};
 use api::status::qualified;
-use api::value::{flag, has, items, text};
 use api::{Registry, meta};
 use jiff::Timestamp;
 
 use super::entries::{self, Entry};
 use super::selection;
 use crate::encryption::DecryptError;
-use crate::history_key::HistoryKey;
-use crate::offload;
+use crate::encryption::history_key::HistoryKey;
+use crate::request::offload;
 use crate::served::ServedCell;
 use crate::storage::{Object, View};
 use crate::write::{Stored, Write};
@@ -101,7 +102,7 @@ impl<'d> Deletion<'d> {
         }
         if self.key.is_for_container() {
             out.extend_from_slice(br#","contents":"#);
-            json_value::write(&mut out, &offload::run_blocking_if(true, || self.count_contents()));
+            json::write(&mut out, &offload::run_blocking_if(true, || self.count_contents()));
         }
         out.extend_from_slice(br#","before":"#);
         self.old.object.with_bytes(|bytes| out.extend_from_slice(bytes))?;

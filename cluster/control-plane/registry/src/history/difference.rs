@@ -1,8 +1,8 @@
 //! The parts in which two versions of an object differ, and digests that differ in the same cases.
 
+use api::json;
 use api::json::{Map, Value};
-use api::json_value;
-use api::value::{items, text};
+use api::json::{items, text};
 use ring::digest::SHA256;
 
 /// Metadata that the server maintains.
@@ -38,7 +38,7 @@ fn write_sorted(out: &mut Vec<u8>, value: &Value, level: Level) {
         Value::Object(members) => {
             out.push(b'{');
             for (key, member) in members.iter().filter(|(key, _)| !level.ignores(key)) {
-                json_value::write_string(out, key);
+                json::write_string(out, key);
                 write_sorted(out, member, level.below(key));
             }
         }
@@ -46,7 +46,7 @@ fn write_sorted(out: &mut Vec<u8>, value: &Value, level: Level) {
             out.push(b'[');
             elements.iter().for_each(|element| write_sorted(out, element, Level::Deeper));
         }
-        scalar => json_value::write(out, scalar),
+        scalar => json::write(out, scalar),
     }
     out.push(b';');
 }

@@ -1,9 +1,9 @@
 //! Finds entries. Only their contents are encrypted, not their keys and fields.
 
+use api::json::set;
 use api::json::{Value, json};
-use api::value::set;
 
-use crate::history_key::{HistoryKey, PREFIX, prefix_for};
+use crate::encryption::history_key::{HistoryKey, PREFIX, prefix_for};
 use crate::storage::{Object, Revision, View};
 
 /// Maximum number of entries of one object, besides the deletions that others depend on.

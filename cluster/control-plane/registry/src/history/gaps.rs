@@ -4,16 +4,16 @@
 //! an autoscaler, advances the second digest of the object's last entry. Any other write breaks the chain, without any work by
 //! its server. The digests are part of the contents, so they are encrypted like the object.
 
+use api::json;
 use api::json::Value;
-use api::json_value;
-use api::value::{items, remove, set, text};
+use api::json::{items, remove, set, text};
 use store::{Guard, Op, Put};
 
 use super::difference::{changed_parts, digest};
 use super::entries::{self, Entry};
 use super::selection::is_component_manager;
 use crate::encryption::DecryptError;
-use crate::history_key::prefix_for;
+use crate::encryption::history_key::prefix_for;
 use crate::storage::{Object, View};
 use crate::write::TxnAdditions;
 
@@ -82,7 +82,7 @@ fn gap_after(entries: &[Value], at: usize, last: &Value) -> Option<&'static str>
 
 /// Returns the object of a put. Digests are of this stored form, which does not depend on the API version of a request.
 pub(super) fn stored_form(put: &Put) -> Value {
-    let parsed = api::json::parse_lazily(&put.value).or_else(|| json_value::parse(&put.value).ok());
+    let parsed = api::json::parse_lazily(&put.value).or_else(|| json::parse(&put.value).ok());
     parsed.unwrap_or_default()
 }
 
@@ -105,10 +105,9 @@ pub(super) fn advance(
     let mut contents = last.parse_value()?;
     if text(&contents, DIGEST_AFTER) == digest(&old) {
         set(&mut contents, DIGEST_AFTER, digest(&new));
-        additions.ops.push(Op::Put(Put {
-            value: json_value::to_vec(&contents).into(),
-            ..last.to_put(view.clock_ms())?
-        }));
+        additions
+            .ops
+            .push(Op::Put(Put { value: json::to_vec(&contents).into(), ..last.to_put(view.clock_ms())? }));
         // A purged entry must not come back.
         additions.guards.push(Guard::AtRevision { key: last.key.to_string(), revision: last.revision });
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use api::value::text;
+use api::json::text;
 
 use super::cascade::{Relations, links};
 use super::entries::{self, CLIENT, Entry, NO_DATA, UID, USER};

@@ -15,17 +15,17 @@
 //! of a deletion; `cascade`: deletions that followed from another; `gaps`: unrecorded changes; `trim`: limits;
 //! `listing`: the list of deleted objects; `pending`: dependants that are yet to be deleted
 
-mod cascade;
+pub mod cascade;
 mod deletion;
 mod difference;
 pub mod entries;
 mod gaps;
 mod listing;
-mod pending;
+pub mod pending;
 mod selection;
 mod trim;
 
-pub use crate::history_key::HistoryKey;
+pub use crate::encryption::history_key::HistoryKey;
 pub use cascade::cascade;
 pub use gaps::with_gaps;
 pub use listing::deleted;
@@ -36,9 +36,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use api::json::to_vec;
 use api::json::{Map, Value, json};
-use api::json_value::to_vec;
-use api::value::{items, set, text};
+use api::json::{items, set, text};
 use api::{Status, User, meta};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -46,8 +46,8 @@ use prometheus::{IntCounterVec, IntGauge, Opts, Registry};
 use store::{Op, Put, Rejection, Txn};
 use tokio::sync::Notify;
 
+use crate::encryption::history_key::{PREFIX, new_key};
 use crate::failure::write_error_status;
-use crate::history_key::{PREFIX, new_key};
 use crate::served::ServedCell;
 use crate::storage::{Object, STORE_BACKOFF, Store, View, WriteError};
 use crate::write::{MAX_OBJECT_BYTES, Stored, TxnAdditions, Write};
@@ -238,10 +238,10 @@ impl History {
 
     fn put(&self, object: &str, verb: &str, mut value: Vec<u8>, ttl: Duration) -> Put {
         if value.len() > MAX_OBJECT_BYTES - HEADER_BYTES
-            && let Ok(mut contents) = api::json_value::parse(&value)
+            && let Ok(mut contents) = api::json::parse(&value)
         {
             for name in ["before", "after", "managers"] {
-                api::value::remove(&mut contents, name);
+                api::json::remove(&mut contents, name);
             }
             set(&mut contents, "unreadable", format!("its {} bytes were too many to record", value.len()));
             value = to_vec(&contents);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use api::json::Value;
-use api::value::{items, text, texts};
+use api::json::{items, text, texts};
 use api::{Registry, User, meta};
 
 use super::deletion::owner_key;

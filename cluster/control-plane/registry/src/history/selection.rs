@@ -4,8 +4,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use api::json::Value;
+use api::json::{flag, items, members, text};
 use api::meta;
-use api::value::{flag, items, members, text};
 use parking_lot::Mutex;
 
 /// User of the built-in controllers.

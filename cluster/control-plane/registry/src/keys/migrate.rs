@@ -12,7 +12,7 @@ use super::providers::Update;
 use super::{ENCRYPTION_PREFIX, KeyManager};
 use crate::encryption::KEYRING;
 use crate::failure::write_error_status;
-use crate::offload;
+use crate::request::offload;
 use crate::storage::{Object, Revision, View, WatchItem, WatchRequest, WriteError};
 use crate::write::encoded;
 

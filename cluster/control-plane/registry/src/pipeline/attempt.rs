@@ -7,7 +7,7 @@ use api::Status;
 use super::Writer;
 use crate::admission::with_expected_namespace;
 use crate::failure::Failure;
-use crate::request_context::RequestContext;
+use crate::request::context::RequestContext;
 use crate::storage::{Consistency, View, read_error_status};
 use crate::write::Write;
 

@@ -4,8 +4,8 @@
 //! processor's cache.
 
 use api::Status;
-use api::delete::finished_by_update;
 use api::json::Value;
+use api::writes::delete::finished_by_update;
 use bytes::Bytes;
 use store::{Guard, Op, Priority, Put, Rejection, Txn};
 

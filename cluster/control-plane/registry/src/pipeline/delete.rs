@@ -1,7 +1,7 @@
 //! Deletes an object, or starts its graceful deletion.
 
 use api::Status;
-use api::delete::{DeleteOptions, Deletion, before_delete};
+use api::writes::delete::{DeleteOptions, Deletion, before_delete};
 
 use super::Writer;
 
@@ -56,7 +56,7 @@ impl Writer {
             }
             Deletion::Update(mut next) => {
                 if let Some(custom) = &write.storage.custom {
-                    api::conversion::settle(&custom.family, &mut next);
+                    api::writes::conversion::settle(&custom.family, &mut next);
                 }
                 let object = self.overwrite_with(write, &old.object, next, additions).await?;
                 Ok(Deleted { object, gone: false })

@@ -2,8 +2,8 @@
 //! name must not get their addresses. As in Kubernetes, no webhook sees this deletion.
 
 use api::Status;
-use api::delete::{DeleteOptions, Deletion, before_delete};
 use api::meta;
+use api::writes::delete::{DeleteOptions, Deletion, before_delete};
 use store::{Guard, Op};
 
 use super::Writer;

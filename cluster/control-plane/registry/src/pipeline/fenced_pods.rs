@@ -2,10 +2,10 @@
 //!
 //! Such a pod would be removed at once, and replaced while it still runs on an isolated node.
 
-use api::delete::DeleteOptions;
 use api::json::Value;
+use api::writes::delete::DeleteOptions;
 
-/// Agents write this condition as `rules::fencing_conditions::FENCED`.
+/// Agents write this condition as `rules::fencing::conditions::FENCED`.
 const FENCED: &str = "trireme.io/Fenced";
 
 /// Returns options that leave the removal to the pod's agent or its release; `None` if `options` need no change.

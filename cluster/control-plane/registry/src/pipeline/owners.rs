@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::managed;
-use api::pipeline::refused_apply;
+use api::writes::managed;
+use api::writes::steps::refused_apply;
 use api::{Status, resource};
 
 use super::{Valid, Writer};
@@ -22,7 +22,7 @@ impl Valid {
         let Some(custom) = &write.resource.custom else { return Ok(None) };
         let family = &custom.family;
         let own = write.resource.api_version();
-        let mut managers = api::value::items(&self.object, "metadata.managedFields").iter();
+        let mut managers = api::json::items(&self.object, "metadata.managedFields").iter();
         if managers.all(|manager| manager["apiVersion"] == own) {
             return Ok(None);
         }

@@ -1,7 +1,7 @@
 //! Stages between the client's bytes and the store's transaction.
 
 use api::json::Value;
-use api::pipeline::{
+use api::writes::steps::{
     check_sizes, default, default_status, identify, prepare_create, prepare_update, share_unchanged,
     track_update, validate_create, validate_requested, validate_update,
 };

@@ -1,7 +1,7 @@
 //! Passes the trace of a request on to the work that its write causes, from a workload down to its pods.
 
 use api::json::Value;
-use api::value::{flag, items, members, text};
+use api::json::{flag, items, members, text};
 use observe::trace::ANNOTATION;
 
 use crate::storage::View;
@@ -60,6 +60,6 @@ pub(super) fn propagate(write: &Write<'_>, view: &View, object: &mut Value, old:
         .map(|(key, text)| key.len() + text.as_str().map_or(0, str::len))
         .sum();
     if let Some(value) = value.filter(|_| size <= MAX_OTHER_ANNOTATIONS) {
-        api::value::ensure(object, "metadata.annotations").insert(ANNOTATION.to_owned(), value.into());
+        api::json::ensure(object, "metadata.annotations").insert(ANNOTATION.to_owned(), value.into());
     }
 }

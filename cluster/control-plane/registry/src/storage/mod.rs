@@ -36,7 +36,7 @@ use tokio::sync::watch;
 
 use self::renewals::{RECORD_KEY, Record, RenewalWatch, may_have_marked};
 use crate::encryption::{DecryptError, EncryptError, KEYRING, Vault};
-use crate::stages::Stages;
+use crate::request::stages::Stages;
 
 /// Delays between attempts while the store is unavailable.
 pub const STORE_BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(2));

@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use store::{Guard, Head, Pairs, Put, Revision, SpliceRange};
 
+use crate::encryption::history_key::HistoryKey;
 use crate::encryption::{DecryptError, DekId, SealedPairs, Vault, dek_of, is_sealed};
-use crate::history_key::HistoryKey;
 
 /// An object of the store. It derefs to [`Head`], which is never encrypted.
 #[derive(Clone)]
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn a_history_entry_keeps_its_ttl_whatever_date_its_key_has() {
         for date in [jiff::Timestamp::UNIX_EPOCH, jiff::Timestamp::MAX] {
-            let key = crate::history_key::new_key("/core/configmaps/a/b", "delete", date);
+            let key = crate::encryption::history_key::new_key("/core/configmaps/a/b", "delete", date);
             let mut entry = Object::unstored(&Put { key, ..Put::default() });
             Arc::make_mut(&mut entry.stored).head.expires_ms = std::num::NonZeroU64::new(100_000);
             assert_eq!(entry.to_put(40_000).unwrap().ttl, Some(Duration::from_secs(60)));

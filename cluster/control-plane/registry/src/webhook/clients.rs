@@ -4,7 +4,7 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use api::byte_string;
+use api::formats::byte_string;
 use api::json::Value;
 use futures::future::BoxFuture;
 use https::{

@@ -1,7 +1,7 @@
 //! Arguments of plugins (`pluginConfig`).
 
 use super::profile::{Profile, ScoringStrategy};
-use crate::{plugin_set::Plugin, resources::Resource};
+use crate::{plugin_set::Plugin, state::resources::Resource};
 use k8s_openapi::api::core::v1::{NodeAffinity, TopologySpreadConstraint};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};

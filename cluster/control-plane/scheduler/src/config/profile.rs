@@ -2,7 +2,7 @@
 
 use crate::{
     plugin_set::{Plugin, PluginSet},
-    resources::Resource,
+    state::resources::Resource,
 };
 use k8s_openapi::api::core::v1::{NodeAffinity, TopologySpreadConstraint};
 use std::time::Duration;

@@ -3,8 +3,8 @@
 
 use super::DeviceObjects;
 use api::{
-    extended_resources::{CLAIM_ANNOTATION, claim_prefix, is_device_resource, owner_uid},
-    quantity::Quantity,
+    formats::quantity::Quantity,
+    pods::extended_resources::{CLAIM_ANNOTATION, claim_prefix, is_device_resource, owner_uid},
 };
 use client::ObjectKey;
 use k8s_openapi::{

@@ -1,6 +1,6 @@
 //! Devices, DeviceClasses and ResourceClaims of the cluster, assumed allocations included.
 
-use api::{cel::DeviceVariable, extended_resources::CLASS_PREFIX};
+use api::{cel::DeviceVariable, pods::extended_resources::CLASS_PREFIX};
 use client::{
     ObjectKey,
     newer_kinds::{DeviceTaintRule, DeviceTaintRuleSpec},

@@ -4,7 +4,7 @@ use super::budget::{Budget, EXCEEDED};
 use super::inventory::{DeviceObjects, PublishedDevice};
 use api::{
     cel::DeviceSelector,
-    quantity::{Format, Quantity},
+    formats::quantity::{Format, Quantity},
 };
 use client::ObjectKey;
 use k8s_openapi::api::resource::v1::{

@@ -117,7 +117,7 @@ pub fn predict_drain(
     let mut refusals = admit(&pods.iter().map(|pod| pod.key.clone()).collect::<Vec<_>>());
     pods.iter().for_each(|pod| drain.enqueue(pod, refusals.remove(&pod.key)));
     // Time passes only while nothing else happens, up to the limits of the wait for a replacement.
-    for pause in [Duration::ZERO, CREATION_LIMIT, api::duration::seconds(LONGEST_WAIT_S.into())] {
+    for pause in [Duration::ZERO, CREATION_LIMIT, api::formats::duration::seconds(LONGEST_WAIT_S.into())] {
         drain.now += pause;
         drain.settle();
     }

@@ -3,9 +3,8 @@
 use crate::state::pod_info::PodInfo;
 use api::{
     annotations::REPLACEMENT_REQUESTED,
-    json::Value,
+    json::{Value, int, items, remove, set, text},
     meta,
-    value::{int, items, remove, set, text},
 };
 use client::ObjectKey;
 use jiff::Timestamp;

@@ -8,7 +8,7 @@ mod tests;
 
 pub(crate) use settings::ExtenderSettings;
 
-use crate::{resources::Resource, state::pod_info::PodInfo};
+use crate::state::{pod_info::PodInfo, resources::Resource};
 use client::ToValue;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;

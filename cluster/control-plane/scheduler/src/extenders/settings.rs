@@ -56,7 +56,7 @@ impl ExtenderSettings {
         let mut url = url.ok_or("urlPrefix: must be like http://HOST:PORT/PATH or https://HOST:PORT/PATH")?;
         let timeout = match self.http_timeout.as_str() {
             "" => Duration::ZERO,
-            text => api::duration::parse(text).ok_or("httpTimeout: must be a duration like 5s")?,
+            text => api::formats::duration::parse(text).ok_or("httpTimeout: must be a duration like 5s")?,
         };
         let timeout = if timeout.is_zero() { DEFAULT_TIMEOUT } else { timeout };
         let proxies = Proxies::from_environment(None).map_err(|error| format!("urlPrefix: {error}"))?;

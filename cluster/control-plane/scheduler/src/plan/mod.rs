@@ -6,13 +6,15 @@ use crate::{
         binding_conditions::{Readiness, least_ready},
         discarded, extended, released,
     },
-    diagnosis,
+    evaluation::{
+        diagnosis,
+        filter::{Filters, Fit},
+        score,
+    },
     extenders::Question,
-    filter::{Filters, Fit},
     plugin_set::{Plugin, PluginSet},
     preemption,
     reason::Reason,
-    score,
     trace::Trace,
 };
 use client::ObjectKey;

@@ -4,8 +4,13 @@ use crate::{
     config::Profile,
     plugin_set::Plugin,
     reason::Reason,
-    resources::{HostPort, ports_conflict},
-    state::{ClusterState, columns::NodeId, nodes::NodeTable, pod_info::PodInfo},
+    state::{
+        ClusterState,
+        columns::NodeId,
+        nodes::NodeTable,
+        pod_info::PodInfo,
+        resources::{HostPort, ports_conflict},
+    },
 };
 use client::ObjectKey;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Volume};

@@ -5,12 +5,12 @@ use crate::{
     config::{Profile, ScoringStrategy},
     plugin_set::Plugin,
     reason::Reason,
-    resources::{PodRequests, Resource},
     state::{
         ClusterState,
         columns::{Column, NodeId},
         nodes::ResourceColumn,
         pod_info::PodInfo,
+        resources::{PodRequests, Resource},
     },
 };
 use std::sync::Arc;

@@ -5,9 +5,11 @@ mod tests;
 
 use crate::{
     decision::{Attempt, Decision, Failure, Step},
-    diagnosis::{self, Histogram},
+    evaluation::{
+        diagnosis::{self, Histogram},
+        filter::{Change, Filters},
+    },
     extenders::{Candidate, Question, VictimAnswer},
-    filter::{Change, Filters},
     plugin_set::Plugin,
     reason::Reason,
     state::{

@@ -8,8 +8,7 @@ use crate::{
     config::Config,
     plugin_set::Plugin,
     plugins::{node_resources::has_device_class, node_rules::allows},
-    resources::Resource,
-    state::{ClusterState, columns::NodeId, pod_info::PodInfo},
+    state::{ClusterState, columns::NodeId, pod_info::PodInfo, resources::Resource},
 };
 use std::collections::BTreeMap;
 use tokio::time::Instant;

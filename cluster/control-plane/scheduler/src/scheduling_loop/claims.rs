@@ -6,7 +6,7 @@ use crate::{
     metrics::FrameworkMetrics,
     state::{ClusterState, pod_info::PodInfo},
 };
-use api::extended_resources::{claim_status, owner_uid};
+use api::pods::extended_resources::{claim_status, owner_uid};
 use client::{Cache, ObjectKey};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
 use rules::resource_claims::{allocation, consumers};

@@ -6,10 +6,10 @@ use super::{
     requests::{self, BindError},
 };
 use crate::{
-    caches::Caches,
     decision::{Decision, Failure},
     devices::discarded,
     plugin_set::{Plugin, PluginSet},
+    scheduling_loop::caches::Caches,
     state::{pod_info::PodInfo, storage::VolumeStep},
 };
 use client::{EventType, ObjectKey};

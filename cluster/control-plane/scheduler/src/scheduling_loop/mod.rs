@@ -11,7 +11,9 @@
 //! | `requests.rs` | API requests |
 
 mod attempt;
+pub(crate) mod caches;
 mod claims;
+mod condition;
 mod events;
 mod execute;
 mod pod_events;
@@ -23,12 +25,12 @@ mod tests;
 mod transfers;
 
 use crate::{
-    caches::Caches,
     config::Config,
     metrics::Metrics,
     queue::{CapacityOffers, SchedulingQueue},
     state::{ClusterState, pod_info::PodInfo},
 };
+use caches::Caches;
 use client::Recorder;
 use execute::Outcome;
 use futures::StreamExt;

@@ -2,7 +2,7 @@
 
 use super::{SchedulingLoop, requests};
 use crate::{
-    condition::{group_condition, unscheduled_condition},
+    scheduling_loop::condition::{group_condition, unscheduled_condition},
     state::{nodes::hash, pod_info::PodInfo},
 };
 use client::{EventType, ObjectKey};

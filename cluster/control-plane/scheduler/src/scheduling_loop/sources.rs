@@ -1,7 +1,7 @@
 //! The watches of the scheduling loop, each with the method that applies its events.
 
 use super::SchedulingLoop;
-use crate::caches::Caches;
+use crate::scheduling_loop::caches::Caches;
 use client::{Cache, Cacheable, Change};
 use futures::StreamExt;
 use std::task::{Context, Poll};

@@ -2,7 +2,7 @@
 
 use super::SchedulingLoop;
 use crate::{
-    caches::Caches,
+    scheduling_loop::caches::Caches,
     state::pod_info::PodInfo,
     transfers::{NoTarget, place, placeholders},
 };

@@ -17,6 +17,7 @@ pub(crate) mod nodes;
 pub(crate) mod pod_info;
 pub(crate) mod pods;
 pub(crate) mod preemption_cost;
+pub(crate) mod resources;
 pub(crate) mod selector;
 pub(crate) mod storage;
 pub(crate) mod topology;
@@ -191,7 +192,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::{
-        resources::Resource,
+        state::resources::Resource,
         testing::{node, pod},
     };
     use serde_json::json;

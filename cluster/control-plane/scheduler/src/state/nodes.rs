@@ -4,7 +4,7 @@ use super::{
     columns::{Generations, NodeCounts, NodeId, add_count},
     pod_info::PodInfo,
 };
-use crate::resources::{HostPort, Resource, amounts};
+use crate::state::resources::{HostPort, Resource, amounts};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use rules::placement::taints;

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     devices::extended,
-    resources::{HostPort, PodRequests, host_ports},
+    state::resources::{HostPort, PodRequests, host_ports},
 };
 use api::selector::Operator;
 use client::{ObjectKey, Stored};

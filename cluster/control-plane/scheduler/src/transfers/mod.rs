@@ -7,11 +7,9 @@ use crate::{
     config::{Config, Profile},
     decision::Attempt,
     devices::released,
-    diagnosis,
+    evaluation::{diagnosis, filter::Filters, score},
     extenders::Answers,
-    filter::Filters,
     plugins::volumes::topology_allows,
-    score,
     state::{ClusterState, columns::NodeId, pod_info::PodInfo},
 };
 use client::ObjectKey;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Precondition};
 
-use crate::consensus::Raft;
-use crate::member::MemberId;
+use crate::common::member::MemberId;
 use crate::raft::{Membership, Payload, Peer, Types};
+use crate::state_machine::consensus::Raft;
 
 type Change = ChangeMembers<MemberId, Peer>;
 

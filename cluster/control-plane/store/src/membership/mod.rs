@@ -18,16 +18,16 @@ use openraft::type_config::TypeConfigExt as _;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::Instant;
 
+use crate::common::member::{Member, MemberId};
 use crate::config::Timings;
-use crate::consensus::Raft;
 use crate::error::MembershipError;
 use crate::leadership::Leadership;
-use crate::member::{Member, MemberId};
-use crate::member_progress::{Metrics, behind, list, responded_after};
+use crate::leadership::member_progress::{Metrics, behind, list, responded_after};
+use crate::leadership::quiescence::Quiescence;
 use crate::peer::{Kind, MembershipRequest, MembershipResponse, Peers};
-use crate::quiescence::Quiescence;
 use crate::raft::{Peer, Types};
 use crate::sabotage::{self, Sabotage};
+use crate::state_machine::consensus::Raft;
 
 /// Maximum number of missing log entries at which a learner counts as caught up: the rest follows within a round
 /// trip.

@@ -11,8 +11,8 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::MembershipManager;
-use crate::member::MemberId;
-use crate::member_progress::{Metrics, has_stored};
+use crate::common::member::MemberId;
+use crate::leadership::member_progress::{Metrics, has_stored};
 
 /// Interval of warnings while no active voter can take over.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);

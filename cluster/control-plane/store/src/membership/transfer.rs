@@ -3,9 +3,9 @@
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::MembershipManager;
+use crate::common::member::MemberId;
 use crate::error::MembershipError;
-use crate::member::MemberId;
-use crate::member_progress::select_next_leader;
+use crate::leadership::member_progress::select_next_leader;
 
 impl MembershipManager {
     /// Transfers leadership to voter `to`, or to the one with the most log entries.

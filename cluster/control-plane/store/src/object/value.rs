@@ -8,8 +8,8 @@ use base::CompactBytes;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::blocking::block_in_place;
 use crate::disk::DiskFile;
+use crate::disk::blocking::block_in_place;
 
 /// Number of values that a scan prefetches before the one that it reads.
 pub const PREFETCH_DISTANCE: usize = 64;

@@ -8,7 +8,7 @@ use base::{SkippedRelease, Version};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::member::MemberId;
+use crate::common::member::MemberId;
 use crate::peer::introduction::Introduction;
 use crate::peer::known_peers::{AcknowledgedLog, KnownPeer, KnownPeers};
 use crate::sabotage::{self, Sabotage};

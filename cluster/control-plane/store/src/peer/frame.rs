@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::codec;
+use crate::common::codec;
 
 /// Protocol version. A peer with another version is refused, with both versions in the error.
 pub(crate) const VERSION: u8 = 2;

@@ -17,10 +17,11 @@ use super::wire::{
     AppendRef, Forward, ForwardOutcome, HealthCheckRequest, HealthCheckResponse, Hello, LeaderFailureRequest,
     LeaderFailureResponse, MembershipRequest, MembershipResponse, ReadIndexError, Welcome,
 };
-use crate::codec::{self, Raw};
+use crate::common::codec;
+use crate::common::codec::Raw;
+use crate::common::member::Member;
 use crate::disk::DiskSpace;
 use crate::error::MembershipError;
-use crate::member::Member;
 use crate::raft::{
     Command, Entry, LeaderId, LogId, Membership, Payload, Peer, SnapshotMeta, StoredMembership, Types, Vote,
 };

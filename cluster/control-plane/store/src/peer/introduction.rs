@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::state::StateChecksum;
-use crate::version::Version;
+use crate::state::version::Version;
 
 /// Introduction of a member. It is sent as JSON, so that releases can add fields: unknown ones are ignored, and missing ones
 /// have their default.
@@ -21,7 +21,7 @@ pub(crate) struct Introduction {
     pub state: Option<StateChecksum>,
     /// Always true, like the three fields `accepts_...`. Release 0.4 uses these features only with members that report them.
     pub reports_vote: bool,
-    /// Support for [quiescence](crate::quiescence), by its release and its configuration.
+    /// Support for [quiescence](crate::leadership::quiescence), by its release and its configuration.
     pub allows_quiescence: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_disks: bool,

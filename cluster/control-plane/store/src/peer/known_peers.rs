@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::member::MemberId;
 use crate::disk::{self, Disk, Layout};
 use crate::error::OpenError;
-use crate::member::MemberId;
 
 /// Data directory of a member, and its newest known state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

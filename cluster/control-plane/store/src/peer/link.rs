@@ -14,9 +14,9 @@ use tokio::io::{AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::codec;
-use crate::member::MemberId;
-use crate::metrics::Metrics;
+use crate::common::codec;
+use crate::common::member::MemberId;
+use crate::common::metrics::Metrics;
 use crate::peer::address_book::{AddressBook, Incarnation};
 use crate::peer::frame::{self, Frame, Kind};
 use crate::peer::introduction::Introduction;

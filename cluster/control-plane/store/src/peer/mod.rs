@@ -16,6 +16,7 @@
 //! delays a heartbeat.
 
 mod address_book;
+pub(crate) mod broadcast;
 mod commit_delay;
 mod connections;
 pub(crate) mod frame;

@@ -11,9 +11,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::codec;
-use crate::member::MemberId;
-use crate::metrics::Metrics;
+use crate::common::codec;
+use crate::common::member::MemberId;
+use crate::common::metrics::Metrics;
 use crate::peer::address_book::{AddressBook, Incarnation};
 use crate::peer::connections::CertificateCheck;
 use crate::peer::frame::Kind;
@@ -21,8 +21,8 @@ use crate::peer::introduction::Introduction;
 use crate::peer::link::{CallError, Link, LinkConfig, LinkState};
 use crate::peer::net::Network;
 use crate::peer::wire::{Hello, MembershipRequest};
+use crate::state::version::Version;
 use crate::state::{Published, StateChecksum};
-use crate::version::Version;
 
 /// Timeout for announcing to a peer that this member stops, or that quiescence has ended.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_millis(100);

@@ -13,9 +13,10 @@ use openraft::raft::SnapshotResponse;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::blocking::BlockingExecutor;
-use crate::codec;
-use crate::member::MemberId;
+use crate::common::codec;
+use crate::common::member::MemberId;
+use crate::disk::blocking::BlockingExecutor;
+use crate::files::snapshot::SnapshotFile;
 use crate::peer::commit_delay::DelayedCommits;
 use crate::peer::frame::Kind;
 use crate::peer::link::{CallError, Link, Response};
@@ -26,7 +27,6 @@ use crate::peer::raft_messages::{
 };
 use crate::peer::wire::AppendRef;
 use crate::raft::{LeaderId, Membership, Peer, Types, Vote};
-use crate::snapshot::SnapshotFile;
 
 /// Maximum number of log batches in flight to one peer.
 const MAX_IN_FLIGHT: usize = 16;

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, CodecError, Raw};
+use crate::common::codec;
+use crate::common::codec::{CodecError, Raw};
+use crate::common::member::{Member, MemberId};
 use crate::disk::DiskSpace;
 use crate::error::MembershipError;
-use crate::member::{Member, MemberId};
 use crate::peer::raft_messages::AppendRequest;
 use crate::raft::{Entry, EntryRef, LogId, Vote};
 

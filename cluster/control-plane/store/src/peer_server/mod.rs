@@ -19,26 +19,27 @@ use tokio_util::sync::CancellationToken;
 use self::append_streams::AppendStreams;
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 use self::snapshot_receiver::SnapshotTransfer;
-use crate::batcher::Batcher;
-use crate::broadcast::Broadcasts;
-use crate::codec::{self, Raw};
-use crate::consensus::Raft;
-use crate::failover::Failover;
-use crate::leader_health::LeaderHealth;
-use crate::member::MemberId;
+use crate::common::codec;
+use crate::common::codec::Raw;
+use crate::common::member::MemberId;
+use crate::common::metrics::Metrics;
+use crate::files::wal::Wal;
+use crate::leadership::failover::Failover;
+use crate::leadership::leader_health::LeaderHealth;
+use crate::leadership::quiescence::Quiescence;
+use crate::leadership::raft_timer::RaftTimer;
 use crate::membership::MembershipManager;
-use crate::metrics::Metrics;
+use crate::peer::broadcast::Broadcasts;
 use crate::peer::frame::{self, Frame, Kind};
 use crate::peer::raft_messages::{
     AppendRequest, Message, SentAppendResponse, SentVoteRequest, TransferRequest, VoteResponse,
 };
 use crate::peer::wire::{AppendRef, Forward, Hello, Welcome};
 use crate::peer::{Incarnation, Incoming, Introduction, Listener, MembershipRequest, Peers, Socket};
-use crate::quiescence::Quiescence;
 use crate::raft::Types;
-use crate::raft_timer::RaftTimer;
-use crate::read_index::LeaderReadIndex;
-use crate::wal::Wal;
+use crate::reads::read_index::LeaderReadIndex;
+use crate::state_machine::consensus::Raft;
+use crate::writes::batcher::Batcher;
 
 /// Capacity of the queue of responses.
 const RESPONSE_QUEUE_CAPACITY: usize = 1024;

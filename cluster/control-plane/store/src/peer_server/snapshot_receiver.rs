@@ -10,11 +10,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::blocking::BlockingExecutor;
-use crate::member::MemberId;
+use crate::common::member::MemberId;
+use crate::disk::blocking::BlockingExecutor;
+use crate::files::snapshot;
+use crate::files::snapshot::{SnapshotFile, SnapshotFiles};
 use crate::peer::raft_messages::SnapshotStart;
 use crate::raft::LogId;
-use crate::snapshot::{self, SnapshotFile, SnapshotFiles};
 
 /// Identity of a snapshot's bytes: a member sends the same bytes for the same log entry again, as long as it has
 /// that snapshot.

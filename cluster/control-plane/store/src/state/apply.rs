@@ -6,9 +6,9 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::codec;
+use crate::common::codec;
+use crate::common::member::MemberId;
 use crate::error::Rejection;
-use crate::member::MemberId;
 use crate::object::{Applied, EventKind, Head, Object, Pairs, Revision, expiry, spliced};
 use crate::raft::{
     Batch, Body, Entry, GuardRef, OpRef, Payload, Proposal, PutRef, StoredMembership, Ticket, TxnRef,

@@ -12,6 +12,8 @@ mod published;
 mod root;
 #[cfg(test)]
 mod tests;
+pub(crate) mod version;
+pub(crate) mod view;
 
 pub(crate) use self::apply::{HistoryLimits, Outcome, Session, State};
 pub(crate) use self::changed_keys::ChangedKeys;

@@ -12,7 +12,7 @@ use crate::error::Compacted;
 use crate::object::Revision;
 use crate::sabotage::invariant;
 use crate::state::root::Root;
-use crate::view::View;
+use crate::state::view::View;
 
 /// Number of old revisions whose views are kept: lists that are read in pages need the same one for every page.
 const MAX_OLD_VIEWS: usize = 8;

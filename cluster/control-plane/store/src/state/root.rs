@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 
+use crate::common::member::MemberId;
 use crate::error::Compacted;
-use crate::member::MemberId;
 use crate::object::{EventKind, Object, PREFETCH_DISTANCE, Revision};
 use crate::raft::{LogId, StoredMembership};
-use crate::version::{CLUSTER_VERSION_KEY, Version};
-use crate::view::View;
+use crate::state::version::{CLUSTER_VERSION_KEY, Version};
+use crate::state::view::View;
 
 /// All objects, by key.
 pub(crate) type Objects = OrdMap<Arc<str>, Arc<Object>>;

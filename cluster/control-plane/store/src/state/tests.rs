@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::*;
 use crate::error::Rejection;
+use crate::files::snapshot;
 use crate::object::{Guard, Object, Op, Put, Txn};
 use crate::raft::{Body, Proposal, Ticket, TxnRef};
-use crate::snapshot;
 
 fn limits() -> HistoryLimits {
     HistoryLimits { window: Duration::from_secs(300), changes: 100_000, bytes: 1 << 30 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prometheus::IntGauge;
 
-use crate::metrics::Metrics;
+use crate::common::metrics::Metrics;
 use crate::object::{EventKind, Revision};
 use crate::state::Root;
 

@@ -1,7 +1,9 @@
 //! Replicated state machine: implements openraft's storage trait with the state and its snapshots, and publishes each
 //! new state before the callers of its proposals are notified. `kind_metrics.rs` counts objects by kind.
 
+pub(crate) mod consensus;
 mod kind_metrics;
+pub(crate) mod pending;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,17 +15,18 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
 pub(crate) use self::kind_metrics::KindMetrics;
-use crate::blocking::BlockingExecutor;
-use crate::disk_space;
-use crate::member::MemberId;
-use crate::metrics::Metrics;
-use crate::pending::PendingProposals;
+use crate::common::member::MemberId;
+use crate::common::metrics::Metrics;
+use crate::disk::blocking::BlockingExecutor;
+use crate::disk::disk_space;
+use crate::files::snapshot;
+use crate::files::snapshot::{SnapshotFile, SnapshotFiles};
+use crate::files::value_files::ValueMover;
 use crate::raft::{Entry, LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Ticket, Types};
 use crate::sabotage::{self, Sabotage};
-use crate::snapshot::{self, SnapshotFile, SnapshotFiles};
+use crate::state::version::Version;
 use crate::state::{ChangedKeys, ComparisonPoints, HistoryLimits, Outcome, Published, Root, Session, State};
-use crate::value_files::ValueMover;
-use crate::version::Version;
+use pending::PendingProposals;
 
 /// Entries applied before their state is published.
 const PUBLISH_ENTRIES: usize = 64;

@@ -1,6 +1,6 @@
 //! Data that is split among several mutexes, so that no lock is shared by all watches.
 
-use crate::locks::{Mutex, MutexGuard};
+use crate::common::locks::{Mutex, MutexGuard};
 
 const SHARDS: usize = 16;
 

@@ -7,10 +7,10 @@ use futures::{FutureExt, StreamExt};
 
 use super::collection::Collection;
 use super::*;
+use crate::common::locks::simulator::{Thread, interleave};
+use crate::common::metrics::Metrics;
 use crate::config::Limits;
 use crate::error::WatchError;
-use crate::locks::simulator::{Thread, interleave};
-use crate::metrics::Metrics;
 use crate::object::{EventKind, Op, Put, Revision, Txn};
 use crate::raft::{Body, Proposal, Ticket, TxnRef};
 use crate::sabotage::Sabotage;
@@ -369,8 +369,8 @@ async fn a_watch_survives_a_snapshot_whose_history_reaches_back_far_enough() {
     }
     // As after an install: another state, with the history since.
     let mut bytes = Vec::new();
-    crate::snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
-    sim.state = crate::snapshot::read(&mut bytes.as_slice(), None).expect("read");
+    crate::files::snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
+    sim.state = crate::files::snapshot::read(&mut bytes.as_slice(), None).expect("read");
     sim.dispatch();
     assert_eq!(available(&mut stream), ["/k@2", "/k@3", "/k@4"]);
     for _ in 0..3 {
@@ -397,7 +397,7 @@ fn readers_receive_whole_transactions(seed: u64, fault: Option<Sabotage>) -> boo
     const REVISIONS: usize = 6;
     let mut sim = Sim::new(if seed.is_multiple_of(2) { 4 } else { 100 });
     let hub = sim.hub.clone();
-    let to_deliver = crate::locks::Mutex::new(Vec::<Arc<Collection>>::new());
+    let to_deliver = crate::common::locks::Mutex::new(Vec::<Arc<Collection>>::new());
     let deliver = || {
         let collections = std::mem::take(&mut *to_deliver.lock());
         collections.iter().for_each(|collection| while hub.deliver(collection) {});

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use super::event::{Event, WatchEnd, WatchRequest};
-use crate::locks::Mutex;
+use crate::common::locks::Mutex;
 use crate::object::Revision;
 use crate::sabotage::{self, Sabotage};
 

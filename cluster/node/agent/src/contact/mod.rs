@@ -6,9 +6,13 @@
 //! - `servers`: list of API servers; `record`: acknowledged heartbeats
 //! - `neighbours`: agents of other nodes, and the relay through them; `transport`: requests to them
 
+pub(crate) mod caches;
+pub mod credentials;
 pub mod neighbours;
+pub(crate) mod offline;
 mod record;
 pub mod servers;
+pub(crate) mod service_account_token;
 mod transport;
 
 pub use record::{ContactRecord, Report};

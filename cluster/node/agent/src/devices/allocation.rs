@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::extended_resources::is_device_resource;
-use api::quantity::Quantity;
+use api::formats::quantity::Quantity;
+use api::pods::extended_resources::is_device_resource;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::watch;
 
@@ -14,7 +14,7 @@ use super::messages::{
     PreferredAllocationRequest,
 };
 use super::plugins::{CALL_TIMEOUT, Plugin, Resources};
-use crate::keyed_lock::KeyedLock;
+use crate::common::keyed_lock::KeyedLock;
 use crate::pod::spec::{self, Role};
 
 pub struct Allocator {

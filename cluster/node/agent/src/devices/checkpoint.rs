@@ -13,7 +13,7 @@ use rules::resource_claims::is_request;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Claim, ContainerAllocateResponse, PreparedDevice};
-use crate::blocking;
+use crate::common::blocking;
 
 /// Content of the checkpoint file. Later releases may add fields.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]

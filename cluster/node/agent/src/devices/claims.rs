@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::extended_resources::claim_status;
+use api::pods::extended_resources::claim_status;
 use client::Api;
 use k8s_openapi::api::core::v1::{ContainerExtendedResourceRequest, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -14,7 +14,7 @@ use super::allocation::requests;
 use super::checkpoint::{Checkpoint, PreparedClaim};
 use super::dra_drivers::DraDrivers;
 use super::messages::Claim;
-use crate::keyed_lock::KeyedLock;
+use crate::common::keyed_lock::KeyedLock;
 use crate::pod::spec;
 
 pub struct ClaimManager {

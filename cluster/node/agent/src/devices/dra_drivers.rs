@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::dra_health::DraHealth;
 use super::messages::{Claim, Claims, PrepareResponse, PreparedDevice, UnprepareResponse};
-use crate::plugin_registry::{PluginHandler, PluginInfo, RegistrationError};
+use crate::common::plugin_registry::{PluginHandler, PluginInfo, RegistrationError};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time for a driver to restart before its ResourceSlices are deleted.

@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 
 use super::checkpoint::Checkpoint;
 use super::messages::{Device, DevicePluginOptions, ListAndWatchResponse, RegisterRequest};
-use crate::plugin_registry::{self, PluginHandler, PluginInfo, RegistrationError};
+use crate::common::plugin_registry;
+use crate::common::plugin_registry::{PluginHandler, PluginInfo, RegistrationError};
 
 const VERSION: &str = "v1beta1";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -159,7 +160,7 @@ fn check(resource: &str, versions: &[String]) -> Result<(), String> {
             "device plugin API versions {versions:?} are not supported: {VERSION} is required"
         ));
     }
-    if !is_extended(resource) || !api::names::qualified(resource).is_empty() {
+    if !is_extended(resource) || !api::formats::names::qualified(resource).is_empty() {
         return Err(format!("the ResourceName {resource:?} is invalid: use a name such as example.com/gpu"));
     }
     Ok(())

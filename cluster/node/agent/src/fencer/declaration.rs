@@ -10,13 +10,13 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use prometheus::IntGauge;
-use rules::fencing_conditions::{Unfenced, declaration_patch, declared, requested, shows};
+use rules::fencing::conditions::{Unfenced, declaration_patch, declared, requested, shows};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::deadline::PodDeadline;
-use crate::events::EventRecorder;
+use crate::common::events::EventRecorder;
 use crate::pod::spec;
 
 /// Time limit of a request to the API, and of the start of a guard.

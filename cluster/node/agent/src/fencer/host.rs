@@ -65,6 +65,8 @@ impl FenceHost for LocalHost {
     fn set_marker<'a>(&'a self, uid: &'a str, is_marked: bool) -> BoxFuture<'a, io::Result<()>> {
         let layout = self.layout.clone();
         let uid = uid.to_owned();
-        Box::pin(async move { crate::blocking::run_apart(move || layout.set_fenced(&uid, is_marked)).await? })
+        Box::pin(async move {
+            crate::common::blocking::run_apart(move || layout.set_fenced(&uid, is_marked)).await?
+        })
     }
 }

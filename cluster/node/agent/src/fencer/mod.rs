@@ -23,14 +23,14 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use rules::fencing_conditions::may_be_declared;
+use rules::fencing::conditions::may_be_declared;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::common::events::EventRecorder;
 use crate::contact::ContactRecord;
 use crate::contact::neighbours::Neighbours;
-use crate::events::EventRecorder;
 use crate::pod::spec;
 use crate::pod::workers::PodWorkers;
 use deadline::PodDeadline;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fencing::{Promises, Witness};
 use parking_lot::Mutex;
-use rules::fencing_conditions::Unfenced;
+use rules::fencing::conditions::Unfenced;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};

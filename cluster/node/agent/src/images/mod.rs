@@ -23,8 +23,8 @@ use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts};
 use runtime::{ImageInfo, PullError, PullProgress, Pulled, RegistryAuth, Runtime};
 use tokio::sync::{Notify, OnceCell, Semaphore};
 
-use crate::events::EventRecorder;
-use crate::offline::OfflineCopies;
+use crate::common::events::EventRecorder;
+use crate::contact::offline::OfflineCopies;
 use crate::pod::input::PullFailure;
 use keyring::{Credential, Keyring, Source};
 use provider::Providers;

@@ -22,8 +22,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::keyring::{self, Credential, Entry, Keyring, Source};
 use super::provider_config::{self, CacheType, ConfigError, Provider, TokenAttributes};
 use super::redact;
+use crate::contact::service_account_token;
+use crate::contact::service_account_token::TokenOptions;
 use crate::pod::spec;
-use crate::service_account_token::{self, TokenOptions};
 
 /// Time limit for one run of a plugin.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -174,7 +175,9 @@ impl Plugin {
             );
         }
         let keep = match response.cache_duration.as_deref() {
-            Some(text) => api::duration::parse(text).ok_or("invalid cacheDuration in the response")?,
+            Some(text) => {
+                api::formats::duration::parse(text).ok_or("invalid cacheDuration in the response")?
+            }
             None => self.cfg.default_cache(),
         };
         if !keep.is_zero() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::duration::parse as duration;
+use api::formats::duration::parse as duration;
 use base::Secret;
 use serde::Deserialize;
 

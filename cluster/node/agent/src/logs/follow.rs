@@ -12,7 +12,7 @@ use rustix::fs::inotify::WatchFlags;
 use tokio::sync::mpsc;
 
 use super::{Filter, Options};
-use crate::inotify::Watch;
+use crate::common::inotify::Watch;
 
 const BLOCK: usize = 64 * 1024;
 /// Longer records are skipped.

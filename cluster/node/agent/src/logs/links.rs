@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use runtime::ContainerStatus;
 
-use crate::container_spec::{LABEL_CONTAINER, LABEL_NAMESPACE, LABEL_POD};
+use crate::containers::container_spec::{LABEL_CONTAINER, LABEL_NAMESPACE, LABEL_POD};
 
 /// Maximum length of a file name.
 const NAME_BYTES: usize = 255;

@@ -7,14 +7,14 @@
 
 pub mod files;
 mod follow;
-mod history;
 mod links;
+mod retained;
 
 use jiff::Timestamp;
 
 pub use follow::{LogError, stream};
-pub use history::{LogHistory, WRITE_DELAY};
 pub use links::LogLinks;
+pub use retained::{LogHistory, WRITE_DELAY};
 
 /// Record of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //!
 //! `restored`: pods that a restore has brought back
 
+pub(crate) mod orphans;
 mod restored;
 
 use std::collections::HashSet;
@@ -15,21 +16,21 @@ use k8s_openapi::api::core::v1::Pod;
 use runtime::{ContainerState, EventKind, Runtime, RuntimeEvent};
 use tokio::sync::{broadcast, mpsc, watch};
 
-use crate::admission::{AdmissionHandler, Decision};
-use crate::allocation::AllocationRequest;
+use crate::common::metrics::Probes;
 use crate::fencer::{Arrival, Fencer, Hold};
 use crate::images;
-use crate::metrics::Probes;
-use crate::orphans::OrphanCleanup;
+use crate::node::stall::ProgressCheck;
 use crate::pod::adopt::{Observed, adopt};
 use crate::pod::input::Input;
 use crate::pod::spec;
 use crate::pod::state::PodState;
 use crate::pod::workers::PodWorkers;
 use crate::pod_worker::{self, WorkerStarter};
-use crate::stall::ProgressCheck;
+use crate::resources::admission::{AdmissionHandler, Decision};
+use crate::resources::allocation::AllocationRequest;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
+use orphans::OrphanCleanup;
 use restored::RestoredPods;
 
 /// Interval at which unused copies are removed from the disk. A watch can outlast the worker of its last pod.

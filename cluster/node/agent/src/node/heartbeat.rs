@@ -77,7 +77,7 @@ struct Session {
 impl Heartbeat {
     /// Renews the Lease until this future is dropped, and records each renewal that an API server has acknowledged.
     pub async fn run(self) -> HeartbeatError {
-        match crate::blocking::run_on_own_runtime("heartbeat", self.send_forever()).await {
+        match crate::common::blocking::run_on_own_runtime("heartbeat", self.send_forever()).await {
             Ok(Err(error)) => error,
             Err(error) => error.into(),
         }

@@ -15,7 +15,9 @@ mod heartbeat_limit;
 mod heartbeat_link;
 mod resources;
 mod shutdown;
+pub(crate) mod stall;
 mod status;
+pub(crate) mod trial;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +31,9 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::common::events::EventRecorder;
 use crate::contact::ContactRecord;
 use crate::contact::neighbours::Neighbours;
-use crate::events::EventRecorder;
 pub use claim::{NameClaim, NameConflict};
 pub use cloud::CloudProvider;
 pub use heartbeat::{Heartbeat, HeartbeatError, WriteSchedule};
@@ -159,7 +161,7 @@ impl NodeReporter {
         if let Some(message) = status::reboot_message(&self.object.name, stored, now) {
             self.events.node(true, "Rebooted", message);
         }
-        for (is_warning, reason, message) in crate::trial::problem_events(stored, now) {
+        for (is_warning, reason, message) in crate::node::trial::problem_events(stored, now) {
             self.events.node(is_warning, &reason, message);
         }
         for (reason, message) in status::condition_events(&self.object.name, before, now) {

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use runtime::Capacity;
 
-use crate::env::NodeValues;
-use crate::pressure::{Eviction, Signal};
+use crate::pod_settings::env::NodeValues;
+use crate::resources::pressure::{Eviction, Signal};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/hugepages";
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::dbus::{Bus, Object};
-use crate::events::EventRecorder;
+use crate::common::events::EventRecorder;
 use crate::pod::input::Input;
 use crate::pod::spec;
 use crate::pod::state::{FailureCause, PodFailure};

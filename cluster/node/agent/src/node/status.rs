@@ -20,9 +20,9 @@ use tokio::sync::watch;
 use super::cloud::{CloudProvider, PROVIDED_NODE_IP};
 use super::resources::NodeResources;
 use crate::devices;
-use crate::pressure::Pressures;
-use crate::stall::Stall;
-use crate::trial::TrialReport;
+use crate::node::stall::Stall;
+use crate::node::trial::TrialReport;
+use crate::resources::pressure::Pressures;
 use crate::volumes::VolumesInUse;
 
 /// Limits for images in the status, and for names of each; more would make the object large.
@@ -121,8 +121,8 @@ impl NodeObject {
             capacity.insert(name.clone(), count(resource.devices.len()));
             allocatable.insert(name.clone(), count(resource.allocatable().count()));
         }
-        let rootless = crate::rootless::condition(known, now);
-        let selinux = crate::selinux::condition(&self.runtime.selinux_support(), known, now);
+        let rootless = crate::pod_settings::rootless::condition(known, now);
+        let selinux = crate::pod_settings::selinux::condition(&self.runtime.selinux_support(), known, now);
         NodeStatus {
             addresses: (!self.cloud.owns_addresses(known)).then(|| {
                 let internal = self.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
@@ -148,7 +148,7 @@ impl NodeObject {
 
 /// Formats a number as the API server does.
 fn count(devices: usize) -> Quantity {
-    (&api::quantity::Quantity::from(devices as i64)).into()
+    (&api::formats::quantity::Quantity::from(devices as i64)).into()
 }
 
 fn runtime_handlers(external: &[Handler]) -> Vec<NodeRuntimeHandler> {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use api::pod_resources::PodResources;
-pub use api::pod_resources::QosClass as Class;
-use api::quantity::Quantity;
+use api::formats::quantity::Quantity;
+use api::pods::resources::PodResources;
+pub use api::pods::resources::QosClass as Class;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
 

@@ -116,7 +116,8 @@ fn restore_pod_level(
     overhead: Option<&ResourceList>,
 ) {
     let Some(requested) = requested else { return };
-    let amount = |list: Option<&ResourceList>, name: &str| list?.get(name).map(api::quantity::Quantity::from);
+    let amount =
+        |list: Option<&ResourceList>, name: &str| list?.get(name).map(api::formats::quantity::Quantity::from);
     for name in ["cpu", "memory"] {
         let Some(wanted) = amount(Some(requested), name).filter(|wanted| !wanted.is_zero()) else { continue };
         let Some(total) = amount(reported, name) else {
@@ -141,7 +142,7 @@ fn is_same(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
     let amounts = |list: &Option<ResourceList>| -> Vec<(String, i64)> {
         list.iter()
             .flatten()
-            .map(|(name, q)| (name.clone(), api::quantity::Quantity::from(q).milli_value()))
+            .map(|(name, q)| (name.clone(), api::formats::quantity::Quantity::from(q).milli_value()))
             .collect()
     };
     amounts(&a.limits) == amounts(&b.limits) && amounts(&a.requests) == amounts(&b.requests)

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-pub use api::amounts::Amounts;
-use api::pod_resources::PodResources;
+pub use api::formats::amounts::Amounts;
+use api::pods::resources::PodResources;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 

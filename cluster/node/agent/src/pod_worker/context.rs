@@ -1,7 +1,7 @@
 //! Context of a pod worker.
 
 use crate::pod::workers::Inbox;
-use crate::sources::PodSources;
+use crate::pod_settings::sources::PodSources;
 use crate::volumes::PodVolumes;
 
 /// ConfigMaps and Secrets, volumes, and the worker of one pod.

@@ -11,17 +11,17 @@ use super::context::PodContext;
 use super::proxy_wait::ProxyWaiter;
 use super::sandbox::SandboxManager;
 use super::{exit, resize};
-use crate::container_spec;
-use crate::env::NodeValues;
-use crate::events::{EventRecorder, pod_reference};
+use crate::common::events::{EventRecorder, pod_reference};
+use crate::contact::offline::OfflineCopies;
+use crate::containers::container_spec;
 use crate::images::{self, ImageManager};
-use crate::offline::OfflineCopies;
 use crate::pod::effect::Effect;
 use crate::pod::input::{Input, PullFailure, StartFailure};
 use crate::pod::resources::AllocatedResources;
 use crate::pod::spec;
 use crate::pod::state::PodState;
-use crate::pod_cleanup::PodCleanup;
+use crate::pod_settings::env::NodeValues;
+use crate::pod_worker::cleanup::PodCleanup;
 use crate::volumes::Layout;
 
 /// Executes the effects of all pods of the node.

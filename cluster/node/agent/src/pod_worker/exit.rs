@@ -53,7 +53,9 @@ pub async fn single_user_event(runtime: &Runtime, ended: &Terminated) -> Option<
         return None;
     }
     let log = runtime.container(&ended.id)?.log_path.clone();
-    crate::rootless::failure_event(&tokio::task::spawn_blocking(move || log_tail(&log)).await.ok()?)
+    crate::pod_settings::rootless::failure_event(
+        &tokio::task::spawn_blocking(move || log_tail(&log)).await.ok()?,
+    )
 }
 
 /// Builds the termination status of a container, message included. Blocking (reads a small file).

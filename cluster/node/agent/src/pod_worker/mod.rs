@@ -6,6 +6,7 @@
 //! - `sub_paths`: symbolic links in a `subPath`
 //! - `proxy_wait`: the wait of a deleted pod for nodes and gateways; `connections`: its clients
 
+pub(crate) mod cleanup;
 mod connections;
 mod container;
 mod context;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use runtime::Runtime;
 
-use crate::events::EventRecorder;
-use crate::metrics::{ProbeLabels, Probes};
+use crate::common::events::EventRecorder;
+use crate::common::metrics::{ProbeLabels, Probes};
+use crate::containers::probe;
 use crate::pod::input::{Input, ProbeKind};
 use crate::pod::spec;
 use crate::pod::state::{Instance, PodState};
 use crate::pod::workers::Inbox;
-use crate::probe;
 
 /// Probes the containers of a node's pods.
 #[derive(Clone)]

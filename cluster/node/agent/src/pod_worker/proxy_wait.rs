@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connections::has_clients;
-use crate::blocking;
+use crate::common::blocking;
 use crate::pod::spec;
 
 const PATH: &str = "/trireme/v1/proxies/wait";
@@ -144,7 +144,7 @@ mod tests {
             ),
         ] {
             let mut trimmed = serde_json::from_value(service.clone()).unwrap();
-            crate::env::trim_service(&mut trimmed);
+            crate::pod_settings::env::trim_service(&mut trimmed);
             assert_eq!(selects(&trimmed, &pod), expected, "{service}");
         }
     }

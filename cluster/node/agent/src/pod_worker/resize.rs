@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::Container;
 use runtime::{Resources, Runtime};
 
-use crate::container_spec;
+use crate::containers::container_spec;
 use crate::pod::spec;
 use crate::pod::state::{PodState, Run};
 

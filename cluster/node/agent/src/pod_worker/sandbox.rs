@@ -8,15 +8,18 @@ use k8s_openapi::api::core::v1::Pod;
 use network::{HostPort, NetworkError, PodNetwork, PodRef, Protocol};
 use runtime::{Handler, Runtime, Sandbox};
 
+use crate::common::blocking;
+use crate::common::events::EventRecorder;
+use crate::common::metrics::Metrics;
+use crate::containers::container_spec;
 use crate::devices::DeviceManager;
-use crate::events::EventRecorder;
-use crate::metrics::Metrics;
-use crate::network_files::{self, Names};
+use crate::logs;
 use crate::pod::input::SandboxFailure;
 use crate::pod::spec;
-use crate::runtime_class;
+use crate::pod_settings::network_files;
+use crate::pod_settings::network_files::Names;
+use crate::pod_settings::runtime_class;
 use crate::volumes::Layout;
-use crate::{blocking, container_spec, logs};
 
 /// File in a pod's directory with the creation time and the addresses of a sandbox that has its own network stack.
 const ADDRESSES: &str = "addresses.json";
@@ -61,13 +64,16 @@ impl SandboxManager {
         let in_host = spec.host_network;
         let created = self.metrics.operation("run_podsandbox", self.runtime.create_sandbox(spec)).await;
         let created = created.map_err(|e| format!("rpc error: {e}"))?;
-        if current.is_none() && crate::selinux::has_options(pod) && !self.runtime.has_selinux_labels(uid) {
+        if current.is_none()
+            && crate::pod_settings::selinux::has_options(pod)
+            && !self.runtime.has_selinux_labels(uid)
+        {
             let message = "seLinuxOptions has no effect: the node or runtime handler sets no SELinux labels";
             self.events.pod(pod, None, true, "SELinuxOptionsIgnored", message.to_owned());
         }
         if current.is_none() {
             // These are no warnings, which would make each healthy pod of such a node look broken.
-            for (reason, message) in crate::rootless::pod_events(pod) {
+            for (reason, message) in crate::pod_settings::rootless::pod_events(pod) {
                 self.events.pod(pod, None, false, reason, message);
             }
         }

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::LifecycleHandler;
 use runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::events::EventRecorder;
-use crate::hooks;
-use crate::metrics::Metrics;
+use crate::common::events::EventRecorder;
+use crate::common::metrics::Metrics;
+use crate::containers::hooks;
 use crate::pod::spec;
 use crate::pod::state::PodState;
 

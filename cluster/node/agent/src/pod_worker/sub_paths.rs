@@ -10,7 +10,7 @@ use runtime::Mount;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use crate::blocking;
+use crate::common::blocking;
 use crate::volumes::VolumePaths;
 
 /// Resolves the links that the runtime would refuse. Fails if one ends outside of its volume, or if the runtime would create

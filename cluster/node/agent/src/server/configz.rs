@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::config::AgentConfig;
 use crate::pod::backoff::{MAX_DELAY_S, go_seconds};
-use crate::pressure::Amount;
+use crate::resources::pressure::Amount;
 
 /// The agent's settings, under the kubelet's names.
 pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {

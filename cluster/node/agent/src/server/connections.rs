@@ -22,7 +22,7 @@ use super::limits::{self, ConnectionSlot, Limits};
 use super::response::{self, Body};
 use super::tls::{ClientCertificate, Tls};
 use crate::config::AgentError;
-use crate::credentials::ServingIdentity;
+use crate::contact::credentials::ServingIdentity;
 
 /// First segments of the paths, as labels of metrics.
 const PATHS: [&str; 19] = [

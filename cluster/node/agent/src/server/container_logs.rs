@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::Server;
 use super::response::{Body, ContainerPath, Query, stream, text};
-use crate::container_spec;
+use crate::containers::container_spec;
 use crate::logs::{self, Options, Streams};
 use crate::pod::backoff::after;
 use crate::pod::container_id::bare_id;

@@ -20,9 +20,9 @@ use super::limits::Limits;
 use super::response::{self, text};
 use super::tls::ClientCertificate;
 use super::{dial, local_volumes, stats};
+use crate::common::metrics::http_requests;
 use crate::config::AgentError;
-use crate::credentials::ServingIdentity;
-use crate::metrics::http_requests;
+use crate::contact::credentials::ServingIdentity;
 use crate::pod::spec;
 use crate::volumes::KeptVolumes;
 

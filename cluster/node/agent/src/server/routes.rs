@@ -11,8 +11,9 @@ use http::{StatusCode, Uri};
 
 use super::limits::SessionGuard;
 use super::response::{ContainerPath, Query, json, metrics, text};
+use super::sessions::{exec, port_forward};
 use super::tls::ClientCertificate;
-use super::{Server, container_logs, dial, exec, info, local_volumes, port_forward, promises, stats};
+use super::{Server, container_logs, dial, info, local_volumes, promises, stats};
 use crate::pod::spec;
 use crate::pod::workers::PodView;
 

@@ -15,7 +15,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::auth::names_member;
 use crate::config::AgentError;
-use crate::credentials::ServingIdentity;
+use crate::contact::credentials::ServingIdentity;
 
 /// Longest interval between two checks of a certificate's expiry, because the clock may be set.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);

@@ -13,7 +13,7 @@ use rustix::fs::inotify::WatchFlags;
 use tokio::sync::watch;
 
 use super::manifest;
-use crate::inotify::Watch;
+use crate::common::inotify::Watch;
 use crate::pod::spec;
 
 /// Larger files are ignored.

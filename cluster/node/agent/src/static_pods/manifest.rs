@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
-use api::codec::FieldValidation;
+use api::admission::node_restriction;
 use api::json::{Value, json};
-use api::{Ctx, Registry, Status, User, node_restriction, pipeline};
+use api::writes::codec::FieldValidation;
+use api::writes::steps;
+use api::{Ctx, Registry, Status, User};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use sha2::{Digest, Sha256};
@@ -47,7 +49,7 @@ pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Po
         ref all => all.first().map_or("", |(_, document)| *document),
     };
     let decode = |text: &str| {
-        api::codec::decode(text.as_bytes(), "application/yaml", resource, FieldValidation::Ignore)
+        api::writes::codec::decode(text.as_bytes(), "application/yaml", resource, FieldValidation::Ignore)
             .map_err(ManifestError::from)
     };
     let repaired = || decode(&base::config_file::to_strict_yaml(document)?).ok();
@@ -64,7 +66,7 @@ pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Po
     for (key, value) in [(HASH, uid.clone()), (SOURCE, "file".to_owned()), (SEEN, now.to_string())] {
         object["metadata"]["annotations"][key] = json!(value);
     }
-    pipeline::default(resource, &mut object);
+    steps::default(resource, &mut object);
     let ctx = Ctx {
         now,
         uid: uid.clone(),
@@ -73,8 +75,8 @@ pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Po
         user: User::default(),
         dry_run: false,
     };
-    pipeline::prepare_create(resource, &mut object, &ctx)?;
-    pipeline::validate_create(resource, &object)?;
+    steps::prepare_create(resource, &mut object, &ctx)?;
+    steps::validate_create(resource, &object)?;
     object["status"] = json!({"phase": "Pending"});
     let mut pod: Pod =
         serde_json::from_str(&object.to_string()).map_err(|e| ManifestError::Invalid(e.to_string()))?;

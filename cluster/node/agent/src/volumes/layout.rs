@@ -12,7 +12,7 @@ use runtime::{Mount, Propagation};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 use super::host_path_map::{HostPathMap, MappedPath};
-use super::meter::Meter;
+use super::usage::meter::Meter;
 
 /// Directory of the kubelet in most clusters.
 const KUBELET_DIR: &str = "/var/lib/kubelet";

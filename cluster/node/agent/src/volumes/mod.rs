@@ -22,51 +22,22 @@
 //! Secrets and tokens are in a tmpfs below the data directory, and only `offline` writes them to disk. After a restart,
 //! the agent finds its mounts in `/proc/self/mountinfo`, which serves as their journal.
 
-mod atomic;
-mod by_claim;
-mod certificates;
-mod claims;
-pub mod content;
-pub mod csi;
 mod empty_dir;
-mod expand;
-mod external;
-mod file_system;
 mod host_path;
 mod host_path_map;
-mod in_use;
-pub mod iscsi;
-mod kept;
-mod kept_age;
-mod kept_copy;
-mod kept_entry;
-mod large;
 pub mod layout;
-pub mod local;
-mod local_device;
-mod local_volume;
-mod meter;
+pub(crate) mod local_path;
 mod mounted;
 mod needs_root;
-mod nested;
-mod nfs;
 mod ownership;
 mod path;
-mod pem;
-mod programs;
-pub mod quota;
+pub(crate) mod persistent;
+pub(crate) mod projected;
 mod record;
 mod removal;
-pub mod scratch;
-pub mod seals;
 mod set_up;
-mod signing_key;
-mod single_pod;
-mod sizes;
 pub mod stats;
-mod token;
-mod trust_bundle;
-mod walk;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,39 +49,39 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use parking_lot::Mutex;
 
-use crate::blocking;
-use crate::env::{NodeValues, ReferencedObjects};
-use crate::events::EventRecorder;
-use crate::offline::OfflineCopies;
+use crate::common::blocking;
+use crate::common::events::EventRecorder;
+use crate::contact::offline::OfflineCopies;
+use crate::contact::service_account_token::TokenError;
 use crate::pod::spec;
-use crate::service_account_token::TokenError;
-pub use certificates::CertificateRequests;
-use certificates::PodCertificates;
-use claims::{Backing, ClaimError, ClaimedVolume};
-use content::{ContentError, ContentInput, is_api_data};
-use csi::{Csi, CsiError, CsiMount};
+use crate::pod_settings::env::{NodeValues, ReferencedObjects};
 use empty_dir::EmptyDirError;
-use external::{ExternalSource, ResolvedVolume};
 use host_path::HostPathError;
 pub use host_path_map::{HostPathMap, HostPathMapError, MappedPath};
-pub use in_use::VolumesInUse;
-use iscsi::{Iscsi, IscsiError, IscsiVolume};
-pub use kept::{DiskReserve, KeptVolumes, VOLUME_RETENTION};
-pub use kept_copy::CopyProgress;
-use large::LargeVolumes;
 pub use layout::Layout;
-use local_volume::LocalVolumeError;
+pub use local_path::kept::{DiskReserve, KeptVolumes, VOLUME_RETENTION};
+pub use local_path::kept_copy::CopyProgress;
 pub use mounted::lacks_volume;
-use nfs::{NfsError, NfsVolume};
 use ownership::has_run;
 use path::PathError;
 #[cfg(test)]
 pub use path::VolumePath;
 pub use path::VolumePaths;
+use persistent::claims::{Backing, ClaimError, ClaimedVolume};
+use persistent::csi::{Csi, CsiError, CsiMount};
+use persistent::external::{ExternalSource, ResolvedVolume};
+pub use persistent::in_use::VolumesInUse;
+use persistent::iscsi::{Iscsi, IscsiError, IscsiVolume};
+use persistent::local_volume::LocalVolumeError;
+use persistent::nfs::{NfsError, NfsVolume};
+pub use projected::certificates::CertificateRequests;
+use projected::certificates::PodCertificates;
+use projected::content::{ContentError, ContentInput, is_api_data};
+use projected::large::LargeVolumes;
+pub use projected::signing_key::SigningKey;
+use projected::token::Tokens;
 use record::VolumeRecord;
 use set_up::{set_up, write_files};
-pub use signing_key::SigningKey;
-use token::Tokens;
 
 /// Check interval for local volumes and those of CSI drivers. Nodes may not watch claims.
 const CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
@@ -140,7 +111,7 @@ pub enum VolumeError {
     #[error(transparent)]
     Path(#[from] PathError),
     #[error(transparent)]
-    Rootless(#[from] crate::rootless::RootlessError),
+    Rootless(#[from] crate::pod_settings::rootless::RootlessError),
     #[error("failed to fetch token: {0}")]
     Token(#[from] TokenError),
     #[error("{path}: {source}")]
@@ -315,7 +286,7 @@ impl PodVolumes {
         pod: &Pod,
         volume: &Volume,
     ) -> Result<Option<ExternalSource>, VolumeError> {
-        if let Some(mount) = csi::inline(pod, volume) {
+        if let Some(mount) = persistent::csi::inline(pod, volume) {
             return Ok(Some(ExternalSource::Csi { mount: Box::new(mount), is_exclusive: false }));
         }
         if let Some(source) = volume.iscsi.as_ref().map(IscsiVolume::inline) {
@@ -334,8 +305,8 @@ impl PodVolumes {
             }));
         }
         let VolumeManager { client, offline, node_name, .. } = &self.manager;
-        let claimed = claims::resolve(client, offline, node_name, pod, volume).await?;
-        single_pod::reserve(&self.manager.layout, pod, &volume.name, claimed.as_ref()).await?;
+        let claimed = persistent::claims::resolve(client, offline, node_name, pod, volume).await?;
+        persistent::single_pod::reserve(&self.manager.layout, pod, &volume.name, claimed.as_ref()).await?;
         self.has_local_volume.fetch_or(claimed.as_ref().is_some_and(|c| c.is_node_local), Ordering::Relaxed);
         // Not those of iSCSI: an agent of release 0.2 could not release their devices.
         let own = claimed.iter().filter(|c| matches!(c.backing, Backing::Local(_) | Backing::Nfs(_)));
@@ -413,7 +384,8 @@ impl PodVolumes {
         let read = move || {
             layout.volume_record(&uid).filter(|record| {
                 record.paths.values().all(|volume| {
-                    volume.check().is_ok() && seals::check_start(&layout, &volume.path, true).is_ok()
+                    volume.check().is_ok()
+                        && local_path::seals::check_start(&layout, &volume.path, true).is_ok()
                 })
             })
         };
@@ -538,6 +510,6 @@ fn set_up_failed(volume: &str, error: &VolumeError) -> String {
 /// Returns the message for a failed token request. It names the first volume with a token.
 fn token_failed(pod: &Pod, error: TokenError) -> String {
     let mut volumes = spec::spec(pod).volumes.iter().flatten();
-    let volume = volumes.find(|v| content::token_projections(v).next().is_some());
+    let volume = volumes.find(|v| projected::content::token_projections(v).next().is_some());
     set_up_failed(volume.map_or("", |v| &v.name), &error.into())
 }

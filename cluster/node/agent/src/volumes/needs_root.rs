@@ -2,11 +2,12 @@
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
-use super::external::ExternalSource;
-use super::local_volume::LocalVolume;
 use super::ownership::fs_group;
-use super::{content, local_device};
-use crate::rootless::{RootlessError, check_owner, needs_root};
+use super::persistent::external::ExternalSource;
+use super::persistent::local_device;
+use super::persistent::local_volume::LocalVolume;
+use super::projected::content;
+use crate::pod_settings::rootless::{RootlessError, check_owner, needs_root};
 
 const USE_DIRECTORY: &str = "use a claim of the default StorageClass with volumeMode Filesystem";
 

@@ -8,8 +8,8 @@ use std::{fs, os::fd::AsRawFd};
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags};
 
-use super::walk::{Entry, if_exists, walk};
-use crate::blocking;
+use super::usage::walk::{Entry, if_exists, walk};
+use crate::common::blocking;
 use crate::pod::spec;
 
 /// Permissions of the group on files, and on directories: there also search, and setgid so that new files inherit the
@@ -20,7 +20,7 @@ const DIRECTORIES: u32 = 0o2770;
 /// The group that owns the pod's volumes.
 pub fn fs_group(pod: &Pod) -> Option<u32> {
     let context = spec::spec(pod).security_context.as_ref()?;
-    context.fs_group.and_then(|g| u32::try_from(g).ok()).map(crate::rootless::stored_id)
+    context.fs_group.and_then(|g| u32::try_from(g).ok()).map(crate::pod_settings::rootless::stored_id)
 }
 
 /// Returns whether the pod's containers have started. An agent that adopts such a pod must not undo the modes that its
@@ -173,6 +173,9 @@ mod tests {
         let pod = json!({"spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
         set_group(&serde_json::from_value(pod).unwrap(), dir.path()).unwrap();
         let found = fs::metadata(file).unwrap();
-        assert_eq!((found.gid(), found.mode() & 0o7777), (crate::rootless::stored_id(7), 0o6770));
+        assert_eq!(
+            (found.gid(), found.mode() & 0o7777),
+            (crate::pod_settings::rootless::stored_id(7), 0o6770)
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::layout::{Layout, create_private_dir, mounts_below, unmount_below};
-use super::{csi, iscsi};
+use super::persistent::{csi, iscsi};
 
 impl Layout {
     /// Unmounts and removes everything of a pod. Fails while it has CSI or iSCSI volumes. Blocking.

@@ -7,14 +7,18 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
-use super::claims::{Backing, ClaimedVolume};
-use super::content::{self, ContentInput};
-use super::external::ResolvedVolume;
 use super::layout::Layout;
-use super::local_volume::LocalVolume;
+use super::local_path::local;
 use super::ownership::fs_group;
 use super::path::VolumePath;
-use super::{VolumeError, at, atomic, empty_dir, host_path, local, local_device, needs_root, nested};
+use super::persistent::claims::{Backing, ClaimedVolume};
+use super::persistent::external::ResolvedVolume;
+use super::persistent::local_device;
+use super::persistent::local_volume::LocalVolume;
+use super::projected::content;
+use super::projected::content::ContentInput;
+use super::projected::{atomic, nested};
+use super::{VolumeError, at, empty_dir, host_path, needs_root};
 use crate::pod::spec;
 
 /// Writes the files of a volume that come from the API.

@@ -19,11 +19,11 @@ use rules::volumes::claim_of;
 use runtime::tree_usage;
 use rustix::fs::statvfs;
 
-use super::content::is_api_data;
-use super::csi::{Csi, VolumeUsage};
 use super::layout::{Layout, is_mount_point};
-use crate::blocking;
-use crate::keyed_lock::KeyedLock;
+use super::persistent::csi::{Csi, VolumeUsage};
+use super::projected::content::is_api_data;
+use crate::common::blocking;
+use crate::common::keyed_lock::KeyedLock;
 use crate::pod::spec;
 
 /// Time for which a result is reused.

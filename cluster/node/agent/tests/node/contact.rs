@@ -14,7 +14,7 @@ use fake_api::FakeApi;
 use futures::StreamExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rules::fencing_conditions::{FENCED, REQUESTED};
+use rules::fencing::conditions::{FENCED, REQUESTED};
 use rules::heartbeats::{Answer, MEDIA_TYPE};
 use runtime::ContainerState;
 use rustix::process::{Pid, Signal, kill_process};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::spdy::frame::{Codec, Frame};
+use agent::server::sessions::spdy_protocol::frame::{Codec, Frame};
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use http_body_util::{BodyExt, Empty};

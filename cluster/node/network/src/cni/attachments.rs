@@ -12,8 +12,8 @@ use rustix::mount::mount_bind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::cni_config::{CniError, Network};
-use crate::netns;
+use crate::kernel::netns;
+use crate::pod_network::cni_config::{CniError, Network};
 
 /// Parameters of the plugins for one pod. It is recorded before they first run.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -15,10 +15,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::attachments::{Attachment, Attachments};
 use super::plugins::{Plugins, addresses};
-use crate::cni_config::{CniConfig, CniError, Network};
 use crate::kernel::Kernel;
+use crate::kernel::netns;
+use crate::pod_network::cni_config::{CniConfig, CniError, Network};
 use crate::pods::check_uid;
-use crate::{DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef, netns};
+use crate::{DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
 
 /// Interval at which the configuration is checked until it is usable.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

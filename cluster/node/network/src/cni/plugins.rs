@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::attachments::Attachment;
-use crate::cni_config::{CniError, Network};
+use crate::pod_network::cni_config::{CniError, Network};
 
 /// Name of the interface in a pod.
 const INTERFACE: &str = "eth0";

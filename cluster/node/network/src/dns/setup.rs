@@ -11,12 +11,12 @@ use super::reload::{COREFILE_COPY, follow_corefile};
 use super::remote_metrics::RemoteMetrics;
 use super::supervisor::{RESPONSE_SECONDS, Supervisor, patiently};
 use super::zone::ZoneConfig;
+use crate::addresses::ports::{DNS_PORT, REDIRECTED_DNS_PORT};
 use crate::caches::Caches;
-use crate::drift::{Fact, Facts, Guard, Monitor, link_drift};
-use crate::files::remove_path;
+use crate::kernel::drift::{Fact, Facts, Guard, Monitor, link_drift};
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::register_reload_failures;
-use crate::ports::{DNS_PORT, REDIRECTED_DNS_PORT};
+use crate::pod_network::files::remove_path;
 use crate::{NetworkConfig, NetworkError};
 
 /// Starts the cluster DNS. Returns the socket address on which it listens.

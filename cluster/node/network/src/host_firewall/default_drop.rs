@@ -1,6 +1,6 @@
 //! Finds the point at which a firewall drops all packets that no rule has selected. Pure.
 
-use crate::nft::{Action, BaseChain, Chains, Rule, Scope, Verdict};
+use crate::kernel::nft::{Action, BaseChain, Chains, Rule, Scope, Verdict};
 
 /// The kernel's limit of nested jumps.
 const MAX_DEPTH: u8 = 16;

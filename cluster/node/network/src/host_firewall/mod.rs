@@ -23,10 +23,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 pub use rules::PodTraffic;
 
-use crate::drift::Monitor;
-use crate::family::Address;
-use crate::netlink::{RequestError, Socket};
-use crate::nft::{BaseChain, Batch, Chains, Rule, dump_base_chains, dump_table, hook};
+use crate::addresses::family::Address;
+use crate::kernel::drift::Monitor;
+use crate::kernel::netlink::{RequestError, Socket};
+use crate::kernel::nft::{BaseChain, Batch, Chains, Rule, dump_base_chains, dump_table, hook};
 use default_drop::{DefaultDrop, Place};
 
 /// Table of firewalld.

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use ipnet::IpNet;
 
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::Protocol;
 use crate::kernel::NODE_LINK_PREFIX;
-use crate::nft::{BaseChain, Comparison, Expression as E, Field, Register, Verdict, hook};
-use crate::ports::Protocol;
+use crate::kernel::nft::{BaseChain, Comparison, Expression as E, Field, Register, Verdict, hook};
 
 /// Start of each comment, before a colon. Releases up to 0.3 write it as the whole comment.
 const MARKER: &str = "trireme pods";

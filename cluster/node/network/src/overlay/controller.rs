@@ -19,8 +19,8 @@ use super::keys::KEY_ANNOTATION;
 use super::link::Overlay;
 use super::plan::{LocalNode, Plan, plan};
 use crate::backoff::BACKOFF;
-use crate::drift::{Alert, Guard, RETRY_DELAY};
 use crate::kernel::KernelError;
+use crate::kernel::drift::{Alert, Guard, RETRY_DELAY};
 use crate::pod_network::Encryption;
 
 /// Time for the other end of a new tunnel to configure it, before routes move there. WireGuard repeats a lost handshake only

@@ -16,10 +16,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::family::Address;
+use crate::addresses::family::Address;
 use crate::kernel::NODE_LINK_PREFIX;
-use crate::netlink::{RequestError, Socket};
-use crate::nft::{
+use crate::kernel::netlink::{RequestError, Socket};
+use crate::kernel::nft::{
     Batch, Comparison, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict, hook,
     remove_tables,
 };

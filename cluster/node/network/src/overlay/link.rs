@@ -15,11 +15,12 @@ use super::keys::PrivateKey;
 use super::peers::Peer;
 use super::plan::Plan;
 use super::wireguard::{self, WireGuard};
-use crate::drift::{Fact, Facts, link_drift};
-use crate::family::{Address, Family, Stack};
+use crate::addresses::family::{Address, Family, Stack};
+use crate::kernel::drift::{Fact, Facts, link_drift};
+use crate::kernel::placeholder;
+use crate::kernel::placeholder::is_placeholder;
+use crate::kernel::sysctl::Sysctls;
 use crate::kernel::{self, Kernel, KernelError};
-use crate::placeholder::{self, is_placeholder};
-use crate::sysctl::Sysctls;
 
 /// Name of the VXLAN link.
 pub const INTERFACE: &str = "trireme-vxlan";

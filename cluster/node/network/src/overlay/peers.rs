@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
 use crate::kernel::mac_for;
 
 /// A pod CIDR of another node.

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use super::keys::PublicKey;
 use super::peers::{Peer, peers, pod_cidrs};
 use super::wireguard::{Tunnel, Tunnels};
-use crate::family::Family;
+use crate::addresses::family::Family;
 use crate::pod_network::Encryption;
 
 /// This node.

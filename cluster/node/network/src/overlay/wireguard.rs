@@ -7,10 +7,10 @@ use ipnet::IpNet;
 use rtnetlink::{LinkUnspec, LinkWireguard};
 
 use super::keys::{PrivateKey, PublicKey};
-use crate::family::Address;
+use crate::addresses::family::Address;
+use crate::kernel::netlink::{Attributes, Message, RequestError, Socket};
+use crate::kernel::sysctl::Sysctls;
 use crate::kernel::{self, Kernel, KernelError};
-use crate::netlink::{Attributes, Message, RequestError, Socket};
-use crate::sysctl::Sysctls;
 
 /// Name of the WireGuard link.
 pub const INTERFACE: &str = "trireme-wg";

@@ -14,7 +14,7 @@ use base::atomic_file::{self, Durability, FileMode};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
 use crate::{HostPort, NetworkError, PodAttributes, PodRef};
 
 /// Address and host ports assigned to a pod.

@@ -15,11 +15,11 @@ use rtnetlink::packet_route::route::{RouteFlags, RouteMessage, RouteProtocol};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::Lease;
-use crate::drift::{Fact, Facts, link_drift};
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
+use crate::kernel::drift::{Fact, Facts, link_drift};
+use crate::kernel::netns;
+use crate::kernel::sysctl::Sysctls;
 use crate::kernel::{self, Kernel, KernelError, NODE_LINK_PREFIX};
-use crate::netns;
-use crate::sysctl::Sysctls;
 
 /// MAC address of the node's end of every pair. It only needs to be unique within the pair.
 const NODE_MAC: [u8; 6] = [0x02, 0x74, 0x72, 0x69, 0x72, 0x65];

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::link::{self, PodLinkConfig};
-use crate::drift::{Facts, Guard};
+use crate::kernel::drift::{Facts, Guard};
+use crate::kernel::netns;
 use crate::kernel::{self, Kernel, KernelError};
-use crate::netns;
 
 /// The links that no call of `attach` or `detach` is changing.
 #[derive(Default)]

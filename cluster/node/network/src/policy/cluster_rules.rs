@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::rules::{Action, Direction, Namespaces, Origin, Peers, PodSelector, PortNames, Ports, Rule};
-use crate::ports::Protocol;
+use crate::addresses::ports::Protocol;
 
 /// Position relative to NetworkPolicies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -19,12 +19,12 @@ use super::gate::{PolicyGate, SyncRequest};
 use super::nodes::NodeIdentity;
 use super::peers::{PeerChange, PeerWatches};
 use super::table::TABLE;
+use crate::addresses::family::Stack;
 use crate::backoff::BACKOFF;
 use crate::caches::Caches;
-use crate::drift::{Guard, Monitor};
-use crate::family::Stack;
+use crate::kernel::drift::{Guard, Monitor};
+use crate::kernel::netlink::RequestError;
 use crate::metrics::PolicyMetrics;
-use crate::netlink::RequestError;
 use crate::pods::{Lease, Leases};
 
 /// Number of queued requests of starting pods; further ones wait.

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use client::ObjectKey;
 
 use super::rules::{Namespaces, PodSelector, PortNames};
-use crate::family::{Address, Family};
-use crate::identity::{Labels, NamedPort, PodIdentity};
-use crate::ports::Protocol;
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::Protocol;
+use crate::pod_network::identity::{Labels, NamedPort, PodIdentity};
 
 /// Pods that one of the selectors matches, or their ports with one of the names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,9 +16,9 @@ use super::directory::Directory;
 use super::nodes::NodeIdentity;
 use super::plan::{Inputs, Plan, plan};
 use super::table::{TABLE, Table, remove_tables_except};
-use crate::family::{Address, Family, Stack};
+use crate::addresses::family::{Address, Family, Stack};
+use crate::kernel::netlink::{RequestError, Socket};
 use crate::metrics::PolicyMetrics;
-use crate::netlink::{RequestError, Socket};
 use crate::pods::Lease;
 
 /// Objects to enforce, besides those in the directory.

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use super::cluster_watches::ClusterWatches;
 use crate::NetworkError;
-use crate::identity::revision;
-use crate::netlink::RequestError;
+use crate::kernel::netlink::RequestError;
+use crate::pod_network::identity::revision;
 
 /// Time after which a pod starts with the last known policies, because no server answers.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);

@@ -25,7 +25,7 @@ mod enforcer;
 mod gate;
 mod nodes;
 mod peers;
-mod plan;
+pub(crate) mod plan;
 mod rules;
 mod ruleset;
 mod ruling;

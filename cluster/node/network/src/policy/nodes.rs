@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 
-use crate::family::Family;
-use crate::identity::Labels;
+use crate::addresses::family::Family;
 use crate::overlay::pod_cidr;
+use crate::pod_network::identity::Labels;
 
 /// Properties of a node that policies refer to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use super::directory::Directory;
 use super::nodes::NodeIdentity;
 use crate::caches::Caches;
-use crate::identity::{PodIdentity, revision};
+use crate::pod_network::identity::{PodIdentity, revision};
 use crate::pods::Lease;
 
 const PODS_FILE: &str = "podidentities.json";

@@ -13,11 +13,11 @@ use super::cluster_rules::{ClusterPolicy, Tier};
 use super::directory::{Candidate, Directory, Group, Member, NamespaceLabels};
 use super::nodes::NodeIdentity;
 use super::rules::{Action, Direction, Origin, Peers, PodSelector, PortNames, Ports, Rule, rules};
-use crate::family::{Address, Family};
-use crate::identity::{Labels, NamedPort, PodAttributes};
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::{DNS_PORT, Protocol};
+use crate::addresses::ranges::Ranges;
+use crate::pod_network::identity::{Labels, NamedPort, PodAttributes};
 use crate::pods::Lease;
-use crate::ports::{DNS_PORT, Protocol};
-use crate::ranges::Ranges;
 
 /// Objects that a plan depends on, besides the [`Directory`].
 pub struct Inputs<'a> {

@@ -9,9 +9,9 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::family::{Address, Family};
-use crate::ports::Protocol;
-use crate::ranges::Ranges;
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::Protocol;
+use crate::addresses::ranges::Ranges;
 
 /// Direction of connections, seen from the pod that a policy selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

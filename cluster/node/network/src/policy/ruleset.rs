@@ -22,12 +22,12 @@ use std::net::{IpAddr, SocketAddr};
 use super::directory::Member;
 use super::plan::Set;
 use super::rules::{Action, Direction};
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::Protocol;
 use crate::kernel::NODE_LINK_PREFIX;
-use crate::nft::{
+use crate::kernel::nft::{
     Batch, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict, hook,
 };
-use crate::ports::Protocol;
 
 /// Set of the pods that may not query the cluster DNS.
 pub const DNS_DENIED: &str = "dns-denied";

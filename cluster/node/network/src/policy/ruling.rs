@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::directory::Member;
 use super::plan::{Chain, Filter, Plan, Set, isolates};
 use super::rules::{Action, Direction, Origin};
-use crate::ports::Protocol;
+use crate::addresses::ports::Protocol;
 
 /// Result of the policies of one pod in one direction.
 #[derive(Clone, Debug, PartialEq, Eq)]

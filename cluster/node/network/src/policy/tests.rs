@@ -13,10 +13,11 @@ use super::directory::Directory;
 use super::nodes::NodeIdentity;
 use super::plan::{Inputs, Plan, plan};
 use super::rules::Direction;
-use crate::family::Family;
-use crate::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
+use crate::addresses::family::Family;
+use crate::addresses::ports::Protocol;
+use crate::addresses::ports::Protocol::{Sctp, Tcp, Udp};
+use crate::pod_network::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
 use crate::pods::Lease;
-use crate::ports::Protocol::{self, Sctp, Tcp, Udp};
 
 /// Pods as namespace and name, which are also their labels `ns` and `pod`. `xa` and `xb` are on this node.
 const PODS: [&str; 6] = ["xa", "xb", "xc", "ya", "yb", "za"];

@@ -12,12 +12,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::packets;
-use crate::family::Address;
-use crate::identity::PodAttributes;
+use crate::addresses::family::Address;
+use crate::addresses::ports::PROBE_PORT;
+use crate::kernel::netns;
 use crate::kernel::{Kernel, KernelError};
-use crate::netns;
+use crate::pod_network::identity::PodAttributes;
 use crate::pods::{self, AttachedPods, Lease, NamespaceRef, PROBE_UID, PodLinkConfig};
-use crate::ports::PROBE_PORT;
 
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 

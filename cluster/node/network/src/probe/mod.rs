@@ -21,11 +21,11 @@ use kube::ResourceExt;
 use rand::seq::SliceRandom;
 use rules::trials::{DNS, ONE_NODE, OTHER_NODES, SERVICES, Trial};
 
-use crate::family::{Family, Stack};
-use crate::node_network::NodeNetwork;
+use crate::addresses::family::{Family, Stack};
+use crate::addresses::ports::{DNS_PORT, PROBE_PORT};
 use crate::overlay::{self, VXLAN_PORT, WIREGUARD_PORT};
+use crate::pod_network::node_network::NodeNetwork;
 use crate::pod_network::{Encryption, NetworkConfig};
-use crate::ports::{DNS_PORT, PROBE_PORT};
 pub use endpoint::{Endpoint, lease};
 
 /// Number of other nodes that one trial contacts. It passes if it reaches any, so a broken node does not discredit the others.

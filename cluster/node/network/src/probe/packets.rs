@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-use crate::family::Address;
+use crate::addresses::family::Address;
 
 /// Starts of overlapping attempts. The routes between new nodes appear sooner than TCP repeats a lost packet.
 const ATTEMPTS_MS: [u64; 5] = [0, 100, 250, 500, 1000];

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::encoding::{endpoint_bytes, endpoint_key_bytes, frontend_bytes, number, source_bytes};
 use super::service::Target;
 use super::state::{InstalledTarget, Scope, Slot};
-use crate::nft::{Element, Value};
+use crate::kernel::nft::{Element, Value};
 
 /// Names of the sets of one scope.
 pub struct Sets {

@@ -12,9 +12,9 @@ use ipnet::IpNet;
 use super::service::{Frontend, Target};
 use super::state::{Scope, State};
 use crate::Protocol;
-use crate::family::{Address, Family};
-use crate::netlink::{Attributes, Message, MissingFeature, RequestError, Socket};
-use crate::ports::DNS_PORT;
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::DNS_PORT;
+use crate::kernel::netlink::{Attributes, Message, MissingFeature, RequestError, Socket};
 
 const NLM_F_REQUEST: u16 = 0x1;
 const NLM_F_ACK: u16 = 0x4;

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::service::Frontend;
 use super::state::Slot;
-use crate::family::Address;
+use crate::addresses::family::Address;
 
 /// Encodes a number or mark in the byte order of the kernel's registers.
 pub(super) fn number(number: u32) -> Vec<u8> {

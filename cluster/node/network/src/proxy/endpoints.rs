@@ -8,8 +8,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::Protocol;
-use crate::family::{Address, Family};
-use crate::ports::DNS_PORT;
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::DNS_PORT;
 
 /// Endpoint of a Service port, ready or not.
 #[derive(Clone, Debug)]

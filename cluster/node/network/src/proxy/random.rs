@@ -1,7 +1,7 @@
 //! The random number with which a balancing chain chooses an endpoint.
 
-use crate::netlink::RequestError;
-use crate::nft::{Expression as E, Register};
+use crate::kernel::netlink::RequestError;
+use crate::kernel::nft::{Expression as E, Register};
 
 /// Number of draws of [`RandomSource::Meta`] that can miss. Fewer than 0.4% of connections miss them all.
 const DRAWS: usize = 8;
@@ -55,11 +55,11 @@ mod tests {
         Backend, Frontend, Masquerade, Owner, RulesetConfig, ServiceRules, TABLE, Target, ruleset,
     };
     use super::*;
-    use crate::family::Family;
+    use crate::addresses::family::Family;
+    use crate::addresses::ports::Protocol;
     use crate::kernel::Kernel;
-    use crate::netlink::Socket;
-    use crate::nft::{Batch, missing_expression};
-    use crate::ports::Protocol;
+    use crate::kernel::netlink::Socket;
+    use crate::kernel::nft::{Batch, missing_expression};
 
     const SERVICE: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 9), 80);
 
@@ -114,7 +114,7 @@ mod tests {
                 Kernel::open().unwrap().set_loopback_up().await.unwrap();
                 spread(endpoints, affinity_seconds)
             };
-            let counts = crate::netns::run_in_new(work).await.unwrap();
+            let counts = crate::kernel::netns::run_in_new(work).await.unwrap();
             // The bounds are more than six standard deviations from the mean.
             let is_expected = match affinity_seconds {
                 None => counts.iter().all(|count| (200..400).contains(count)),

@@ -31,14 +31,14 @@ use super::encoding::{hairpin_bytes, interface, number};
 use super::random::RandomSource;
 use super::service::Masquerade;
 use super::state::{Class, DROPPED, Delta, Scope};
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
+use crate::addresses::ports::{DNS_PORT, Protocol};
+use crate::addresses::ranges::Ranges;
 use crate::kernel::NODE_LINK_PREFIX;
-use crate::nft::{
+use crate::kernel::nft::{
     Batch, Comparison, DynsetOp, Element, Expression as E, FibSide, Field, Hook, Part, Register, SetKind,
     Value, Verdict, hook,
 };
-use crate::ports::{DNS_PORT, Protocol};
-use crate::ranges::Ranges;
 
 /// Name of the table.
 pub const TABLE: &str = "trireme";

@@ -14,7 +14,7 @@ use kube::ResourceExt;
 use super::endpoints::{
     apply_topology_hints, candidates, count_endpoints, dns_endpoint, index_ports, usable,
 };
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
 use crate::{HostPort, Protocol};
 
 /// Default of `sessionAffinityConfig.clientIP.timeoutSeconds`.

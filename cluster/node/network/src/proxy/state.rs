@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::service::{Backend, Frontend, Masquerade, ServiceRules, Target};
 use crate::Protocol;
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
 
 /// Owner of frontends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -15,11 +15,11 @@ use super::random::RandomSource;
 use super::ruleset::{self, RulesetConfig, TABLE};
 use super::service::{Frontend, Masquerade, ServiceRules};
 use super::state::{Class, Delta, Owner, Scope, State};
-use crate::drift::Monitor;
-use crate::family::{Address, Family};
+use crate::addresses::family::{Address, Family};
+use crate::kernel::drift::Monitor;
+use crate::kernel::netlink::{MissingFeature, RequestError, Socket};
+use crate::kernel::nft::{Batch, remove_tables};
 use crate::metrics::ProxyMetrics;
-use crate::netlink::{MissingFeature, RequestError, Socket};
-use crate::nft::{Batch, remove_tables};
 
 /// New rules of an owner; `None` removes them.
 pub type Change = (Owner, Option<ServiceRules>);

@@ -15,12 +15,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 
-use crate::family::Address;
+use crate::addresses::family::Address;
+use crate::addresses::ports::{DNS_PORT, Protocol, REDIRECTED_DNS_PORT};
 use crate::policy::Direction;
-use crate::ports::{DNS_PORT, Protocol, REDIRECTED_DNS_PORT};
 use translation::{Client, translate};
 
-pub use crate::node_network::{AddOn, NodeNetwork};
+pub use crate::pod_network::node_network::{AddOn, NodeNetwork};
 pub use crate::policy::{CLUSTER_POLICY_GROUP, CLUSTER_POLICY_KINDS, PolicyName, Ruling};
 pub use objects::{Objects, Server, addresses, node_of, uses_host_network};
 pub use translation::Obstacle;

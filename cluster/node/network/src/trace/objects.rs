@@ -12,10 +12,10 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
 use serde_json::Value;
 
-use crate::family::{Address, Family};
-use crate::identity::PodAttributes;
-use crate::node_network::{AddOn, NodeNetwork};
+use crate::addresses::family::{Address, Family};
 use crate::overlay::{node_ip, pod_cidr};
+use crate::pod_network::identity::PodAttributes;
+use crate::pod_network::node_network::{AddOn, NodeNetwork};
 use crate::pods::Lease;
 use crate::policy::{CLUSTER_POLICY_KINDS, ClusterPolicy, Directory, Inputs, NodeIdentity, Plan, plan};
 

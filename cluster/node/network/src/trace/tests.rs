@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::ports::Protocol::{Sctp, Tcp, Udp};
+use crate::addresses::ports::Protocol::{Sctp, Tcp, Udp};
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {
     json!({"kind": kind, "metadata": {"name": name, "namespace": "x", "labels": {"app": name}}, "spec": spec})

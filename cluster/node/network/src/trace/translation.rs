@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{ContainerPort, Service};
 use kube::ResourceExt;
 
 use super::objects::{Objects, addresses, node_of, uses_host_network};
-use crate::family::Address;
-use crate::ports::{HostPort, Protocol, REDIRECTED_DNS_PORT};
+use crate::addresses::family::Address;
+use crate::addresses::ports::{HostPort, Protocol, REDIRECTED_DNS_PORT};
 use crate::proxy::{
     Frontend, Masquerade, NodeContext, PROXY_NAME_LABEL, Reserved, ServiceRules, Target, host_port_rules,
     service_rules,
@@ -163,7 +163,7 @@ fn host_ports<'a>(objects: &'a Objects, node: &'a str) -> impl Iterator<Item = S
 
 /// Returns whether it is worth computing the rules of a Service for this destination.
 fn may_serve(service: &Service, frontend: Frontend, is_node: bool) -> bool {
-    let is_external = crate::reserved::depends_on_reserved(service);
+    let is_external = crate::services::reserved::depends_on_reserved(service);
     has_cluster_ip(service, frontend)
         || (is_external && has_port(service, frontend))
         || (is_node && has_node_port(service, frontend))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::id_map::IdMap;
+use crate::sys::id_map::IdMap;
 use crate::sys::write_control;
 
 /// Controllers of cgroup v2 used by this runtime; the others are not touched.

@@ -26,8 +26,8 @@ pub use devices::Rule as DeviceRule;
 pub use layout::{Hierarchy, Layout, Mode};
 pub use process_usage::CpuTotal;
 
-use crate::id_map::is_rootless_node;
 use crate::status::Stats;
+use crate::sys::id_map::is_rootless_node;
 use crate::sys::write_control;
 use marks::Mark;
 

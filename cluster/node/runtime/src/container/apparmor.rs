@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 use std::sync::Once;
 
 use super::{Failure, Step};
-use crate::id_map::IdMap;
 use crate::spec::AppArmor;
 use crate::sys;
+use crate::sys::id_map::IdMap;
 
 /// Profile of containers without an explicit one. An administrator may load another one with this name.
 const DEFAULT: &str = "trireme-default";

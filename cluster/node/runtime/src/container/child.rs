@@ -9,17 +9,16 @@ use rustix::fs::{Mode, OFlags};
 
 use super::identity::{self, Identity};
 use super::mount::{enter_root, stop_propagation};
+use super::mounts::rootfs;
+use super::mounts::rootfs::{DevFiles, PreparedMounts, SharedMounts};
+use super::mounts::{declared_volumes, devices, image_volumes, restrict};
 use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
-use super::rootfs::{self, DevFiles, PreparedMounts, SharedMounts};
 use super::single_user::{self, SingleUser};
-use super::{
-    Failure, Launch, PodSandbox, Step, apparmor, declared_volumes, devices, hooks, image_volumes, program,
-    restrict,
-};
-use crate::id_map::{IdMap, is_rootless_node};
+use super::{Failure, Launch, PodSandbox, Step, apparmor, hooks, program};
 use crate::status::ContainerUser;
 use crate::sys;
+use crate::sys::id_map::{IdMap, is_rootless_node};
 
 /// Standard streams of a new process.
 pub enum Io {

@@ -12,8 +12,8 @@ use caps::{CapSet, Capability};
 use rustix::thread::{CapabilitiesSecureBits, capabilities_secure_bits, set_capabilities_secure_bits};
 
 use super::capability;
-use crate::id_map::IdMap;
 use crate::sys;
+use crate::sys::id_map::IdMap;
 
 /// These apply only in the nested namespace.
 const FILE_CAPABILITIES: [Capability; 2] = [Capability::CAP_DAC_OVERRIDE, Capability::CAP_FOWNER];

@@ -9,8 +9,8 @@ use rustix::fs::{FileType, Mode, OFlags};
 use super::parent_channel::ParentChannel;
 use super::user_namespace::{IDS_PER_POD, UserNamespace};
 use super::{Failure, Step, capability, host_user};
-use crate::id_map::IdMap;
 use crate::spec::{Rlimit, UserSpec};
+use crate::sys::id_map::IdMap;
 
 /// Maximum size of /etc/passwd or /etc/group, in bytes.
 const MAX_DATABASE_BYTES: u64 = 1 << 20;

@@ -15,24 +15,19 @@
 pub mod apparmor;
 mod capability;
 mod child;
-mod declared_volumes;
-mod devices;
 mod hooks;
 mod host_user;
 mod identity;
-mod image_volumes;
 mod mount;
+mod mounts;
 pub mod oci;
 mod parent_channel;
 mod pid_namespace;
 mod program;
-mod restrict;
-mod rootfs;
 mod seccomp;
 mod single_user;
 mod spawn;
 mod user_namespace;
-mod volumes;
 
 use std::fmt::Display;
 use std::io;
@@ -44,20 +39,20 @@ use serde::{Deserialize, Serialize};
 
 pub use capability::resolve as resolve_capabilities;
 pub use child::Io;
-pub use declared_volumes::{DATA_DIR as VOLUME_DATA_DIR, data_dirs as volume_data_dirs};
-pub use devices::cgroup_rules as device_rules;
-pub use image_volumes::MOUNT_POINT as IMAGE_MOUNT_POINT;
 pub use mount::{create_shm_namespace, new_mount, read_only_program};
+pub use mounts::declared_volumes::{DATA_DIR as VOLUME_DATA_DIR, data_dirs as volume_data_dirs};
+pub use mounts::devices::cgroup_rules as device_rules;
+pub use mounts::image_volumes::MOUNT_POINT as IMAGE_MOUNT_POINT;
+pub use mounts::restrict::{default_masked, default_readonly};
 pub use pid_namespace::SharedPidNamespace;
-pub use restrict::{default_masked, default_readonly};
 pub use seccomp::{Filter, oci_profile as oci_seccomp_profile};
 pub use spawn::{SpawnedProcess, exec_in_container, is_child, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
 use crate::cgroup::{Layout, Mode};
-use crate::id_map::is_rootless_node;
 use crate::selinux::ContainerLabels;
 use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, StopRequest, UserSpec};
+use crate::sys::id_map::is_rootless_node;
 use crate::sys::{ATTR_NODEV, SingleThread};
 
 /// Complete plan of a container: the shim needs no other information to start it.

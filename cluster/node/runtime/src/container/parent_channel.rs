@@ -11,8 +11,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use serde::{Deserialize, Serialize};
 
 use super::Failure;
-use crate::scm_rights;
 use crate::status::ContainerUser;
+use crate::sys::scm_rights;
 use crate::sys::{self, Fork, SingleThread};
 
 /// Message from the child before it executes its program. Both sides run the same program.

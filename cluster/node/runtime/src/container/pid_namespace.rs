@@ -15,8 +15,8 @@ use super::mount::{
     with_mount_namespace,
 };
 use crate::cgroup::Group;
-use crate::id_map::{IdMap, NOBODY};
-use crate::scm_rights;
+use crate::sys::id_map::{IdMap, NOBODY};
+use crate::sys::scm_rights;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, Fork, SingleThread};
 
 /// A PID namespace that several containers use.

@@ -15,7 +15,7 @@ use rustix::fs::{Mode, OFlags};
 use super::identity::Identity;
 use super::parent_channel::ParentChannel;
 use super::{Filter, Launch, program};
-use crate::id_map::IdMap;
+use crate::sys::id_map::IdMap;
 use crate::sys::{self, SingleThread};
 
 /// The calls that report success in a container with the capability. `setresuid` and its relatives still fail: their callers,

@@ -14,9 +14,9 @@ use super::parent_channel::{ChildMessage, ParentChannel};
 use super::pid_namespace::SharedPidNamespace;
 use super::{Failure, Launch, PodSandbox, Step, host_user};
 use crate::cgroup::Group;
-use crate::id_map::{IdMap, is_rootless_node};
-use crate::scm_rights;
 use crate::status::ContainerUser;
+use crate::sys::id_map::{IdMap, is_rootless_node};
+use crate::sys::scm_rights;
 use crate::sys::{self, Fork};
 
 /// Timeout from fork to exec: mounts of unreachable network file systems could block the child forever.

@@ -21,7 +21,7 @@ use super::shim_spawner::ShimSpawner;
 use crate::cgroup::Group;
 use crate::error::RuntimeError;
 use crate::guard_order::GuardOrder;
-use crate::scm_rights;
+use crate::sys::scm_rights;
 use crate::wire::{self, GuardRequest, Reply};
 
 pub struct Guards {

@@ -15,7 +15,7 @@ fn first_text(paths: [&str; 2]) -> String {
 
 /// Returns the size of the machine, and of the file system of `root`.
 pub fn capacity(root: &Path) -> Capacity {
-    let cpus = crate::cpus::count() as u64;
+    let cpus = crate::sys::cpus::count() as u64;
     let memory = text("/proc/meminfo");
     let total = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib =

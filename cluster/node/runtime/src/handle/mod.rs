@@ -24,7 +24,7 @@ mod sandboxes;
 mod session;
 mod shim_connection;
 mod shim_spawner;
-mod stop_all;
+pub(crate) mod stop_all;
 mod user_ids;
 
 use std::fs::File;

@@ -9,12 +9,13 @@ use crate::container::{
     oci_seccomp_profile, resolve_capabilities, volume_data_dirs,
 };
 use crate::error::RuntimeError;
-use crate::id_map::is_rootless_node;
 use crate::image::{Claim, ImageConfig, Record, Store};
 use crate::selinux::ContainerLabels;
 use crate::spec::{ContainerSpec, HandlerKind, Mount, SandboxSpec, Seccomp};
 use crate::status::{ContainerState, ContainerStatus};
-use crate::sysctl::{self, Namespace};
+use crate::sys::id_map::is_rootless_node;
+use crate::sys::sysctl;
+use crate::sys::sysctl::Namespace;
 
 /// Number of digits of a container's id that form its directory name: short, because the mount options
 /// contain it three times.

@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 
 use super::shim_connection::ShimConnection;
 use crate::cgroup::{Group, Layout};
-use crate::scm_rights;
+use crate::sys::scm_rights;
 use crate::wire::{self, Reply};
 
 /// Maximum number of attempts to fork a shim: if the template has exited, another one is started.

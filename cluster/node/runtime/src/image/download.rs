@@ -15,8 +15,8 @@ use parking_lot::{Condvar, Mutex};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::response::{RegistryError, connection_error};
-use super::tls::READ_TIMEOUT;
+use super::registry::response::{RegistryError, connection_error};
+use super::registry::tls::READ_TIMEOUT;
 
 /// Maximum number of consecutive attempts that receive less than [`MIN_PROGRESS`].
 const MAX_FAILED_ATTEMPTS: u32 = 5;
@@ -252,8 +252,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::image::registry::tls;
     use crate::image::store::sha256_digest;
-    use crate::image::tls;
 
     /// Downloads from a registry that is silent for these numbers of seconds before its headers, and before each half of
     /// the blob. Returns the success and the number of requests.

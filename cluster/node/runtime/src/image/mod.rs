@@ -13,34 +13,22 @@
 //! pulled blobs that nodes share, `loaded` the images that were loaded into a local cluster; `builtin` the images included in
 //! this program, `program` the image of the program itself.
 
-mod address;
 mod archive;
-mod attributes;
 mod builtin;
 mod cache;
-mod challenge;
 mod directory;
 mod document;
 mod download;
 mod extracted;
 pub mod go;
-mod hosts;
-mod implied;
 mod layer;
 mod loaded;
 mod name;
-mod opaque;
 mod program;
 mod pull;
-mod redirects;
 mod registry;
-mod response;
 mod store;
-mod tar_header;
 mod tarball;
-mod tls;
-mod token;
-mod transport;
 
 pub(crate) use archive::import as import_archive;
 pub(crate) use builtin::{NAMES as BUILT_IN, TOOLS, install as install_builtin};
@@ -53,8 +41,8 @@ pub use program::NAME as GATEWAY_IMAGE;
 pub(crate) use program::{install as install_program, install_if_changed as install_changed_program};
 pub(crate) use pull::Puller;
 pub use pull::{PullProgress, Pulled, Pulling, RegistrySource};
+pub use registry::tls::check_registries;
 pub(crate) use store::{Claim, Record, Store, UnfinishedPulls};
-pub use tls::check_registries;
 
 use std::collections::BTreeMap;
 

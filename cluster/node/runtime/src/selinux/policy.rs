@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
-use crate::id_map::IdMap;
+use crate::sys::id_map::IdMap;
 
 const SELINUXFS: &str = "/sys/fs/selinux";
 /// Conventional type of confined containers.

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use rustix::event::PollFlags;
 
 use super::streams::{Interests, Ready};
-use crate::scm_rights;
+use crate::sys::scm_rights;
 use crate::wire::{self, Reply, Request};
 
 /// Maximum number of bytes queued for an agent that does not read. Beyond it, the connection is closed, and

@@ -13,8 +13,8 @@ use crate::cgroup::Group;
 use crate::container::{
     self, Failure, Io, Launch, PodSandbox, SharedPidNamespace, SpawnedProcess, error_text, oci,
 };
-use crate::id_map::is_rootless_node;
 use crate::status::{ContainerState, ContainerStatus};
+use crate::sys::id_map::is_rootless_node;
 
 /// Timeout for killed processes to exit, during which the shim is blocked. Those that take longer are killed
 /// when the pod ends.

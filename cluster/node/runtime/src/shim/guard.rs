@@ -19,7 +19,7 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 use super::{memory, setup};
 use crate::cgroup::{Group, Layout};
 use crate::guard_order::GuardOrder;
-use crate::scm_rights;
+use crate::sys::scm_rights;
 use crate::wire::{self, GuardRequest, Reply, ShimSpec, ShimState};
 
 /// Time that the agent has to begin a graceful termination, which then includes the pod's hooks.

@@ -11,7 +11,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::cgroup::{Group, Layout};
 use crate::container::oci::OciRuntime;
 use crate::container::{self, PodSandbox, SharedPidNamespace, UserNamespace};
-use crate::id_map::{IdMap, is_rootless_node};
+use crate::sys::id_map::{IdMap, is_rootless_node};
 use crate::sys::{self, SingleThread};
 use crate::wire::{self, ShimSpec};
 
@@ -176,7 +176,7 @@ fn ignore_absent(error: io::Error) -> io::Result<()> {
 }
 
 fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
-    let path = crate::sysctl::path(name).ok_or(io::ErrorKind::InvalidInput)?;
+    let path = crate::sys::sysctl::path(name).ok_or(io::ErrorKind::InvalidInput)?;
     let file = Path::new("/proc/sys").join(path);
     if !is_rootless_node() {
         return sys::write_control(&file, value);

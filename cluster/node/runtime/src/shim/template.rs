@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use super::memory;
 use crate::cgroup::{Group, Layout};
-use crate::cpus;
-use crate::id_map::IdMap;
-use crate::scm_rights;
+use crate::sys::cpus;
+use crate::sys::id_map::IdMap;
+use crate::sys::scm_rights;
 use crate::sys::{self, Fork, SingleThread};
 use crate::wire;
 

@@ -23,7 +23,6 @@
 
 mod backup;
 mod cache;
-mod check;
 mod content;
 mod download;
 mod files;
@@ -31,11 +30,10 @@ mod holes;
 mod indexes;
 mod key;
 mod losses;
+mod maintenance;
 mod node;
 mod overlay;
 mod pack;
-mod prune;
-mod repair;
 mod restore;
 mod rewrite;
 mod session;
@@ -51,9 +49,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use backup::Saved;
-pub use check::{Checked, Share};
 pub use files::Files;
 use losses::OnDamage;
+pub use maintenance::check::{Checked, Share};
 use overlay::Overlay;
 use rustic_core::repofile::{Chunker, ConfigFile, MasterKey};
 use rustic_core::{Credentials, FileType, Id, KeyOptions};
@@ -146,7 +144,7 @@ impl Repository {
     ) -> io::Result<(PathBuf, u64)> {
         let session = self.session_that_keeps(FileType::Index);
         let stored = session.supervise(control, |session| {
-            repair::rebuild_indexes(session)?;
+            maintenance::repair::rebuild_indexes(session)?;
             Stored::load(session)
         })?;
         session.conclude(restore::run(&stored, snapshot, stage, OnDamage::Skip, control))
@@ -177,14 +175,14 @@ impl Repository {
     /// Reads all indexes and snapshots and a share of the packs, and compares their checksums. It also finds the indexed
     /// packs that are missing or truncated, and changes nothing.
     pub fn check(&self, share: &Share) -> io::Result<Checked> {
-        self.session().supervise(Control::UNLIMITED, |session| check::run(session, share))
+        self.session().supervise(Control::UNLIMITED, |session| maintenance::check::run(session, share))
     }
 
     /// Takes the damaged files of a check out of use, so that the next backup stores their data again. It keeps their
     /// intact blobs, and rebuilds damaged and missing indexes. After an interruption, backups and restores may fail until
     /// it is repeated.
     pub fn repair(&self, checked: &Checked) -> io::Result<()> {
-        self.session().supervise(Control::UNLIMITED, |session| repair::run(session, checked))
+        self.session().supervise(Control::UNLIMITED, |session| maintenance::repair::run(session, checked))
     }
 
     /// Fails if a new index redefines a blob or a pack of an earlier one. `is_earlier` gets the IDs of indexes.
@@ -206,7 +204,7 @@ impl Repository {
     /// Deletes unused data, and keeps all that is left of incomplete snapshots. It fails on damage that awaits a repair.
     /// `rustic_core` can panic here on a damaged repository, so a server calls this in a process of its own.
     pub fn prune(&self) -> io::Result<()> {
-        self.session_that_keeps(FileType::Snapshot).supervise(Control::UNLIMITED, prune::run)
+        self.session_that_keeps(FileType::Snapshot).supervise(Control::UNLIMITED, maintenance::prune::run)
     }
 
     /// Returns a session that changes the files of one type only in memory.

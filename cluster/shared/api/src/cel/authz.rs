@@ -6,7 +6,7 @@ use kube_cel::cel::objects::Opaque;
 
 use super::values::{Val, opaque, text};
 use super::{Activation, EvalError};
-use crate::names;
+use crate::formats::names;
 
 /// The subject of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

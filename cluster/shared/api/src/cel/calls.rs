@@ -13,7 +13,7 @@ use super::eval::{Eval, key_of, no_overload};
 use super::operators::library_error;
 use super::values::{TypeValue, Val, as_optional, map_of, opaque, optional, text, type_name, weight};
 use super::{CALL_LIMIT, EvalError, authz, library, parse, quantities};
-use crate::pattern;
+use crate::formats::pattern;
 
 static FUNCTIONS: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
 

@@ -11,8 +11,8 @@ use super::{
     Activation, Check, Decision, EvalError, Program, Scope, Type, Val, call_with_text, check, evaluate,
     type_name,
 };
+use crate::formats::quantity::Quantity;
 use crate::json::Value;
-use crate::quantity::Quantity;
 
 const VARIABLE: &str = "device";
 /// Maximum cost of compiling patterns for each byte of an expression. A claim can have hundreds of expressions, but their

@@ -13,6 +13,7 @@
 //! - `values`: conversion between JSON and CEL; `unordered`: lists of type `set` and `map`; `expression`: expressions
 //!   over one JSON value; `device_selector`: selectors of devices
 
+pub mod admission;
 mod authz;
 mod calls;
 mod check;

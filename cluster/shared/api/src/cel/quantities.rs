@@ -4,7 +4,7 @@ use kube_cel::cel::objects::Opaque;
 
 use super::EvalError;
 use super::values::{Val, opaque};
-use crate::quantity::Quantity;
+use crate::formats::quantity::Quantity;
 
 impl Opaque for Quantity {
     fn runtime_type_name(&self) -> &str {

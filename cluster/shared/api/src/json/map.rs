@@ -1,7 +1,7 @@
 //! Methods of objects. Those that can change an object end its sharing, unless they have nothing to do.
 
 use super::tree::{Map, Value};
-use crate::sorted_map::{IntoIter, Iter, IterMut};
+use crate::json::sorted_map::{IntoIter, Iter, IterMut};
 
 /// A member of an object that may be absent.
 pub struct Entry<'m> {

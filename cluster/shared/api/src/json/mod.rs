@@ -9,18 +9,24 @@
 
 mod access;
 mod convert;
+mod fields;
 mod literal;
 mod map;
+pub mod reader;
+mod serialization;
+pub(crate) mod sorted_map;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub use access::Index;
 pub use convert::{from_value, to_value};
+pub use fields::*;
 #[doc(inline)]
 pub use literal::json;
 #[doc(hidden)]
 pub use literal::{Interpolated, Serializable};
 pub use map::Entry;
 pub use serde_json::Number;
+pub use serialization::*;
 pub use tree::{Map, Value, parse_lazily};

@@ -17,7 +17,7 @@ fn pointers(value: &serde_json::Value, at: String, all: &mut Vec<String>) {
 
 fn written(value: &Value) -> serde_json::Value {
     let mut out = Vec::new();
-    crate::json_value::write(&mut out, value);
+    crate::json::serialization::write(&mut out, value);
     serde_json::from_slice(&out).unwrap()
 }
 
@@ -87,7 +87,7 @@ fn only_an_equal_object_gets_the_text_of_the_stored_one() {
     for (number, is_equal) in [(1, true), (2, false)] {
         let stored = parse_lazily(br#"{"spec":{"a":{"b":1}}}"#).unwrap();
         let mut sent = json!({"a": {"b": number}});
-        sent.share_if_equal(&stored["spec"], crate::json_value::to_vec);
+        sent.share_if_equal(&stored["spec"], crate::json::serialization::to_vec);
         assert_eq!(sent.as_object().unwrap().text().is_some(), is_equal);
         assert_eq!(sent["a"]["b"].as_i64(), Some(number));
         sent["a"]["b"] = Value::Null;
@@ -101,6 +101,6 @@ fn parts_that_are_parsed_at_once_keep_their_text_and_depth() {
         let object = parse_lazily(format!(r#"{{"spec":{part},"other":{part}}}"#).as_bytes()).unwrap();
         let [early, late] = ["spec", "other"].map(|name| (object[name].to_string(), object[name].depth()));
         assert_eq!(early, late);
-        assert_eq!(object["spec"], crate::json_value::parse(part.as_bytes()).unwrap());
+        assert_eq!(object["spec"], crate::json::serialization::parse(part.as_bytes()).unwrap());
     }
 }

@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use serde_json::Number;
 use triomphe::Arc;
 
-use crate::json_reader::{JsonReader, Token};
-use crate::sorted_map::SortedMap;
+use crate::json::reader::{JsonReader, Token};
+use crate::json::sorted_map::SortedMap;
 
 /// Maximum nesting depth that `serde_json` parses.
 const MAX_DEPTH: usize = 127;

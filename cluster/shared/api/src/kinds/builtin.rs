@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use crate::columns::Column;
 use crate::meta::NameRule;
+use crate::resource::columns::Column;
 use crate::resource::{Plain, Resource, SelectableField, StatusMetadata, Storage, Strategy, Subresource};
 
 const ALL_VERBS: &[&str] =

@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use crate::field::{self, FieldError};
+use crate::formats::names;
+use crate::formats::quantity::Quantity;
 use crate::json::Value;
+use crate::json::{get, has, int, items, same, text, texts};
 use crate::meta::{self, IMMUTABLE};
-use crate::names;
-use crate::quantity::Quantity;
-use crate::value::{get, has, int, items, same, text, texts};
 
 const NEGATIVE: &str = "must be greater than or equal to 0";
 

@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 
 use super::builtin::{Builtin, Col};
-use crate::columns::name_cell;
 use crate::json::Value;
+use crate::json::{items, text};
+use crate::resource::columns::name_cell;
 use crate::resource::{Resource, Strategy};
-use crate::value::{items, text};
 
 pub const COMPONENT_STATUS: Builtin = Builtin::new("", "v1", "ComponentStatus", "componentstatuses", "")
     .short(&["cs"])

@@ -8,9 +8,9 @@ use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use crate::columns::{age_cell, name_cell};
-use crate::names;
-use crate::value::{get, members, same};
+use crate::formats::names;
+use crate::json::{get, members, same};
+use crate::resource::columns::{age_cell, name_cell};
 
 pub const CONFIG_MAP: Builtin = Builtin::new("", "v1", "ConfigMap", "configmaps", "qFsyl6wFWjQ=")
     .namespaced()
@@ -69,10 +69,10 @@ pub fn decoded_size(value: &Value) -> usize {
 /// Checks that an object marked as immutable keeps its data and the mark.
 pub fn immutable_data(fields: &[&str], new: &Value, old: &Value, errors: &mut Errors) {
     const DETAIL: &str = "field is immutable when `immutable` is set";
-    if !crate::value::flag(old, "immutable") {
+    if !crate::json::flag(old, "immutable") {
         return;
     }
-    if !crate::value::flag(new, "immutable") {
+    if !crate::json::flag(new, "immutable") {
         errors.forbidden("immutable", DETAIL);
     }
     for field in fields {

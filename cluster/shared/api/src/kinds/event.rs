@@ -10,11 +10,11 @@ use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use crate::columns::{since, text_cell};
+use crate::formats::names;
+use crate::json::{get, has, int, remove, same, set_default, text, texts};
 use crate::meta::{self, NameRule};
-use crate::metadata_rules::unqualified_finalizer;
-use crate::names;
-use crate::value::{get, has, int, remove, same, set_default, text, texts};
+use crate::resource::columns::{since, text_cell};
+use crate::writes::metadata_rules::unqualified_finalizer;
 
 pub const EVENT: Builtin = Builtin::new("", "v1", "Event", "events", "r2yiGXH7wu8=")
     .namespaced()
@@ -232,7 +232,7 @@ const FIXED: [&str; 13] = [
 impl Strategy for NewEvent {
     /// Stricter than `v1`, whose deprecated fields must not be set.
     fn validate_create(&self, r: &Resource, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors(crate::metadata_rules::validate(r, object));
+        let mut errors = Errors(crate::writes::metadata_rules::validate(r, object));
         validate(object, "reportingController", &mut errors);
         validate_finalizers(object, &mut errors);
         validate_series(object, &mut errors);
@@ -275,7 +275,7 @@ impl Strategy for NewEvent {
         }
         // A refusal ends the request before the stored version is validated.
         if !errors.0.is_empty() {
-            errors.extend(crate::metadata_rules::validate_update(r, new, old));
+            errors.extend(crate::writes::metadata_rules::validate_update(r, new, old));
             validate(new, "reportingController", &mut errors);
         }
         errors.0

@@ -8,9 +8,9 @@ use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use crate::columns::{age_cell, name_cell, text_cell};
 use crate::context::Ctx;
-use crate::value::{get, has, int, remove, text};
+use crate::json::{get, has, int, remove, text};
+use crate::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const LEASE: Builtin = Builtin::new("coordination.k8s.io", "v1", "Lease", "leases", "gqkMMb/YqFM=")
     .namespaced()

@@ -1,144 +1,106 @@
 //! The built-in kinds: one file per kind or small family. A new kind needs a file and a line in [`TABLE`].
 
-mod admission_policy;
-mod api_service;
-mod autoscaler;
+pub mod api_objects;
 mod builtin;
-mod certificate_request;
 mod checks;
 mod component_status;
 mod config_map;
-mod controller_revision;
-mod cron_job;
-mod csi;
-mod custom_resource;
-pub mod custom_resource_definition;
-mod daemon_set;
-mod deployment;
-mod device;
-mod disruption_budget;
-mod endpoint_slice;
-mod endpoints;
 mod event;
-pub mod flow_control;
-mod ingress;
-mod ip_address;
-mod job;
+mod identity;
 mod lease;
-mod limits;
 mod namespace;
-mod network_policy;
+mod network;
 mod node;
-mod pod;
-mod pod_certificate_request;
-mod pod_group;
 mod pod_spec;
-mod pod_template;
-mod priority_class;
-mod rbac;
-mod replication;
 mod resources;
-mod review;
-mod runtime_class;
-mod secret;
-mod service;
-mod service_account;
-mod signer;
-mod stateful_set;
-mod storage_class;
-mod storage_version_migration;
-mod trust_bundle;
-mod volume_attachment;
-mod volume_claim;
+mod scheduling;
+mod storage;
 mod volume_source;
-mod volume_spec;
-mod volume_transfer;
 mod warn;
-mod webhook;
-mod workload;
+mod workloads;
 
-pub use cron_job::{CronSchedule, CronTimes};
-pub(crate) use custom_resource::{custom_resources, has_same_resources};
+pub(crate) use api_objects::custom_resource::{custom_resources, has_same_resources};
+pub use network::service::validate_service_addresses;
 pub use pod_spec::qos_class;
-pub use pod_template::default_pod_template;
-pub use service::validate_service_addresses;
+pub use workloads::cron_job::{CronSchedule, CronTimes};
+pub use workloads::pod_template::default_pod_template;
 
 use builtin::Builtin;
 
 /// Definitions of all built-in resources.
 pub(crate) const TABLE: &[&Builtin] = &[
-    &pod::BINDING,
+    &workloads::pod::BINDING,
     &component_status::COMPONENT_STATUS,
     &config_map::CONFIG_MAP,
-    &endpoints::ENDPOINTS,
+    &network::endpoints::ENDPOINTS,
     &event::EVENT,
-    &limits::LIMIT_RANGE,
+    &scheduling::limits::LIMIT_RANGE,
     &namespace::NAMESPACE,
     &node::NODE,
-    &volume_claim::PERSISTENT_VOLUME_CLAIM,
-    &volume_claim::PERSISTENT_VOLUME,
-    &pod::POD,
-    &pod_template::POD_TEMPLATE,
-    &replication::REPLICATION_CONTROLLER,
-    &limits::RESOURCE_QUOTA,
-    &secret::SECRET,
-    &service_account::SERVICE_ACCOUNT,
-    &service::SERVICE,
-    &admission_policy::MUTATING_ADMISSION_POLICY,
-    &admission_policy::MUTATING_ADMISSION_POLICY_BINDING,
-    &webhook::MUTATING_WEBHOOK_CONFIGURATION,
-    &admission_policy::VALIDATING_ADMISSION_POLICY,
-    &admission_policy::VALIDATING_ADMISSION_POLICY_BINDING,
-    &webhook::VALIDATING_WEBHOOK_CONFIGURATION,
-    &custom_resource_definition::CUSTOM_RESOURCE_DEFINITION,
-    &api_service::API_SERVICE,
-    &controller_revision::CONTROLLER_REVISION,
-    &daemon_set::DAEMON_SET,
-    &deployment::DEPLOYMENT,
-    &replication::REPLICA_SET,
-    &stateful_set::STATEFUL_SET,
-    &review::SELF_SUBJECT_REVIEW,
-    &review::TOKEN_REVIEW,
-    &review::LOCAL_SUBJECT_ACCESS_REVIEW,
-    &review::SELF_SUBJECT_ACCESS_REVIEW,
-    &review::SELF_SUBJECT_RULES_REVIEW,
-    &review::SUBJECT_ACCESS_REVIEW,
-    &autoscaler::HORIZONTAL_POD_AUTOSCALER_V1,
-    &autoscaler::HORIZONTAL_POD_AUTOSCALER_V2,
-    &cron_job::CRON_JOB,
-    &job::JOB,
-    &certificate_request::CERTIFICATE_SIGNING_REQUEST,
-    &trust_bundle::CLUSTER_TRUST_BUNDLE,
-    &pod_certificate_request::POD_CERTIFICATE_REQUEST,
+    &storage::volume_claim::PERSISTENT_VOLUME_CLAIM,
+    &storage::volume_claim::PERSISTENT_VOLUME,
+    &workloads::pod::POD,
+    &workloads::pod_template::POD_TEMPLATE,
+    &workloads::replication::REPLICATION_CONTROLLER,
+    &scheduling::limits::RESOURCE_QUOTA,
+    &identity::secret::SECRET,
+    &identity::service_account::SERVICE_ACCOUNT,
+    &network::service::SERVICE,
+    &api_objects::admission_policy::MUTATING_ADMISSION_POLICY,
+    &api_objects::admission_policy::MUTATING_ADMISSION_POLICY_BINDING,
+    &api_objects::webhook::MUTATING_WEBHOOK_CONFIGURATION,
+    &api_objects::admission_policy::VALIDATING_ADMISSION_POLICY,
+    &api_objects::admission_policy::VALIDATING_ADMISSION_POLICY_BINDING,
+    &api_objects::webhook::VALIDATING_WEBHOOK_CONFIGURATION,
+    &api_objects::custom_resource_definition::CUSTOM_RESOURCE_DEFINITION,
+    &api_objects::api_service::API_SERVICE,
+    &workloads::controller_revision::CONTROLLER_REVISION,
+    &workloads::daemon_set::DAEMON_SET,
+    &workloads::deployment::DEPLOYMENT,
+    &workloads::replication::REPLICA_SET,
+    &workloads::stateful_set::STATEFUL_SET,
+    &identity::review::SELF_SUBJECT_REVIEW,
+    &identity::review::TOKEN_REVIEW,
+    &identity::review::LOCAL_SUBJECT_ACCESS_REVIEW,
+    &identity::review::SELF_SUBJECT_ACCESS_REVIEW,
+    &identity::review::SELF_SUBJECT_RULES_REVIEW,
+    &identity::review::SUBJECT_ACCESS_REVIEW,
+    &workloads::autoscaler::HORIZONTAL_POD_AUTOSCALER_V1,
+    &workloads::autoscaler::HORIZONTAL_POD_AUTOSCALER_V2,
+    &workloads::cron_job::CRON_JOB,
+    &workloads::job::JOB,
+    &identity::certificate_request::CERTIFICATE_SIGNING_REQUEST,
+    &identity::trust_bundle::CLUSTER_TRUST_BUNDLE,
+    &identity::pod_certificate_request::POD_CERTIFICATE_REQUEST,
     &lease::LEASE,
-    &endpoint_slice::ENDPOINT_SLICE,
+    &network::endpoint_slice::ENDPOINT_SLICE,
     &event::EVENTS_K8S_EVENT,
-    &flow_control::FLOW_SCHEMA,
-    &flow_control::PRIORITY_LEVEL_CONFIGURATION,
-    &ingress::INGRESS_CLASS,
-    &ingress::INGRESS,
-    &ip_address::IP_ADDRESS,
-    &network_policy::NETWORK_POLICY,
-    &ip_address::SERVICE_CIDR,
-    &runtime_class::RUNTIME_CLASS,
-    &disruption_budget::POD_DISRUPTION_BUDGET,
-    &rbac::CLUSTER_ROLE_BINDING,
-    &rbac::CLUSTER_ROLE,
-    &rbac::ROLE_BINDING,
-    &rbac::ROLE,
-    &device::DEVICE_CLASS,
-    &device::DEVICE_TAINT_RULE,
-    &device::RESOURCE_CLAIM,
-    &device::RESOURCE_CLAIM_TEMPLATE,
-    &device::RESOURCE_SLICE,
-    &priority_class::PRIORITY_CLASS,
-    &pod_group::POD_GROUP,
-    &pod_group::WORKLOAD,
-    &csi::CSI_DRIVER,
-    &csi::CSI_NODE,
-    &csi::CSI_STORAGE_CAPACITY,
-    &storage_class::STORAGE_CLASS,
-    &volume_attachment::VOLUME_ATTACHMENT,
-    &storage_class::VOLUME_ATTRIBUTES_CLASS,
-    &storage_version_migration::STORAGE_VERSION_MIGRATION,
+    &api_objects::flow_control::FLOW_SCHEMA,
+    &api_objects::flow_control::PRIORITY_LEVEL_CONFIGURATION,
+    &network::ingress::INGRESS_CLASS,
+    &network::ingress::INGRESS,
+    &network::ip_address::IP_ADDRESS,
+    &network::network_policy::NETWORK_POLICY,
+    &network::ip_address::SERVICE_CIDR,
+    &scheduling::runtime_class::RUNTIME_CLASS,
+    &workloads::disruption_budget::POD_DISRUPTION_BUDGET,
+    &identity::rbac::CLUSTER_ROLE_BINDING,
+    &identity::rbac::CLUSTER_ROLE,
+    &identity::rbac::ROLE_BINDING,
+    &identity::rbac::ROLE,
+    &scheduling::device::DEVICE_CLASS,
+    &scheduling::device::DEVICE_TAINT_RULE,
+    &scheduling::device::RESOURCE_CLAIM,
+    &scheduling::device::RESOURCE_CLAIM_TEMPLATE,
+    &scheduling::device::RESOURCE_SLICE,
+    &scheduling::priority_class::PRIORITY_CLASS,
+    &scheduling::pod_group::POD_GROUP,
+    &scheduling::pod_group::WORKLOAD,
+    &storage::csi::CSI_DRIVER,
+    &storage::csi::CSI_NODE,
+    &storage::csi::CSI_STORAGE_CAPACITY,
+    &storage::storage_class::STORAGE_CLASS,
+    &storage::volume_attachment::VOLUME_ATTACHMENT,
+    &storage::storage_class::VOLUME_ATTRIBUTES_CLASS,
+    &api_objects::storage_version_migration::STORAGE_VERSION_MIGRATION,
 ];

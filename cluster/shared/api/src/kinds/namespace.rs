@@ -9,10 +9,10 @@ use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::columns::{age_cell, name_cell, text_cell};
+use crate::json::{copy, items, set, set_text, text, texts};
 use crate::meta;
 use crate::meta::NameRule;
-use crate::value::{copy, items, set, set_text, text, texts};
+use crate::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const NAMESPACE: Builtin = Builtin::new("", "v1", "Namespace", "namespaces", "Q3oi5N2YM8M=")
     .short(&["ns"])
@@ -35,7 +35,7 @@ impl Strategy for Namespace {
     fn default(&self, _r: &Resource, object: &mut Value) {
         let name = meta::name(object).to_owned();
         if !name.is_empty() {
-            crate::value::ensure(object, "metadata.labels").insert(NAME_LABEL.into(), name.into());
+            crate::json::ensure(object, "metadata.labels").insert(NAME_LABEL.into(), name.into());
         }
     }
 
@@ -94,7 +94,7 @@ impl Strategy for Namespace {
 
     fn prepare_delete(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
         set(object, "status.phase", "Terminating");
-        crate::value::remove(object, "metadata.deletionGracePeriodSeconds");
+        crate::json::remove(object, "metadata.deletionGracePeriodSeconds");
     }
 
     fn waits_for_spec_finalizers(&self) -> bool {
@@ -110,8 +110,8 @@ impl Strategy for Namespace {
 fn finalizers(object: &Value, path: impl Fn(usize) -> String) -> Vec<FieldError> {
     let mut errors = Errors::default();
     for (i, finalizer) in texts(object, "spec.finalizers").enumerate() {
-        errors.reasons(&path(i), finalizer, crate::names::qualified(finalizer));
-        errors.extend(crate::metadata_rules::unqualified_finalizer(finalizer, path(i)));
+        errors.reasons(&path(i), finalizer, crate::formats::names::qualified(finalizer));
+        errors.extend(crate::writes::metadata_rules::unqualified_finalizer(finalizer, path(i)));
     }
     errors.0
 }

@@ -12,10 +12,10 @@ use crate::resource::{Resource, Strategy};
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use super::pod_spec::EFFECTS;
 use super::{resources, warn};
-use crate::columns::{age_cell, name_cell, text_cell};
 use crate::context::Ctx;
-use crate::names;
-use crate::value::{flag, get, has, int, items, members, remove, set, text, texts};
+use crate::formats::names;
+use crate::json::{flag, get, has, int, items, members, remove, set, text, texts};
+use crate::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const NODE: Builtin = Builtin::new("", "v1", "Node", "nodes", "XwShjMxG9Fs=")
     .short(&["no"])
@@ -196,12 +196,12 @@ fn roles(object: &Value) -> String {
     }
     roles.sort_unstable();
     roles.dedup();
-    crate::columns::or_none(&roles.join(","))
+    crate::resource::columns::or_none(&roles.join(","))
 }
 
 fn address(object: &Value, kind: &str) -> String {
     let found = items(object, "status.addresses").iter().find(|a| text(a, "type") == kind);
-    crate::columns::or_none(found.map_or("", |a| text(a, "address")))
+    crate::resource::columns::or_none(found.map_or("", |a| text(a, "address")))
 }
 
 fn validate_status(object: &Value, errors: &mut Errors) {

@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashSet};
 
 use super::checks::Errors;
 use crate::field::{FieldError, FieldErrorKind};
+use crate::formats::names;
+use crate::formats::quantity::Quantity;
 use crate::json::Value;
-use crate::names;
-use crate::pod_resources::PodResources;
-use crate::quantity::Quantity;
-use crate::value::{get, has, items, members, text};
+use crate::json::{get, has, items, members, text};
+use crate::pods::resources::PodResources;
 
 /// Objects whose number a quota can limit.
 const COUNTED: [&str; 9] = [

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
+use crate::formats::names;
+use crate::formats::quantity::Quantity;
 use crate::json::Value;
-use crate::names;
-use crate::quantity::Quantity;
-use crate::value::{get, items, text, texts};
+use crate::json::{get, items, text, texts};
 
 /// Deprecated node labels.
 const NODE_LABELS: [(&str, &str); 8] = [

@@ -10,8 +10,8 @@ use serde_json::Number;
 use super::messages::{Field, Kind, Leaf, Message, Shape, message};
 use super::scalar::{write_int_or_string, write_quantity, write_time};
 use super::wire::{Fields, LENGTH, put_bytes, put_tag, put_varint, wrap};
-use crate::byte_string;
-use crate::json_reader::{InvalidJson, JsonReader, Token};
+use crate::formats::byte_string;
+use crate::json::reader::{InvalidJson, JsonReader, Token};
 
 /// Output buffer, with the spans of the current message's contents at its end.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use super::MAGIC;
 use super::content::Out;
 use super::messages::{Message, of_kind};
 use super::wire::{LENGTH, put_bytes, put_tag, put_varint, wrap};
-use crate::json_reader::InvalidJson;
+use crate::json::reader::InvalidJson;
 
 /// Error of encoding an object in protobuf.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,7 @@
 
 mod content;
 mod decode;
-mod encode;
+pub mod encode;
 mod messages;
 mod scalar;
 mod table;

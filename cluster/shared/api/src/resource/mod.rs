@@ -1,19 +1,21 @@
 //! `Resource`: the definition of a kind in one version.
 
+pub(crate) mod columns;
 mod custom;
+mod jsonpath;
 mod strategy;
 mod version;
 
 use std::sync::{Arc, OnceLock};
 
-use crate::columns::Column;
 use crate::json::Value;
-use crate::json_reader::find_member;
+use crate::json::get;
+use crate::json::reader::find_member;
 use crate::meta::{self, NameRule};
 use crate::schema::{self, Schema};
 use crate::selector::FieldSelector;
 use crate::status::Status;
-use crate::value::get;
+use columns::Column;
 
 pub(crate) use self::custom::Member;
 pub use self::custom::{Custom, Family};
@@ -150,7 +152,7 @@ impl Resource {
 
     /// Returns whether a built-in kind is stored in another version, so that objects must be converted on read
     /// ([`Resource::convert_stored`]) and write ([`Resource::convert_to_stored`]). For custom resources see
-    /// [`crate::conversion`].
+    /// [`crate::writes::conversion`].
     pub fn converts(&self) -> bool {
         self.custom.is_none() && !self.is_storage_version()
     }

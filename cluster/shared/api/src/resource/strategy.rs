@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 
 use super::{Resource, api_version};
-use crate::columns;
 use crate::context::Ctx;
 use crate::field::FieldError;
 use crate::json::Value;
+use crate::resource::columns;
 
 /// Kind-specific behavior. All hooks are pure. Constant properties (columns, selectable fields, name rule) are in
 /// [`Resource`].

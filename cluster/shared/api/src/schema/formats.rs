@@ -110,12 +110,12 @@ static UUID: LazyLock<Regex> =
 /// Unlike in Go's decoder, line breaks are invalid: custom resources are stored unchanged, and strict readers reject
 /// line breaks.
 fn is_base64(text: &str) -> bool {
-    !text.contains(['\n', '\r']) && crate::byte_string::decode(text).is_ok()
+    !text.contains(['\n', '\r']) && crate::formats::byte_string::decode(text).is_ok()
 }
 
 /// Parses `1h30m`, `250ms` or `2 days` to nanoseconds: Go's units, and days and weeks.
 pub fn duration(text: &str) -> Option<i64> {
-    crate::duration::nanoseconds(text, unit)
+    crate::formats::duration::nanoseconds(text, unit)
 }
 
 fn unit(name: &str) -> Option<i64> {

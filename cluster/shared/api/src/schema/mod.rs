@@ -3,17 +3,13 @@
 //! Built-in and custom kinds have the same [`Schema`] tree. Pruning, defaulting, type checks, validation, strategic
 //! merge patches (`patch`) and server-side apply (`managed`) all use it.
 
-pub(crate) mod builtin;
+pub mod builtin;
 mod cel_type;
 mod crd;
 mod definition;
 mod formats;
-pub(crate) mod kinds;
-mod marker_table;
-pub(crate) mod markers;
 mod parse;
 mod pattern;
-mod promoted;
 mod rule_evaluation;
 mod scalar;
 mod scope;
@@ -23,7 +19,7 @@ mod structural;
 mod tests;
 mod tree;
 mod types;
-mod validate;
+pub mod validate;
 mod validation_rule;
 mod walk;
 

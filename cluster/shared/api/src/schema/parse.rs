@@ -9,8 +9,8 @@ use serde_saphyr::Spanned;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::Parsed;
+use crate::json::{MOST_PROBLEMS, brief};
 use crate::json::{Map, Number, Value};
-use crate::value::{MOST_PROBLEMS, brief};
 
 /// Maximum number of keys and values in a YAML document.
 const MAX_YAML_NODES: usize = 250_000;
@@ -19,7 +19,7 @@ const ALIASED_NODES: usize = 10_000;
 const ALIASED_BYTES: usize = 3 << 20;
 
 pub(super) fn json(body: &[u8]) -> Result<Parsed, serde_json::Error> {
-    if let Some(value) = crate::json_value::parse_without_duplicates(body) {
+    if let Some(value) = crate::json::parse_without_duplicates(body) {
         return Ok(Parsed { value, duplicates: Vec::new() });
     }
     let mut tracker = FieldTracker::default();

@@ -2,7 +2,8 @@
 
 use regex::Regex;
 
-use crate::pattern::{self, Dialect, PatternError};
+use crate::formats::pattern;
+use crate::formats::pattern::{Dialect, PatternError};
 
 /// A `pattern` of a schema.
 #[derive(Debug)]

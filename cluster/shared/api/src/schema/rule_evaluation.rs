@@ -13,12 +13,12 @@ use super::formats::{self, Format};
 use super::scalar::type_word;
 use super::tree::{ListType, Schema, Type};
 use super::validation_rule::ValidationRule;
-use crate::byte_string;
 use crate::cel::{
     Activation, Check, Decision, EvalError, ItemKey, Outcome, Program, UnorderedLists, Val, call_with_text,
     evaluate, field_key,
 };
 use crate::field::{FieldError, FieldErrorKind};
+use crate::formats::byte_string;
 use crate::json::Value;
 
 /// Cost budget of all rules of an object (Kubernetes' `RuntimeCELCostBudget`).

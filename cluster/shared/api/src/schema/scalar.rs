@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 
 use super::tree::Type;
-use crate::byte_string;
+use crate::formats::byte_string;
+use crate::formats::quantity::Quantity;
 use crate::json::{Map, Value};
-use crate::quantity::Quantity;
 
 /// Returns the value that Go has after decoding null.
 pub(super) fn zero(kind: Type) -> Value {

@@ -4,7 +4,7 @@ use super::scope::Scope;
 use super::tree::{Schema, Type};
 use super::walk;
 use crate::json::parse_lazily;
-use crate::json_reader::{InvalidJson, JsonReader, Token};
+use crate::json::reader::{InvalidJson, JsonReader, Token};
 
 /// Returns true only if pruning and defaulting would change nothing. The object's own metadata is skipped, because its schema
 /// does not depend on the definition.

@@ -2,8 +2,9 @@
 //! which only add restrictions (Kubernetes' documentation, "Specifying a structural schema").
 
 use crate::field::{self, FieldError, FieldErrorKind};
+use crate::formats::pattern;
+use crate::formats::pattern::Dialect;
 use crate::json::{Map, Value, json};
-use crate::pattern::{self, Dialect};
 
 type Node = Map;
 

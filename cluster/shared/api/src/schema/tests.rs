@@ -1,9 +1,9 @@
 //! Checks that the tables in `marker_table.rs` and `kinds.rs` match k8s-openapi.
 
 use super::builtin::generator;
-use super::kinds::KINDS;
-use super::marker_table::MARKERS;
-use super::markers::markers;
+use super::builtin::kinds::KINDS;
+use super::builtin::marker_table::MARKERS;
+use super::builtin::markers::markers;
 use super::tree::{Default, ListType};
 
 #[test]

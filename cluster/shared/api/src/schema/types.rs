@@ -2,9 +2,9 @@
 
 use super::scope::Scope;
 use super::tree::{Schema, Type};
-use crate::byte_string;
+use crate::formats::byte_string;
+use crate::formats::quantity::Quantity;
 use crate::json::Value;
-use crate::quantity::Quantity;
 
 pub(super) fn check(schema: &Schema, value: &Value, scope: Scope) -> Result<(), String> {
     let mut checker = Checker { scope, owner: schema.name, path: Vec::new() };

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use super::scalar;
 use super::scope::Scope;
 use super::tree::{Default, Schema, Type};
-use crate::byte_string;
+use crate::formats::byte_string;
+use crate::json::{MOST_PROBLEMS, brief};
 use crate::json::{Map, Value};
-use crate::value::{MOST_PROBLEMS, brief};
 
 pub(super) fn prune(schema: &Schema, value: &mut Value, scope: Scope) -> Vec<String> {
     let mut pruner = Pruner { scope, ..Pruner::default() };

@@ -10,10 +10,10 @@ use std::fmt;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
 use crate::field::FieldError;
+use crate::formats::names;
 use crate::json::Value;
-use crate::names;
+use crate::json::{has, items, members, text, texts};
 use crate::status::Status;
-use crate::value::{has, items, members, text, texts};
 
 /// Maximum number of requirements in a selector of a request. Each is tested on every object and event.
 const MAX_REQUIREMENTS: usize = 100;

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use api::codec::{FieldValidation, PatchKind, decode, parse_body};
+use api::formats::quantity::Quantity;
 use api::json::{Value, json};
-use api::pipeline::{apply_patch, default, server_side_apply, validate_create};
-use api::quantity::Quantity;
 use api::selector::{FieldSelector, LabelSelector};
+use api::writes::codec::{FieldValidation, PatchKind, decode, parse_body};
+use api::writes::steps::{apply_patch, default, server_side_apply, validate_create};
 use api::{Registry, Resource, protobuf, schema};
 
 /// Fuzz target: one decoder.

@@ -2,7 +2,7 @@
 
 use api::Registry;
 use api::json::{Value, json};
-use api::table::IncludeObject;
+use api::responses::table::IncludeObject;
 
 use super::{create, create_in, refusal, resource, update, update_in, yaml};
 
@@ -99,7 +99,7 @@ fn custom_resources_are_registered() {
 
     let boat = create_in(v1, &yaml("{metadata: {name: b}, spec: {}, status: {rowers: 9}}")).unwrap();
     assert_eq!(boat["spec"], json!({"rowers": 3}));
-    assert!(v1.serves_stored(&api::codec::encode(v1, &boat).bytes));
+    assert!(v1.serves_stored(&api::writes::codec::encode(v1, &boat).bytes));
     assert_eq!(boat.get("status"), None);
     assert_eq!(boat["metadata"]["generation"], 1);
     let error = create_in(v1, &yaml("{metadata: {name: b}, spec: {rowers: 0}}"));
@@ -117,7 +117,7 @@ fn custom_resources_are_registered() {
     assert_eq!((&new["status"]["rowers"], &new["spec"]["rowers"]), (&json!(2), &json!(3)));
     assert_eq!(new["metadata"].get("labels"), None);
     assert_eq!(new["metadata"]["generation"], 1);
-    let scale = api::scale::read(v1, &new).unwrap();
+    let scale = api::writes::scale::read(v1, &new).unwrap();
     assert_eq!((&scale["spec"]["replicas"], &scale["status"]["replicas"]), (&json!(3), &json!(2)));
     let mut red = new.clone();
     red["spec"]["color"] = "red".into();
@@ -157,12 +157,12 @@ fn custom_tables_and_discovery() {
     let v1 = registry.get("example.com", "v1", "boats").unwrap();
     let boat = create_in(v1, &yaml("{metadata: {name: b}, spec: {rowers: 4}}")).unwrap();
     let now = "2026-01-02T03:09:05Z".parse().unwrap();
-    let table = api::table::table(v1, &[boat], json!({}), IncludeObject::None, true, now);
+    let table = api::responses::table::table(v1, &[boat], json!({}), IncludeObject::None, true, now);
     assert_eq!(table["rows"][0]["cells"], json!(["b", 4, "5m"]));
     let names: Vec<&Value> =
         table["columnDefinitions"].as_array().unwrap().iter().map(|c| &c["name"]).collect();
     assert_eq!(names, ["Name", "Rowers", "Age"]);
-    let list = api::discovery::resources(&registry, "example.com", "v1").unwrap();
+    let list = api::responses::discovery::resources(&registry, "example.com", "v1").unwrap();
     assert_eq!(list["resources"][0]["shortNames"], json!(["bt"]));
     assert_eq!(list["resources"][1]["name"], "boats/scale");
     assert_eq!(list["resources"][1]["group"], "autoscaling");

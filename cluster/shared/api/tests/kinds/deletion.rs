@@ -1,7 +1,7 @@
 //! Deletion of objects.
 
-use api::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
 use api::json::{Value, json};
+use api::writes::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
 
 use super::{create, ctx, resource};
 

@@ -190,7 +190,7 @@ spec:
 fn encoded_objects_have_a_place_for_the_revision() {
     let object = create(CONFIG_MAPS, "{metadata: {name: a, labels: {x: y}}, data: {k: v}}").unwrap();
     let r = resource(CONFIG_MAPS);
-    let encoded = api::pipeline::encode(&r, &object);
+    let encoded = api::writes::steps::encode(&r, &object);
     let (head, tail) = encoded.bytes.split_at(encoded.splice_at as usize);
     let spliced = [head, b"42", tail].concat();
     let mut expected = object.clone();

@@ -19,7 +19,8 @@ mod workloads;
 use std::sync::{Arc, LazyLock};
 
 use api::json::Value;
-use api::pipeline::{self, FieldValidation, decode, default, prepare_create, prepare_update};
+use api::writes::steps;
+use api::writes::steps::{FieldValidation, decode, default, prepare_create, prepare_update};
 use api::{Ctx, Registry, Resource, Status, User};
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::builtin);
@@ -69,8 +70,8 @@ pub fn create_warned(r: &Resource, body: &Value) -> Result<(Value, Vec<String>),
     let mut object = r.convert_to_stored(decoded.object);
     default(r, &mut object);
     prepare_create(r, &mut object, &ctx(r))?;
-    pipeline::validate_requested(r, &object, None)?;
-    let warnings = pipeline::validate_create(r, &object)?;
+    steps::validate_requested(r, &object, None)?;
+    let warnings = steps::validate_create(r, &object)?;
     object["metadata"]["resourceVersion"] = "7".into();
     Ok((object, warnings))
 }
@@ -95,8 +96,8 @@ pub fn update_in(
     change(&mut new);
     default(r, &mut new);
     prepare_update(r, subresource, &mut new, old, &ctx(r))?;
-    pipeline::validate_requested(r, &new, Some(old))?;
-    pipeline::validate_update(r, subresource, &new, old)?;
+    steps::validate_requested(r, &new, Some(old))?;
+    steps::validate_update(r, subresource, &new, old)?;
     Ok(new)
 }
 

@@ -285,7 +285,7 @@ spec:
 ",
     )
     .unwrap();
-    let warnings = api::pipeline::validate_create(&resource(PODS), &pod).unwrap();
+    let warnings = api::writes::steps::validate_create(&resource(PODS), &pod).unwrap();
     assert_eq!(
         warnings,
         [

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::json::{Value, json};
-use api::pipeline::{default, validate_create};
+use api::writes::steps::{default, validate_create};
 use test_support::cpu_time;
 
 use super::{create_in, refusal, resource, update, update_in};
@@ -197,8 +197,9 @@ fn a_stored_pattern_above_the_limits_stays_but_accepts_no_new_value() {
 
 #[test]
 fn json_that_is_sent_as_yaml_has_the_limits_of_yaml() {
-    let parse =
-        |list: String| api::codec::parse_body(format!(r#"{{"a":{list}}}"#).as_bytes(), "application/yaml");
+    let parse = |list: String| {
+        api::writes::codec::parse_body(format!(r#"{{"a":{list}}}"#).as_bytes(), "application/yaml")
+    };
     let long = |n: usize| format!("[{}0]", "0,".repeat(n));
     let deep = |n: usize| "[".repeat(n) + &"]".repeat(n);
     assert!(parse(long(1000)).is_ok() && parse(deep(40)).is_ok());

@@ -1,7 +1,7 @@
 //! Rows of server-side tables.
 
 use api::json::{Value, json};
-use api::table::{IncludeObject, table, write_row};
+use api::responses::table::{IncludeObject, table, write_row};
 
 use super::{NOW, resource, yaml};
 

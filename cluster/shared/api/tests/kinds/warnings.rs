@@ -1,6 +1,6 @@
 //! Warnings to clients, with Kubernetes' exact wording.
 
-use api::pipeline;
+use api::writes::steps;
 
 use super::{create, create_warned, resource, yaml};
 
@@ -213,8 +213,8 @@ fn warnings_about_updates() {
         let old = create(path, body).unwrap();
         let mut new = old.clone();
         change(&mut new);
-        pipeline::prepare_update(&r, None, &mut new, &old, &super::ctx(&r)).unwrap();
-        pipeline::validate_update(&r, None, &new, &old).unwrap().len()
+        steps::prepare_update(&r, None, &mut new, &old, &super::ctx(&r)).unwrap();
+        steps::validate_update(&r, None, &new, &old).unwrap().len()
     };
     let spec = "{containers: [{name: c, image: i}], nodeSelector: {beta.kubernetes.io/os: l}}";
     let deployment = format!(

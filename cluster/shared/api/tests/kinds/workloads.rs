@@ -138,15 +138,15 @@ fn scale_is_read_and_written() {
     let r = resource("apps/v1/deployments");
     let mut object = create("apps/v1/deployments", &workload("  replicas: 3")).unwrap();
     object["status"]["replicas"] = 2.into();
-    let scale = api::scale::read(&r, &object).unwrap();
+    let scale = api::writes::scale::read(&r, &object).unwrap();
     assert_eq!(scale["kind"], "Scale");
     assert_eq!(scale["spec"], json!({"replicas": 3}));
     assert_eq!(scale["status"], json!({"replicas": 2, "selector": "a=b"}));
     let mut wanted = scale.clone();
     wanted["spec"]["replicas"] = 5.into();
-    assert_eq!(api::scale::write(&r, &object, &wanted).unwrap()["spec"]["replicas"], 5);
+    assert_eq!(api::writes::scale::write(&r, &object, &wanted).unwrap()["spec"]["replicas"], 5);
     wanted["metadata"]["resourceVersion"] = "1".into();
-    assert_eq!(api::scale::write(&r, &object, &wanted).unwrap_err().code, 409);
+    assert_eq!(api::writes::scale::write(&r, &object, &wanted).unwrap_err().code, 409);
 }
 
 #[test]

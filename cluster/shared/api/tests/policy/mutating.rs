@@ -1,6 +1,6 @@
 use api::Registry;
+use api::admission::policy::MutatingPolicy;
 use api::json::{Value, json};
-use api::policy::MutatingPolicy;
 
 use super::support::Case;
 

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
+use api::admission::policy::{Decisions, Input};
 use api::cel::{Activation, Check, Decision, EvalError, Program, ResourceCheck, Val, evaluate, to_json};
 use api::json::{Value, json};
-use api::policy::{Decisions, Input};
 
 /// Variables with JSON values, by name.
 pub struct Data(pub Value);

@@ -1,7 +1,7 @@
 use api::Registry;
-use api::admission_expressions::{Environment, Returns};
+use api::admission::policy::expression_warnings;
+use api::cel::admission::{Environment, Returns};
 use api::json::{Value, json};
-use api::policy::expression_warnings;
 
 fn compiled(source: &str, returns: Returns) -> Result<String, String> {
     let environment = Environment::new(true, true);

@@ -1,6 +1,6 @@
+use api::admission::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
 use api::cel::{Check, Decision};
 use api::json::{Value, json};
-use api::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
 
 use super::support::Case;
 

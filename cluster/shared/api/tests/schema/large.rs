@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use api::codec::PatchKind;
 use api::field::MOST_ERRORS;
 use api::json::{Value, json};
-use api::managed::{self, Writer};
-use api::pipeline::{apply_patch, default, validate_create, validate_update};
+use api::writes::codec::PatchKind;
+use api::writes::managed;
+use api::writes::managed::Writer;
+use api::writes::steps::{apply_patch, default, validate_create, validate_update};
 use api::{FieldError, Registry, Resource, Status, schema};
 use test_support::cpu_time;
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::managed::{self, ApplyError, Writer};
 use api::schema::{self, Schema};
+use api::writes::managed;
+use api::writes::managed::{ApplyError, Writer};
 use jiff::Timestamp;
 
 use super::yaml;

@@ -1,7 +1,8 @@
 //! OpenAPI documents, parsed as kubectl and client-go do.
 
 use api::json::{Value, json};
-use api::openapi::{self, Foreign, Served, Subresource};
+use api::responses::openapi;
+use api::responses::openapi::{Foreign, Served, Subresource};
 
 fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_string).collect()

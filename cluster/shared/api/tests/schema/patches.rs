@@ -1,8 +1,9 @@
 //! JSON patch, merge patch and strategic merge patch.
 
 use api::json::{Value, json};
-use api::patch::{self, PatchError};
 use api::schema;
+use api::writes::patch;
+use api::writes::patch::PatchError;
 
 use super::yaml;
 
@@ -189,13 +190,13 @@ fn json_patches_have_limited_growth() {
     let doubling: Vec<String> =
         (0..60).map(|n| format!(r#"{{"op":"copy","from":"/m","path":"/m/x{n}"}}"#)).collect();
     let doubling = doubling.join(",");
-    let refused = api::patch::json(&object, format!("[{doubling}]").as_bytes()).unwrap_err();
+    let refused = api::writes::patch::json(&object, format!("[{doubling}]").as_bytes()).unwrap_err();
     assert!(refused.to_string().contains("exceeding the limit"), "{refused}");
     let round = r#"{"op":"move","from":"/m","path":"/n/m"},{"op":"move","from":"/n","path":"/m"},{"op":"add","path":"/n","value":{}}"#;
     for (rounds, fits) in [(100, true), (130, false), (3000, false)] {
         let patch = format!("[{}]", vec![round; rounds].join(","));
-        assert_eq!(api::patch::json(&object, patch.as_bytes()).is_ok(), fits, "{rounds}");
+        assert_eq!(api::writes::patch::json(&object, patch.as_bytes()).is_ok(), fits, "{rounds}");
     }
     let harmless = vec![r#"{"op":"copy","from":"/metadata/name","path":"/m/x"}"#; 9000].join(",");
-    assert_eq!(api::patch::json(&object, format!("[{harmless}]").as_bytes()).unwrap()["m"]["x"], "n");
+    assert_eq!(api::writes::patch::json(&object, format!("[{harmless}]").as_bytes()).unwrap()["m"]["x"], "n");
 }

@@ -1,6 +1,7 @@
 //! Parameters of a search.
 
-use api::pattern::{self, Dialect};
+use api::formats::pattern;
+use api::formats::pattern::Dialect;
 use api::selector::{LabelSelector, check_requirements};
 use jiff::Timestamp;
 use regex::bytes::Regex;

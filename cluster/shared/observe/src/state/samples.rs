@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
+use api::formats::quantity::Quantity;
 use api::json::Value;
-use api::quantity::Quantity;
-use api::value::{get, items, members, text};
+use api::json::{get, items, members, text};
 use jiff::Timestamp;
 
 /// The metrics of one resource.

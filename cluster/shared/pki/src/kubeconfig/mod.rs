@@ -8,8 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::error::PkiError;
-use crate::identity::IssuedCertificate;
 use crate::keys::Pki;
+use crate::x509::identity::IssuedCertificate;
 
 /// Returns a kubeconfig with one cluster, one user and one context, all data inline.
 #[must_use]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use api::byte_string;
+use api::formats::byte_string;
 use base::Secret;
 use serde::Deserialize;
 

@@ -19,7 +19,7 @@
 //! any point: the agreed state is in the store, and each server's keys are in its files.
 //!
 //! Private keys are never stored in plain text. The controller creates new keys in the files of its server. The other
-//! members request them, and receive them encrypted for themselves (see [`super::seal`]). They are sent through the store
+//! members request them, and receive them encrypted for themselves (see [`seal`]). They are sent through the store
 //! instead of a direct connection because only members can read it, because servers do not have to reach each other's
 //! API address, and because sealed keys stay available if their sender fails. If that server is lost before another
 //! member has the keys, nothing has been issued with them, and new ones are created.
@@ -28,13 +28,16 @@
 //! than the last steps, keys that it does not contain are not removed; instead the last agreed state is written
 //! again.
 
+pub(crate) mod change;
+pub(crate) mod seal;
+
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::inspect::CertificateInfo;
-use super::seal::{KeyRequest, SealedKeys};
+use super::x509::inspect::CertificateInfo;
+use seal::{KeyRequest, SealedKeys};
 
 /// Remaining validity at which a CA is replaced: more than the validity of the certificates that it issues.
 const CA_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 365 * 2);

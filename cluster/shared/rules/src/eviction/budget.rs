@@ -1,9 +1,9 @@
 //! The PodDisruptionBudget of an evicted pod.
 
 use api::json::Value;
+use api::json::{get, int, items, text};
 use api::meta;
 use api::selector::LabelSelector;
-use api::value::{get, int, items, text};
 
 use super::objects::{Objects, ready_since};
 

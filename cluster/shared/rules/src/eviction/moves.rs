@@ -6,8 +6,8 @@
 //! Invariant: while the node is cordoned, the eviction of that name succeeds only after the data has left, even if the pod is gone.
 
 use api::json::{Value, from_value};
+use api::json::{flag, items, text};
 use api::meta;
-use api::value::{flag, items, text};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 

@@ -1,8 +1,8 @@
 //! Objects that the decision about an eviction reads.
 
 use api::json::Value;
+use api::json::{items, text};
 use api::meta;
-use api::value::{items, text};
 use k8s_openapi::jiff::Timestamp;
 
 pub(super) const NAMESPACE: Kind = Kind { name: "Namespace", resource: "core/namespaces" };

@@ -1,16 +1,16 @@
 //! Replacement of a Deployment's pod before its eviction.
 //!
 //! The first eviction marks the pod, and is refused. The ReplicaSet controller does not count marked pods, so it creates another
-//! one (`cluster/control-plane/controllers/src/replicas/plan/replacement.rs`). A later eviction succeeds when that pod is available, or when
+//! one (`cluster/control-plane/controllers/src/workloads/replicas/plan/replacement.rs`). A later eviction succeeds when that pod is available, or when
 //! a time limit has passed.
 
 use std::time::Duration;
 
 use api::annotations::REPLACEMENT_REQUESTED;
 use api::json::Value;
+use api::json::{flag, get, has, int, items, text};
 use api::meta;
 use api::replacement::{LONGEST_WAIT_S, exclusion, is_enabled};
-use api::value::{flag, get, has, int, items, text};
 use k8s_openapi::jiff::Timestamp;
 
 use super::objects::{CLAIM, DEPLOYMENT, Kind, NAMESPACE, Objects, REPLICA_SET, ready_since};
@@ -110,7 +110,7 @@ fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
         return Decision::Evict;
     }
     let deadline = int(deployment, "spec.progressDeadlineSeconds").unwrap_or(i64::MAX);
-    let limit = api::duration::seconds(deadline.min(LONGEST_WAIT_S.into()));
+    let limit = api::formats::duration::seconds(deadline.min(LONGEST_WAIT_S.into()));
     let Some(requested) = requested_at(pod) else { return Decision::Request(limit) };
     if is_replaced(snapshot, desired, now) {
         return Decision::Evict;
@@ -171,7 +171,7 @@ fn is_active(pod: &Value) -> bool {
 mod tests {
     use super::*;
     use api::json::json;
-    use api::value::set;
+    use api::json::set;
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_second(seconds).unwrap()

@@ -104,7 +104,8 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // It is shorter for the metadata service, which most machines lack.
         let timeout = options.get_config_value(&ClientConfigKey::ConnectTimeout);
-        let timeout = timeout.and_then(|text| api::duration::parse(&text)).unwrap_or(CONNECT_TIMEOUT);
+        let timeout =
+            timeout.and_then(|text| api::formats::duration::parse(&text)).unwrap_or(CONNECT_TIMEOUT);
         let failed = |source| object_store::Error::Generic { store: "S3", source };
         let builder = https::builder(self.tls.clone()).map_err(|error| failed(error.into()))?;
         let client = builder.connect_timeout(timeout).read_timeout(REQUEST_TIMEOUT).build();

@@ -44,7 +44,8 @@ impl Protocol {
             }
             .unwrap_or_default();
         let is_name = |name: &str| {
-            HOST_VARIABLES.contains(&name) || api::names::subdomain(&name.to_ascii_lowercase()).is_empty()
+            HOST_VARIABLES.contains(&name)
+                || api::formats::names::subdomain(&name.to_ascii_lowercase()).is_empty()
         };
         let name = a.read("proxy-ssl-name", |name| {
             is_name(name).then_some(name).ok_or_else(|| format!("{} is not a host name", quoted(name)))

@@ -159,7 +159,7 @@ pub fn enforces_regex<'p>(annotations: Option<&Values>) -> impl Fn(&'p str) -> b
 pub fn aliases(text: &str) -> Result<Vec<String>, String> {
     let alias = |name: &str| {
         let lower = name.to_ascii_lowercase();
-        let is_valid = api::names::subdomain(lower.strip_prefix("*.").unwrap_or(&lower)).is_empty();
+        let is_valid = api::formats::names::subdomain(lower.strip_prefix("*.").unwrap_or(&lower)).is_empty();
         is_valid
             .then(|| hosts::key(&lower).to_owned())
             .ok_or_else(|| format!("{} is not a host name", quoted(name)))

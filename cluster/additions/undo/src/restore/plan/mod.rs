@@ -5,7 +5,7 @@ mod storage;
 use std::collections::{HashMap, HashSet};
 
 use api::json::Value;
-use api::value::{items, set, text};
+use api::json::{items, set, text};
 use api::{Status, meta};
 
 use super::beside::Destination;

@@ -2,8 +2,8 @@
 
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use api::json::Value;
+use api::json::{remove, set, text};
 use api::meta;
-use api::value::{remove, set, text};
 
 use super::{Omission, Planner, TERMINATING, obstacle};
 use crate::managers::is_being_restored;

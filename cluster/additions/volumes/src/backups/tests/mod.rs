@@ -16,11 +16,12 @@ use rules::volume_transfer::{BackupRef, Phase, Source, TRANSFER, Transfer};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::baseline::Baseline;
 use super::keys::Keys;
 use super::lock::Lock;
+use super::runs::baseline::Baseline;
+use super::runs::{attempt, deletion, marks, owner};
 use super::site::{Membership, Site};
-use super::{Relay, Worker, attempt, catalog, deletion, marks, owner, scan, scheduler};
+use super::{Relay, Worker, catalog, scan, scheduler};
 use crate::error::VolumeError;
 use crate::kinds::{Backup, BackupFailure, Damage, REQUEST, Record};
 use crate::protocol::relay_path;

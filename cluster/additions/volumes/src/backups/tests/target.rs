@@ -11,8 +11,8 @@ async fn a_restored_cluster_gets_the_target_only_if_its_original_is_gone() {
     copy.membership.lock().ids = ["2".to_owned()].into();
     let running = original.lock().await;
     tokio::select! {
-        () = owner::guard(&original.site) => unreachable!(),
-        claimed = async { owner::claim(&copy.site, &Lock::new("v")).await } => assert!(matches!(claimed, Err(VolumeError::NotOwner(_)))),
+        () = crate::backups::runs::owner::guard(&original.site) => unreachable!(),
+        claimed = async { crate::backups::runs::owner::claim(&copy.site, &Lock::new("v")).await } => assert!(matches!(claimed, Err(VolumeError::NotOwner(_)))),
     }
     original.site.confirm(&running).await.unwrap();
     copy.lock().await;
@@ -31,7 +31,7 @@ async fn new_machines_keep_the_retention_of_the_target() {
     ] {
         let mut site = testing::site(&api, ("s2", dir.path()), count, Membership::default);
         site.volumes.retention = rules.map(|rules: &str| rules.parse().unwrap());
-        owner::claim(&site, &Lock::new("v")).await.unwrap();
+        crate::backups::runs::owner::claim(&site, &Lock::new("v")).await.unwrap();
         assert_eq!(site.label().await.unwrap().unwrap().retention.unwrap().to_string(), expected);
     }
 }
@@ -44,8 +44,11 @@ fn pins_origins_and_damaged_backups_take_no_place_of_others() {
         damage: (id == "damaged").then_some(Damage::Confirmed),
         ..Backup::default()
     });
-    let expired =
-        deletion::expired(Retention::from_count(1), &Vec::from_iter(&backups), &["origin".to_owned()].into());
+    let expired = crate::backups::runs::deletion::expired(
+        Retention::from_count(1),
+        &Vec::from_iter(&backups),
+        &["origin".to_owned()].into(),
+    );
     assert_eq!(Vec::from_iter(expired), ["old"]);
 }
 
@@ -59,7 +62,7 @@ async fn a_pin_and_an_entry_survive_the_loss_of_either_copy() {
     scan::scan(&server.site, false).await.unwrap();
     let restored = Server::start(dir.path(), true).await;
     scan::scan(&restored.site, false).await.unwrap();
-    deletion::prune(&restored.site, &restored.lock().await, false).await.unwrap();
+    crate::backups::runs::deletion::prune(&restored.site, &restored.lock().await, false).await.unwrap();
     assert_eq!(restored.sequences().await, [3, 2, 1]);
 }
 

@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use api::cel::{Expression, Type};
-use api::{FieldError, FieldErrorKind, names};
+use api::formats::names;
+use api::{FieldError, FieldErrorKind};
 
 use super::config::{ClaimMappings, ClaimOrExpression, JwtAuthenticator, PrefixedClaimOrExpression};
 

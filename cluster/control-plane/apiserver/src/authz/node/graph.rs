@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use api::json::Value;
-use api::pod_references::{self, References};
+use api::pods::references;
+use api::pods::references::References;
 use base::CompactBytes;
 use store::EventKind;
 
@@ -141,13 +142,13 @@ impl Graph {
             }
         };
         // Mirror pods are ignored: a node could otherwise create one to get access to more objects.
-        if pod_references::is_mirror(&pod) {
+        if references::is_mirror(&pod) {
             return;
         }
         let key = key.strip_prefix(PODS).unwrap_or_default();
         let namespace = key.split_once('/').map_or("", |(namespace, _)| namespace);
         let node = Arc::<str>::from(node);
-        let found = pod_references::of(&pod);
+        let found = references::of(&pod);
         let mut uses = Vec::new();
         for (index, kind) in KINDS.iter().enumerate() {
             for name in names(&found, *kind) {
@@ -184,7 +185,7 @@ impl Graph {
         };
         let Some((namespace, claim)) = claim_in(&volume) else { return };
         let name = Arc::<str>::from(key.strip_prefix(VOLUMES).unwrap_or_default());
-        let secrets = pod_references::secrets_of_volume(&volume);
+        let secrets = references::secrets_of_volume(&volume);
         let secrets: Vec<ObjectKey> = secrets.into_iter().map(|(ns, name)| object_key(ns, name)).collect();
         for secret in &secrets {
             self.by_secret.entry(secret.clone()).or_default().insert(name.clone());
@@ -288,6 +289,6 @@ pub(super) fn pod_refers_to(view: &View, node: &str, kind: Kind, namespace: &str
     let mut pods = view.range(&prefix, None).filter(|pod| node_of(pod) == node);
     pods.any(|pod| {
         let pod: Value = pod.parse_value().unwrap_or_default();
-        !pod_references::is_mirror(&pod) && names(&pod_references::of(&pod), kind).contains(&name)
+        !references::is_mirror(&pod) && names(&references::of(&pod), kind).contains(&name)
     })
 }

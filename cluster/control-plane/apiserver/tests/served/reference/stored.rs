@@ -1,7 +1,8 @@
 //! Invalid objects that an earlier release may have stored.
 
 use api::json::{Value, json};
-use api::pipeline::{self, FieldValidation};
+use api::writes::steps;
+use api::writes::steps::FieldValidation;
 use api::{Ctx, Registry, Resource, Status, User};
 
 use super::table;
@@ -21,19 +22,19 @@ fn context(resource: &Resource) -> Ctx {
 fn unvalidated(resource: &Resource, object: &Value) -> Result<Value, Status> {
     let body = object.to_string();
     let mut object =
-        pipeline::decode(body.as_bytes(), "application/json", resource, FieldValidation::Ignore)?.object;
-    pipeline::default(resource, &mut object);
-    pipeline::prepare_create(resource, &mut object, &context(resource))?;
+        steps::decode(body.as_bytes(), "application/json", resource, FieldValidation::Ignore)?.object;
+    steps::default(resource, &mut object);
+    steps::prepare_create(resource, &mut object, &context(resource))?;
     object["metadata"]["resourceVersion"] = "7".into();
     object["metadata"]["finalizers"] = json!(["example.com/a"]);
     Ok(object)
 }
 
 fn update(resource: &Resource, old: &Value, patch: &Value) -> Result<(), Status> {
-    let mut new = api::patch::merge(old, patch);
-    pipeline::default(resource, &mut new);
-    pipeline::prepare_update(resource, None, &mut new, old, &context(resource))?;
-    pipeline::validate_update(resource, None, &new, old).map(drop)
+    let mut new = api::writes::patch::merge(old, patch);
+    steps::default(resource, &mut new);
+    steps::prepare_update(resource, None, &mut new, old, &context(resource))?;
+    steps::validate_update(resource, None, &new, old).map(drop)
 }
 
 #[test]

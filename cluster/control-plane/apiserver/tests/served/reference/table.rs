@@ -38,7 +38,7 @@ impl Row {
     }
 
     pub fn apply_to(&self, object: &Value) -> Value {
-        api::patch::json(&object.clone().into(), self.patch().to_string().as_bytes()).unwrap().into()
+        api::writes::patch::json(&object.clone().into(), self.patch().to_string().as_bytes()).unwrap().into()
     }
 }
 

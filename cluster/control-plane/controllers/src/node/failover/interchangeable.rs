@@ -3,14 +3,16 @@
 //! Every rule lists what is allowed, so that a new kind of volume or owner gets the times of Kubernetes.
 
 use crate::{
-    deployment::rollout::{max_replicas, size},
+    common::{
+        objects::annotation,
+        pods::{extra_replica_for, fenced_by, is_active, is_ready},
+    },
     node::{
         self,
         options::{DEFAULT_TOLERATION, NodeMonitoring},
     },
-    objects::annotation,
-    pods::{extra_replica_for, fenced_by, is_active, is_ready},
     sabotage::{self, Sabotage},
+    workloads::deployment::rollout::{max_replicas, size},
 };
 use api::annotations::REPLACEMENT_REQUESTED;
 use k8s_openapi::api::{

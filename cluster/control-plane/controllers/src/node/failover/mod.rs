@@ -15,12 +15,14 @@ mod start;
 
 use super::{heartbeats::Heartbeats, is_unreachable, machine::Prober, options::NodeMonitoring};
 use crate::{
-    api_errors::ignore_not_found,
     caches::{Caches, EXTRA_REPLICAS},
+    common::{
+        api_errors::ignore_not_found,
+        objects::{api_in, controller_of, name, namespace},
+        pods::{extra_replica_for, is_active, is_deleting, node_name, original_key},
+    },
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, controller_of, name, namespace},
-    pods::{extra_replica_for, is_active, is_deleting, node_name, original_key},
 };
 use api::annotations::EXTRA_REPLICA_FOR;
 use client::{EventType, ObjectKey};

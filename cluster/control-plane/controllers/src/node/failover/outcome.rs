@@ -1,7 +1,7 @@
 //! Decides whether an extra replica or its original stays. Pure.
 
 use crate::{
-    pods::{is_available, is_ready, next_available},
+    common::pods::{is_available, is_ready, next_available},
     sabotage::{self, Sabotage},
 };
 use jiff::Timestamp;

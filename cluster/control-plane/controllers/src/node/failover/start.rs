@@ -5,12 +5,14 @@ use super::{
     lost_node::SilentNode,
 };
 use crate::{
-    api_errors::error_message,
     caches::{BY_CONTROLLER, BY_NODE, Caches},
+    common::{
+        api_errors::error_message,
+        objects::{api_in, controller_of, name, namespace, owner_reference, uid},
+        pods::{self, extra_replica_for},
+    },
     context::ControllerContext,
     node::{heartbeats::Heartbeats, is_unreachable, machine::Prober, options::NodeMonitoring},
-    objects::{api_in, controller_of, name, namespace, owner_reference, uid},
-    pods::{self, extra_replica_for},
     sabotage::{self, Sabotage},
 };
 use api::annotations::EXTRA_REPLICA_FOR;

@@ -5,12 +5,14 @@ mod plan;
 
 use super::EventDetails;
 use crate::{
-    api_errors::{has_status_code, ignore_not_found},
     caches::{BY_CLAIM, BY_DISK, BY_NODE, claim_key, disk_of_volume},
+    common::{
+        api_errors::{has_status_code, ignore_not_found},
+        objects::{name, namespace, uid, uid_precondition},
+        pods::{is_terminal, node_name},
+    },
     context::ControllerContext,
     controller::{Controller, Keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
-    objects::{name, namespace, uid, uid_precondition},
-    pods::{is_terminal, node_name},
 };
 use client::{Api, Cache, ObjectKey, Recorder};
 use futures::{StreamExt, future::ready, stream};

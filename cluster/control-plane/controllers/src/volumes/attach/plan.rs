@@ -4,7 +4,7 @@
 //! and a volume is removed from the first only while it is not in the second. It is therefore never detached while
 //! a pod uses it, except by force from a failed node.
 
-use crate::{
+use crate::common::{
     objects::{name, uid},
     pods::{is_terminal, node_name},
 };

@@ -5,12 +5,14 @@
 //! that its size is not promised.
 
 use crate::{
-    api_errors::ignore_not_found,
     caches::{BY_CLAIM, claim_key},
+    common::{
+        api_errors::ignore_not_found,
+        objects::{api_in, name, namespace},
+        pods::is_terminal,
+    },
     context::ControllerContext,
     controller::{Keys, pod_keys},
-    objects::{api_in, name, namespace},
-    pods::is_terminal,
 };
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

@@ -3,8 +3,8 @@
 
 use super::{space::SpaceGate, usage::quota_problem};
 use crate::{
+    common::objects::{api_in, name, namespace, update_status},
     context::ControllerContext,
-    objects::{api_in, name, namespace, update_status},
 };
 use client::{Api, EventType, Recorder};
 use jiff::Timestamp;

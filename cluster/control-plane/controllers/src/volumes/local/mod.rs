@@ -18,10 +18,12 @@ mod usage;
 
 use super::{LOCAL_PROVISIONER, keep_data};
 use crate::{
-    api_errors::{error_message, has_status_code, ignore_not_found},
+    common::{
+        api_errors::{error_message, has_status_code, ignore_not_found},
+        objects::{api_in, name, namespace, version_precondition},
+    },
     context::ControllerContext,
     controller::{Controller, changed_keys, keys_of_changes, run_controller},
-    objects::{api_in, name, namespace, version_precondition},
 };
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use client::{Api, EventType, ObjectKey, Recorder, url_encode};

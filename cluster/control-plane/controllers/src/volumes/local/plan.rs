@@ -1,7 +1,7 @@
 //! Next step of the local volume provisioner.
 
 use crate::{
-    objects::{annotation, controller_of, name, uid},
+    common::objects::{annotation, controller_of, name, uid},
     volumes::{
         LOCAL_PROVISIONER,
         keep_data::{inherit, keeps_data},
@@ -152,7 +152,9 @@ pub(super) fn copy_source(volume: &PersistentVolume) -> Option<&str> {
 }
 
 fn plan_restore(volume: &PersistentVolume, is_ours: bool) -> VolumeStep {
-    if copy_source(volume).is_some_and(|source| !is_ours || !api::names::subdomain(source).is_empty()) {
+    if copy_source(volume)
+        .is_some_and(|source| !is_ours || !api::formats::names::subdomain(source).is_empty())
+    {
         return VolumeStep::Answer(
             "a copy must be a local volume, and name another one in trireme.io/copy-of",
         );

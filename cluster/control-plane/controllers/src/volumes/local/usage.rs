@@ -2,11 +2,13 @@
 
 use super::plan::directory_name;
 use crate::{
-    api_errors::{error_message, ignore_not_found},
     caches::BY_NODE,
+    common::{
+        api_errors::{error_message, ignore_not_found},
+        objects::{api_in, namespace, update_status},
+    },
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
-    objects::{api_in, namespace, update_status},
     volumes::phase,
 };
 use client::ObjectKey;

@@ -1,7 +1,7 @@
 //! Next step for a claim or a volume. Reasons and messages are those of Kubernetes.
 
 use super::{EventDetails, LOCAL_PROVISIONER, phase};
-use crate::objects::{annotation, creation_time, name};
+use crate::common::objects::{annotation, creation_time, name};
 use api::annotations::{COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
@@ -181,8 +181,9 @@ fn unbound_claim(
 }
 
 fn waiting_for(pods: &[Arc<Pod>]) -> EventDetails {
-    let unplaced =
-        pods.iter().filter(|pod| !crate::pods::is_terminal(pod) && crate::pods::node_name(pod).is_none());
+    let unplaced = pods.iter().filter(|pod| {
+        !crate::common::pods::is_terminal(pod) && crate::common::pods::node_name(pod).is_none()
+    });
     let names: Vec<&str> = unplaced.map(|pod| name(&pod.metadata)).collect();
     match names.as_slice() {
         [] => EventDetails::normal(

@@ -39,13 +39,13 @@ impl PolicyMetrics {
     }
 
     /// `labels`: policy, binding, error type and enforcement action.
-    pub(in super::super) fn validated(&self, labels: [&str; 4], took: Duration) {
+    pub(crate) fn validated(&self, labels: [&str; 4], took: Duration) {
         self.validated.0.with_label_values(&labels).inc();
         self.validated.1.with_label_values(&labels).observe(took.as_secs_f64());
     }
 
     /// `labels`: policy, binding and error type.
-    pub(in super::super) fn mutated(&self, labels: [&str; 3], took: Duration) {
+    pub(crate) fn mutated(&self, labels: [&str; 3], took: Duration) {
         self.mutated.0.with_label_values(&labels).inc();
         self.mutated.1.with_label_values(&labels).observe(took.as_secs_f64());
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::policy::Matched;
+use api::admission::policy::Matched;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
 
 const BUCKETS: &[f64] = &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
@@ -13,7 +13,7 @@ const CONDITION_BUCKETS: &[f64] = &[0.001, 0.005, 0.01, 0.025, 0.1, 0.2, 0.25];
 const MAX_STATUS_CODE: u16 = 600;
 
 /// Outcome of a webhook call, as the metrics count it.
-pub(in super::super) struct CallOutcome {
+pub(crate) struct CallOutcome {
     /// Value of the label `error_type`.
     pub error_type: &'static str,
     /// HTTP status code.
@@ -96,7 +96,7 @@ impl WebhookMetrics {
     }
 
     /// Records an evaluation of a webhook's match conditions.
-    pub(in super::super) fn conditions(
+    pub(crate) fn conditions(
         &self,
         webhook: &str,
         (sort, operation): (&'static str, &'static str),
@@ -113,7 +113,7 @@ impl WebhookMetrics {
     }
 
     /// Records a webhook call.
-    pub(in super::super) fn called(
+    pub(crate) fn called(
         &self,
         webhook: &str,
         (sort, operation): (&'static str, &'static str),

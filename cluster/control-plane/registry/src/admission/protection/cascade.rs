@@ -7,8 +7,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use api::Registry;
 use api::json::Value;
+use api::json::{text, texts};
 use api::meta::{ORPHAN, is_deleting};
-use api::value::{text, texts};
 
 use super::rules::{KeyParts, claim_key, owners, reclaiming_claim};
 

@@ -2,8 +2,8 @@
 
 use api::annotations::DELETE_PROTECTION;
 use api::json::Value;
+use api::json::{get, same};
 use api::meta::is_deleting;
-use api::value::{get, same};
 
 use super::rules::is_annotated;
 use crate::admission::attributes::Attributes;
@@ -14,7 +14,7 @@ const TEMPLATES: [&str; 3] = ["spec.template", "spec.jobTemplate", "spec.jobTemp
 /// Keeps the protection of a Deployment in a rollback, which replaces its annotations by those of an old ReplicaSet.
 ///
 /// `kubectl rollout undo` sends a patch of the template without a field manager. Tools that apply manifests name one.
-pub(in crate::admission) fn keep_in_rollback(attributes: &Attributes<'_>, deployment: &mut Value) {
+pub(crate) fn keep_in_rollback(attributes: &Attributes<'_>, deployment: &mut Value) {
     let (Some(old), Some(request)) = (attributes.old, attributes.write.request) else { return };
     if lifts(old, deployment)
         && request.verb == "patch"
@@ -30,7 +30,7 @@ pub(in crate::admission) fn keep_in_rollback(attributes: &Attributes<'_>, deploy
 }
 
 /// Warns of an update that lifts the protection of the object or of one of its templates.
-pub(in crate::admission) fn warn_if_lifted(attributes: &Attributes<'_>, object: &Value) {
+pub(crate) fn warn_if_lifted(attributes: &Attributes<'_>, object: &Value) {
     let (Some(old), Some(notes)) = (attributes.old, attributes.notes()) else { return };
     let warn = |part: &str| {
         let kind = &attributes.resource().kind;

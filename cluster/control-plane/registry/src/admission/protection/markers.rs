@@ -14,7 +14,7 @@ use std::time::Duration;
 use api::Status;
 use api::annotations::DELETE_PROTECTION;
 use api::json::Value;
-use api::value::text;
+use api::json::text;
 use base::Backoff;
 use bytes::Bytes;
 use store::{Guard, Op, Put, Txn};
@@ -111,7 +111,7 @@ fn delete(view: &View, key: String, additions: &mut TxnAdditions) {
 type Suspect = (String, Option<Marker>);
 
 /// Adds missing markers and removes outdated ones. Returns when all are right.
-pub(in crate::admission) async fn rebuild(store: &Store) {
+pub(crate) async fn rebuild(store: &Store) {
     let mut backoff = STORE_BACKOFF;
     let view = loop {
         match store.fresh_view().await {

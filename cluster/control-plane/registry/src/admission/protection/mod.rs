@@ -16,18 +16,18 @@ mod rules;
 use std::collections::BTreeSet;
 
 use api::annotations::DELETE_PROTECTION;
-use api::delete::{DeleteOptions, Deletion, before_delete};
 use api::json::Value;
+use api::json::texts;
 use api::meta::{self, ORPHAN};
 use api::status::Cause;
-use api::value::texts;
+use api::writes::delete::{DeleteOptions, Deletion, before_delete};
 use api::{Registry, Status, User};
 
 use super::attributes::Attributes;
 use super::enabled::Plugin;
 use super::handles::Handles;
 use crate::authorization::{self, Target};
-use crate::offload;
+use crate::request::offload;
 use crate::storage::{Object, View};
 use crate::write::{Stored, TxnAdditions, Write};
 use cascade::{Cascade, Known};

@@ -3,8 +3,8 @@
 use api::User;
 use api::annotations::DELETE_PROTECTION;
 use api::json::Value;
+use api::json::{items, text};
 use api::meta::is_deleting;
-use api::value::{items, text};
 
 pub(super) const VOLUMES: &str = "/core/persistentvolumes/";
 pub(super) const PODS: &str = "/core/pods/";

@@ -102,7 +102,7 @@ impl Plugin {
         }
         let key_id = self.key_id(METHOD, key_id)?;
         let size: usize = annotations.iter().map(|(k, v)| k.len() + v.len()).sum();
-        let is_domain = |name: &String| name.contains('.') && api::names::subdomain(name).is_empty();
+        let is_domain = |name: &String| name.contains('.') && api::formats::names::subdomain(name).is_empty();
         if size > MAX_ANNOTATION_BYTES || !annotations.keys().all(is_domain) {
             let why = "annotations must be named by domains and have less than 32 kB".to_owned();
             return Err(self.invalid_response(METHOD, why));

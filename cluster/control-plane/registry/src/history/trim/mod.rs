@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use api::value::{has, text};
+use api::json::{has, text};
 use api::{Status, meta};
 use jiff::Timestamp;
 use store::{Guard, Op, Priority, Put, Rejection, Txn};
@@ -16,9 +16,9 @@ use store::{Guard, Op, Priority, Put, Rejection, Txn};
 use super::cascade::Relations;
 use super::deletion::lifetime;
 use super::entries::{self, Entry, MAX_ENTRIES};
+use crate::encryption::history_key::{HistoryKey, PREFIX};
 use crate::failure::write_error_status;
-use crate::history_key::{HistoryKey, PREFIX};
-use crate::offload;
+use crate::request::offload;
 use crate::storage::{Object, Store, View, WriteError};
 use plan::Weight;
 

@@ -7,9 +7,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::plan::{TrimPlan, Weight, plan, threshold};
+use crate::encryption::history_key::{HistoryKey, PREFIX};
 use crate::history::cascade::Relations;
 use crate::history::entries::MAX_ENTRIES;
-use crate::history_key::{HistoryKey, PREFIX};
 
 const LIMIT: u64 = 64 << 20;
 const MB: u64 = 1_000_000;

@@ -5,33 +5,33 @@
 //! - `volumes`: usage of volumes with claims
 //! - `machine`: the node as a whole; `process`: the agent's process; `rates`: recent CPU usage; `history`: usage of the last day
 
-mod cadvisor;
-mod history;
+pub(crate) mod cadvisor;
 mod machine;
-mod process;
+pub(crate) mod process;
 mod rates;
-mod resource;
-mod summary;
+pub(crate) mod resource;
+pub(crate) mod summary;
 mod text;
-mod volumes;
+mod usage_series;
+pub(crate) mod volumes;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use runtime::{Runtime, Stats, VersionInfo};
 
-use crate::disk_usage::DiskUsageProvider;
+use crate::containers::disk_usage::DiskUsageProvider;
 use crate::pod::spec;
 use crate::pod::workers::{PodView, PodWorkers};
 use crate::volumes::stats::VolumeStatsProvider;
 
 pub use cadvisor::cadvisor;
-pub use history::UsageHistory;
 pub use process::process;
 pub use rates::CpuRates;
 pub use resource::resource;
 pub use summary::{DISK_AGE, summary};
 pub use text::Text;
+pub use usage_series::UsageHistory;
 pub use volumes::volumes;
 
 /// Measures the resource usage of the node and its pods.

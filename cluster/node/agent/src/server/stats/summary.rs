@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::machine::{Interface, MachineStats, interfaces};
 use super::{StatsProvider, samples};
-use crate::disk_usage::PodDisk;
+use crate::containers::disk_usage::PodDisk;
 use crate::pod::spec;
 use crate::pod::workers::PodView;
 use crate::volumes::stats::VolumeStats;

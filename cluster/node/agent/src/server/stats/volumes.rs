@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::StatsProvider;
 use super::text::Text;
 use crate::pod::spec;
-use crate::volumes::csi::VolumeUsage;
+use crate::volumes::persistent::csi::VolumeUsage;
 
 type Value = fn(&VolumeUsage) -> Option<f64>;
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::OciRuntime;
 use crate::container::Launch;
-use crate::container::devices::ListedDevice;
 use crate::container::identity::Identity;
+use crate::container::mounts::devices::ListedDevice;
 
 const VERSION: &str = "1.0.2";
 /// Last capability that all releases of gVisor have. They reject unknown ones.

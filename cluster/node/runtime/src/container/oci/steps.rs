@@ -15,15 +15,15 @@ use super::config::{self, Bind, Bundle};
 use super::{Launcher, OciRuntime};
 use crate::container::identity::{self, Identity};
 use crate::container::mount::{PATH_FLAGS, attach, stop_propagation};
+use crate::container::mounts::rootfs;
+use crate::container::mounts::rootfs::SharedMounts;
+use crate::container::mounts::volumes::Volume;
+use crate::container::mounts::{declared_volumes, devices, image_volumes};
 use crate::container::parent_channel::ParentChannel;
-use crate::container::rootfs::{self, SharedMounts};
-use crate::container::volumes::Volume;
-use crate::container::{
-    Failure, Io, Launch, PodSandbox, Step, declared_volumes, devices, image_volumes, program,
-};
-use crate::scm_rights;
+use crate::container::{Failure, Io, Launch, PodSandbox, Step, program};
 use crate::spec::Propagation;
 use crate::status::ContainerUser;
+use crate::sys::scm_rights;
 use crate::sys::{self, SingleThread};
 
 /// Files in the working directory of a launcher.

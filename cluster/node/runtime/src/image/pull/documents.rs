@@ -3,7 +3,7 @@
 use super::Attempt;
 use crate::error::{ImageError, PullError};
 use crate::image::document::{Descriptor, MAX_CONFIG, MAX_MANIFEST, MAX_NESTING, Manifest, for_this_machine};
-use crate::image::response::RegistryError;
+use crate::image::registry::response::RegistryError;
 use crate::image::store::sha256_digest;
 
 impl Attempt<'_> {

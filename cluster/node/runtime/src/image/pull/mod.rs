@@ -16,10 +16,11 @@ use tokio::sync::watch;
 use super::ImageInfo;
 use super::cache::BlobCache;
 use super::document::{Config, can_run, no_match};
-use super::hosts::{self, Endpoint};
 use super::name::ImageName;
+use super::registry::hosts;
+use super::registry::hosts::Endpoint;
+use super::registry::response::RegistryError;
 use super::registry::{Registries, Repository};
-use super::response::RegistryError;
 use super::store::{Store, UnfinishedPulls, sha256_digest};
 use crate::error::{ImageError, PullError};
 use crate::spec::{RegistryAuth, RegistryConfig};
@@ -235,7 +236,8 @@ async fn pull_from(
     auth: &[RegistryAuth],
     progress: &watch::Sender<PullProgress>,
 ) -> Result<Pulled, PullError> {
-    let is_exposed = endpoint.base.starts_with("http:") && !super::address::is_loopback(&endpoint.host);
+    let is_exposed =
+        endpoint.base.starts_with("http:") && !super::registry::address::is_loopback(&endpoint.host);
     let auth = if endpoint.registry.is_some() && is_exposed { &[] } else { auth };
     let as_node = (endpoint.registry.is_some() || auth.is_empty()).then_some(None);
     let mut failure = PullError::NotFound { image: name.to_string() };

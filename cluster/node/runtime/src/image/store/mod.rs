@@ -50,7 +50,7 @@ pub struct Record {
     pub diff_ids: Vec<String>,
     /// Digests of its blobs.
     pub blobs: BTreeSet<String>,
-    /// Digest of an additional uppermost layer created by this store, see [`super::implied`].
+    /// Digest of an additional uppermost layer created by this store, see [`super::layer::implied`].
     #[serde(default)]
     pub correction: Option<String>,
     /// The references under which it was imported. `None` in the records of releases without pins.

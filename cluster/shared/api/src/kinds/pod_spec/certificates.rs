@@ -1,9 +1,9 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
 use crate::json::Value;
+use crate::json::{get, has, int, text};
 use crate::kinds::checks::Errors;
-use crate::kinds::signer;
-use crate::value::{get, has, int, text};
+use crate::kinds::identity::signer;
 
 const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
 

@@ -6,11 +6,11 @@ use super::probes::lifecycle_and_probes;
 use super::security::container_security_context;
 use super::volumes::Volumes;
 use super::{environment, mounts};
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{get, has, int, items, members, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::resources::{self, Claims};
-use crate::names;
-use crate::value::{get, has, int, items, members, text};
 
 const RULES_NEED_POLICY: &str = "must specify restartPolicy when restart rules are used";
 

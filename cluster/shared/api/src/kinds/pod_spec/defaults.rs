@@ -6,10 +6,10 @@ use regex::Regex;
 
 use super::container_list::CONTAINER_LISTS;
 use crate::json::{Value, json};
-use crate::pod_resources::PodResources;
-use crate::value::{
+use crate::json::{
     ensure, flag, get, get_mut, has, int, items_mut, members, set, set_default, set_text, text,
 };
+use crate::pods::resources::PodResources;
 
 /// Sets defaults of the pod template at `path` (`spec.template`) in `object`.
 pub fn default_template(object: &mut Value, path: &str) {

@@ -1,12 +1,12 @@
 //! Validation of a container's environment variables.
 
 use super::references::{ENV_FIELDS, field_reference, resource_reference};
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{get, has, items, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::no_backsteps;
 use crate::meta::NameRule;
-use crate::names;
-use crate::value::{get, has, items, text};
 
 const ONLY_ONE: &str = "may not have more than one field specified at a time";
 

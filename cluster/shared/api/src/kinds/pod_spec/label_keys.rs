@@ -3,10 +3,10 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{PREFERRED, REQUIRED};
+use crate::formats::names;
 use crate::json::{Value, json};
+use crate::json::{get, get_mut, has, items, items_mut, members, set, text, texts};
 use crate::kinds::checks::Errors;
-use crate::names;
-use crate::value::{get, get_mut, has, items, items_mut, members, set, text, texts};
 
 const FIELDS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];
 

@@ -16,7 +16,7 @@ mod references;
 mod security;
 mod spec;
 mod volumes;
-mod warnings;
+pub(crate) mod warnings;
 mod windows;
 
 pub use defaults::{

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use super::paths::descending_path;
 use super::volumes::Volumes;
 use crate::json::Value;
+use crate::json::{flag, get, has, items, text};
 use crate::kinds::checks::Errors;
-use crate::value::{flag, get, has, items, text};
 
 /// Validates `volumeMounts` and `volumeDevices`.
 pub fn validate(container: &Value, path: &str, volumes: &Volumes<'_>, errors: &mut Errors) {

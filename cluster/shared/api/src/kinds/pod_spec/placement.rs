@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use super::{PREFERRED, REQUIRED, label_keys};
 use crate::field::FieldError;
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{get, has, int, items, text, texts};
 use crate::kinds::checks::Errors;
-use crate::names;
-use crate::value::{get, has, int, items, text, texts};
 
 /// Taint effects.
 pub const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];

@@ -1,9 +1,9 @@
 //! Validation of lifecycle hooks and probes.
 
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{get, int, items, text};
 use crate::kinds::checks::Errors;
-use crate::names;
-use crate::value::{get, int, items, text};
 
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
 

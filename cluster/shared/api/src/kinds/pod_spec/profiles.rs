@@ -6,8 +6,8 @@ use super::container_list::{CONTAINER_LISTS, with_paths};
 use super::paths::descending_path;
 use crate::field::FieldError;
 use crate::json::{Value, json};
+use crate::json::{get, has, items_mut, members, set, text};
 use crate::kinds::checks::Errors;
-use crate::value::{get, has, items_mut, members, set, text};
 
 pub const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 pub const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";

@@ -1,9 +1,9 @@
 //! Validation of references to fields and resources of a pod, in environment variables and downward API files.
 
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::text;
 use crate::kinds::checks::Errors;
-use crate::names;
-use crate::value::text;
 
 /// Pod fields that an environment variable can refer to.
 pub const ENV_FIELDS: [&str; 9] = [

@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use super::{container_list, profiles, windows};
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{flag, get, items, text, texts};
 use crate::kinds::checks::Errors;
-use crate::names;
-use crate::value::{flag, get, items, text, texts};
 
 /// Maximum user and group ID.
 const MAX_ID: i64 = i32::MAX as i64;

@@ -7,11 +7,11 @@ use super::containers::{self, PodFacts};
 use super::security::pod_security_context;
 use super::{Holder, placement, profiles, volumes, windows};
 use crate::field::FieldError;
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{flag, get, has, int, items, text, texts};
 use crate::kinds::checks::{Errors, NameCheck};
 use crate::kinds::resources::{self, Claims};
-use crate::names;
-use crate::value::{flag, get, has, int, items, text, texts};
 
 /// Validates the pod template at `path` (`spec.template`).
 pub fn validate_template(object: &Value, path: &str, errors: &mut Errors) {

@@ -6,12 +6,12 @@ use super::paths::descending_path;
 use super::references::{field_reference, resource_reference};
 use super::{Holder, certificates};
 use crate::field::{FieldError, count};
+use crate::formats::names;
+use crate::formats::quantity::Quantity;
 use crate::json::Value;
+use crate::json::{get, has, int, items, text, texts};
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::{self, Owner};
-use crate::names;
-use crate::quantity::Quantity;
-use crate::value::{get, has, int, items, text, texts};
 
 /// Volumes of a pod by name, which its containers can mount.
 pub type Volumes<'a> = BTreeMap<&'a str, &'a Value>;

@@ -7,7 +7,7 @@ use super::container_list::with_paths;
 use super::profiles::{APP_ARMOR_OF_CONTAINER, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD};
 use super::{PREFERRED, REQUIRED};
 use crate::json::Value;
-use crate::value::{get, has, int, items, text};
+use crate::json::{get, has, int, items, text};
 
 /// Annotations without effect.
 const ANNOTATIONS: [(&str, &str); 3] = [

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::container_list::with_paths;
+use crate::formats::names;
 use crate::json::Value;
+use crate::json::{flag, get, has, text};
 use crate::kinds::checks::Errors;
-use crate::names;
-use crate::value::{flag, get, has, text};
 
 const OPTIONS: &str = "securityContext.windowsOptions";
 

@@ -73,7 +73,7 @@ impl Checker {
         let (compiled, message_error) = match ValidationRule::compile(rule) {
             Err(error) if error.path == "messageExpression" => {
                 let mut condition = rule.clone();
-                crate::value::remove(&mut condition, "messageExpression");
+                crate::json::remove(&mut condition, "messageExpression");
                 (ValidationRule::compile(&condition), Some(below(error)))
             }
             compiled => (compiled, None),

@@ -1,0 +1,9 @@
+//! Parts that the tests share: the cluster, kubectl, other programs, and example applications.
+
+pub(crate) mod examples;
+pub(crate) mod kubectl;
+pub(crate) mod load;
+pub(crate) mod local;
+pub(crate) mod oci;
+pub mod tools;
+pub(crate) mod writer;

@@ -1,0 +1,224 @@
+//! One backup of one volume, from its lock to its result in the record.
+
+use std::sync::atomic::Ordering;
+
+use client::{Api, EventType};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
+use kube::ResourceExt;
+use rules::volume_transfer::{Place, place_of};
+use rules::volumes::{claim_ref, class_of_volume};
+
+use super::baseline::{self, Baseline};
+use super::{damage, deletion, job, owner};
+use crate::backups::catalog;
+use crate::backups::lock::Lock;
+use crate::backups::operations::Operation;
+use crate::backups::repository;
+use crate::backups::repository::{CONFIG, is_id};
+use crate::backups::site::Site;
+use crate::error::VolumeError;
+use crate::identity::{Identity, backup_source};
+use crate::kinds::{Backup, BackupFailure, Record};
+use crate::protocol::JobOutcome;
+
+/// Highest [`BackupFailure::count`]. A cancelled backup gets it at once.
+pub(crate) const MAX_COUNT: u32 = 6;
+
+/// Backs a volume up, unless its record has other results than `seen`. An error means that no result was recorded.
+pub async fn run(site: &Site, volume: &PersistentVolume, seen: &Record) -> Result<(), VolumeError> {
+    let lock = Lock::new(&volume.name_any());
+    let place = backup_source(volume);
+    let activity = lock.activity(&site.options.server, place.as_ref().map(|place| place.node.as_str()));
+    let is_unchanged = |record: &Record| {
+        record.activity.is_none()
+            && record.backups.first() == seen.backups.first()
+            && record.failure == seen.failure
+            && record.completed_request == seen.completed_request
+    };
+    site.records
+        .update_if(&lock.volume, is_unchanged, |record| record.activity = Some(activity.clone()))
+        .await?;
+    let request = seen.open_request(volume).cloned();
+    let mut is_burden = false;
+    let result = match &place {
+        Some(place) => back_up(site, &lock, volume, place, request.as_deref(), &mut is_burden).await,
+        None => Err(VolumeError::NoData),
+    };
+    let failure = result.err().map(|error| {
+        let earlier = seen.failure.as_ref().map_or(0, |failure| failure.count);
+        let count =
+            if matches!(error, VolumeError::Cancelled) { MAX_COUNT } else { earlier + u32::from(is_burden) };
+        BackupFailure { at: Timestamp::now(), reason: error.to_string(), count: count.min(MAX_COUNT) }
+    });
+    let finish = |record: &mut Record| {
+        record.activity = None;
+        record.deleted_hours = 0;
+        record.failure.clone_from(&failure);
+        record.completed_request = request.clone().or(record.completed_request.take());
+    };
+    let record = lock.update(&site.records, finish).await?;
+    if let Some(warning) = record.shrinkage(SignedDuration::ZERO).filter(|_| failure.is_none()) {
+        warn(site, volume, "VolumeShrunk", warning);
+    }
+    match failure {
+        Some(failure) => warn(site, volume, "BackupFailed", format!("backup failed: {}", failure.reason)),
+        None => tracing::info!(volume = lock.volume, "backup of a volume completed"),
+    }
+    Ok(())
+}
+
+fn warn(site: &Site, volume: &PersistentVolume, reason: &str, message: String) {
+    tracing::warn!(volume = volume.name_any(), "{message}");
+    if let Some(claim) = claim_ref(volume) {
+        site.recorder.event(claim, EventType::Warning, reason, message);
+    }
+}
+
+/// Sets `is_burden` if the node has begun its job.
+async fn back_up(
+    site: &Site,
+    lock: &Lock,
+    volume: &PersistentVolume,
+    place: &Place,
+    request: Option<&str>,
+    is_burden: &mut bool,
+) -> Result<(), VolumeError> {
+    let namespace_uid = namespace_uid(site, volume).await?.unwrap_or_default();
+    let files = prepare(site, lock).await?;
+    read_back(site, lock, volume, place).await?;
+    let baseline = Baseline::begin(site, lock).await?;
+    let at = Timestamp::now();
+    let session = site.open_session(lock, files);
+    let outcome = job::run(site, lock, volume, place).await;
+    *is_burden = session.is_used.load(Ordering::Relaxed);
+    *session.is_open.write().await = false;
+    let verified = match outcome {
+        Ok(outcome) => verify(site, lock, place, &baseline, &outcome.snapshot).await.map(|()| outcome),
+        Err(error) => Err(error),
+    };
+    if let Err(error) = baseline.end(site, lock, verified.is_ok()).await {
+        return Err(verified.err().unwrap_or(error));
+    }
+    let result = match verified {
+        Ok(outcome) => {
+            let request = request.unwrap_or_default().to_owned();
+            commit(site, lock, Backup { namespace_uid, request, ..describe(volume, place, outcome, at) })
+                .await
+        }
+        Err(error) => Err(error),
+    };
+    let has_failed = result.is_err();
+    let tidy = async {
+        damage::heal(site, lock).await?;
+        deletion::prune(site, lock, has_failed).await
+    };
+    if *is_burden && let Err(error) = tidy.await {
+        warn(site, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));
+    }
+    result
+}
+
+/// Takes damaged data out of use, so that this backup sends it again.
+async fn read_back(
+    site: &Site,
+    lock: &Lock,
+    volume: &PersistentVolume,
+    place: &Place,
+) -> Result<(), VolumeError> {
+    baseline::roll_back_interrupted(site, lock).await?;
+    catalog::sync(site, &lock.volume, &[]).await?;
+    let count = damage::inspect(site, lock).await?;
+    if count > 0 {
+        let message = format!(
+            "the backup target has {count} damaged files of this volume: see `trireme volume backups`"
+        );
+        warn(site, volume, "BackupDamaged", message);
+    }
+    let activity = lock.activity(&site.options.server, Some(&place.node));
+    lock.update(&site.records, |record| record.activity = Some(activity.clone())).await.map(drop)
+}
+
+/// Returns the UID of the claim's namespace. The claim is read last, which proves that the namespace is not a later one.
+async fn namespace_uid(site: &Site, volume: &PersistentVolume) -> Result<Option<String>, VolumeError> {
+    let reference = claim_ref(volume).cloned().unwrap_or_default();
+    let (Some(namespace), Some(name)) = (&reference.namespace, &reference.name) else { return Ok(None) };
+    let owner = Api::<Namespace>::all(site.client.clone()).get_opt(namespace).await?;
+    let claim =
+        Api::<PersistentVolumeClaim>::namespaced(site.client.clone(), namespace).get_opt(name).await?;
+    Ok(claim.filter(|claim| claim.metadata.uid == reference.uid).and_then(|_| owner?.metadata.uid))
+}
+
+/// Creates the repository if it is missing, and ties the lock to it. Returns the number of its files.
+async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
+    owner::claim(site, lock).await?;
+    let storage = site.repository(&lock.volume)?;
+    let files = storage.walk().await?;
+    for file in &files {
+        if file.is_unfinished() {
+            storage.delete(&file.name).await?;
+        }
+    }
+    if !files.iter().any(|file| file.name == CONFIG) {
+        site.work(&lock.volume, Some(lock), Operation::Create).await?;
+    }
+    let config = storage.get(CONFIG, None).await?;
+    lock.config.get_or_init(|| config);
+    Ok(files.len())
+}
+
+async fn verify(
+    site: &Site,
+    lock: &Lock,
+    place: &Place,
+    baseline: &Baseline,
+    snapshot: &str,
+) -> Result<(), VolumeError> {
+    let snapshot = snapshot.to_owned();
+    if !is_id(&snapshot) || baseline.has("snapshots", &snapshot) {
+        return Err(VolumeError::Node {
+            node: place.node.clone(),
+            reason: "it reported no new snapshot".to_owned(),
+        });
+    }
+    site.work(&lock.volume, Some(lock), Operation::Verify { snapshot, baseline: baseline.0.clone() }).await?;
+    let current = site.volume(&lock.volume).await?.as_ref().and_then(place_of);
+    if current.as_ref() == Some(place) { Ok(()) } else { Err(VolumeError::Moved) }
+}
+
+/// Adds a verified backup to the catalog and the record.
+async fn commit(site: &Site, lock: &Lock, mut backup: Backup) -> Result<(), VolumeError> {
+    // The password has opened the repository, so a wrong one never replaces the stored one.
+    let password = site.keys.password(&lock.volume).await?;
+    let key = site.options.public_key.as_ref();
+    site.confirm(lock).await?;
+    repository::write_password(&site.repository(&lock.volume)?, &password, key, site.state_bytes()).await?;
+    let (record, _) = catalog::sync(site, &lock.volume, &[]).await?;
+    backup.sequence = record.backups.first().map_or(1, |last| last.sequence.saturating_add(1));
+    backup.server.clone_from(&site.options.server);
+    backup.target = lock.target.get().cloned().unwrap_or_default();
+    site.confirm(lock).await?;
+    catalog::add(site, &lock.volume, &backup).await?;
+    catalog::sync(site, &lock.volume, &[]).await.map(drop)
+}
+
+fn describe(volume: &PersistentVolume, place: &Place, outcome: JobOutcome, at: Timestamp) -> Backup {
+    let spec = volume.spec.clone().unwrap_or_default();
+    let Identity { owner, origin } = Identity::from_volume(volume);
+    Backup {
+        id: outcome.snapshot,
+        at,
+        owner,
+        origin,
+        directory: place.directory.clone(),
+        warning: outcome.warning,
+        class: class_of_volume(volume).to_owned(),
+        capacity: spec.capacity.and_then(|mut sizes| sizes.remove("storage")).unwrap_or_default().0,
+        access_modes: spec.access_modes.unwrap_or_default(),
+        node: place.node.clone(),
+        bytes: outcome.bytes,
+        sent_bytes: outcome.sent_bytes,
+        pause_ms: outcome.pause_ms,
+        ..Backup::default()
+    }
+}

@@ -1,0 +1,193 @@
+//! Deletes expired backups, the remains of failed ones, and the repositories of deleted volumes.
+//!
+//! A deletion takes the lock, and then reads the volumes of the record's readers. The relay reads such a volume, and then
+//! enters it as a reader unless a deletion has the lock. So one of them always sees the other.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use kube::ResourceExt;
+use rules::volume_transfer::{Source, Transfer};
+
+use super::{marks, owner};
+use crate::backups::catalog;
+use crate::backups::lock::{Lock, is_check};
+use crate::backups::operations::Operation;
+use crate::backups::repository::KINDS;
+use crate::backups::site::Site;
+use crate::error::VolumeError;
+use crate::identity::Origin;
+use crate::kinds::{Activity, Backup, Record};
+use crate::retention::Retention;
+
+/// Time in which the last permitted change of a run that has lost its lock reaches the target.
+const LATE_CHANGE: Duration = Duration::from_secs(30);
+
+/// Time until the leader looks again at the lock of a server that checks a repository.
+const CHECK_WAIT: Duration = Duration::from_secs(2);
+
+/// Returns the volume's open restore from a repository.
+pub(crate) fn restore_from(volume: &PersistentVolume, repository: &str) -> Option<Transfer> {
+    let transfer = Transfer::read(volume).filter(Transfer::is_open)?;
+    matches!(&transfer.source, Source::Backup(backup) if backup.repository == repository).then_some(transfer)
+}
+
+pub(crate) fn is_being_restored(site: &Site, repository: &str) -> bool {
+    site.caches.volumes.list().iter().any(|volume| restore_from(volume, repository).is_some())
+}
+
+/// Turns the lock into that of a deletion. Returns `None` if a restore needs the repository.
+pub(crate) async fn exclude_readers(site: &Site, lock: &Lock) -> Result<Option<Record>, VolumeError> {
+    // The cache also has restores that have not begun to read.
+    if is_being_restored(site, &lock.volume) {
+        return Ok(None);
+    }
+    let activity = lock.activity(&site.options.server, None);
+    let record = lock.update(&site.records, |record| record.activity = Some(activity.clone())).await?;
+    for reader in &record.readers {
+        if site.volume(reader).await?.is_some_and(|volume| restore_from(&volume, &lock.volume).is_some()) {
+            return Ok(None);
+        }
+    }
+    lock.update(&site.records, |record| record.readers.clear()).await.map(Some)
+}
+
+async fn forget(site: &Site, lock: &Lock, ids: &BTreeSet<String>) -> Result<(), VolumeError> {
+    let catalog = site.catalog(&lock.volume)?;
+    for id in ids {
+        site.confirm(lock).await?;
+        if catalog.size(id).await?.is_some() {
+            catalog.delete(id).await?;
+        }
+    }
+    lock.update(&site.records, |record| record.backups.retain(|backup| !ids.contains(&backup.id)))
+        .await
+        .map(drop)
+}
+
+/// Returns the IDs of the backups from which existing volumes were restored, until those have a backup of their own.
+fn origins_in_use(site: &Site) -> BTreeSet<String> {
+    let needed = |volume: &PersistentVolume| {
+        let origin = Origin::from_volume(volume)?;
+        let is_own = |backup: &Backup| backup.follows(origin.generation()) && backup.is_sound();
+        (!site.records.cached_one(&volume.name_any()).backups.iter().any(is_own)).then_some(origin.backup)
+    };
+    site.caches.volumes.list().iter().filter_map(|volume| needed(volume)).collect()
+}
+
+/// Returns the IDs of the backups whose retention has ended. A damaged one takes the place of no other.
+pub(crate) fn expired(
+    retention: Retention,
+    backups: &[&Backup],
+    held: &BTreeSet<String>,
+) -> BTreeSet<String> {
+    let mut ids = BTreeSet::from_iter(backups.iter().filter(|own| !own.is_pinned).map(|own| own.id.clone()));
+    for counted in [backups.to_vec(), backups.iter().copied().filter(|own| own.is_sound()).collect()] {
+        let stays = retention.keeps(&Vec::from_iter(counted.iter().map(|own| own.at)));
+        for (backup, _) in counted.iter().zip(stays).filter(|(_, stays)| *stays) {
+            ids.remove(&backup.id);
+        }
+    }
+    &ids - held
+}
+
+/// Deletes expired backups and unused data after a run. A snapshot that has neither a mark nor an expired entry stays.
+pub(crate) async fn prune(site: &Site, lock: &Lock, has_failed: bool) -> Result<(), VolumeError> {
+    let retention = site.label().await?.and_then(|label| label.retention).filter(|_| !has_failed);
+    let complete = catalog::ids(site, &lock.volume).await?;
+    let select = |record: &Record| {
+        // Backups that no server has leave the record in their turn.
+        let counted = record.backups.iter().filter(|own| complete.contains(&own.id) || !own.is_available());
+        retention.map(|own| expired(own, &Vec::from_iter(counted), &origins_in_use(site))).unwrap_or_default()
+    };
+    let mut unwanted = BTreeSet::new();
+    for id in marks::list(site, lock, "snapshots").await? {
+        if complete.contains(&id) {
+            marks::remove(site, lock, "snapshots", &id).await?;
+        } else {
+            unwanted.insert(id);
+        }
+    }
+    if unwanted.is_empty() && !has_failed && select(&site.records.read(&lock.volume).await?).is_empty() {
+        return Ok(());
+    }
+    // No pin is added while the lock is that of a deletion.
+    let Some(record) = exclude_readers(site, lock).await? else { return Ok(()) };
+    let expired = select(&record);
+    for id in expired.intersection(&complete) {
+        site.confirm(lock).await?;
+        marks::add(site, lock, "snapshots", id).await?;
+        unwanted.insert(id.clone());
+    }
+    forget(site, lock, &expired).await?;
+    for id in &unwanted {
+        marks::delete_file(site, lock, "snapshots", id).await?;
+    }
+    site.work(&lock.volume, Some(lock), Operation::Prune).await.map(drop)
+}
+
+/// Deletes this server's backups of a deleted volume. Returns the record if it has done so.
+pub(crate) async fn remove(site: &Site, volume: &str) -> Result<Option<Record>, VolumeError> {
+    let lock = Lock::new(volume);
+    let take = |record: &mut Record| record.activity = Some(lock.activity(&site.options.server, None));
+    site.records
+        .update_if(volume, |record| record.activity.is_none() && record.deleted_hours > 0, take)
+        .await?;
+    let removed = remove_files(site, &lock).await;
+    let record = lock.update(&site.records, |record| record.activity = None).await?;
+    Ok(removed?.then_some(record))
+}
+
+async fn remove_files(site: &Site, lock: &Lock) -> Result<bool, VolumeError> {
+    let Some(record) = exclude_readers(site, lock).await? else { return Ok(false) };
+    let held = origins_in_use(site);
+    if site.volume(&lock.volume).await?.is_some()
+        || record.backups.iter().any(|backup| backup.is_pinned || held.contains(&backup.id))
+    {
+        return Ok(false);
+    }
+    if site.label().await?.is_none() {
+        return Ok(true);
+    }
+    owner::claim(site, lock).await?;
+    let ids = catalog::ids(site, &lock.volume).await?;
+    for id in &ids {
+        marks::add(site, lock, "snapshots", id).await?;
+    }
+    forget(site, lock, &ids).await?;
+    let origins = site.root()?.below("origins");
+    if origins.size(&lock.volume).await?.is_some() {
+        origins.delete(&lock.volume).await?;
+    }
+    let repository = site.repository(&lock.volume)?;
+    let mut files = repository.walk().await?;
+    files
+        .sort_by_key(|file| KINDS.iter().position(|kind| file.name.starts_with(kind)).unwrap_or(KINDS.len()));
+    for file in files {
+        site.confirm(lock).await?;
+        repository.delete(&file.name).await?;
+    }
+    repository.remove_empty_directories().await?;
+    site.catalog(&lock.volume)?.remove_empty_directories().await?;
+    Ok(true)
+}
+
+/// Frees a lock that no run of this leader holds.
+pub(crate) async fn break_lock(site: &Site, volume: &str, held: &Activity) -> Result<(), VolumeError> {
+    let mut lock = Lock { id: held.id.clone(), ..Lock::new(volume) };
+    if is_check(held) && site.servers().await?.iter().any(|server| server.name == held.server) {
+        tokio::time::sleep(CHECK_WAIT).await;
+        return Ok(());
+    }
+    if held.node.is_none() {
+        // The removal of a repository can end meanwhile. A longer one continues with the next scan.
+        tokio::time::sleep(LATE_CHANGE).await;
+        let own = Lock::new(volume);
+        lock.update(&site.records, |record| record.activity = Some(own.activity(&site.options.server, None)))
+            .await?;
+        tokio::time::sleep(LATE_CHANGE).await;
+        lock = own;
+    }
+    lock.update(&site.records, |record| record.activity = None).await.map(drop)
+}

@@ -1,0 +1,37 @@
+//! Marks of the snapshots and indexes that may be deleted, in `disposable/` of their repository.
+//!
+//! A file gets its mark before a run adds it, or before its backup expires. It loses the mark when a backup needs it, or after
+//! its deletion. So the next leader can finish an interrupted run, and a file of unknown origin is never deleted.
+
+use crate::backups::lock::Lock;
+use crate::backups::repository;
+use crate::backups::repository::file_path;
+use crate::backups::site::Site;
+use crate::error::VolumeError;
+use backup::Storage;
+
+fn directory(site: &Site, lock: &Lock) -> Result<Storage, VolumeError> {
+    Ok(site.repository(&lock.volume)?.below("disposable"))
+}
+
+pub(crate) async fn add(site: &Site, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
+    Ok(directory(site, lock)?.put(&file_path(kind, id), lock.id.as_bytes(), site.state_bytes()).await?)
+}
+
+/// Returns the IDs of the marked files of one kind.
+pub(crate) async fn list(site: &Site, lock: &Lock, kind: &str) -> Result<Vec<String>, VolumeError> {
+    Ok(repository::list(&directory(site, lock)?, kind).await?.into_iter().map(|file| file.id).collect())
+}
+
+/// Removes a mark, and keeps its file.
+pub(crate) async fn remove(site: &Site, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
+    site.confirm(lock).await?;
+    Ok(directory(site, lock)?.delete(&file_path(kind, id)).await?)
+}
+
+/// Deletes a marked file, and then its mark.
+pub(crate) async fn delete_file(site: &Site, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
+    site.confirm(lock).await?;
+    site.repository(&lock.volume)?.delete(&file_path(kind, id)).await?;
+    remove(site, lock, kind, id).await
+}

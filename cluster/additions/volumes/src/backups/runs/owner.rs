@@ -1,0 +1,95 @@
+//! Makes this cluster the only one that changes its target.
+//!
+//! A restored cluster and its original have the same directory. The one that is not the owner writes a challenge, and takes the
+//! target over unless the owner deletes that in time. A run checks the owner before each change, so a late owner does no harm.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crate::backups::label;
+use crate::backups::label::Label;
+use crate::backups::lock::Lock;
+use crate::backups::site::Site;
+use crate::error::VolumeError;
+use crate::retention::Retention;
+
+const CHALLENGE: &str = "takeover";
+const GUARD_INTERVAL: Duration = Duration::from_secs(15);
+const CHALLENGE_WAIT: Duration = Duration::from_secs(45);
+/// Number of backups that release 0.4 keeps by default.
+const EARLIER_COUNT: usize = 12;
+
+/// Creates or takes over the target if that is needed, stores the retention, and ties the lock to the target.
+pub(crate) async fn claim(site: &Site, lock: &Lock) -> Result<(), VolumeError> {
+    let _only_one = site.claiming.lock().await;
+    let old = site.label().await?.unwrap_or_default();
+    let owners = (site.membership)().ids;
+    if !old.permits(&owners) && !site.volumes.is_private {
+        challenge(site, lock).await?;
+    }
+    let id = if old.id.is_empty() { format!("{:016x}", rand::random::<u64>()) } else { old.id.clone() };
+    let new = Label { id, owners, retention: Some(retention(site, &old).await?) };
+    if new != old {
+        // The disk may have been mounted meanwhile.
+        if site.label().await?.unwrap_or_default() != old {
+            return Err(VolumeError::Replaced);
+        }
+        site.root()?.put(label::FILE, &serde_json::to_vec_pretty(&new)?, site.state_bytes()).await?;
+    }
+    lock.target.get_or_init(|| new.id);
+    Ok(())
+}
+
+async fn challenge(site: &Site, lock: &Lock) -> Result<(), VolumeError> {
+    site.root()?.put(CHALLENGE, lock.id.as_bytes(), site.state_bytes()).await?;
+    tokio::time::sleep(CHALLENGE_WAIT).await;
+    let root = site.root()?;
+    if root.size(CHALLENGE).await?.is_none() || root.get(CHALLENGE, None).await? != lock.id.as_bytes() {
+        return Err(VolumeError::NotOwner(site.options.target.to_string()));
+    }
+    tracing::info!(target = %site.options.target, "took over the volume backups of an earlier cluster");
+    Ok(root.delete(CHALLENGE).await?)
+}
+
+/// Returns the retention that the options ask for. Without any, the stored one stays, and no existing backup expires at once.
+async fn retention(site: &Site, label: &Label) -> Result<Retention, VolumeError> {
+    match (site.volumes.retention, label.retention, site.volumes.count) {
+        (Some(retention), ..) | (None, Some(retention), None) => Ok(retention),
+        (None, Some(stored), Some(count)) => Ok(stored.with_last(count)),
+        (None, None, Some(count)) => Ok(Retention::from_count(count)),
+        (None, None, None) => {
+            let mut counts = HashMap::<String, usize>::new();
+            for file in site.root()?.below("catalog").walk().await? {
+                *counts.entry(file.name.split('/').next().unwrap_or_default().to_owned()).or_default() += 1;
+            }
+            let most = counts.into_values().max().unwrap_or(0);
+            Ok(Retention::DEFAULT.with_last(most.max(EARLIER_COUNT)))
+        }
+    }
+}
+
+/// Deletes the challenges to this cluster's ownership. Never returns.
+pub(crate) async fn guard(site: &Site) {
+    if site.volumes.is_private {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(GUARD_INTERVAL).await;
+        if !site.records.is_empty()
+            && let Err(error) = defend(site).await
+        {
+            tracing::debug!(%error, "cannot look for another cluster in the backup target");
+        }
+    }
+}
+
+async fn defend(site: &Site) -> Result<(), VolumeError> {
+    let root = site.root()?;
+    if root.size(CHALLENGE).await?.is_some()
+        && site.label().await?.is_some_and(|label| label.permits(&(site.membership)().ids))
+    {
+        tracing::warn!(target = %site.options.target, "another cluster has tried to write volume backups here");
+        root.delete(CHALLENGE).await?;
+    }
+    Ok(())
+}

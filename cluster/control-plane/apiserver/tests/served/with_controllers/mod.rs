@@ -1,0 +1,8 @@
+//! Effects that need controllers or the scheduler beside a server.
+
+mod autoscalers;
+mod combined;
+mod deletions;
+mod devices;
+mod jobs;
+mod storage_versions;

@@ -1,0 +1,87 @@
+//! The annotations of `kube-system` that select behaviour which has changed between releases.
+//!
+//! A new or imported cluster gets them with the behaviour of Kubernetes. A cluster of an earlier release lacks them, and keeps its
+//! behaviour. So the loss of one would change a running cluster, and it cannot be removed.
+
+use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
+use api::json::Value;
+use api::{FieldError, Status};
+use jiff::tz::TimeZone;
+
+use crate::admission::Attributes;
+
+const NAMESPACE: &str = "kube-system";
+
+struct Setting {
+    key: &'static str,
+    of_new_cluster: &'static str,
+    /// Returns the error of an invalid value in a field.
+    validate: fn(String, &str) -> Option<FieldError>,
+}
+
+/// The controllers have the keys of fencing in `rules::fencing`.
+const SETTINGS: &[Setting] = &[
+    Setting { key: "trireme.io/fence-by-default", of_new_cluster: "false", validate: boolean },
+    Setting { key: "trireme.io/fence-by-toleration", of_new_cluster: "false", validate: boolean },
+    Setting { key: CRON_TIME_ZONE, of_new_cluster: LOCAL_TIME_ZONE, validate: time_zone },
+];
+
+/// Adds the settings of a new cluster to its namespace `kube-system`, unless that has valid ones.
+pub fn initialize_cluster_settings(namespace: &mut Value) {
+    if api::meta::name(namespace) != NAMESPACE {
+        return;
+    }
+    for setting in SETTINGS {
+        if setting.value(namespace).is_none_or(|value| setting.error(value).is_some()) {
+            namespace["metadata"]["annotations"][setting.key] = setting.of_new_cluster.into();
+        }
+    }
+}
+
+/// Includes the subresources, which can change annotations, too.
+pub(crate) fn is_target(attributes: &Attributes<'_>) -> bool {
+    attributes.is_namespaces() && attributes.name == NAMESPACE
+}
+
+/// Restores the stored values in an update that lacks them.
+pub(crate) fn keep(attributes: &Attributes<'_>, namespace: &mut Value) {
+    for setting @ Setting { key, .. } in SETTINGS {
+        let stored = attributes.old.and_then(|old| setting.value(old));
+        let Some(stored) = stored.filter(|_| setting.value(namespace).is_none()) else { continue };
+        namespace["metadata"]["annotations"][*key] = stored.into();
+        if let Some(notes) = attributes.notes() {
+            notes.warn(format!("the annotation {key} cannot be removed, and keeps the value {stored}"));
+        }
+    }
+}
+
+/// Refuses new values that are invalid.
+pub(crate) fn check(attributes: &Attributes<'_>, namespace: &Value) -> Result<(), Status> {
+    let error = |setting: &Setting| {
+        let stored = attributes.old.and_then(|old| setting.value(old));
+        setting.error(setting.value(namespace).filter(|value| stored != Some(value))?)
+    };
+    let errors: Vec<FieldError> = SETTINGS.iter().filter_map(error).collect();
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Namespace", NAMESPACE, errors)) }
+}
+
+impl Setting {
+    fn value<'a>(&self, namespace: &'a Value) -> Option<&'a str> {
+        namespace["metadata"]["annotations"][self.key].as_str()
+    }
+
+    fn error(&self, value: &str) -> Option<FieldError> {
+        (self.validate)(format!("metadata.annotations[{}]", self.key), value)
+    }
+}
+
+fn boolean(field: String, value: &str) -> Option<FieldError> {
+    let values = ["false", "true"];
+    (!values.contains(&value)).then(|| FieldError::not_supported(field, value, values))
+}
+
+fn time_zone(field: String, value: &str) -> Option<FieldError> {
+    let is_known = TimeZone::get(value).is_ok_and(|zone| zone.iana_name() == Some(value));
+    let detail = format!("must be {LOCAL_TIME_ZONE}, or a time zone such as UTC or Europe/Berlin");
+    (value != LOCAL_TIME_ZONE && !is_known).then(|| FieldError::invalid(field, value, detail))
+}

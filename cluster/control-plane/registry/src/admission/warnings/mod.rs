@@ -1,0 +1,7 @@
+//! Warnings about objects that are stored, but have less effect than their author expects.
+
+pub(crate) mod cluster_policies;
+pub(crate) mod dns_config;
+pub(crate) mod ignored_fields;
+pub(crate) mod misspelled_keys;
+pub(crate) mod unserved;

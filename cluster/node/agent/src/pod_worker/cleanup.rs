@@ -1,0 +1,92 @@
+//! Removal of everything that a pod has on the node.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use network::PodNetwork;
+use runtime::Runtime;
+
+use crate::common::blocking;
+use crate::common::metrics::Metrics;
+use crate::devices::DeviceManager;
+use crate::logs::{self, LogHistory, LogLinks};
+use crate::volumes::Layout;
+use crate::volumes::persistent::csi::Csi;
+use crate::volumes::persistent::iscsi::Iscsi;
+
+/// Removes sandboxes, networks, volumes and files of pods.
+pub struct PodCleanup {
+    pub runtime: Arc<Runtime>,
+    pub network: Arc<dyn PodNetwork>,
+    pub csi: Arc<Csi>,
+    pub iscsi: Arc<Iscsi>,
+    pub devices: Arc<DeviceManager>,
+    pub layout: Layout,
+    pub metrics: Metrics,
+    pub log_links: LogLinks,
+    pub log_history: LogHistory,
+}
+
+impl PodCleanup {
+    /// Removes sandbox, network and volumes. Logs and ended containers remain.
+    pub async fn remove_sandbox(&self, uid: &str) -> Result<(), String> {
+        let stopped = self.metrics.operation("stop_podsandbox", self.runtime.stop_sandbox(uid)).await;
+        stopped.map_err(|e| e.to_string())?;
+        self.network.detach(uid).await.map_err(|e| e.to_string())?;
+        self.release(uid).await?;
+        let layout = self.layout.clone();
+        let uid = uid.to_owned();
+        // The last unmount of a file system waits for its storage.
+        blocking::run_apart(move || layout.remove_volumes(&uid)).await.flatten().map_err(|e| e.to_string())
+    }
+
+    /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the others.
+    pub async fn release(&self, uid: &str) -> Result<(), String> {
+        let layout = self.layout.clone();
+        let id = uid.to_owned();
+        blocking::run_apart(move || layout.hide_by_claim(&id)).await.flatten().map_err(|e| e.to_string())?;
+        let (csi, iscsi, devices) =
+            tokio::join!(self.csi.unmount_all(uid), self.iscsi.unmount_all(uid), self.devices.release(uid));
+        csi.map_err(|e| e.to_string()).and(iscsi.map_err(|e| e.to_string())).and(devices)
+    }
+
+    /// Removes an ended container and its logs.
+    pub async fn remove_container(&self, id: &str) -> Result<(), String> {
+        let log_path = self.runtime.container(id).map(|c| c.log_path);
+        self.runtime.remove_container(id).await.map_err(|e| e.to_string())?;
+        let links = self.log_links.clone();
+        let history = self.log_history.clone();
+        blocking::run(move || {
+            if let Some((path, pod_dir)) =
+                log_path.as_deref().and_then(|path| Some((path, path.ancestors().nth(2)?)))
+            {
+                history.retain(pod_dir, |file| logs::files::belongs_to(file, path));
+                logs::files::remove_container(path)?;
+            }
+            links.remove_dead()
+        })
+        .await
+    }
+
+    /// Removes everything that remains after [`Self::remove_sandbox`]: containers, directory and logs.
+    pub async fn purge(&self, uid: &str, log_dir: &Path) {
+        if let Err(error) = self.runtime.remove_sandbox(uid).await {
+            tracing::warn!(uid, %error, "sandbox not removed");
+        }
+        let layout = self.layout.clone();
+        let log_dir = log_dir.to_owned();
+        let id = uid.to_owned();
+        let links = self.log_links.clone();
+        let history = self.log_history.clone();
+        let removed = blocking::run(move || {
+            history.retain(&log_dir, |_| true);
+            // The logs first: those of pods without a directory are never removed.
+            logs::files::remove_pod(&log_dir)?;
+            layout.remove_pod(&id)?;
+            links.remove_dead()
+        });
+        if let Err(error) = removed.await {
+            tracing::warn!(uid, %error, "pod directory or logs not removed");
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Measures and limits the disk space of directories.
+
+pub(crate) mod meter;
+pub mod quota;
+pub(crate) mod walk;

@@ -1,0 +1,10 @@
+//! Formats of single values: names, durations, quantities, base64, PEM and regular expressions.
+
+pub mod amounts;
+pub mod byte_string;
+pub mod duration;
+pub mod go_regex;
+pub mod names;
+pub mod pattern;
+pub mod pem;
+pub mod quantity;

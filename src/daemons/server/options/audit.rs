@@ -1,0 +1,155 @@
+//! Audit options of `trireme server`.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use apiserver::{AuditConfig, AuditMode, LogConfig, Truncation, WebhookConfig};
+
+use super::Options;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Merges the audit options of flags and configuration file. Flags override the file.
+pub fn config(flags: &Options, file: &Options) -> Result<Option<AuditConfig>> {
+    let log = log(flags, file)?;
+    let webhook = webhook(flags, file)?;
+    let policy = flags.audit_policy_file.clone().or_else(|| file.audit_policy_file.clone());
+    match policy {
+        None if log.is_some() || webhook.is_some() => {
+            bail!("--audit-log-path and --audit-webhook-config-file require --audit-policy-file")
+        }
+        None => Ok(None),
+        Some(_) if log.is_none() && webhook.is_none() => {
+            bail!("--audit-policy-file requires --audit-log-path or --audit-webhook-config-file")
+        }
+        Some(policy_file) => Ok(Some(AuditConfig { policy_file, log, webhook })),
+    }
+}
+
+fn log(flags: &Options, file: &Options) -> Result<Option<LogConfig>> {
+    let Some(path) = flags.audit_log_path.as_ref().or(file.audit_log_path.as_ref()) else { return Ok(None) };
+    let mut log = LogConfig::new(path);
+    if let Some(days) = flags.audit_log_maxage.or(file.audit_log_maxage) {
+        log.rotation.max_age = DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX));
+    }
+    if let Some(mib) = flags.audit_log_maxsize.or(file.audit_log_maxsize) {
+        log.rotation.max_bytes = mib.saturating_mul(1 << 20);
+    }
+    log.rotation.max_backups = flags.audit_log_maxbackup.or(file.audit_log_maxbackup).unwrap_or(0);
+    if let Some(mode) = flags.audit_log_mode.as_ref().or(file.audit_log_mode.as_ref()) {
+        log.mode = parse_mode("--audit-log-mode", mode)?;
+    }
+    log.truncation = truncation([flags, file].map(|o| Truncate {
+        backend: "log",
+        enabled: o.audit_log_truncate_enabled,
+        event: o.audit_log_truncate_max_event_size,
+        batch: o.audit_log_truncate_max_batch_size,
+    }))?;
+    Ok(Some(log))
+}
+
+fn webhook(flags: &Options, file: &Options) -> Result<Option<WebhookConfig>> {
+    let path = flags.audit_webhook_config_file.as_ref().or(file.audit_webhook_config_file.as_ref());
+    let Some(path) = path else { return Ok(None) };
+    let mut webhook = WebhookConfig::new(path);
+    if let Some(mode) = flags.audit_webhook_mode.as_ref().or(file.audit_webhook_mode.as_ref()) {
+        webhook.mode = parse_mode("--audit-webhook-mode", mode)?;
+    }
+    let batching = &mut webhook.batching;
+    let buffer = flags.audit_webhook_batch_buffer_size.or(file.audit_webhook_batch_buffer_size);
+    batching.buffer = buffer.unwrap_or(batching.buffer);
+    let max_size = flags.audit_webhook_batch_max_size.or(file.audit_webhook_batch_max_size);
+    batching.max_size = max_size.unwrap_or(batching.max_size);
+    let wait = flags.audit_webhook_batch_max_wait.or(file.audit_webhook_batch_max_wait);
+    batching.max_wait =
+        wait.map_or(batching.max_wait, |s| api::formats::duration::seconds(s.try_into().unwrap_or(i64::MAX)));
+    webhook.truncation = truncation([flags, file].map(|o| Truncate {
+        backend: "webhook",
+        enabled: o.audit_webhook_truncate_enabled,
+        event: o.audit_webhook_truncate_max_event_size,
+        batch: o.audit_webhook_truncate_max_batch_size,
+    }))?;
+    Ok(Some(webhook))
+}
+
+/// Truncation options of one audit backend.
+struct Truncate {
+    backend: &'static str,
+    enabled: Option<bool>,
+    event: Option<usize>,
+    batch: Option<usize>,
+}
+
+/// Merges the options; flags override the file. As in Kubernetes, sizes are validated even if truncation is disabled.
+fn truncation([flags, file]: [Truncate; 2]) -> Result<Option<Truncation>> {
+    let default = Truncation::default();
+    let event = flags.event.or(file.event).unwrap_or(default.max_event_bytes);
+    let batch = flags.batch.or(file.batch).unwrap_or(default.max_batch_bytes);
+    let name = format!("--audit-{}-truncate-max", flags.backend);
+    if event == 0 {
+        bail!("{name}-event-size must be a positive number");
+    }
+    if batch < event {
+        bail!("{name}-batch-size {batch} must not be less than {name}-event-size {event}");
+    }
+    let enabled = flags.enabled.or(file.enabled).unwrap_or(false);
+    Ok(enabled.then_some(Truncation { max_event_bytes: event, max_batch_bytes: batch }))
+}
+
+fn parse_mode(option: &str, mode: &str) -> Result<AuditMode> {
+    Ok(match mode {
+        "batch" => AuditMode::Batch,
+        "blocking" => AuditMode::Blocking,
+        "blocking-strict" => AuditMode::BlockingStrict,
+        other => bail!("invalid {option} {other:?}: must be batch, blocking or blocking-strict"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(yaml: &str) -> Options {
+        serde_saphyr::from_str(yaml).unwrap()
+    }
+
+    #[test]
+    fn flags_override_the_file() {
+        let file = "auditPolicyFile: p.yaml\nauditLogPath: a.log\nauditLogMaxsize: 5\nauditLogMaxage: 2\nauditLogMode: batch\n";
+        let found = config(&options("auditLogPath: b.log\nauditWebhookConfigFile: w"), &options(file));
+        let found = found.unwrap().unwrap();
+        let log = found.log.unwrap();
+        assert_eq!((log.path.to_str(), log.mode), (Some("b.log"), AuditMode::Batch));
+        assert_eq!((log.rotation.max_bytes, log.rotation.max_age), (5 << 20, DAY * 2));
+        assert_eq!(found.webhook.unwrap().batching.max_size, 400);
+    }
+
+    #[test]
+    fn truncation_is_disabled_by_default() {
+        let read = |more: &str| {
+            let text = format!("auditPolicyFile: p\nauditWebhookConfigFile: w\nauditLogPath: l\n{more}");
+            let found = config(&options(&text), &options("auditWebhookTruncateMaxEventSize: 5")).ok()??;
+            Some((found.log.unwrap().truncation, found.webhook.unwrap().truncation))
+        };
+        assert_eq!(read(""), Some((None, None)));
+        assert_eq!(
+            read("auditLogTruncateEnabled: true\nauditWebhookTruncateEnabled: true"),
+            Some((
+                Some(Truncation { max_event_bytes: 102_400, max_batch_bytes: 10_485_760 }),
+                Some(Truncation { max_event_bytes: 5, max_batch_bytes: 10_485_760 }),
+            ))
+        );
+        for invalid in ["auditLogTruncateMaxEventSize: 0", "auditWebhookTruncateMaxBatchSize: 4"] {
+            assert_eq!(read(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn incomplete_options_are_errors() {
+        for yaml in ["auditLogPath: a.log", "auditPolicyFile: p.yaml", "auditLogPath: a\nauditLogMode: fast"]
+        {
+            assert!(config(&options(yaml), &Options::default()).is_err(), "{yaml}");
+        }
+        assert!(config(&Options::default(), &Options::default()).unwrap().is_none());
+    }
+}

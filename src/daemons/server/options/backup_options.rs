@@ -1,0 +1,140 @@
+//! Options for backups.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use backup::{PublicKey, Schedule, Target};
+use serde::{Deserialize, Serialize};
+use volumes::Retention;
+
+const DEFAULT_SCHEDULE: &str = "0 */6 * * *";
+pub(crate) const DEFAULT_RETENTION: usize = 12;
+/// Directory of the backups in a server's data directory.
+const DEFAULT_DIR: &str = "backups";
+
+/// Part of the options of `trireme server`. All servers need the same values: those of the leader apply.
+#[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase", default)]
+#[command(next_help_heading = "Backups")]
+pub struct BackupOptions {
+    /// When to back up the cluster: a cron expression in UTC, an interval such as 12h, or off [default: 0 */6 * * *].
+    #[arg(long, value_name = "SCHEDULE")]
+    backup_schedule: Option<String>,
+    /// Number of backups to keep: of the cluster, and as the rule `last` of each volume [default: 12].
+    #[arg(long, value_name = "N")]
+    backup_retention: Option<usize>,
+    /// Directory for backups, or s3://BUCKET/PREFIX [default: backups in the data directory].
+    #[arg(long, value_name = "TARGET")]
+    backup_target: Option<String>,
+    /// Public key that backups are encrypted with, required outside of the data directory. `trireme admin snapshot
+    /// create-key` creates it [default: not encrypted].
+    #[arg(long, value_name = "KEY")]
+    backup_public_key: Option<String>,
+    /// Backups of each volume to keep, by the rules last, hourly, daily, weekly and monthly. It is stored in the target
+    /// [default: the stored one, else last=12,hourly=24,daily=31].
+    #[arg(long, value_name = "RULES")]
+    volume_backup_retention: Option<String>,
+    /// When to try a restore of each volume's last backup, which reads all of it. Like --backup-schedule [default: off].
+    #[arg(long, value_name = "SCHEDULE")]
+    volume_verify_schedule: Option<String>,
+}
+
+/// Resolved options, with defaults.
+#[derive(Clone, Debug)]
+pub struct BackupSettings {
+    pub schedule: Schedule,
+    pub retention: Option<usize>,
+    pub target: Target,
+    pub public_key: Option<PublicKey>,
+    pub volume_retention: Option<Retention>,
+    pub trials: Schedule,
+}
+
+impl BackupOptions {
+    /// Merges the options, validates them and fills in the defaults. Flags override the file.
+    pub fn resolve(&self, file: &Self, data_dir: &Path) -> Result<BackupSettings> {
+        let schedule = self.backup_schedule.as_ref().or(file.backup_schedule.as_ref());
+        let retention = self.backup_retention.or(file.backup_retention);
+        if retention == Some(0) {
+            bail!(
+                "invalid --backup-retention 0: must be at least 1. `--backup-schedule off` disables backups"
+            );
+        }
+        let target = match self.backup_target.as_ref().or(file.backup_target.as_ref()) {
+            Some(target) => target.parse().context("--backup-target")?,
+            None => Target::Directory(std::path::absolute(data_dir.join(DEFAULT_DIR))?),
+        };
+        let key = self.backup_public_key.as_ref().or(file.backup_public_key.as_ref());
+        let public_key = key.map(|key| key.parse()).transpose().context("--backup-public-key")?;
+        if public_key.is_none() && backup::requires_key(&target, data_dir) {
+            bail!(
+                "--backup-target {target} requires --backup-public-key: backups contain the cluster's private keys, and must \
+                 be encrypted outside of the data directory. `trireme admin snapshot create-key FILE` creates a key"
+            );
+        }
+        let rules = self.volume_backup_retention.as_ref().or(file.volume_backup_retention.as_ref());
+        let trials = self.volume_verify_schedule.as_ref().or(file.volume_verify_schedule.as_ref());
+        Ok(BackupSettings {
+            volume_retention: rules
+                .map(|rules| rules.parse())
+                .transpose()
+                .context("--volume-backup-retention")?,
+            trials: trials.map_or("off", String::as_str).parse().context("--volume-verify-schedule")?,
+            schedule: schedule
+                .map_or(DEFAULT_SCHEDULE, String::as_str)
+                .parse()
+                .context("--backup-schedule")?,
+            retention,
+            target,
+            public_key,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(schedule: &str, target: &str, key: &str) -> BackupOptions {
+        let given = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+        BackupOptions {
+            backup_schedule: given(schedule),
+            backup_target: given(target),
+            backup_public_key: given(key),
+            ..BackupOptions::default()
+        }
+    }
+
+    #[test]
+    fn the_default_target_needs_no_key() {
+        for data_dir in ["/data", "data", "../data"] {
+            let resolved = BackupOptions::default().resolve(&BackupOptions::default(), Path::new(data_dir));
+            assert!(resolved.is_ok(), "{data_dir}: {resolved:?}");
+        }
+    }
+
+    #[test]
+    fn keys_leave_the_data_directory_only_encrypted() {
+        let key = backup::PrivateKey::generate().public().to_string();
+        let cases = [
+            (options("", "", ""), "/data/backups", ""),
+            (options("12h", "/data/elsewhere", ""), "/data/elsewhere", ""),
+            (options("", "/srv", ""), "", "requires --backup-public-key"),
+            (options("", "/data/../srv", ""), "", "requires --backup-public-key"),
+            (options("", "s3://b/p", ""), "", "requires --backup-public-key"),
+            (options("", "s3://b/p", &key), "s3://b/p", ""),
+            (options("", "s3://b/p", "age1x"), "", "--backup-public-key"),
+            (options("often", "", ""), "", "--backup-schedule"),
+            (BackupOptions { backup_retention: Some(0), ..options("", "", "") }, "", "off"),
+        ];
+        for (options, target, error) in cases {
+            let resolved = options.resolve(&BackupOptions::default(), Path::new("/data"));
+            let in_file = BackupOptions::default().resolve(&options, Path::new("/data"));
+            assert_eq!(resolved.is_ok(), in_file.is_ok());
+            match resolved {
+                Ok(settings) => assert_eq!(settings.target.to_string(), target, "{options:?}"),
+                Err(found) => assert!(!error.is_empty() && format!("{found:#}").contains(error), "{found:#}"),
+            }
+        }
+    }
+}

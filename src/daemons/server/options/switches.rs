@@ -1,0 +1,40 @@
+//! Enabled parts of a server: `--controllers` and `--runtime-config`.
+
+use anyhow::{Result, anyhow};
+use apiserver::RuntimeConfig;
+use controllers::Selection;
+
+use super::Options;
+
+pub(crate) struct Switches {
+    pub controllers: Selection,
+    runtime_config: RuntimeConfig,
+}
+
+impl Switches {
+    /// Merges and validates the options. Flags override the file.
+    pub(crate) fn resolve(flags: &Options, file: &Options) -> Result<Self> {
+        let mut names =
+            flags.controllers.clone().or(file.controllers.clone()).unwrap_or(vec!["*".to_owned()]);
+        if !names.is_empty() && names.iter().all(|name| name.starts_with('-')) {
+            tracing::warn!("--controllers enables no controller: add `*` to run all that it does not name");
+        }
+        if flags.disable_gateway_controller || file.disable_gateway_controller {
+            names.insert(0, "-gateway".to_owned());
+        }
+        let apis = if flags.runtime_config.is_empty() { &file.runtime_config } else { &flags.runtime_config };
+        Ok(Self {
+            controllers: Selection::parse(&names).map_err(|why| anyhow!("invalid --controllers: {why}"))?,
+            runtime_config: RuntimeConfig::parse(apis)
+                .map_err(|why| anyhow!("invalid --runtime-config: {why}"))?,
+        })
+    }
+
+    /// Writes the switches to the API server's configuration, which creates some objects of controllers.
+    pub(crate) fn apply(&self, config: &mut apiserver::Config) {
+        config.runtime_config = self.runtime_config.clone();
+        config.has_gateway_controller = self.controllers.has("gateway");
+        config.has_default_storage_class = self.controllers.has("default-storage-class");
+        config.admission.omits_default_account = !self.controllers.has("serviceaccount");
+    }
+}

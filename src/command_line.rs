@@ -6,15 +6,14 @@ use anyhow::Result;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::{
-    admin, check, config, console, envtest, history, image, logs, node, reset, status, upgrade, why,
-};
-use crate::daemons::{agent, balancer, gateway, server, with_agent};
-use crate::local::local_cluster::user_namespace::members;
-use crate::local::{chaos, down, list, saved, shell, up};
+use crate::commands::{admin, check, config, console, envtest, image, logs, node, reset, status, upgrade};
+use crate::daemons::{agent, gateway, server, with_agent};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
 use crate::support::{help, tips};
+use local::balancer;
+use local::local_cluster::user_namespace::members;
+use local::{chaos, down, list, saved, shell, up};
 
 const EXAMPLES: &str = "Try:
   trireme local up      start a cluster on this machine (short: trireme up)
@@ -82,11 +81,11 @@ enum Command {
     /// Open the web console in the browser, signed in as the user of the kubeconfig.
     Console(console::Options),
     /// Explain what holds up a pod, workload, Service, claim, node or namespace, what decides a connection, or what a drain would do.
-    Why(why::Options),
+    Why(why::command::Options<admin::connect::Target>),
     /// List the changes of an object with their users and diffs, or the deleted objects.
-    History(history::list::Options),
+    History(undo::command::list::Options<admin::connect::Target>),
     /// Take back a change of an object, or restore a deleted object or namespace.
-    Undo(history::undo::Options),
+    Undo(undo::command::undo::Options<admin::connect::Target>),
     /// List, back up, restore and move local volumes.
     #[command(subcommand)]
     Volume(volumes::command::Action<admin::connect::Target>),
@@ -208,7 +207,9 @@ impl Arguments {
             Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()?),
             Command::Local(Local::Shell(options)) => shell::run(options),
-            Command::Local(Local::Save(options)) => saved::save::run(&options),
+            Command::Local(Local::Save(options)) => {
+                saved::save::run(&options, crate::support::release::RELEASE)
+            }
             Command::Local(Local::Reset(options)) => saved::reset::run(&options),
             Command::Local(Local::Clone(options)) => saved::clone::run(&options),
             Command::Local(Local::States(options)) => saved::list::run(&options),
@@ -220,9 +221,9 @@ impl Arguments {
             Command::Reset(options) => reset::run(&options),
             Command::Status(options) => status::run(&options),
             Command::Console(options) => console::run(&options),
-            Command::Why(options) => why::run(&options),
-            Command::History(options) => history::list::run(&options),
-            Command::Undo(options) => history::undo::run(&options),
+            Command::Why(options) => why::command::run(&options),
+            Command::History(options) => undo::command::list::run(&options),
+            Command::Undo(options) => undo::command::undo::run(&options),
             Command::Volume(action) => volumes::command::run(action),
             Command::Logs(options) => logs::run(options),
             Command::Node(action) => node::run(action),
@@ -384,6 +385,14 @@ mod tests {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             let error = Arguments::from_words(&words).unwrap_err().to_string();
             assert!(error.contains(expected), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn servers_have_the_flags_that_a_file_of_kind_passes_on() {
+        let command = <server::Options as clap::Args>::augment_args(clap::Command::new("server"));
+        for flag in local::up::cluster_file::kind::SERVER_FLAGS {
+            assert!(command.get_arguments().any(|argument| argument.get_long() == Some(flag)), "{flag}");
         }
     }
 }

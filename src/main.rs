@@ -1,27 +1,21 @@
 //! `trireme`: Kubernetes, rowed by three. This file prepares the process; `command_line` selects the subcommand.
 //!
-//! The directories are layers, each of which imports only later ones: `commands`, `local`, `daemons`, `host`, `support`.
-//! `reference` has the tests that generate the reference pages in `docs`.
+//! The directories are layers, each of which imports only later ones: `commands`, `daemons`, `support`. They read options, and connect
+//! the crates in `cluster`. `reference` has the tests that generate the reference pages in `docs`.
 
 mod command_line;
 mod commands;
 mod daemons;
-mod host;
-mod local;
 #[cfg(test)]
 mod reference;
 mod support;
-
-#[cfg(test)]
-test_support::sandbox!(
-    "host::netns::tests::" => "create namespaces",
-);
 
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
 use command_line::Arguments;
-use support::{allocator, errors};
+use support::allocator;
+use terminal::errors;
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;

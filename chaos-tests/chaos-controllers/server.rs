@@ -35,6 +35,7 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             identity: config.identity,
             cluster_cidrs: vec![("10.244.0.0/16".parse().expect("a network"), 24)],
             load_balancer_addresses: vec!["192.0.2.1-192.0.2.2".parse().expect("a range")],
+            external: vec![rolls::controller(config.pki.clone())],
             pki: config.pki,
             server_names: ServerNames {
                 advertised: "10.0.0.1:6443".to_owned(),
@@ -50,7 +51,7 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             node_monitoring: config.node_monitoring,
             terminated_pod_gc_threshold: TERMINATED_PODS,
             cron_time_zone: "UTC",
-            external: Vec::new(),
+
             selection: controllers::Selection::default(),
         };
         tokio::spawn(controllers::run_in(config.environment, client, options, CancellationToken::new()));

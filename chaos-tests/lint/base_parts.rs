@@ -40,8 +40,11 @@ const RENAMES: &[(&str, &str)] = &[
     ),
     ("src/commands/envtest.rs", "replaces a symbolic link"),
     ("src/daemons/agent/kubelet_dir.rs", "replaces a directory by a symbolic link"),
-    ("src/daemons/balancer/image_registry/storage.rs", "publishes an upload that spans several requests"),
-    ("src/local/states/catalog.rs", "publishes and moves directories"),
+    (
+        "cluster/additions/local/src/balancer/image_registry/storage.rs",
+        "publishes an upload that spans several requests",
+    ),
+    ("cluster/additions/local/src/states/catalog.rs", "publishes and moves directories"),
 ];
 
 /// Fields that are only named like secrets, each with its content.

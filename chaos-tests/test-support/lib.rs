@@ -2,6 +2,7 @@
 //! tiers, and the sandbox in which test programs run.
 
 pub mod debian;
+pub mod objects;
 pub mod openssl;
 pub mod ports;
 pub mod releases;

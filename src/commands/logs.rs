@@ -10,7 +10,7 @@ use observe::logs::{Entry, Line, MAX_LIMIT, Query};
 use why::cause::{Kind, parse_kind};
 
 use crate::commands::admin::connect::Target;
-use crate::support::requests::request;
+use terminal::requests::request;
 
 const RECONNECT_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -198,7 +198,7 @@ impl Options {
     fn path(&self, now: Timestamp) -> Result<String> {
         let time = |flag: &str, text: &Option<String>| {
             let parse = |text: &String| {
-                let ago = || now.checked_sub(crate::support::duration::parse(text).ok()?).ok();
+                let ago = || now.checked_sub(terminal::duration::parse(text).ok()?).ok();
                 let time = text.parse::<Timestamp>().ok().or_else(ago);
                 time.with_context(|| {
                     format!("invalid --{flag} {text:?}: must be like 15m, 2d or 2026-01-02T15:04:05Z")

@@ -45,7 +45,7 @@ pub fn run(options: Options) -> Result<()> {
             tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?
         }
     };
-    let stop = runtime.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    let stop = runtime.block_on(async { host::signals::cancel_on_termination() })?;
     let Options { routes, parts, endpoints, bind_address, access_log, .. } = options;
     let options =
         proxy::Options { routes, parts, endpoints, bind_address, access_log, shutdown_delay: SHUTDOWN_DELAY };

@@ -4,11 +4,8 @@
 //! `installation` finds the settings of the server and the agent on this machine.
 
 pub mod agent;
-pub mod balancer;
 pub mod envtest;
 pub mod gateway;
 pub mod installation;
-pub mod manifests;
 pub mod server;
-pub mod simulated_nodes;
 pub mod with_agent;

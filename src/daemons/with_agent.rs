@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::daemons::server::restart;
 use crate::daemons::{agent, installation, server};
-use crate::host::process::Process;
-use crate::host::process_record::ProcessRecord;
-use crate::host::server_access;
 use crate::support::logging::LogOptions;
-use crate::support::requests;
+use host::process::Process;
+use host::process_record::ProcessRecord;
+use host::server_access;
+use terminal::requests;
 
 /// Delay before an agent that has exited is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -45,12 +45,12 @@ pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
         true => beside_agent(&settings, &program, log, run)?,
         false => run(&CancellationToken::new())?,
     };
-    if restarts { crate::host::reexec::execute_again(&program) } else { Ok(()) }
+    if restarts { host::reexec::execute_again(&program) } else { Ok(()) }
 }
 
 /// Returns the arguments and the valid settings of the server's agent.
 fn agent_of(settings: &server::Settings) -> Result<(Vec<String>, agent::Settings)> {
-    crate::host::privilege::check()?;
+    host::privilege::check()?;
     let (arguments, agent) = installation::agent_of(settings, None)?;
     agent::validate_for_start(&agent)?;
     anyhow::ensure!(
@@ -153,7 +153,7 @@ impl Supervisor {
             .stdin(Stdio::null())
             .env_remove("NOTIFY_SOCKET")
             .env_remove("TRIREME_TOKEN");
-        if agent::may_need_token(&self.agent_dir) {
+        if ::agent::contact::credentials::may_need_token(&self.agent_dir) {
             command.env("TRIREME_TOKEN", self.token().await);
         }
         let mut child = command.spawn().with_context(|| format!("start {}", self.program.display()))?;

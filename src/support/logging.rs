@@ -10,7 +10,7 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
-use super::output::controls_layout;
+use terminal::output::controls_layout;
 
 /// Libraries that log routine events at a high level, and the level from which their messages matter.
 ///

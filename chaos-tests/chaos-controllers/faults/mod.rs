@@ -79,14 +79,15 @@ pub fn first_violation(batch: &Batch<'_>, name: &str, kind: &str) -> Result<Opti
 /// Returns the scenarios with these names, or all. Fails unless every controller has a scenario.
 fn select(names: &[String]) -> Result<Vec<Scenario>, String> {
     let mut scenarios = scenario::load()?;
+    let names_of_all = || controllers::names().chain([rolls::NAME]);
     let used: Vec<&str> =
         scenarios.iter().flat_map(|scenario| &scenario.controllers).map(String::as_str).collect();
-    if let Some(name) = controllers::names().find(|name| !used.contains(name)) {
+    if let Some(name) = names_of_all().find(|name| !used.contains(name)) {
         return Err(format!(
             "the controller {name} has no scenario: add one in chaos-tests/chaos-controllers/scenarios"
         ));
     }
-    if let Some(name) = used.iter().find(|name| !controllers::names().any(|known| known == **name)) {
+    if let Some(name) = used.iter().find(|name| !names_of_all().any(|known| known == **name)) {
         return Err(format!("a scenario names the unknown controller {name}"));
     }
     if let Some(name) = names.iter().find(|name| !scenarios.iter().any(|scenario| scenario.name == **name)) {

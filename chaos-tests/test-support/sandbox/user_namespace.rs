@@ -1,6 +1,6 @@
 //! The user namespace in which tests run without root. It has one ID, as on a machine without `newuidmap`.
 
-#[path = "../../../src/host/private_run.rs"]
+#[path = "../../../cluster/node/host/src/private_run.rs"]
 mod private_run;
 
 use std::os::unix::process::CommandExt;

@@ -1,25 +1,18 @@
 //! Backups of the cluster for `trireme admin snapshot`: requests and lists them, and reads them from a directory or S3.
 
-use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::Write;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use backup::record::{self, Backup, Record};
-use backup::{BackupName, PrivateKey, Reader, Target};
+use backup::{BackupName, PrivateKey, Target};
 use client::{Api, wait_for_object};
 use k8s_openapi::api::core::v1::ConfigMap;
-use registry::encryption::{KEY_FILE, Vault, VaultConfig};
-use store::OpenError;
 
 use super::connect;
-use crate::support::output::{OutputFormat, table};
-use crate::support::private_files;
-use crate::support::requests::api_error;
+use terminal::output::{OutputFormat, table};
+use terminal::requests::api_error;
 
 /// Time to wait for a requested backup.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -148,75 +141,4 @@ pub fn size(bytes: u64) -> String {
     } else {
         format!("{:.1} MB", bytes as f64 / 1e6)
     }
-}
-
-/// Opens a backup or snapshot: a path, or an S3 URL.
-pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
-    let key = match key_file {
-        Some(path) => {
-            let text = std::fs::read(path)
-                .and_then(base::config_file::decode)
-                .with_context(|| format!("read {}", path.display()))?;
-            Some(PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())?)
-        }
-        None => None,
-    };
-    let (target, name) = Target::of_file(backup)?;
-    let content = target.open()?.read(&name).await?;
-    Reader::open(content, key).await.with_context(|| backup.to_owned())
-}
-
-/// Loads encryption keys from the files of a directory `pki`, and the text of `--encryption-provider-config`.
-pub fn open_vault(pki: &BTreeMap<String, String>, text: Option<&String>) -> Result<Arc<Vault>> {
-    // The vault reads files. They are removed when this function returns.
-    let dir = tempfile::tempdir().context("create a temporary directory")?;
-    if let Some(keys) = pki.get(KEY_FILE) {
-        private_files::write(&dir.path().join(KEY_FILE), keys.as_bytes())?;
-    }
-    let path = dir.path().join("encryption-provider-config.yaml");
-    text.map(|text| private_files::write(&path, text.as_bytes())).transpose()?;
-    let configuration = text.map(|_| path.as_path());
-    let registry = prometheus::Registry::new();
-    let config =
-        VaultConfig { key_dir: dir.path(), seed: rand::random(), configuration, registry: &registry };
-    Vault::load(&config).context("load the encryption keys of the backup")
-}
-
-/// Calls `read` with the path of a pipe from which it reads the snapshot: it needs no space on a disk.
-pub async fn read_snapshot<T: Send + 'static>(
-    mut reader: Reader,
-    backup: &str,
-    read: impl FnOnce(&Path) -> Result<T, OpenError> + Send + 'static,
-) -> Result<T> {
-    let (output, input) = std::io::pipe().context("create a pipe")?;
-    let path = PathBuf::from(format!("/proc/self/fd/{}", output.as_raw_fd()));
-    let task = tokio::task::spawn_blocking({
-        let path = path.clone();
-        move || {
-            let result = read(&path);
-            // Not earlier: the path is valid while it is open. Later, writing to the pipe would not end.
-            drop(output);
-            result
-        }
-    });
-    let mut input = File::from(std::os::fd::OwnedFd::from(input));
-    let mut copied = Ok(());
-    while copied.is_ok() {
-        match reader.next().await {
-            Ok(Some(bytes)) if input.write_all(&bytes).is_ok() => {}
-            // The end, or `read` has failed and returns the reason.
-            Ok(_) => break,
-            Err(error) => copied = Err(error),
-        }
-    }
-    // Without its end the snapshot is incomplete: `read` refuses it.
-    drop(input);
-    let result = task.await.context("the snapshot reader panicked")?;
-    copied.with_context(|| backup.to_owned())?;
-    result.map_err(|error| match error {
-        OpenError::Unusable { path: failed, problem } if failed == path => {
-            anyhow!("cannot use {backup}: {problem}")
-        }
-        error => error.into(),
-    })
 }

@@ -13,9 +13,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connect::Target;
-use crate::support::duration;
-use crate::support::output::{self, OutputFormat};
-use crate::support::requests::{api_error, request};
+use terminal::duration;
+use terminal::output;
+use terminal::output::OutputFormat;
+use terminal::requests::{api_error, request};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 /// With a grace period up to this one, the command waits until the rotation has ended.

@@ -9,12 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pki::Pki;
 
-use crate::host::caller;
-use crate::host::process_record::ProcessRecord;
-use crate::host::server_access::{admin_endpoints, load_pki, recorded_urls};
-use crate::local::{context, local_cluster};
-use crate::support::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
 use crate::support::kubeconfig::Merged;
+use host::caller;
+use host::data_dir;
+use host::data_dir::{Defaults, KUBECONFIG_FILE, Kind};
+use host::process_record::ProcessRecord;
+use host::server_access::{admin_endpoints, load_pki, recorded_urls};
+use local::{context, local_cluster};
 
 /// Selects the cluster.
 #[derive(clap::Args, Debug, Default)]
@@ -283,8 +284,13 @@ mod tests {
         }
         assert_eq!(server_urls(&data("server")), ["https://127.0.0.1:6443"]);
         let urls = ["https://10.0.0.1:7443".to_owned(), "https://127.0.0.1:7443".to_owned()];
-        ProcessRecord::write(&data("server"), "s1", urls.to_vec());
-        ProcessRecord::write(&data("server-1"), "server-1", vec!["https://10.200.0.11:6443".to_owned()]);
+        ProcessRecord::write(&data("server"), "s1", urls.to_vec(), "0.1.0");
+        ProcessRecord::write(
+            &data("server-1"),
+            "server-1",
+            vec!["https://10.200.0.11:6443".to_owned()],
+            "0.1.0",
+        );
         assert_eq!(server_urls(&data("server")), urls);
         let cluster = local_cluster::layout::Cluster::sample();
         std::fs::write(data(data_dir::CLUSTER_FILE), serde_json::to_vec(&cluster).unwrap()).unwrap();

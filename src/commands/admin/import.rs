@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use import::{Imported, OldKeys};
 use pki::ImportedKeys;
-use why::plural::counted;
+use terminal::plural::counted;
 
 use super::new_cluster::{NewCluster, now_ms};
 

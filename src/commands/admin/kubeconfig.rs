@@ -18,8 +18,8 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::json;
 
 use super::connect::{Target, is_loopback};
-use crate::support::duration;
-use crate::support::requests::api_error;
+use terminal::duration;
+use terminal::requests::api_error;
 
 /// Shortest lifetime that Kubernetes signs. With clock skew, a shorter one could expire before it becomes valid.
 const MIN_TTL: Duration = Duration::from_secs(600);

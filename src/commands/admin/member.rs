@@ -5,8 +5,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connect::Target;
-use crate::support::output::{self, OutputFormat};
-use crate::support::requests::{api_error, request};
+use terminal::output;
+use terminal::output::OutputFormat;
+use terminal::requests::{api_error, request};
 
 const MEMBERS: &str = "/trireme/v1/members";
 

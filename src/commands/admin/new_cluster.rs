@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::daemons::server;
-
 /// Selects the keys of the new cluster.
 #[derive(clap::Args, Debug)]
 pub struct Keys {
@@ -81,7 +79,7 @@ impl NewCluster {
     }
 
     fn new(data_dir: &Path) -> Result<NewCluster> {
-        let id = server::new_member_id();
+        let id = host::member_file::new_member_id();
         let new = NewCluster { data_dir: data_dir.to_owned(), id, has_keys: true, wrote_keys: false };
         if new.store().exists() || store::files::offline::interrupted_recovery(&new.store()).is_some() {
             bail!(
@@ -89,7 +87,7 @@ impl NewCluster {
                 new.store().display()
             );
         }
-        crate::support::private_files::create_dir(data_dir)?;
+        host::private_files::create_dir(data_dir)?;
         Ok(new)
     }
 
@@ -139,19 +137,19 @@ impl NewCluster {
         // Copied keys must outlast a power cut, like the store that needs them.
         let synced = std::fs::File::open(&self.data_dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
         synced.with_context(|| format!("write {}", self.data_dir.display()))?;
-        server::record_member(&self.data_dir, self.id, self.has_keys)
+        host::member_file::record_member(&self.data_dir, self.id, self.has_keys)
     }
 }
 
 /// Writes the keys of a backup.
 fn write_keys(dir: &Path, files: &BTreeMap<String, String>) -> Result<()> {
-    crate::support::private_files::create_dir(dir)?;
+    host::private_files::create_dir(dir)?;
     for (name, text) in files {
         // The names come from the backup.
         if name.contains('/') || name.starts_with('.') {
             bail!("the backup contains an invalid file name: {name:?}");
         }
-        crate::support::private_files::write(&dir.join(name), text.as_bytes())?;
+        host::private_files::write(&dir.join(name), text.as_bytes())?;
     }
     Ok(())
 }

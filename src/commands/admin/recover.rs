@@ -7,7 +7,6 @@ use store::files::offline;
 use store::files::offline::{Recovery, Replica, StoppedReplica};
 
 use super::new_cluster::now_ms;
-use crate::daemons::server;
 
 /// Options of `trireme admin recover`.
 #[derive(clap::Args, Debug)]
@@ -29,7 +28,7 @@ pub fn run(options: &Options) -> Result<()> {
         match offline::inspect(&store) {
             Ok(stopped) => {
                 if was_interrupted {
-                    server::record_member(dir, stopped.replica.id, true)?;
+                    host::member_file::record_member(dir, stopped.replica.id, true)?;
                 }
                 found.push((dir.clone(), stopped));
             }
@@ -46,13 +45,13 @@ pub fn run(options: &Options) -> Result<()> {
     let dirs: Vec<&PathBuf> = found.iter().map(|(dir, _)| dir).collect();
     println!("{}", describe(&dirs, &replicas, &plan));
     if !options.yes {
-        crate::support::confirm::ask("recover")?;
+        terminal::confirm::ask("recover")?;
     }
     let (dir, stopped) = found.swap_remove(plan.newest);
     drop(found);
-    let id = server::new_member_id();
+    let id = host::member_file::new_member_id();
     let (backup, summary) = offline::recover(stopped, id, now_ms())?;
-    server::record_member(&dir, id, true)?;
+    host::member_file::record_member(&dir, id, true)?;
     println!(
         "\nRecovered: {} contains the only member ({id}) of the cluster, at revision {}.\nThe previous data is in {}: \
          remove it when the cluster works.",

@@ -3,11 +3,12 @@
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use why::plural::counted;
+use terminal::plural::counted;
 
 use super::connect::Target;
-use crate::support::output::{self, OutputFormat};
-use crate::support::requests::{api_error, request};
+use terminal::output;
+use terminal::output::OutputFormat;
+use terminal::requests::{api_error, request};
 
 const ENCRYPTION: &str = "/trireme/v1/encryption";
 

@@ -12,8 +12,8 @@ use store::files::offline::SnapshotSummary;
 use super::backup;
 use super::connect::Target;
 use super::new_cluster::{Keys, NewCluster, now_ms};
-use crate::support::output::OutputFormat;
-use crate::support::requests::{api_error, request};
+use terminal::output::OutputFormat;
+use terminal::requests::{api_error, request};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
@@ -91,9 +91,9 @@ pub fn run(action: &Action) -> Result<()> {
 }
 
 async fn verify(backup: &str, key_file: Option<&PathBuf>) -> Result<()> {
-    let reader = backup::open(backup, key_file).await?;
+    let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
-    let summary = backup::read_snapshot(reader, backup, offline::verify).await?;
+    let summary = ::backup::offline::read_snapshot(reader, backup, offline::verify).await?;
     println!("{backup} is valid.");
     print_summary(&summary);
     println!("  keys      {}", if ca.is_some() { "included" } else { "not included" });
@@ -173,7 +173,7 @@ fn print_summary(summary: &SnapshotSummary) {
 }
 
 async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys: &Keys) -> Result<()> {
-    let reader = backup::open(backup, key_file).await?;
+    let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
     let encryption_config =
         reader.header.as_ref().and_then(|header| header.encryption_provider_config.clone());
@@ -184,7 +184,8 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
     let store = new.store();
     let id = new.id;
     let restore = move |path: &Path| offline::restore(path, &store, id, now_ms());
-    let summary = backup::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
+    let summary =
+        ::backup::offline::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
     new.finish()?;
     println!("Restored to {}.", data_dir.display());
     print_summary(&summary);
@@ -198,7 +199,7 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
     let mut option = String::new();
     if let Some(text) = encryption_config {
         let path = data_dir.join("encryption-provider-config.yaml");
-        crate::support::private_files::write(&path, text.as_bytes())?;
+        host::private_files::write(&path, text.as_bytes())?;
         option = format!(" --encryption-provider-config {}", path.display());
     }
     println!(

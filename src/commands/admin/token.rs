@@ -11,9 +11,10 @@ use pki::{JoinRole, JoinToken, TokenOptions, ca_hash};
 use serde_json::{Value, json};
 
 use super::connect::{Target, is_loopback};
-use crate::support::duration;
-use crate::support::output::{self, OutputFormat};
-use crate::support::requests::{SECRETS, api_error, create_token, request};
+use terminal::duration;
+use terminal::output;
+use terminal::output::OutputFormat;
+use terminal::requests::{SECRETS, api_error, create_token, request};
 
 const BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
 const SINGLE_USE_ANNOTATION: &str = "trireme.io/single-use";

@@ -13,10 +13,10 @@ use network::requirements::{self, VXLAN_PORT};
 use super::finding::Finding;
 use crate::daemons::installation::Installation;
 use crate::daemons::{agent, server};
-use crate::host::process::Process;
-use crate::host::process_record::ProcessRecord;
-use crate::support::errors::with_causes;
-use crate::support::requests::server_time;
+use host::process::Process;
+use host::process_record::ProcessRecord;
+use terminal::errors::with_causes;
+use terminal::requests::server_time;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,7 +31,7 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     if let Some(agent) = &installation.agent {
         findings.extend(check_agent(agent).await);
         let has_own_server = installation.server.as_ref().is_some_and(|server| server.with_agent);
-        if !has_own_server && !agent::has_joined(&agent.data_dir) {
+        if !has_own_server && !::agent::contact::credentials::has_joined(&agent.data_dir) {
             findings.push(cluster(&agent.join, agent.token.as_ref(), "node").await);
         }
     }
@@ -47,10 +47,10 @@ async fn check_server(server: &server::Settings) -> Vec<Finding> {
     }
     // A passive server never has the address, so it may be in another subnet.
     if let Some(address) = server.virtual_ip.filter(|_| !server.passive) {
-        let is_new_cluster = server.join.is_empty() && !server::has_keys(&server.data_dir);
+        let is_new_cluster = server.join.is_empty() && !host::member_file::has_keys(&server.data_dir);
         findings.push(virtual_ip(address, is_new_cluster).await);
     }
-    if !server.join.is_empty() && !server::has_keys(&server.data_dir) {
+    if !server.join.is_empty() && !host::member_file::has_keys(&server.data_dir) {
         findings.push(cluster(&server.join, server.token.as_ref(), "server").await);
     }
     findings
@@ -83,7 +83,7 @@ async fn check_agent(agent: &agent::Settings) -> Vec<Finding> {
             .extend(agent.healthz_address.map(|address| port(address, "tcp", "or set healthzBindAddress")));
     }
     // The links of an earlier start, and those of CNI plugins, have this port and addresses of these ranges.
-    if !agent::has_joined(&agent.data_dir) && !agent.add_ons.uses_cni {
+    if !::agent::contact::credentials::has_joined(&agent.data_dir) && !agent.add_ons.uses_cni {
         findings.push(port(
             (Ipv4Addr::UNSPECIFIED, VXLAN_PORT).into(),
             "udp",

@@ -4,10 +4,11 @@ use std::path::Path;
 
 use agent::{Signal, Threshold};
 use anyhow::Result;
+use host::data_dir::runtime_root;
 use rules::volume_usage::format_bytes;
 
 use super::finding::Finding;
-use crate::daemons::agent::{Settings, runtime_root};
+use crate::daemons::agent::Settings;
 
 /// Space above a threshold that a few images or an upgrade can take.
 const MARGIN_BYTES: u64 = 1 << 30;

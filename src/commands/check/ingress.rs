@@ -13,8 +13,8 @@ use kube::api::{ApiResource, DynamicObject, ListParams};
 use serde_json::json;
 
 use crate::commands::admin::connect::Target;
-use crate::daemons::manifests::files;
-use crate::support::output::OutputFormat;
+use manifests::files;
+use terminal::output::OutputFormat;
 
 /// Options of `trireme check ingress`.
 #[derive(clap::Args, Debug)]

@@ -130,9 +130,7 @@ fn disk(check: &str, data_dir: &Path, has_containers: bool) -> Finding {
         Ok(_) => return Finding::error(check, format!("{name} is read-only"), other_disk),
         Err(error) => return Finding::error(check, format!("{name}: {error}"), other_disk),
     };
-    if has_containers
-        && let Err(error) = requirements::try_overlay(&crate::daemons::agent::runtime_root(data_dir))
-    {
+    if has_containers && let Err(error) = requirements::try_overlay(&host::data_dir::runtime_root(data_dir)) {
         let message = format!("{name} cannot hold the files of containers: {error}");
         return Finding::error(check, message, requirements::OVERLAY_ADVICE);
     }

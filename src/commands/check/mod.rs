@@ -18,9 +18,9 @@ use anyhow::{Result, bail};
 
 use crate::daemons::installation::{self, ConfigFiles, Installation};
 use crate::daemons::server;
-use crate::support::errors;
-use crate::support::output::OutputFormat;
 use finding::{Finding, Status};
+use terminal::errors;
+use terminal::output::OutputFormat;
 
 /// Options of `trireme check`.
 #[derive(clap::Args, Debug)]
@@ -49,7 +49,7 @@ enum Subject {
 /// Prints all findings. Fails if the server or agent would not work.
 pub fn run(options: &Options) -> Result<()> {
     if let Some(Subject::Firewall(files)) = &options.subject {
-        crate::host::privilege::check()?;
+        host::privilege::check()?;
         return firewall::print_commands(&settings(files)?.0);
     }
     if options.print_selinux_module {
@@ -59,7 +59,7 @@ pub fn run(options: &Options) -> Result<()> {
     if let Some(Subject::Ingress(options)) = &options.subject {
         return ingress::run(options);
     }
-    let findings = match crate::host::privilege::check() {
+    let findings = match host::privilege::check() {
         Err(error) => vec![Finding::error(
             "privileges",
             error.to_string(),

@@ -3,10 +3,11 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use host::data_dir::runtime_root;
 use rules::trials::{Trial, skip_network};
 
 use super::finding::Finding;
-use crate::daemons::agent::{Settings, runtime_root, trial_runtime};
+use crate::daemons::agent::{Settings, trial_runtime};
 
 pub fn check(settings: &Settings, tasks: &tokio::runtime::Runtime) -> Vec<Finding> {
     if settings.add_ons.is_network_only {

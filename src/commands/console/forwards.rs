@@ -18,7 +18,7 @@ use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 use tokio_util::sync::CancellationToken;
 
 use super::upgrade::{self, Upgrade};
-use crate::support::http_server;
+use host::http_server;
 
 /// Each message begins with its channel. The first message of each channel has only the number of the port.
 const PROTOCOL: &str = "v4.channel.k8s.io";

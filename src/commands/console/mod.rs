@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::admin::connect::Target;
-use crate::host::caller;
-use crate::support::requests::{api_error, request};
+use host::caller;
 use proxy::Proxy;
 use session::Session;
+use terminal::requests::{api_error, request};
 
 /// Options of `trireme console`.
 #[derive(clap::Args, Debug)]

@@ -27,7 +27,7 @@ use tokio::task::AbortHandle;
 use super::forwards::Forwards;
 use super::session::Session;
 use super::upgrade::{self, Upgrade};
-use crate::support::http_server;
+use host::http_server;
 
 /// Subprotocol that carries the token of a WebSocket.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";

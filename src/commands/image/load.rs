@@ -12,9 +12,11 @@ use anyhow::{Context, Result, ensure};
 use runtime::image::{LoadedImage, LoadedImages};
 
 use super::{Target, change, directory, engine, report, send_all};
-use crate::local::local_cluster::{self, layout::Files};
-use crate::support::data_dir::{self, Kind};
 use crate::support::image_api::{Request, Response};
+use host::data_dir;
+use host::data_dir::Kind;
+use local::local_cluster;
+use local::local_cluster::layout::Files;
 
 /// Name of a temporary archive, before the ID of its process.
 const TEMPORARY_PREFIX: &str = ".import-";

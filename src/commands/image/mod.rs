@@ -13,12 +13,13 @@ use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::local::{context, local_cluster};
-use crate::support::data_dir::{self, AGENT_SOCKET, Defaults};
-use crate::support::errors;
 use crate::support::image_api::{self, Image, Request, Response};
-use crate::support::output::OutputFormat;
+use host::data_dir;
+use host::data_dir::{AGENT_SOCKET, Defaults};
 use load::Destination;
+use local::{context, local_cluster};
+use terminal::errors;
+use terminal::output::OutputFormat;
 
 const LOAD_AND_IMPORT: &str = "`load` looks for an image of an engine first, and `import` for a file first. Otherwise they do the same.";
 
@@ -292,8 +293,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::host::process::Process;
-    use crate::local::local_cluster::layout::{Cluster, Files};
+    use host::process::Process;
+    use local::local_cluster::layout::{Cluster, Files};
 
     #[test]
     fn the_agent_of_this_machine_is_found() {

@@ -4,7 +4,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use runtime::PullProgress;
 
 use crate::support::image_api::Image;
-use crate::support::output::OutputFormat;
+use terminal::output::OutputFormat;
 
 /// One progress bar per node; hidden if standard error is not a terminal.
 pub struct ProgressBars {
@@ -74,7 +74,7 @@ pub fn line(image: &Image) -> String {
 
 /// Returns a table of images by node.
 pub fn table(rows: &[(String, Image)], format: OutputFormat) -> comfy_table::Table {
-    let mut table = crate::support::output::table(&["NODE", "IMAGE", "ID", "SIZE"]);
+    let mut table = terminal::output::table(&["NODE", "IMAGE", "ID", "SIZE"]);
     for (node, image) in rows {
         let names = if image.names.is_empty() { "<none>".to_owned() } else { image.names.join(", ") };
         let size = format!("{:.1} MB", image.size as f64 / 1e6);

@@ -14,11 +14,13 @@ use runtime::{ContainerState, ContainerStatus, DirectSandbox};
 use serde_json::json;
 
 use crate::daemons::installation::ConfigFiles;
-use crate::local::local_cluster::user_namespace;
-use crate::local::shell;
-use crate::support::data_dir::{self, Kind};
-use crate::support::output::{self, OutputFormat};
+use host::data_dir;
+use host::data_dir::Kind;
+use local::local_cluster::user_namespace;
+use local::shell;
 use select::Selector;
+use terminal::output;
+use terminal::output::OutputFormat;
 
 /// Interval at which `logs --follow` checks whether the container has exited.
 const EXIT_CHECK: Duration = Duration::from_secs(1);
@@ -85,7 +87,7 @@ impl Node {
         let given = self.data_dir.as_ref().and_then(|dir| dir.canonicalize().ok());
         match given.as_deref().and_then(Path::parent) {
             Some(root) if data_dir::kind(root) == Some(Kind::LocalCluster) => user_namespace::enter(root)?,
-            _ => crate::host::privilege::check()?,
+            _ => host::privilege::check()?,
         }
         let dir = match &self.data_dir {
             Some(dir) => dir.clone(),
@@ -98,7 +100,7 @@ impl Node {
                 dir.display()
             );
         }
-        Ok(crate::daemons::agent::runtime_root(&dir))
+        Ok(host::data_dir::runtime_root(&dir))
     }
 }
 
@@ -150,7 +152,7 @@ async fn list(root: &Path, all: bool, format: OutputFormat) -> Result<()> {
             container.name.clone(),
             state(pod, container),
             container.attempt.to_string(),
-            crate::support::duration::format(age),
+            terminal::duration::format(age),
             container.id.chars().take(12).collect(),
             container.pid.to_string(),
             container.image_ref.clone(),

@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 
 use crate::daemons::agent::Directories;
 use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
-use crate::host::mounts;
-use crate::host::services::Unit;
-use crate::support::data_dir::{AGENT_SOCKET, Defaults, KUBECONFIG_FILE, MEMBER_FILE};
+use host::data_dir::{AGENT_SOCKET, Defaults, KUBECONFIG_FILE, MEMBER_FILE};
+use host::mounts;
+use host::services::Unit;
 
 /// Entries of a server's data directory. Those that identify it come last.
 const SERVER: [&str; 8] = [
@@ -65,7 +65,7 @@ pub fn remove_server(dir: &Path, purge: bool) -> Result<Vec<PathBuf>> {
 
 /// Removes an agent's data and the logs of its pods. Returns the entries that are left.
 pub fn remove_agent(dir: &Path, agent: &Directories, purge: bool) -> Result<Vec<PathBuf>> {
-    let has_run = crate::daemons::agent::runtime_root(dir).exists();
+    let has_run = host::data_dir::runtime_root(dir).exists();
     // NAMESPACE_POD_UID.
     let is_of_pod =
         |path: &PathBuf| name(path) == ".retained" || (name(path).split('_').count() == 3 && path.is_dir());

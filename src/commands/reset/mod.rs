@@ -10,12 +10,15 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::daemons::installation::ConfigFiles;
-use crate::host::process::Process;
-use crate::host::process_record::ProcessRecord;
-use crate::host::services::{self, Unit};
-use crate::host::{caller, mounts, privilege};
-use crate::support::data_dir::{self, Defaults, Kind};
-use crate::support::{confirm, progress};
+use host::data_dir;
+use host::data_dir::{Defaults, Kind};
+use host::process::Process;
+use host::process_record::ProcessRecord;
+use host::services;
+use host::services::Unit;
+use host::{caller, mounts, privilege};
+use terminal::confirm;
+use terminal::progress;
 
 /// Time that a process has to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,7 +89,7 @@ fn has_local_clusters() -> bool {
         let defaults = Defaults::below(&home.join(".local/share/trireme"));
         caller::with_rights(caller::sudo_user(), || Ok(defaults.clusters())).is_ok_and(|all| !all.is_empty())
     });
-    of_caller || !data_dir::clusters().is_empty() || crate::local::context::current().is_some()
+    of_caller || !data_dir::clusters().is_empty() || local::context::current().is_some()
 }
 
 fn has_units() -> Result<bool> {
@@ -168,7 +171,7 @@ fn stop<'d>(data_dirs: impl Iterator<Item = &'d PathBuf>) -> Result<()> {
 
 /// Stops and removes the containers, then their network and mounts.
 fn remove_pods(dir: &Path, agent: &crate::daemons::agent::Directories, grace: Duration) -> Result<()> {
-    let root = crate::daemons::agent::runtime_root(dir);
+    let root = host::data_dir::runtime_root(dir);
     let has_containers = root.exists();
     if !has_containers && !dir.join("network").exists() {
         // The agent has never run here, or an earlier reset is complete. Cgroup and network may be another agent's.

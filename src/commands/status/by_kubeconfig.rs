@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow};
 
 use super::{Options, Report, urls, with_timeout};
 use crate::commands::admin::connect::Target;
-use crate::local::context;
+use local::context;
 
 /// Returns the cluster of `--kubeconfig` or `--context`. If no directory was found, the context of a local cluster is used.
 pub(super) fn select(options: &Options, has_directory: bool) -> Result<Option<client::Endpoints>> {

@@ -23,12 +23,15 @@ use k8s_openapi::api::core::v1::Node;
 use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, has_problem};
 use serde::{Deserialize, Serialize};
 
-use crate::host::process::Process;
-use crate::local::context;
-use crate::local::local_cluster::{self, pressure};
-use crate::support::data_dir::{self, Defaults, Kind};
-use crate::support::errors;
-use crate::support::output::{self, OutputFormat};
+use ::local::context;
+use ::local::local_cluster;
+use ::local::local_cluster::pressure;
+use host::data_dir;
+use host::data_dir::{Defaults, Kind};
+use host::process::Process;
+use terminal::errors;
+use terminal::output;
+use terminal::output::OutputFormat;
 
 /// Timeout of requests to the API.
 const API_TIMEOUT: Duration = Duration::from_secs(3);

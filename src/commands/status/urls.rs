@@ -10,7 +10,7 @@ use rules::published::{self, PublishedPort};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::support::output;
+use terminal::output;
 
 /// Label of the Services of the built-in proxies. Their Ingresses and Gateways are listed instead.
 const PROXY_LABEL: &str = "trireme.io/gateway";

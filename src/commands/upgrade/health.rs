@@ -16,10 +16,10 @@ use super::releases::{self, Running};
 use crate::commands::admin::connect;
 use crate::daemons::installation::Installation;
 use crate::daemons::{agent, server};
-use crate::host::process::Process;
-use crate::host::process_record::ProcessRecord;
-use crate::local::local_cluster;
-use crate::support::requests::{api_error, request, server_time};
+use host::process::Process;
+use host::process_record::ProcessRecord;
+use local::local_cluster;
+use terminal::requests::{api_error, request, server_time};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

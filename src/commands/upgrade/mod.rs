@@ -17,11 +17,12 @@ use anyhow::{Context, Result, bail, ensure};
 use base::Version;
 use base::atomic_file::{Durability, FileMode, StagedFile};
 
-use crate::host::privilege;
-use crate::host::services::{Unit, has_manager};
 use crate::support::release::RELEASE;
-use crate::support::{duration, errors, progress};
+use host::privilege;
+use host::services::{Unit, has_manager};
 use service::{Service, is_same};
+use terminal::progress;
+use terminal::{duration, errors};
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// File that is locked during an upgrade.
@@ -69,7 +70,7 @@ pub fn run(options: &Options) -> Result<()> {
     if services.iter().any(|service| service.program != program) {
         bail!("the server and the agent have different programs: upgrade each with --only");
     }
-    let lock = crate::support::private_files::open_for_lock(Path::new(LOCK))?;
+    let lock = host::private_files::open_for_lock(Path::new(LOCK))?;
     ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
     let new = Path::new(OWN_PROGRAM);
     if options.rollback {

@@ -11,9 +11,10 @@ use jiff::Timestamp;
 use super::health;
 use crate::daemons::installation::{self, Installation};
 use crate::daemons::{agent, server};
-use crate::host::process::Process;
-use crate::host::services::Unit;
-use crate::support::{duration, errors, progress};
+use host::process::Process;
+use host::services::Unit;
+use terminal::progress;
+use terminal::{duration, errors};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for which a restarted service must be healthy without interruption.

@@ -9,9 +9,6 @@ use anyhow::{Context, Result, ensure};
 use network::Encryption;
 use serde::Deserialize;
 
-/// Directories in which network add-ons install their configuration and their plugins.
-pub const CNI_ROOTS: [&str; 2] = ["/etc/cni", "/opt/cni"];
-
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[group(skip)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -45,7 +45,7 @@ impl BgpOptions {
             );
         }
         let hold_time = self.bgp_hold_time.as_deref().or(file.bgp_hold_time.as_deref()).unwrap_or("9s");
-        let seconds = crate::support::duration::parse(hold_time).context("--bgp-hold-time")?.as_secs();
+        let seconds = terminal::duration::parse(hold_time).context("--bgp-hold-time")?.as_secs();
         let hold_seconds = u16::try_from(seconds).ok().filter(|seconds| *seconds >= 3);
         let password = self.bgp_password_file.as_ref().or(file.bgp_password_file.as_ref()).map(|path| {
             let context = || format!("--bgp-password-file {}", path.display());

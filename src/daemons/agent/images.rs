@@ -6,7 +6,7 @@ use agent::{ImageGcPolicy, ImageSettings, Verification};
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-use super::registries;
+use host::user_settings::registries;
 
 /// Default directory of the credential provider plugins.
 const PROVIDER_DIR: &str = "/usr/libexec/trireme/credential-providers";

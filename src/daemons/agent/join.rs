@@ -1,16 +1,17 @@
 //! Credentials of a node: loaded from its data directory, or requested with a join token.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use agent::contact::credentials;
 use agent::contact::credentials::Credentials;
+use agent::contact::credentials::{credentials_dir, expired_at};
 use anyhow::{Context, Result, bail};
 use base::Version;
 use pki::{self, JoinToken};
 
 use super::options::Settings;
-use crate::host::process_record::ProcessRecord;
+use host::process_record::ProcessRecord;
 
 /// Time for which a restarted agent waits for a server to check its CA. The deadlines of fenced pods are running meanwhile.
 const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,22 +20,6 @@ const EXPIRY_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const EXPIRY_CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// Remedy for a node without valid credentials.
 const NEW_TOKEN: &str = "create a token with `trireme admin token create --role node`";
-
-/// Directory of the credentials in an agent's data directory.
-pub fn credentials_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("pki")
-}
-
-/// Returns whether the data directory has node credentials. If they are damaged, the agent reports that when it starts.
-pub fn has_joined(data_dir: &Path) -> bool {
-    !matches!(credentials::load(&credentials_dir(data_dir)), Ok(None))
-}
-
-/// Returns whether the node has no credentials, or expired ones, which the servers may refuse.
-pub fn may_need_token(data_dir: &Path) -> bool {
-    credentials::load(&credentials_dir(data_dir))
-        .is_ok_and(|stored| stored.is_none_or(|stored| expired_at(&stored, SystemTime::now()).is_some()))
-}
 
 /// Returns a client with the credentials of the node in `data_dir`, which may read its own Node and Lease.
 pub fn node_client(data_dir: &Path, urls: Vec<String>) -> Result<kube::Client> {
@@ -128,13 +113,6 @@ async fn is_refused(settings: &Settings) -> bool {
             Err(_) => tokio::time::sleep(EXPIRY_CHECK_PAUSE).await,
         }
     }
-}
-
-/// Returns when the client certificate expired; `None` if it is valid.
-fn expired_at(stored: &Credentials, now: SystemTime) -> Option<String> {
-    // The certificate was parsed when it was loaded.
-    let expiry = pki::describe("client certificate", &stored.client.cert_pem).ok()?.not_after;
-    (SystemTime::from(expiry) < now).then(|| expiry.to_string())
 }
 
 /// Returns whether the CA bundle contains the CA that the token pins.

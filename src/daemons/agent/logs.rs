@@ -39,8 +39,7 @@ impl LogOptions {
                 .with_context(|| format!("invalid --log-retention-size {text:?}: must be like 512Mi"))?;
         }
         if let Some(text) = &self.log_retention_age {
-            config.log_retention.max_age =
-                crate::support::duration::parse(text).context("--log-retention-age")?;
+            config.log_retention.max_age = terminal::duration::parse(text).context("--log-retention-age")?;
         }
         config.log_archive =
             self.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::join;
 use super::options::Settings;
-use crate::host::process_record::ProcessRecord;
+use host::process_record::ProcessRecord;
 
 /// Name that only API servers' certificates contain. It is verified instead of the address, so a server can have any
 /// address.
@@ -63,7 +63,7 @@ impl Member {
         let renewer = CertificateManager {
             node_name: settings.name.clone(),
             addresses: vec![settings.stacks[0].node_ip],
-            dir: join::credentials_dir(&settings.data_dir),
+            dir: agent::contact::credentials::credentials_dir(&settings.data_dir),
             client: client.clone(),
             endpoints,
             serving,
@@ -78,7 +78,9 @@ impl Member {
 async fn keep_record(data_dir: PathBuf, name: String, mut endpoints: watch::Receiver<client::Endpoints>) {
     loop {
         let urls = endpoints.borrow_and_update().urls.clone();
-        tokio::task::block_in_place(|| ProcessRecord::write(&data_dir, &name, urls));
+        tokio::task::block_in_place(|| {
+            ProcessRecord::write(&data_dir, &name, urls, crate::support::release::RELEASE)
+        });
         if endpoints.changed().await.is_err() {
             return;
         }

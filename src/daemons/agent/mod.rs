@@ -19,7 +19,6 @@ mod member;
 mod options;
 mod prerequisites;
 mod registration;
-pub mod registries;
 pub mod registry_source;
 mod resolvers;
 
@@ -28,18 +27,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::contact::credentials::has_joined;
 use anyhow::{Context, Result};
+use host::data_dir::runtime_root;
 use rustix::mount::MountPropagationFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::host::reexec;
-use crate::support::config;
-use crate::support::data_dir::AGENT_SOCKET;
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
-pub use add_ons::CNI_ROOTS;
-pub use join::{has_joined, may_need_token, node_client};
+use host::data_dir::AGENT_SOCKET;
+use host::reexec;
+pub use join::node_client;
 use kubelet_dir::KUBELET_DIR;
 use member::Member;
 use options::log_dirs;
@@ -50,14 +49,9 @@ pub use options::{Directories, Options, ServerDefaults, Settings};
 const MAX_WORKERS: usize = 4;
 const MAX_BLOCKING_THREADS: usize = 16;
 
-/// Returns the directory of the container runtime, with images and containers.
-pub fn runtime_root(data_dir: &Path) -> PathBuf {
-    data_dir.join("runtime")
-}
-
 /// Runs the node until a signal stops it, and restarts it when its address changes. Its containers continue to run.
 pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
-    crate::host::privilege::check()?;
+    host::privilege::check()?;
     // Users of containers must be able to read the root directories, layers and files that the agent creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let settings = options.resolve()?;
@@ -78,7 +72,7 @@ pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     let root = runtime_root(&settings.data_dir);
     // Before an upgrade replaces the file, after which the kernel reports no path.
     let program = std::env::current_exe().context("find the path of this program")?;
-    let terminated = runtime.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    let terminated = runtime.block_on(async { host::signals::cancel_on_termination() })?;
     let stop = terminated.child_token();
     let result = runtime.block_on(async {
         reexec::reap_inherited_children();
@@ -128,7 +122,7 @@ async fn purge_free_memory() {
 }
 
 async fn run_node(settings: Settings, log: &LogOptions, stop: CancellationToken) -> Result<()> {
-    crate::support::private_files::create_dir(&settings.data_dir)?;
+    host::private_files::create_dir(&settings.data_dir)?;
     settings.add_ons.create_own_dirs(&settings.data_dir)?;
     if let Some(url) = &settings.tracing_endpoint {
         observe::trace::start(url, "kubelet", &settings.name, 0)
@@ -285,7 +279,7 @@ fn network_config(
         interface: None,
         state_dir: settings.data_dir.join("network"),
         cluster_domain: settings.cluster_domain.clone(),
-        dns_ip: crate::support::families::dns_address(settings.stacks[0].service_cidr)?,
+        dns_ip: terminal::families::dns_address(settings.stacks[0].service_cidr)?,
         dns_command: dns::command(&settings.cgroup_parent, log),
         external_dns: settings.add_ons.cluster_dns,
         has_service_proxy: settings.add_ons.has_service_proxy,
@@ -308,7 +302,7 @@ fn published_network(settings: &Settings) -> Result<network::trace::NodeNetwork>
         (!settings.add_ons.has_service_proxy).then_some(AddOn::ServiceProxy),
         settings.add_ons.cluster_dns.map(|_| AddOn::ClusterDns),
     ];
-    let built_in_dns = crate::support::families::dns_address(settings.stacks[0].service_cidr)?;
+    let built_in_dns = terminal::families::dns_address(settings.stacks[0].service_cidr)?;
     Ok(network::trace::NodeNetwork {
         cluster_cidrs: settings.stacks.iter().map(|stack| stack.cluster_cidr).collect(),
         service_cidrs: settings.stacks.iter().map(|stack| stack.service_cidr).collect(),
@@ -366,7 +360,7 @@ fn agent_config(
         servers: None,
         resolv_conf: match settings.resolv_conf.clone() {
             Some(path) => agent::ResolvConf::File(path),
-            None => agent::ResolvConf::Detected(config::resolv_conf),
+            None => agent::ResolvConf::Detected(host::name_servers::resolv_conf),
         },
         security: settings.security.clone(),
         runtime_handlers: settings.runtime_handlers.clone(),
@@ -382,7 +376,7 @@ fn agent_config(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::support::data_dir::Defaults;
+    use host::data_dir::Defaults;
 
     #[test]
     fn only_the_default_data_directory_has_its_logs_in_var_log() {
@@ -393,7 +387,7 @@ mod tests {
 
     fn settings(keys: &str) -> Settings {
         let text = format!("name: a\nnodeIp: 192.0.2.7\njoin: https://192.0.2.1:6443\n{keys}");
-        config::parse::<Options>(&text).unwrap().resolve().unwrap()
+        crate::support::config::parse::<Options>(&text).unwrap().resolve().unwrap()
     }
 
     #[test]

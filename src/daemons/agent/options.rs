@@ -14,10 +14,11 @@ use super::bgp::BgpOptions;
 use super::images::ImageOptions;
 use super::logs::LogOptions;
 use super::machine::MachineOptions;
-use crate::host::address::DetectedAddress;
 use crate::support::config;
-use crate::support::data_dir::Defaults;
-use crate::support::families::{self, PerFamily};
+use host::address::DetectedAddress;
+use host::data_dir::Defaults;
+use terminal::families;
+use terminal::families::PerFamily;
 
 const CGROUP_PARENT: &str = "trireme";
 /// Directories in which log collectors expect container logs, and links to them.
@@ -228,7 +229,7 @@ pub fn owns_machine(data_dir: &Path) -> bool {
 }
 
 fn volume_retention(text: Option<String>) -> Result<Duration> {
-    let parse = |text: String| crate::support::duration::parse(&text).context("--volume-retention");
+    let parse = |text: String| terminal::duration::parse(&text).context("--volume-retention");
     text.map_or(Ok(agent::VOLUME_RETENTION), parse)
 }
 

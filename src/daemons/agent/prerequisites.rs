@@ -2,11 +2,11 @@
 //!
 //! Invariant: a node that has joined or run is never refused, so that an upgrade cannot take the agent from its pods.
 
+use agent::contact::credentials::has_joined;
 use anyhow::{Context, Result, anyhow, ensure};
 use network::requirements::{POD_LINKS, check_kernel};
 use runtime::requirements::{self, CONTROLLERS_ADVICE, OVERLAY_ADVICE, OVERLAYFS_MODULE_ADVICE};
 
-use super::join::has_joined;
 use super::options::Settings;
 
 /// Checks the machine before the node joins. `runtime_root` is the directory of the container runtime.

@@ -1,11 +1,11 @@
 //! Checks the settings with which a node joins and registers, so that the servers will not refuse it.
 
+use agent::contact::credentials::has_joined;
 use anyhow::{Result, bail, ensure};
 use api::admission::node_restriction;
 use api::formats::names;
 use k8s_openapi::api::core::v1::Taint;
 
-use super::join::has_joined;
 use super::options::Settings;
 use crate::support::config;
 

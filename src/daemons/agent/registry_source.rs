@@ -6,13 +6,12 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use anyhow::{Context, Result};
 use runtime::RegistryConfig;
 use runtime::image::RegistrySource;
 
 use super::images::ImageOptions;
-use super::registries;
-use crate::host::user_settings::{UserSettings, docker};
+use host::user_settings::registries;
+use host::user_settings::{UserSettings, docker};
 
 /// Returns the source for a runtime that was opened with `first`. While a file is invalid, the last valid settings stay.
 pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {
@@ -21,7 +20,10 @@ pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {
         let settings = options.user_settings.as_deref().map(UserSettings::read).transpose();
         let settings = settings.inspect_err(|error| tracing::warn!("{error:#}")).ok().flatten();
         let read = options.registries(first.clone()).and_then(|mut config| {
-            settings.iter().try_for_each(|settings| add_user_files(&mut config, settings)).map(|()| config)
+            settings
+                .iter()
+                .try_for_each(|settings| registries::add_user_files(&mut config, settings))
+                .map(|()| config)
         });
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         match read {
@@ -37,21 +39,6 @@ pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {
         }
         config
     })
-}
-
-/// Adds the user's `registries.yaml`, and that of the cluster's file.
-pub fn add_user_files(config: &mut RegistryConfig, settings: &UserSettings) -> Result<()> {
-    let path = settings.config_path("trireme/registries.yaml");
-    let of_user = path.and_then(|path| Some((settings.read_file(&path)?, path.display().to_string())));
-    let of_cluster =
-        settings.registries.iter().map(|text| (text.expose().clone(), "of the cluster".to_owned()));
-    for (text, name) in of_user.into_iter().chain(of_cluster) {
-        let found =
-            registries::parse(&text).with_context(|| format!("invalid registry configuration {name}"))?;
-        config.mirrors.extend(found.mirrors);
-        config.hosts.extend(found.hosts);
-    }
-    Ok(())
 }
 
 /// Adds the user's login, unless the registry's entry has one. A new entry takes over the settings that it would hide.
@@ -87,7 +74,11 @@ mod tests {
         let [file, settings] =
             [".config/trireme/registries.yaml", "settings"].map(|name| dir.path().join(name));
         let login = (".docker/config.json", r#"{"auths": {"r.example": {"auth": "dTpw"}}}"#);
-        let user = UserSettings::with_files(dir.path(), &[login, (".config/trireme/registries.yaml", "")]);
+        for (path, text) in [login, (".config/trireme/registries.yaml", "")] {
+            base::atomic_file::create_parents(&dir.path().join(path)).unwrap();
+            std::fs::write(dir.path().join(path), text).unwrap();
+        }
+        let user = serde_json::json!({ "home": dir.path() });
         std::fs::write(&settings, serde_json::to_vec(&user).unwrap()).unwrap();
         let mut options = ImageOptions::default();
         options.user_settings = Some(settings);

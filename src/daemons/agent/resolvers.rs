@@ -7,7 +7,7 @@ use anyhow::Result;
 use tokio::sync::watch;
 
 use super::Settings;
-use crate::support::{config, families};
+use terminal::families;
 
 /// Returns the current name servers. Must be called in a runtime.
 pub fn follow(settings: &Settings) -> Result<watch::Receiver<Vec<SocketAddr>>> {
@@ -16,20 +16,20 @@ pub fn follow(settings: &Settings) -> Result<watch::Receiver<Vec<SocketAddr>>> {
     }
     let file = settings.resolv_conf.clone();
     let own = families::dns_address(settings.stacks[0].service_cidr)?;
-    let files = file.iter().cloned().chain([PathBuf::from(config::RESOLV_CONF)]).collect();
-    config::follow_name_servers(files, move || name_servers(file.as_deref(), own))
+    let files = file.iter().cloned().chain([PathBuf::from(host::name_servers::RESOLV_CONF)]).collect();
+    host::name_servers::follow(files, move || name_servers(file.as_deref(), own))
 }
 
 fn name_servers(file: Option<&Path>, own: IpAddr) -> Result<Vec<SocketAddr>> {
     if let Some(file) = file {
-        let mut servers = config::name_servers(file)?;
+        let mut servers = host::name_servers::read(file)?;
         servers.retain(|server| server.ip() != own);
         if !servers.is_empty() {
             return Ok(servers);
         }
         tracing::warn!(file = %file.display(), "--resolv-conf has no upstream name server: using those of the machine");
     }
-    config::name_servers(Path::new(config::RESOLV_CONF))
+    host::name_servers::read(Path::new(host::name_servers::RESOLV_CONF))
 }
 
 #[cfg(test)]
@@ -44,7 +44,7 @@ mod tests {
         let start = |more: &str| {
             let keys = "name: a\nnodeIp: 192.0.2.7\njoin: https://192.0.2.1:6443";
             let text = format!("{keys}\nresolv-conf: {}\n{more}", file.path().display());
-            follow(&config::parse::<Options>(&text).unwrap().resolve().unwrap()).unwrap()
+            follow(&crate::support::config::parse::<Options>(&text).unwrap().resolve().unwrap()).unwrap()
         };
         let server = |last| [SocketAddr::from(([192, 0, 2, last], 53))];
         assert_eq!(*start("upstreamDns: 192.0.2.54").borrow(), server(54));

@@ -14,8 +14,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde::{Deserialize, Serialize};
 
 use super::flags::Flags;
-use crate::support::http_server;
 use crate::support::release::RELEASE;
+use host::http_server;
 
 const HELP: &str =
     "Trireme in the place of etcd, for envtest. It stores nothing itself, and has no API of etcd.
@@ -62,7 +62,7 @@ pub(super) fn run() -> Result<()> {
     );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let stop = crate::support::signals::cancel_on_termination()?;
+        let stop = host::signals::cancel_on_termination()?;
         let serving =
             serve(authority(&url).context("--listen-client-urls")?, serde_json::to_vec(&storage)?.into());
         stop.run_until_cancelled(serving).await.unwrap_or(Ok(()))

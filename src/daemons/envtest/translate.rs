@@ -12,8 +12,8 @@ use super::feature_gates;
 use super::flags::Flags;
 use super::mode::Mode;
 use crate::daemons::server::{self, Settings, Standalone};
-use crate::support::families::{CLUSTER_CIDRS, PerFamily};
-use crate::support::private_files;
+use host::private_files;
+use terminal::families::{CLUSTER_CIDRS, PerFamily};
 
 /// Beginnings of the options that mean the same in both programs, as far as `trireme server` has them.
 const SAME: &str = "admission- anonymous- audit- authentication- authorization-config client-ca- default- disable-admission- \

@@ -6,7 +6,7 @@ use anyhow::Result;
 use tokio_util::sync::CancellationToken;
 
 use super::settings::Settings;
-use crate::host::address::DetectedAddress;
+use host::address::DetectedAddress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

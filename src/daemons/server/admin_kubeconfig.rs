@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use pki::{self, Pki};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::data_dir::KUBECONFIG_FILE;
+use host::data_dir::KUBECONFIG_FILE;
 
 /// Maximum time between checks, so that a change of the system clock is noticed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
@@ -51,7 +51,7 @@ fn refresh(path: &Path, url: &str, pki: &Pki) -> Result<Duration> {
         return Ok(time);
     }
     let text = pki.admin_kubeconfig(url)?;
-    crate::support::private_files::write(path, text.as_bytes())?;
+    host::private_files::write(path, text.as_bytes())?;
     tracing::info!(path = %path.display(), "administrator's kubeconfig written");
     time_to_renewal(&text, url, &pki.server_trust_pem(), now).context("the new certificate is not valid")
 }

@@ -7,10 +7,11 @@ use api::formats::names;
 use ipnet::IpNet;
 use pki::Pki;
 
-use super::member::has_keys;
 use super::settings::Settings;
+use crate::support::config;
 use crate::support::release::RELEASE;
-use crate::support::{config, families};
+use host::member_file::has_keys;
+use terminal::families;
 
 /// Returns the configuration, without metrics, traces and console.
 pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> Result<apiserver::Config> {
@@ -34,13 +35,6 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
     config.encryption_config = settings.encryption_provider_config.clone();
     config.admission = settings.admission.clone();
     config.admission.default_tolerations = settings.eviction.default_tolerations;
-    config.replaces_before_eviction = settings.eviction.replace_before_eviction;
-    config.history = settings.history;
-    // A server for envtest stores only what kube-apiserver would.
-    if settings.standalone.is_some() {
-        config.history.max_bytes = 0;
-    }
-    config.undo = Some(|api, object, body| undo::serve(client::in_process(api), object, &body));
     settings.identity.apply(&mut config);
     config.audit = settings.audit.clone();
     config.concurrency = settings.max_requests.unwrap_or(config.concurrency);

@@ -1,8 +1,6 @@
 //! Connects the controller of Ingresses and Gateways to the Lease and the caches of the other controllers.
 
-use std::sync::Arc;
-
-use controllers::{ExternalController, SharedCaches, Term};
+use controllers::{ExternalController, SharedCaches};
 use ipnet::IpNet;
 
 use super::settings::Settings;
@@ -13,16 +11,16 @@ pub fn controller(shared: &SharedCaches, settings: &Settings, service_cidrs: &[I
     let cluster =
         gateway_controller::controller::Cluster { networks, domain: settings.cluster_domain.clone() };
     let shared = shared.clone();
-    Arc::new(move |Term { client, stop, deployments, slices, slices_by_service, definitions, .. }| {
+    ExternalController::new("gateway", move |context| {
         let caches = gateway_controller::controller::SharedCaches {
             nodes: shared.nodes.clone(),
             namespaces: shared.namespaces.clone(),
             services: shared.services.clone(),
-            deployments,
-            slices,
-            slices_by_service,
-            definitions,
+            deployments: context.caches.deployments.clone(),
+            slices: context.caches.slices.clone(),
+            slices_by_service: controllers::caches::BY_SERVICE,
+            definitions: context.caches.definitions.clone(),
         };
-        gateway_controller::controller::run(client, caches, cluster.clone(), stop)
+        gateway_controller::controller::run(context.client, caches, cluster.clone(), context.stop)
     })
 }

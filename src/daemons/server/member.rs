@@ -1,51 +1,13 @@
-//! `DATA_DIR/member.json`: the member ID of a server.
+//! The identity with which a server starts, and the data directories with which it must not.
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
-use serde::{Deserialize, Serialize};
-
-use crate::support::data_dir::MEMBER_FILE;
-
-/// Directory of the store in a server's data directory.
-pub(super) const STORE_DIR: &str = "store";
-
-/// Identity of a server as a member of the store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Member {
-    pub id: store::MemberId,
-    /// Set once this member has created or joined its cluster.
-    pub joined: bool,
-}
-
-/// Returns whether a data directory belongs to a member of a cluster and has its store.
-pub fn has_state(data_dir: &Path) -> bool {
-    read(data_dir).ok().flatten().is_some_and(|member| member.joined) && has_store(data_dir)
-}
-
-/// Returns whether a data directory has the cluster's keys.
-pub fn has_keys(data_dir: &Path) -> bool {
-    data_dir.join("pki").join("ca.crt").exists()
-}
-
-pub(super) fn has_store(data_dir: &Path) -> bool {
-    data_dir.join(STORE_DIR).join("member").exists()
-}
-
-/// Records the member ID of a server whose store was created from files. Without keys, the server creates new ones at
-/// its start.
-pub fn record_member(data_dir: &Path, id: store::MemberId, has_keys: bool) -> Result<()> {
-    write(data_dir, &Member { id, joined: has_keys })
-}
-
-/// Returns a random ID, different from those of all current and former members.
-pub fn new_member_id() -> store::MemberId {
-    // 53 bits: JSON numbers represent them exactly.
-    rand::random_range(1..1 << 53)
-}
+use anyhow::{Result, bail};
+use host::data_dir::MEMBER_FILE;
+use host::member_file::{Member, STORE_DIR, has_store, new_member_id, read};
 
 /// Returns the recorded member ID, or a new one. A new ID is recorded after the server has joined.
-pub(super) fn load(data_dir: &Path) -> Result<Member> {
+pub fn load(data_dir: &Path) -> Result<Member> {
     let recorded = read(data_dir)?;
     if store::files::offline::interrupted_recovery(&data_dir.join(STORE_DIR)).is_some() {
         bail!("the recovery of {} was interrupted: repeat `trireme admin recover`", data_dir.display());
@@ -65,28 +27,10 @@ pub(super) fn load(data_dir: &Path) -> Result<Member> {
     Ok(recorded.unwrap_or_else(|| Member { id: new_member_id(), joined: false }))
 }
 
-fn read(data_dir: &Path) -> Result<Option<Member>> {
-    let path = data_dir.join(MEMBER_FILE);
-    match std::fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
-            let remedy = if has_store(data_dir) {
-                "remove only this file and restart, because the store has the member ID, too".to_owned()
-            } else {
-                format!("if other servers run, remove {} and join again", data_dir.display())
-            };
-            format!("{} is damaged: {remedy}", path.display())
-        }),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-    }
-}
-
-pub(super) fn write(data_dir: &Path, member: &Member) -> Result<()> {
-    crate::support::private_files::write(&data_dir.join(MEMBER_FILE), &serde_json::to_vec(member)?)
-}
-
 #[cfg(test)]
 mod tests {
+    use host::member_file::{has_state, record_member};
+
     use super::*;
 
     #[test]

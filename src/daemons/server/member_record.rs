@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::member::{has_keys, has_store};
+use host::member_file::{has_keys, has_store};
 
 /// Default directory: on the root file system, like the configuration. Data directories are often on separate disks.
 pub(super) const DEFAULT_DIR: &str = "/etc/trireme/members";
@@ -68,10 +68,7 @@ fn try_update(records: &Path, data_dir: &Path, member: store::MemberId) -> Resul
     let all = read_all(records)?;
     if !all.iter().any(|(_, existing)| *existing == record) {
         std::fs::create_dir_all(records).with_context(|| format!("create {}", records.display()))?;
-        crate::support::private_files::write(
-            &records.join(format!("{member}.json")),
-            &serde_json::to_vec(&record)?,
-        )?;
+        host::private_files::write(&records.join(format!("{member}.json")), &serde_json::to_vec(&record)?)?;
     }
     // Former members with the same data directory.
     for (file, existing) in all {

@@ -9,6 +9,7 @@
 //! - `scheduler_caches`: the caches that scheduler and controllers share; `address`: a new or missing address
 //! - `promotion`: repeats a refused promotion
 
+mod additions;
 mod address;
 mod admin_kubeconfig;
 mod api_config;
@@ -28,27 +29,28 @@ mod store_config;
 mod virtual_ip;
 
 pub use api_config::validate;
-pub use member::{has_keys, has_state, new_member_id, record_member};
 pub use options::{Directories, Options};
 pub use settings::{Settings, Standalone};
 
+use crate::support::release::RELEASE;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::NodeRuntimes;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
+use host::member_file::has_keys;
 use ipnet::IpNet;
 use pki::{self, Pki};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use crate::host::process_record::ProcessRecord;
-use crate::host::{notify, reexec};
-use crate::support::data_dir::KUBECONFIG_FILE;
 use backups::Backups;
+use host::data_dir::KUBECONFIG_FILE;
+use host::member_file::Member;
+use host::process_record::ProcessRecord;
+use host::{notify, reexec};
 use leaders::lost_leaders;
-use member::Member;
 use restart::OptionsCheck;
 use store_config::open_store;
 
@@ -62,7 +64,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns whether it has stopped in order to restart.
 pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'_>) -> Result<bool> {
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let terminated = control.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    let terminated = control.block_on(async { host::signals::cancel_on_termination() })?;
     let stop = terminated.child_token();
     control.block_on(address::follow(settings, &stop))?;
     store::on_thread_idle(crate::support::allocator::release_unused);
@@ -116,7 +118,7 @@ async fn serve(
 ) -> Result<()> {
     let address = settings.virtual_ip.filter(|_| !settings.passive);
     let mut virtual_ip = OptionFuture::from(address.map(virtual_ip::Holder::open)).await.transpose()?;
-    crate::support::private_files::create_dir(&settings.data_dir)?;
+    host::private_files::create_dir(&settings.data_dir)?;
     let mut member = member::load(&settings.data_dir)?;
     if settings.join.is_empty() && !member.joined && settings.standalone.is_none() {
         member_record::refuse_second_cluster(&settings.member_record_dir, &settings.data_dir)?;
@@ -141,11 +143,11 @@ async fn serve(
             }
         }
         member.joined = true;
-        member::write(&settings.data_dir, &member)?;
+        host::member_file::write(&settings.data_dir, &member)?;
     }
     if settings.standalone.is_none() {
         member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
-        ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls());
+        ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls(), RELEASE);
     }
     let range = stop.run_until_cancelled(service_range::of_cluster(settings, &pki, &store)).await;
     let Some(service_cidrs) = range.transpose()? else {
@@ -284,7 +286,7 @@ async fn run_until_stopped(serving: &Serving<'_>, components: &mut Components) -
 async fn load_pki(settings: &Settings, member: &Member) -> Result<Pki> {
     let dir = settings.data_dir.join("pki");
     // Without `member.json`, a store still belongs to its keys: new ones must not replace those that are left.
-    if member.joined || (member::has_store(&settings.data_dir) && has_keys(&settings.data_dir)) {
+    if member.joined || (host::member_file::has_store(&settings.data_dir) && has_keys(&settings.data_dir)) {
         return Pki::load(&dir).context(
             "load this member's keys: restore the directory pki from a backup, or, only if other servers run, remove the \
              data directory and join again",
@@ -332,8 +334,7 @@ async fn start_api(
     let mut config = api_config::build(settings, service_cidrs, pki)?;
     config.node_runtimes = Some(nodes.clone());
     config.registry = registry.clone();
-    config.admission.extensions.push(volumes::ADMISSION);
-    config.extensions.extend(settings.standalone.is_none().then(|| backups.volumes.api_extension()));
+    additions::register(settings, &backups.volumes, &mut config)?;
     settings.observability.apply(&settings.name, &mut config)?;
     Ok(apiserver::start(config, store.clone()).await?)
 }
@@ -350,9 +351,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
             tasks.push(kubeconfig.boxed());
             if !settings.passive {
                 tasks.push(apply_manifests(serving, stop.clone()).boxed());
-            } else if crate::daemons::manifests::files::list(&settings.manifests_dir)
-                .is_ok_and(|files| !files.is_empty())
-            {
+            } else if manifests::files::list(&settings.manifests_dir).is_ok_and(|files| !files.is_empty()) {
                 tracing::warn!(
                     dir = %settings.manifests_dir.display(),
                     "a passive server applies no manifests: copy them to an active one"
@@ -362,13 +361,8 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         Some(standalone) => tasks.extend(standalone.simulated_nodes.map(|count| {
             let client =
                 client::in_process(api.in_process("system:trireme:simulated-nodes", &["system:masters"]));
-            crate::daemons::simulated_nodes::run(
-                client,
-                serving.store.broadcasts().clone(),
-                count,
-                stop.clone(),
-            )
-            .boxed()
+            simulated_nodes::run(client, serving.store.broadcasts().clone(), count, RELEASE, stop.clone())
+                .boxed()
         })),
     }
     tasks.into_iter().map(tokio::spawn).collect()
@@ -400,8 +394,6 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         scheduler::run(client, options, stop.clone()).boxed()
     });
     let backups = (!is_standalone).then(|| serving.backups.tasks(api, store, &shared, stop));
-    let gateway = selection.has("gateway").then(|| gateways::controller(&shared, settings, service_cidrs));
-    let has_volumes = !is_standalone && selection.has("default-storage-class");
     let options = controllers::Options {
         identity,
         cluster_cidrs: settings.cluster_cidrs.clone(),
@@ -418,10 +410,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         quiescent: Some(store.quiescent()),
         heartbeats: Some(Arc::new(store.broadcasts().subscribe())),
         cron_time_zone: if is_standalone { ::api::annotations::LOCAL_TIME_ZONE } else { "UTC" },
-        external: gateway
-            .into_iter()
-            .chain(has_volumes.then(|| serving.backups.volumes.controller()))
-            .collect(),
+        external: additions::controllers(settings, &serving.backups.volumes, pki, &shared, service_cidrs),
         selection: selection.clone(),
         shared,
         node_monitoring: controllers::NodeMonitoring {
@@ -444,10 +433,6 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
 
 fn apply_manifests(serving: &Serving<'_>, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
     let client = client::in_process(serving.api.in_process("system:trireme:manifests", &["system:masters"]));
-    let run = crate::daemons::manifests::run(
-        client,
-        serving.settings.manifests_dir.clone(),
-        serving.settings.name.clone(),
-    );
+    let run = manifests::run(client, serving.settings.manifests_dir.clone(), serving.settings.name.clone());
     async move { stop.run_until_cancelled(run).await.unwrap_or_default() }
 }

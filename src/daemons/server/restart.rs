@@ -11,8 +11,8 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use super::settings::Settings;
-use crate::support::errors;
 use crate::support::restart_request::*;
+use terminal::errors;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use store::{Consistency, Object, ReadError, Store, View};
 
 use super::settings::Settings;
-use crate::support::families::service_cidrs;
+use terminal::families::service_cidrs;
 
 /// Store key of the ServiceCIDR with the range of the cluster. Its first server creates it.
 const CLUSTER_RANGE: &str = "/networking.k8s.io/servicecidrs/kubernetes";

@@ -19,10 +19,10 @@ use super::options::observability::ObservabilityOptions;
 use super::options::set_options::set_options;
 use super::options::switches::Switches;
 use super::options::{admission, audit, load_balancer};
-use crate::host::address::DetectedAddress;
 use crate::support::config;
-use crate::support::data_dir::Defaults;
-use crate::support::families;
+use host::address::DetectedAddress;
+use host::data_dir::Defaults;
+use terminal::families;
 
 /// Resolved options of `trireme server`.
 pub struct Settings {
@@ -67,7 +67,7 @@ pub struct Settings {
     pub quota_backend_bytes: Option<u64>,
     pub(super) eviction: EvictionSettings,
     pub(super) backup: BackupSettings,
-    pub(super) history: apiserver::HistoryLimits,
+    pub(super) history: undo::HistoryLimits,
     pub(super) observability: ObservabilityOptions,
 }
 

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use pki::Pki;
 
-use super::member::{Member, STORE_DIR};
 use super::settings::Settings;
 use crate::support::release::RELEASE;
+use host::member_file::{Member, STORE_DIR};
 
 /// Opens the store with a registry for its metrics. A server that has not joined yet takes the member ID from its
 /// store, with which it began to join.

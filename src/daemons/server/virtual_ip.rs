@@ -19,7 +19,7 @@ pub(super) struct Holder {
 impl Holder {
     /// Checks that this machine can have the address, and removes it if a killed process left it.
     pub async fn open(address: IpAddr) -> Result<Holder> {
-        crate::host::privilege::check_network().context("--virtual-ip")?;
+        host::privilege::check_network().context("--virtual-ip")?;
         let ip = VirtualIp::open(address).await.context("--virtual-ip")?;
         ip.release().await.context("--virtual-ip")?;
         Ok(Holder { address, ip, is_held: false, has_failed: false })

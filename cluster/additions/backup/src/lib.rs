@@ -24,6 +24,7 @@ mod contents;
 mod encryption;
 mod metrics;
 mod name;
+pub mod offline;
 mod reader;
 pub mod record;
 mod runner;

@@ -25,6 +25,7 @@ pub mod monitor;
 pub mod processes;
 pub mod programs;
 pub mod report;
+pub mod report_options;
 pub mod run;
 pub mod schedule;
 

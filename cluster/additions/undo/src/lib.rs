@@ -1,213 +1,43 @@
-//! Takes back changes and deletions, for `trireme undo` and the console.
-//!
-//! It is an ordinary client of the API: every write has the user's permissions, and passes admission.
+//! The history of objects, `trireme undo`, and delete protection.
 //!
 //! Invariants
-//! - Planning changes nothing, and an error means that nothing was changed. Only the steps of the plan are executed.
+//! - Planning an undo changes nothing, and an error means that nothing was changed. Only the steps of the plan are executed.
 //! - An outcome without failures means that the objects and the data of their volumes are back.
 //! - Namespaces, owners and claims are identified by UID. A volume is never reserved for a name.
 //!
-//! Map
-//! - `request.rs` the options; `outcome.rs` the plan and the result as the user sees them
-//! - `cluster.rs` requests to the API; `object.rs` names of objects; `managers.rs` field managers
-//! - `select.rs` chooses the entry of the history; `deleted.rs` reads a deletion; `claims.rs` finds claims that were deleted apart
-//! - `revert/` takes back changes; `restore/` restores deleted objects
+//! In a server, which `server` connects them to:
+//! - `history` records writes in their transactions, and `views` serves it
+//! - `protection` refuses deletions; `reserved_claims` keeps the names of claims during an undo
+//!
+//! In a client, for [`command`] and the console:
+//! - `plan` plans and executes an undo: `revert` takes back changes, and `restore` restores deleted objects
+//! - `request`: the options; `outcome`: the plan and the result as the user sees them
+//! - `select` chooses the entry of the history; `deleted` reads a deletion; `claims` finds claims that were deleted apart
+//! - `cluster`: requests to the API; `object`: names of objects; `managers`: field managers
 
 mod claims;
 mod cluster;
+pub mod command;
 mod deleted;
+pub mod history;
 mod managers;
 mod object;
 mod outcome;
+mod plan;
+mod protection;
 mod request;
+mod reserved_claims;
 mod restore;
 mod revert;
 mod select;
+mod server;
+mod views;
 
 pub use cluster::Cluster;
 pub use deleted::Deleted;
+pub use history::HistoryLimits;
 pub use object::ObjectName;
 pub use outcome::{LeftOut, Outcome, comparable};
+pub use plan::{Plan, Source};
 pub use request::{Existing, Need, Request};
-
-use api::Status;
-use api::json::{Value, json};
-use api::json::{items, text};
-use futures::future::BoxFuture;
-
-use outcome::Change;
-use select::revision;
-
-/// Number of times that a change is planned, if controllers keep writing the object.
-const ATTEMPTS: usize = 10;
-
-/// The origin of the old state.
-#[derive(Clone, Copy)]
-pub enum Source<'a> {
-    /// The history of this object.
-    History(&'a ObjectName),
-    /// A namespace in a backup.
-    Backup(&'a Deleted),
-}
-
-/// An undo that has been checked with dry runs.
-pub struct Plan<'a> {
-    /// The expected result.
-    pub outcome: Outcome,
-    work: Work,
-    source: Source<'a>,
-    request: &'a Request,
-}
-
-enum Work {
-    Revert(revert::Revert),
-    Restore(Vec<restore::Step>),
-}
-
-/// Answers in a server, for the console. `client` has the permissions of the user.
-pub fn serve(
-    client: kube::Client,
-    [group, resource, namespace, name]: [String; 4],
-    body: &[u8],
-) -> BoxFuture<'static, Result<Value, Status>> {
-    let request = serde_json::from_slice::<Request>(if body.is_empty() { b"{}" } else { body });
-    Box::pin(async move {
-        let request = request.map_err(|error| Status::bad_request(format!("invalid request: {error}")))?;
-        let object = ObjectName { group, resource, namespace, name };
-        let cluster = Cluster::discover(client).await?;
-        let plan = Plan::new(&cluster, Source::History(&object), &request).await?;
-        if request.plan.as_ref().is_some_and(|shown| *shown != plan.outcome.plan) {
-            return Err(changed());
-        }
-        let outcome = if request.dry_run { plan.outcome } else { plan.execute(&cluster).await? };
-        Ok(json!(outcome))
-    })
-}
-
-impl<'a> Plan<'a> {
-    /// Reads the cluster and plans the undo.
-    pub async fn new(cluster: &Cluster, source: Source<'a>, request: &'a Request) -> Result<Self, Status> {
-        let mut outcome = Outcome::default();
-        let work = match source {
-            Source::History(object) => from_history(cluster, object, request, &mut outcome).await?,
-            Source::Backup(deleted) => {
-                cluster.require_current_release().await?;
-                let request =
-                    Request { existing: request.existing.or(Some(Existing::Keep)), ..request.clone() };
-                Work::Restore(restore::plan(cluster, deleted, &request, &mut outcome).await?)
-            }
-        };
-        outcome.seal(&match &work {
-            Work::Revert(revert) => revert.identity(),
-            Work::Restore(steps) => json!(steps),
-        });
-        Ok(Self { outcome, work, source, request })
-    }
-
-    /// Plans again. Fails with 409 if the cluster has changed in a way that affects the plan.
-    pub async fn refresh(self, cluster: &Cluster) -> Result<Self, Status> {
-        let fresh = Self::new(cluster, self.source, self.request).await?;
-        if fresh.outcome.plan == self.outcome.plan { Ok(fresh) } else { Err(changed()) }
-    }
-
-    /// Executes the plan. A failure after the first lasting change is reported in the outcome.
-    pub async fn execute(mut self, cluster: &Cluster) -> Result<Outcome, Status> {
-        self.outcome.require_unblocked()?;
-        for _ in 0..ATTEMPTS {
-            match &self.work {
-                Work::Restore(steps) => {
-                    return restore::execute(cluster, steps, self.request, self.outcome).await;
-                }
-                Work::Revert(revert) => match revert.execute(cluster, &mut self.outcome).await {
-                    Err(status) if status.code == 409 => self = self.refresh(cluster).await?,
-                    result => return result.map(|()| self.outcome),
-                },
-            }
-        }
-        Err(changed())
-    }
-}
-
-fn changed() -> Status {
-    Status::failure(409, "Conflict", "the cluster has changed since the plan was shown: repeat the undo")
-}
-
-/// Refuses the last deletion as a default while nodes keep other data of an earlier one. The last one may be that of an empty
-/// successor, which a controller has created.
-async fn require_one_with_data(
-    cluster: &Cluster,
-    last: &Deleted,
-    entries: &[Value],
-    at: usize,
-) -> Result<(), Status> {
-    let has_claims = last.objects.iter().any(|one| one.name.is_claim() || one.name.is_namespace());
-    let others = Vec::from_iter(select::earlier_deletions(entries, at).filter(|_| has_claims));
-    if others.is_empty() {
-        return Ok(());
-    }
-    let describe = |entry: &Value, kept: &[(String, String)]| {
-        let sizes = Vec::from_iter(kept.iter().map(|(_, size)| size.as_str())).join(", ");
-        let sizes = if sizes.is_empty() { "none" } else { &sizes };
-        format!("--revision {} (deleted at {}, kept data: {sizes})", revision(entry), text(entry, "time"))
-    };
-    let own = restore::kept_data(cluster, last).await?;
-    let mut choices = vec![describe(&entries[at], &own)];
-    for entry in others.into_iter().filter(|entry| !entry["before"].is_null()) {
-        let kept =
-            restore::kept_data(cluster, &Deleted::read(cluster, &last.root().name, entry).await?).await?;
-        if kept.iter().any(|(volume, size)| size != "empty" && own.iter().all(|(other, _)| other != volume)) {
-            choices.push(describe(entry, &kept));
-        }
-    }
-    match choices.len() {
-        1 => Ok(()),
-        _ => Err(Status::bad_request(format!(
-            "{} was deleted several times, and nodes keep the data of an earlier deletion. Choose {}",
-            last.root().name,
-            choices.join(" or ")
-        ))),
-    }
-}
-
-async fn from_history(
-    cluster: &Cluster,
-    object: &ObjectName,
-    request: &Request,
-    outcome: &mut Outcome,
-) -> Result<Work, Status> {
-    // The history is read second, so that it covers every change of this version of the object.
-    let current = cluster.find(object).await?;
-    let history = cluster.history(object).await?;
-    let entries = items(&history, "items");
-    let at = select::select(object, &history, current.as_ref(), request)?;
-    let seen = request.resource_version.as_ref().map(|version| version.parse().unwrap_or(0));
-    if seen.is_some_and(|seen| revision(&entries[0]) > seen) {
-        return Err(changed());
-    }
-    outcome.revision = Some(revision(&entries[at]));
-    outcome.resource_version =
-        current.as_ref().map(|object| text(object, "metadata.resourceVersion").to_owned());
-    let current = current.filter(|_| text(&entries[at], "verb") == "update");
-    let undone = if current.is_some() { &entries[..=at] } else { &entries[at..=at] };
-    outcome.changes = undone.iter().map(Change::from_entry).collect();
-    let deleted = match current {
-        Some(current) => {
-            let revert = revert::Revert::new(cluster, object, current, undone).await?;
-            if request.new_name.is_none() {
-                revert.check(cluster, outcome).await?;
-                return Ok(Work::Revert(revert));
-            }
-            Deleted::from_version(object, revert.reverted())
-        }
-        None => {
-            outcome.warnings.extend(select::other_deletions(entries, at));
-            let mut deleted = Deleted::read(cluster, object, &entries[at]).await?;
-            if request.revision.is_none() {
-                require_one_with_data(cluster, &deleted, entries, at).await?;
-            }
-            outcome.warnings.extend(deleted.add_endpoints(cluster, revision(&entries[at])).await?);
-            deleted
-        }
-    };
-    Ok(Work::Restore(restore::plan(cluster, &deleted, request, outcome).await?))
-}
+pub use server::register;

@@ -46,7 +46,7 @@ mod testing;
 mod tests;
 mod transfers;
 
-pub use admission::ADMISSION;
+pub use admission::VolumeAdmission;
 pub use backups::{VolumeOptions, WORKER_COMMAND, run_worker};
 pub use node::NODE_EXTENSION;
 pub use retention::Retention;

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Weak};
 
 use api::Status;
-use apiserver::{ByteStream, Extension, Handler, Route};
+use apiserver::{ByteStream, Extensions, Handler, Route};
 use base::Version;
 use bytes::Bytes;
-use controllers::{ExternalController, SharedCaches, Term};
+use controllers::{ExternalController, SharedCaches};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use http::{Method, Request, Response};
@@ -35,7 +35,8 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn api_extension(&self) -> Extension {
+    /// Adds the kinds and routes to a server.
+    pub fn register(&self, extensions: &mut Extensions) {
         let (relay, server) = (self.relay.clone(), self.clone());
         let serve_files: Handler = Arc::new(move |user, request| match user.node() {
             Some(node) => relay.serve(node.to_owned(), request),
@@ -46,14 +47,10 @@ impl Server {
             }
         });
         let serve_plan: Handler = Arc::new(move |_, request| server.clone().plan(request).boxed());
-        Extension {
-            objects: kinds::objects(),
-            node_resources: vec![(GROUP, VolumeJob::URL_PATH_SEGMENT)],
-            routes: vec![
-                Route { prefix: RELAY, handler: serve_files },
-                Route { prefix: PLAN, handler: serve_plan },
-            ],
-        }
+        extensions.objects.extend(kinds::objects());
+        extensions.node_resources.push((GROUP, VolumeJob::URL_PATH_SEGMENT));
+        extensions.routes.push(Route { prefix: RELAY, handler: serve_files });
+        extensions.routes.push(Route { prefix: PLAN, handler: serve_plan });
     }
 
     /// Returns the work of an active server. `client` needs the permissions of an administrator.
@@ -91,12 +88,12 @@ impl Server {
     /// Returns the controllers, which run on the server that holds their Lease.
     pub fn controller(&self) -> ExternalController {
         let started = self.site.clone();
-        Arc::new(move |term: Term| {
+        ExternalController::new("volumes", move |context| {
             let mut started = started.subscribe();
             Box::pin(async move {
                 let site = async { started.wait_for(Option::is_some).await.ok()?.as_ref()?.0.upgrade() };
-                if let Some(site) = term.stop.run_until_cancelled(site).await.flatten() {
-                    tokio::join!(transfers::run(&term, &site), objects::run(&term, &site));
+                if let Some(site) = context.stop.run_until_cancelled(site).await.flatten() {
+                    tokio::join!(transfers::run(&context, &site), objects::run(&context, &site));
                 }
             })
         })

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use client::ObjectKey;
+use drains::prediction::{DRAIN_KINDS, Fate, Prediction, predict_drain};
 use k8s_openapi::jiff::Timestamp;
-use scheduler::{Config, DRAIN_KINDS, Fate, Prediction, predict_drain};
+use scheduler::Config;
 
 use crate::cause::{check_name, parse_kind, printable};
 use crate::dry_evictions;

@@ -8,16 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use ipnet::IpNet;
 use observe::logs::archive::Archive;
 
 use crate::audit::AuditConfig;
-use crate::extension::Extension;
-use crate::in_process::ApiService;
+use crate::extension::Extensions;
 use pki::Pki;
 use registry::admission::AdmissionConfig;
-use registry::history::HistoryLimits;
 use registry::served::runtime_config::RuntimeConfig;
 
 /// Configuration of one API server replica.
@@ -102,22 +99,13 @@ pub struct Config {
     pub console: Vec<(&'static str, Bytes)>,
     /// Archive of container logs that searches include.
     pub log_archive: Option<Arc<dyn Archive>>,
-    /// Explains what holds an object up.
-    pub explain: Option<Explain>,
-    /// Limits of the history of objects.
-    pub history: HistoryLimits,
-    /// Undoes a change or a deletion.
-    pub undo: Option<Undo>,
-    /// Kinds, roles and routes of features in other crates.
-    pub extensions: Vec<Extension>,
+    pub extensions: Extensions,
     /// Keys and certificates of the cluster.
     pub pki: Pki,
     /// Refuses kubelets that have signed their own serving certificate.
     pub verifies_kubelets: bool,
     /// Accepts the expired certificate of a node while its Node lists it.
     pub renews_expired_node_certificates: bool,
-    /// Starts the replacement of a Deployment's pod before its eviction, unless an annotation disables that.
-    pub replaces_before_eviction: bool,
     /// Creates the IngressClass of the built-in controller.
     pub has_gateway_controller: bool,
     /// Creates the default StorageClass in a new cluster.
@@ -133,15 +121,6 @@ pub struct Config {
     /// Replaces kube-apiserver in tests: there are no nodes and no other servers, and only kube-apiserver's objects.
     pub is_standalone: bool,
 }
-
-/// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
-pub(crate) type Explain =
-    fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
-
-/// Gets the API with the user's permissions, group, resource, namespace and name of an object, and the request body.
-/// Returns the response.
-pub(crate) type Undo =
-    fn(ApiService, [String; 4], Bytes) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
 
 /// Configuration of the token authentication webhook.
 #[derive(Clone, Debug)]
@@ -225,13 +204,9 @@ impl Config {
             audit: None,
             console: Vec::new(),
             log_archive: None,
-            explain: None,
-            history: HistoryLimits::default(),
-            undo: None,
-            extensions: Vec::new(),
+            extensions: Extensions::default(),
             verifies_kubelets: false,
             renews_expired_node_certificates: true,
-            replaces_before_eviction: false,
             has_gateway_controller: true,
             has_default_storage_class: true,
             serving_certificate: None,

@@ -1,6 +1,6 @@
 //! Caches shared by all controllers; kept up to date while another server leads, too, except that of pods.
 
-pub(crate) use crate::common::indexes::{BY_CONTROLLER, ORPHANS};
+pub use crate::common::indexes::{BY_CONTROLLER, ORPHANS};
 use crate::{
     common::{
         bootstrap_tokens, definitions,
@@ -57,7 +57,7 @@ pub(crate) const TERMINATED: &str = "terminated";
 /// Value in [`BY_ENDING`] of pods that are being deleted, or have the condition `DisruptionTarget`.
 const STOPPING: &str = "stopping";
 /// Index of EndpointSlices by `NAMESPACE/SERVICE`.
-pub(crate) const BY_SERVICE: &str = "service";
+pub const BY_SERVICE: &str = "service";
 /// Index of pods and volumes by `NAMESPACE/CLAIM`, and of attachments by volume name.
 pub(crate) const BY_CLAIM: &str = "claim";
 /// Index of CSI volumes by [`disk_of_volume`].
@@ -69,7 +69,7 @@ pub(crate) const BY_POOL: &str = "pool";
 /// Index of unbound and lost claims by storage class, `-` for none.
 pub(crate) const UNBOUND: &str = "unbound";
 /// Index of the Deployments that run Stakater's Reloader, and its only value.
-pub(crate) const RELOADERS: &str = "reloader";
+pub const RELOADERS: &str = "reloader";
 /// Key of claims without a class in [`UNBOUND`]: no class can have this name.
 pub(crate) const NO_CLASS: &str = "-";
 /// Namespace of the nodes' heartbeats.
@@ -91,7 +91,7 @@ const DECODED_PODS: usize = 6000;
 /// The same for each kind with a pod template. A new leader reads all of them, and should decode each only once.
 const DECODED_WORKLOADS: usize = 20_000;
 
-pub(crate) struct Caches {
+pub struct Caches {
     pub pods: Cache<Pod>,
     pub nodes: Cache<Node>,
     pub namespaces: Cache<Namespace>,
@@ -429,7 +429,7 @@ fn selector_of_deployment(deployment: &Deployment) -> Vec<String> {
 }
 
 /// Returns the values of a Deployment in [`RELOADERS`]. The variable identifies an image that a mirror has renamed.
-pub(crate) fn reloader_values(deployment: &Deployment) -> Vec<String> {
+pub fn reloader_values(deployment: &Deployment) -> Vec<String> {
     let spec = deployment.spec.as_ref().filter(|spec| spec.replicas != Some(0));
     let mut containers = spec.iter().flat_map(|spec| &spec.template.spec).flat_map(|pod| &pod.containers);
     let is_reloader = containers.any(|container| {

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 /// Context of a controller during one term of leadership. Clones are cheap. What only one controller needs (a
 /// setting, the heartbeats of the nodes) is an argument of its `run` function instead.
 #[derive(Clone)]
-pub(crate) struct ControllerContext {
+pub struct ControllerContext {
     /// Client whose writes carry the epoch of this term.
     pub client: kube::Client,
     pub caches: Arc<Caches>,

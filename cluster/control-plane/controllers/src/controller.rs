@@ -112,11 +112,7 @@ pub fn changed_keys<K: Cacheable>(cache: &Cache<K>) -> Keys {
 }
 
 /// Runs `controller` until leadership ends: reconciles the keys that `sources` send.
-pub(crate) async fn run_controller(
-    context: ControllerContext,
-    controller: impl Controller,
-    sources: Vec<Keys>,
-) {
+pub async fn run_controller(context: ControllerContext, controller: impl Controller, sources: Vec<Keys>) {
     run(context, Arc::new(controller), sources).await;
 }
 

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use pki::Pki;
 
 /// Returns `objects()` whenever the cluster's keys change.
-pub(crate) fn on_key_change(pki: &Pki, objects: impl Fn() -> Vec<ObjectKey> + Send + 'static) -> Keys {
+pub fn on_key_change(pki: &Pki, objects: impl Fn() -> Vec<ObjectKey> + Send + 'static) -> Keys {
     let changes = futures::stream::unfold(pki.changes(), |mut changes| async move {
         changes.changed().await.ok()?;
         Some(((), changes))

@@ -37,18 +37,17 @@
 
 mod accounts;
 mod api_objects;
-mod caches;
+pub mod caches;
 pub mod common;
-mod context;
-mod controller;
+pub mod context;
+pub mod controller;
 mod external;
 mod gc;
 mod identity;
-mod key_changes;
+pub mod key_changes;
 mod namespaces;
-mod node;
+pub mod node;
 mod resource_claims;
-mod roll_on_change;
 pub mod sabotage;
 mod selection;
 mod services;
@@ -61,9 +60,9 @@ use bytes::Bytes;
 use caches::Caches;
 pub use caches::SharedCaches;
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
-use context::ControllerContext;
+pub use context::ControllerContext;
 pub use controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys};
-pub use external::{ExternalController, Term};
+pub use external::ExternalController;
 use futures::future::{BoxFuture, OptionFuture};
 pub use identity::servers::ServerNames;
 use node::heartbeats::Heartbeats;
@@ -175,7 +174,6 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("node-secret-ttl", |context, _| Box::pin(node::kubelets::run(context))),
     ("daemonset", |context, _| Box::pin(workloads::daemon_set::run(context))),
     ("statefulset", |context, _| Box::pin(workloads::stateful_set::run(context))),
-    ("roll-on-change", |context, inputs| Box::pin(roll_on_change::run(context, inputs.options.pki.clone()))),
     ("job", |context, _| Box::pin(workloads::job::run(context))),
     ("cronjob", |context, inputs| Box::pin(workloads::cron_job::run(context, inputs.options.cron_time_zone))),
     ("ttl-after-finished", |context, _| Box::pin(workloads::ttl::run(context))),
@@ -342,13 +340,14 @@ async fn run_term(context: ControllerContext, held: Leadership, inputs: &Inputs)
         return;
     }
     let only = inputs.environment.only.as_ref();
+    let is_chosen = |name: &str| only.is_none_or(|only| only.iter().any(|chosen| chosen == name));
     let chosen =
-        CONTROLLERS.iter().filter(|(name, _)| only.is_none_or(|only| only.iter().any(|one| one == name)));
-    let chosen = chosen.filter(|(name, _)| inputs.options.selection.runs(name));
+        CONTROLLERS.iter().filter(|(name, _)| is_chosen(name) && inputs.options.selection.runs(name));
     let context_of =
         |name| accounts::account_of(name).map_or(context.clone(), |account| context.acting_as(account));
     let mut tasks: JoinSet<()> = chosen.map(|(name, start)| start(context_of(*name), inputs)).collect();
-    tasks.extend(inputs.options.external.iter().map(|run| run(Term::new(&context))));
+    let external = inputs.options.external.iter().filter(|controller| is_chosen(controller.name));
+    tasks.extend(external.map(|controller| (controller.run)(context.clone())));
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             tracing::error!(%error, "controller ended abnormally");

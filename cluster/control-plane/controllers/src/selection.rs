@@ -54,7 +54,7 @@ const NAMES: &[(&str, &str, &str)] = &[
     ("certificate-authority-rotation", "", "certificate-authorities"),
     ("default-storage-class", "local-path", "local-volumes"),
     ("gateway", "", ""),
-    ("roll-on-change", "", "roll-on-change"),
+    ("roll-on-change", "", ""),
     ("scheduler", "kube-scheduler", ""),
 ];
 

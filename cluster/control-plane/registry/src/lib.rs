@@ -30,7 +30,6 @@ pub mod authorization;
 pub mod convert;
 pub mod encryption;
 pub mod failure;
-pub mod history;
 pub mod keys;
 pub mod outbound;
 pub mod pipeline;

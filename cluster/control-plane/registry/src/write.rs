@@ -16,7 +16,7 @@ use crate::storage::{Object, Store, View};
 const EVENT_TTL: Duration = Duration::from_secs(3600);
 
 /// Maximum size of an object in bytes, like etcd's request limit for Kubernetes.
-pub(crate) const MAX_OBJECT_BYTES: usize = 3 << 19;
+pub const MAX_OBJECT_BYTES: usize = 3 << 19;
 
 /// Admission operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// Everything that a decision depends on. The pod is not counted on a node.
 #[derive(Clone, Copy)]
-pub(crate) struct Attempt<'a> {
+pub struct Attempt<'a> {
     pub cluster: &'a ClusterState,
     pub profile: &'a Profile,
     pub pod: &'a PodInfo,
@@ -19,7 +19,7 @@ pub(crate) struct Attempt<'a> {
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) enum Decision {
+pub enum Decision {
     /// Bind the pod to this node.
     Bind(String),
     /// Reserve resources on this node, and execute the steps that bind or request volumes there. No steps: all volumes
@@ -44,7 +44,7 @@ pub(crate) enum Decision {
 
 /// Explanation why no node fits a pod.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Failure {
+pub struct Failure {
     /// For the pod's condition and the event `FailedScheduling`.
     pub message: String,
     /// For the event `SchedulingAdvice`: the shortfall of each node and its remedy. May be empty.
@@ -54,7 +54,7 @@ pub(crate) struct Failure {
 }
 
 /// A decision, or the question that the extenders have to answer first.
-pub(crate) type Step = Result<Decision, Question>;
+pub type Step = Result<Decision, Question>;
 
 impl Decision {
     /// Returns the node whose resources the pod takes at once.

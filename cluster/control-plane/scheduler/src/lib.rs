@@ -32,13 +32,12 @@
 //! | `simulator.rs` | decisions without an API server; `drain/` predicts a drain with them |
 //! | `metrics.rs`, `trace.rs` | `scheduler_*` metrics; the work of one decision |
 
-mod config;
-mod decision;
-mod devices;
-mod drain;
+pub mod config;
+pub mod decision;
+pub mod devices;
 mod evaluation;
 mod extenders;
-mod gang;
+pub mod gang;
 mod metrics;
 mod plan;
 mod plugin_set;
@@ -47,12 +46,12 @@ mod preemption;
 mod queue;
 mod reason;
 mod scheduling_loop;
-mod simulator;
-mod state;
+pub mod simulator;
+pub mod state;
 #[cfg(test)]
 mod testing;
 mod trace;
-mod transfers;
+pub mod transfers;
 
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced};
 use futures::future::BoxFuture;
@@ -63,7 +62,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use config::{Config, ConfigError};
-pub use drain::{DRAIN_KINDS, Fate, Prediction, predict_drain};
 pub use scheduling_loop::caches::Caches;
 pub use simulator::{Placement, Simulator};
 

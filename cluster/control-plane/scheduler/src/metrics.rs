@@ -16,7 +16,7 @@ use std::{sync::LazyLock, time::Duration};
 static PLUGIN_NAMES: LazyLock<[String; Plugin::ALL.len()]> = LazyLock::new(|| Plugin::ALL.map(Plugin::name));
 
 #[derive(Clone)]
-pub(crate) struct Metrics {
+pub struct Metrics {
     pub is_config_valid: IntGauge,
     attempts: IntCounterVec,
     attempt_duration: HistogramVec,
@@ -35,7 +35,7 @@ pub(crate) struct Metrics {
 
 /// Metrics of extension points and plugins.
 #[derive(Clone)]
-pub(crate) struct FrameworkMetrics {
+pub struct FrameworkMetrics {
     point_duration: HistogramVec,
     evaluations: IntCounterVec,
     permit_wait: HistogramVec,

@@ -2,7 +2,7 @@
 
 /// A plugin of kube-scheduler. Profiles enable plugins, and unschedulable pods are filed by those that rejected them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plugin {
+pub enum Plugin {
     SchedulingGates,
     PrioritySort,
     NodeUnschedulable,
@@ -68,7 +68,7 @@ impl Plugin {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PluginSet(u32);
+pub struct PluginSet(u32);
 
 impl PluginSet {
     pub const ALL: PluginSet = PluginSet::new(&Plugin::ALL);

@@ -3,7 +3,7 @@
 use crate::plugin_set::Plugin;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub enum Reason {
     Cordoned,
     NodeName,
     Taint,
@@ -41,14 +41,14 @@ pub(crate) enum Reason {
 
 /// Reason why an unbound claim cannot get a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unbindable {
+pub enum Unbindable {
     NoMatch,
     Capacity,
     Quotas,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeviceProblem {
+pub enum DeviceProblem {
     Inaccessible,
     Unavailable,
     TimedOut,

@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 /// A cluster state in memory. Extenders are not asked.
 pub struct Simulator {
-    pub(crate) config: Config,
-    pub(crate) cluster: ClusterState,
+    pub config: Config,
+    pub cluster: ClusterState,
 }
 
 /// Result of scheduling a pod.
@@ -131,7 +131,7 @@ impl Simulator {
         self.attempt(&PodInfo::new(pod), best).flatten().unwrap_or_default()
     }
 
-    pub(crate) fn decision(&self, pod: &PodInfo) -> Decision {
+    pub fn decision(&self, pod: &PodInfo) -> Decision {
         let step = self.attempt(pod, |attempt| decide(attempt, Timestamp::now(), &mut Trace::default()));
         let no_profile = || Failure::new(Plugin::NodeName, format!("no profile {}", pod.scheduler_name()));
         step.map_or_else(|| Decision::Unschedulable(no_profile()), |step| step.expect("no extender is asked"))

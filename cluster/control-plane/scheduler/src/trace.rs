@@ -4,7 +4,7 @@ use crate::plugin_set::Plugin;
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Default)]
-pub(crate) struct Trace {
+pub struct Trace {
     /// Extension points with their status, in the words of kube-scheduler, and their duration for all nodes.
     pub phases: Vec<(&'static str, &'static str, Duration)>,
     /// Number of nodes that each filter has checked.

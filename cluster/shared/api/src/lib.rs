@@ -65,7 +65,6 @@ pub mod kinds;
 pub mod meta;
 pub mod pods;
 pub mod protobuf;
-pub mod replacement;
 pub mod resource;
 pub mod resource_set;
 pub mod responses;

@@ -8,4 +8,8 @@ pub mod confirm;
 pub mod connection;
 pub mod duration;
 pub mod errors;
+pub mod families;
 pub mod output;
+pub mod plural;
+pub mod progress;
+pub mod requests;

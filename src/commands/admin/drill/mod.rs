@@ -20,9 +20,9 @@ use faults::{Api, Clock, Problem, StopRequest};
 use serde_json::{Value, json};
 
 use super::connect::{Target, is_loopback};
-use crate::support::report::ReportOptions;
 use crate::support::restart_request::{self as request, NAME, NAMESPACE};
-use crate::support::{confirm, duration};
+use faults::report_options::ReportOptions;
+use terminal::{confirm, duration};
 
 /// Fewest voters with which the API stays available while one restarts.
 const VOTERS_MIN: usize = 3;

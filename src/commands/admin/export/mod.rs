@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use import::Exported;
 use registry::storage::View;
-use why::plural::counted;
+use terminal::plural::counted;
 
 use super::connect::Target;
-use super::{backup, snapshot};
-use crate::support::private_files;
+use super::snapshot;
 use etcd::Etcd;
+use host::private_files;
 
 /// Options of `trireme admin export`.
 #[derive(clap::Args, Debug)]
@@ -77,7 +77,7 @@ async fn read(options: &Options) -> Result<(View, BTreeMap<String, String>)> {
             file.display().to_string()
         }
     };
-    let reader = backup::open(&source, options.key_file.as_ref()).await?;
+    let reader = ::backup::offline::open(&source, options.key_file.as_ref()).await?;
     let keys = match (&options.pki, &reader.header) {
         (Some(dir), _) => ::backup::read_keys(dir)?,
         (None, Some(header)) => header.pki.clone(),
@@ -86,8 +86,8 @@ async fn read(options: &Options) -> Result<(View, BTreeMap<String, String>)> {
         }
     };
     let providers = reader.header.as_ref().and_then(|header| header.encryption_provider_config.as_ref());
-    let vault = backup::open_vault(&keys, providers)?;
-    let objects = backup::read_snapshot(reader, &source, store::files::offline::read).await?;
+    let vault = ::backup::offline::open_vault(&keys, providers)?;
+    let objects = ::backup::offline::read_snapshot(reader, &source, store::files::offline::read).await?;
     Ok((View::from_snapshot(objects, vault).await, keys))
 }
 

@@ -17,9 +17,9 @@ use serde_json::Value;
 
 use super::connect::Target;
 use crate::daemons::installation::ConfigFiles;
-use crate::host::services::Unit;
-use crate::support::errors::with_causes;
-use crate::support::requests::{api_error, request};
+use host::services::Unit;
+use terminal::errors::with_causes;
+use terminal::requests::{api_error, request};
 
 /// Timeout of each command and request.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use apiserver::HistoryLimits;
 use serde::{Deserialize, Serialize};
+use undo::HistoryLimits;
 
-use crate::support::duration;
+use terminal::duration;
 
 /// The history may take this fraction of the store's size limit.
 const STORE_DIVISOR: u64 = 16;
@@ -16,7 +16,7 @@ const MAX_RETENTION: Duration = Duration::from_secs(3650 * 86_400);
 #[group(skip)]
 #[serde(rename_all = "camelCase")]
 #[command(next_help_heading = "History and undo")]
-pub(super) struct HistoryOptions {
+pub struct HistoryOptions {
     /// Time for which changes and deleted objects are kept; 0s disables the history [default: 7d].
     #[arg(long, value_name = "DURATION")]
     history_retention: Option<String>,

@@ -8,7 +8,7 @@ use apiserver::{TokenReviewVersion, TokenWebhookConfig};
 
 use super::Options;
 use super::oidc;
-use crate::support::duration;
+use terminal::duration;
 
 /// As in Kubernetes: tokens are valid for at least ten minutes, and a limit below one hour is an error.
 const MIN_TOKEN_LIMIT: Duration = Duration::from_secs(3600);

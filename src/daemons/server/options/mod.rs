@@ -19,11 +19,11 @@ use base::Secret;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::support::families::PerFamily;
 use backup_options::BackupOptions;
 use eviction::EvictionOptions;
 use history::HistoryOptions;
 use observability::ObservabilityOptions;
+use terminal::families::PerFamily;
 
 // Headings of `--help`.
 const STORE: &str = "Membership and store";
@@ -296,7 +296,7 @@ pub struct Options {
     #[arg(long, help_heading = AUDIT, value_name = "BYTES")]
     pub(super) audit_webhook_truncate_max_batch_size: Option<usize>,
     /// Maximum time in seconds to wait for a batch to fill; the flag also accepts a duration such as 30s [default: 30].
-    #[arg(long, help_heading = AUDIT, value_name = "SECONDS", value_parser = crate::support::duration::parse_seconds)]
+    #[arg(long, help_heading = AUDIT, value_name = "SECONDS", value_parser = terminal::duration::parse_seconds)]
     pub(super) audit_webhook_batch_max_wait: Option<u64>,
     /// Backups.
     #[command(flatten)]
@@ -333,7 +333,7 @@ impl Options {
     pub fn directories(&self) -> anyhow::Result<Directories> {
         let file: Options = crate::support::config::read(self.config.as_deref())?;
         Ok(Directories {
-            data_dir: file.data_dir.unwrap_or_else(|| crate::support::data_dir::Defaults::default().server()),
+            data_dir: file.data_dir.unwrap_or_else(|| host::data_dir::Defaults::default().server()),
             member_record_dir: file.member_record_dir.unwrap_or(super::member_record::DEFAULT_DIR.into()),
             agent_config: file.agent_config,
         })

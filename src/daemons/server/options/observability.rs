@@ -74,7 +74,6 @@ impl ObservabilityOptions {
         }
         config.log_archive =
             self.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;
-        config.explain = Some(|api, object| why::cause::explain(client::in_process(api), object));
         if self.console != Some(false) {
             let settings = serde_json::json!({
                 "name": self.console_cluster_name,

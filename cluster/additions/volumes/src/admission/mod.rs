@@ -3,40 +3,33 @@
 mod hooks;
 mod objects;
 
-use api::Status;
+use std::future::ready;
+
 use api::json::Value;
-use futures::future::BoxFuture;
-use registry::admission::{AdmissionExtension, Attributes};
+use registry::admission::{AdmissionExtension, Attributes, Check};
 
 use crate::kinds::GROUP;
 
-/// The feature's part in admission.
-pub const ADMISSION: AdmissionExtension = AdmissionExtension {
-    settings: &[
-        "after-backup",
-        "backup",
-        "backup-hook-container",
-        "backup-hook-timeout",
-        "backup-max-pause",
-        "before-backup",
-        "restore-partial",
-    ],
-    handles,
-    check,
-    warn: hooks::warn,
-};
+/// The addition's part in admission.
+#[derive(Debug)]
+pub struct VolumeAdmission;
 
-fn handles(attributes: &Attributes<'_>) -> bool {
-    match attributes.target() {
-        ("", "pods", "binding") | ("", "bindings", "") | (GROUP, ..) => true,
-        ("", "pods" | "persistentvolumes", _) => attributes.old.is_some(),
-        _ => false,
+impl AdmissionExtension for VolumeAdmission {
+    fn check<'a>(&self, attributes: &'a Attributes<'a>, object: &'a Value) -> Check<'a> {
+        let is_update = attributes.old.is_some();
+        let check_object = || -> Check<'a> { Some(Box::pin(ready(objects::check(attributes, object)))) };
+        match attributes.target() {
+            ("", "pods", "binding") | ("", "bindings", "") => {
+                Some(Box::pin(hooks::check(attributes, object)))
+            }
+            ("", "pods", _) if is_update => Some(Box::pin(hooks::check(attributes, object))),
+            ("", "persistentvolumes", _) if is_update => check_object(),
+            (GROUP, ..) => check_object(),
+            _ => None,
+        }
     }
-}
 
-fn check<'a>(attributes: &'a Attributes<'a>, object: &'a Value) -> BoxFuture<'a, Result<(), Status>> {
-    match attributes.target() {
-        ("", "pods" | "bindings", _) => Box::pin(hooks::check(attributes, object)),
-        _ => Box::pin(std::future::ready(objects::check(attributes, object))),
+    fn warn(&self, attributes: &Attributes<'_>, object: &Value) {
+        hooks::warn(attributes, object);
     }
 }

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use rules::volume_transfer::Transfer;
+use terminal::plural::counted;
 use terminal::{confirm, errors};
 use why::cause::printable;
-use why::plural::counted;
 
 use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, plan, restore, transfer};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Api, ObjectKey};
-use controllers::{Controller, Term};
+use controllers::{Controller, ControllerContext};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kube::ResourceExt;
@@ -32,8 +32,8 @@ struct Backups {
     objects: Objects<VolumeBackup>,
 }
 
-pub(super) async fn run(term: &Term, site: &Arc<Site>) {
-    let Some(objects) = Objects::start(term).await else { return };
+pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
+    let Some(objects) = Objects::start(context).await else { return };
     let volumes = site.caches.volumes.clone();
     let records = site.records.changes().flat_map(move |states| {
         let of_backups =
@@ -46,7 +46,7 @@ pub(super) async fn run(term: &Term, site: &Arc<Site>) {
     });
     let mut sources = vec![objects.namespaces(), records.boxed()];
     sources.extend(tenants(&site.caches));
-    term.run(Backups { site: site.clone(), objects }, sources).await;
+    context.run(Backups { site: site.clone(), objects }, sources).await;
 }
 
 /// Returns the backup that an object shows.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::{Api, EventType, ObjectKey, Recorder};
 use controllers::common::api_errors::has_status_code;
-use controllers::{Controller, Term, mapped_keys, unfilled_volume};
+use controllers::{Controller, ControllerContext, mapped_keys, unfilled_volume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
@@ -30,7 +30,7 @@ struct Claims {
     recorder: Recorder,
 }
 
-pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let claims = mapped_keys(&site.caches.claims, |change| {
         change.new.as_deref().is_some_and(asks_for_backup).then(|| change.key.clone())
     });
@@ -38,8 +38,9 @@ pub(super) async fn run(term: &Term, site: &Arc<Site>) {
         let claim = claim_ref(change.old.as_deref().filter(|_| change.new.is_none())?)?;
         Some(ObjectKey::new(claim.namespace.clone()?, claim.name.clone()?))
     });
-    let recorder = Recorder::new(term.client.clone(), LOCAL_PROVISIONER, &site.options.server);
-    term.run(Claims { site: site.clone(), client: term.client.clone(), recorder }, vec![claims, deletions])
+    let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &site.options.server);
+    context
+        .run(Claims { site: site.clone(), client: context.client.clone(), recorder }, vec![claims, deletions])
         .await;
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::ObjectKey;
-use controllers::{Controller, Term, mapped_keys};
+use controllers::{Controller, ControllerContext, mapped_keys};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use rules::volume_transfer::is_ready;
@@ -22,7 +22,7 @@ struct Directories {
     client: kube::Client,
 }
 
-pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let volumes = mapped_keys(&site.caches.volumes, |change| {
         let state = |volume: Option<&PersistentVolume>| {
             Some((backup_source(volume?)?, Identity::from_volume(volume?)))
@@ -30,7 +30,7 @@ pub(super) async fn run(term: &Term, site: &Arc<Site>) {
         let new = state(change.new.as_deref());
         (new.is_some() && new != state(change.old.as_deref())).then(|| change.key.clone())
     });
-    term.run(Directories { site: site.clone(), client: term.client.clone() }, vec![volumes]).await;
+    context.run(Directories { site: site.clone(), client: context.client.clone() }, vec![volumes]).await;
 }
 
 impl Controller for Directories {

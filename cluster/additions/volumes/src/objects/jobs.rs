@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::{Api, ObjectKey};
 use controllers::common::api_errors::ignore_not_found;
-use controllers::{Controller, Term, mapped_keys};
+use controllers::{Controller, ControllerContext, mapped_keys};
 use futures::StreamExt;
 use kube::ResourceExt;
 use kube::api::DeleteParams;
@@ -20,7 +20,7 @@ struct Jobs {
 }
 
 /// The keys are the names of volumes.
-pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let created = mapped_keys(&site.agents.jobs, |change| {
         change
             .new
@@ -37,8 +37,8 @@ pub(super) async fn run(term: &Term, site: &Arc<Site>) {
         let idle = states.last().filter(|record| record.activity.is_none());
         std::future::ready(idle.map(|record| ObjectKey::new("", &*record.volume)))
     });
-    let jobs = Jobs { site: site.clone(), api: Api::all(term.client.clone()) };
-    term.run(jobs, vec![created, volumes, records.boxed()]).await;
+    let jobs = Jobs { site: site.clone(), api: Api::all(context.client.clone()) };
+    context.run(jobs, vec![created, volumes, records.boxed()]).await;
 }
 
 impl Controller for Jobs {

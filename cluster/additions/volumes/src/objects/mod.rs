@@ -14,20 +14,20 @@ mod writes;
 
 use std::sync::Arc;
 
-use controllers::Term;
+use controllers::ControllerContext;
 
 use crate::backups::Site;
 #[cfg(test)]
 pub use directories::identify;
 
 /// Runs the controllers until the term ends.
-pub async fn run(term: &Term, site: &Arc<Site>) {
+pub async fn run(context: &ControllerContext, site: &Arc<Site>) {
     tokio::join!(
-        backups::run(term, site),
-        claims::run(term, site),
-        directories::run(term, site),
-        jobs::run(term, site),
-        targets::run(term, site),
-        transfers::run(term, site),
+        backups::run(context, site),
+        claims::run(context, site),
+        directories::run(context, site),
+        jobs::run(context, site),
+        targets::run(context, site),
+        transfers::run(context, site),
     );
 }

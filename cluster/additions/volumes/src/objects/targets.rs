@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Api, ObjectKey};
-use controllers::{Controller, Term, mapped_keys};
+use controllers::{Controller, ControllerContext, mapped_keys};
 use futures::StreamExt;
 use kube::api::PostParams;
 
@@ -20,7 +20,7 @@ struct Targets {
     api: Api<BackupTarget>,
 }
 
-pub(super) async fn run(term: &Term, site: &Arc<Site>) {
+pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let objects = mapped_keys(&site.targets, |change| {
         let generation =
             |target: &Option<Arc<BackupTarget>>| target.as_ref().map(|own| own.metadata.generation);
@@ -34,11 +34,12 @@ pub(super) async fn run(term: &Term, site: &Arc<Site>) {
             target.filter(|name| targets.get("", name).is_none()).map(|name| ObjectKey::new("", name)),
         )
     });
-    term.run(
-        Targets { site: site.clone(), api: Api::all(term.client.clone()) },
-        vec![objects, orphans.boxed()],
-    )
-    .await;
+    context
+        .run(
+            Targets { site: site.clone(), api: Api::all(context.client.clone()) },
+            vec![objects, orphans.boxed()],
+        )
+        .await;
 }
 
 impl Controller for Targets {
@@ -61,7 +62,7 @@ impl Controller for Targets {
             false => match backups::read_attached(&self.site, &key.name).await {
                 Ok(count) => (
                     State::Complete,
-                    format!("backups of {}", why::plural::counted(count, "volume", "volumes")),
+                    format!("backups of {}", terminal::plural::counted(count, "volume", "volumes")),
                 ),
                 Err(error) => (State::Failed, format!("server {}: {error}", self.site.options.server)),
             },

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Api, ObjectKey};
-use controllers::{Controller, Term};
+use controllers::{Controller, ControllerContext};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use rules::volume_transfer::{self, Phase, Source, Transfer, is_ready, place_of};
@@ -36,11 +36,11 @@ enum Decision {
     Stay(State, String),
 }
 
-pub(super) async fn run(term: &Term, site: &Arc<Site>) {
-    let Some(objects) = Objects::start(term).await else { return };
+pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
+    let Some(objects) = Objects::start(context).await else { return };
     let mut sources = vec![objects.namespaces()];
     sources.extend(tenants(&site.caches));
-    term.run(Transfers { site: site.clone(), objects }, sources).await;
+    context.run(Transfers { site: site.clone(), objects }, sources).await;
 }
 
 /// Returns the status that shows a transfer.

@@ -34,10 +34,10 @@ where
         + PartialEq,
 {
     /// Returns `None` if the term ends before the objects have arrived.
-    pub async fn start(term: &controllers::Term) -> Option<Objects<K>> {
-        let cache = Cache::builder(Api::<K>::all(term.client.clone())).consistent().start();
-        term.stop.run_until_cancelled(cache.synced()).await?;
-        Some(Objects { client: term.client.clone(), cache })
+    pub async fn start(context: &controllers::ControllerContext) -> Option<Objects<K>> {
+        let cache = Cache::builder(Api::<K>::all(context.client.clone())).consistent().start();
+        context.stop.run_until_cancelled(cache.synced()).await?;
+        Some(Objects { client: context.client.clone(), cache })
     }
 
     pub fn namespaces(&self) -> Keys {

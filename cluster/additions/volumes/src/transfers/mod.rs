@@ -28,7 +28,7 @@ pub use request::{RequestError, Wish, update};
 use crate::agents::{Answer, Call};
 use crate::backups::Site;
 use client::{Api, EventType, ObjectKey, Recorder};
-use controllers::{Controller, Term, keeps_data, keys_of_changes, mapped_keys};
+use controllers::{Controller, ControllerContext, keeps_data, keys_of_changes, mapped_keys};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use kube::{
@@ -54,7 +54,7 @@ const SLOW_POLL: Duration = Duration::from_secs(10);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keys with a namespace are pods, those without are volumes. The empty key starts a search for unusable directories.
-pub async fn run(term: &Term, site: &Arc<Site>) {
+pub async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let caches = &site.caches;
     let volumes = mapped_keys(&caches.volumes, |change| {
         // Progress must not trigger the next poll.
@@ -64,7 +64,7 @@ pub async fn run(term: &Term, site: &Arc<Site>) {
         };
         (state(change.old.as_deref()) != state(change.new.as_deref())).then(|| change.key.clone())
     });
-    let pods = keys_of_changes(term.ending_pods(), |change| {
+    let pods = keys_of_changes(context.ending_pods(), |change| {
         change.new.as_deref().is_some_and(is_held).then(|| change.key.clone())
     });
     let all = caches.volumes.clone();
@@ -88,12 +88,12 @@ pub async fn run(term: &Term, site: &Arc<Site>) {
             .filter(|job| change.old.as_ref().is_some_and(|old| old.status != job.status))?;
         Some(ObjectKey::new("", &*job.spec.volume_name))
     });
-    let recorder = Recorder::new(term.client.clone(), LOCAL_PROVISIONER, &site.options.server);
-    let own = term.clone();
+    let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &site.options.server);
+    let own = context.clone();
     let pods_of_claim = Box::new(move |namespace: &str, claim: &str| own.pods_of_claim(namespace, claim));
     let transfers =
-        VolumeTransfers { site: site.clone(), client: term.client.clone(), recorder, pods: pods_of_claim };
-    term.run(transfers, vec![volumes, pods, nodes, jobs]).await;
+        VolumeTransfers { site: site.clone(), client: context.client.clone(), recorder, pods: pods_of_claim };
+    context.run(transfers, vec![volumes, pods, nodes, jobs]).await;
 }
 
 /// Returns the pods that use a claim of a namespace.

@@ -7,7 +7,7 @@ use rules::rolls::WAITING;
 
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, Object, STATEFUL_SET, text};
-use crate::plural::counted;
+use terminal::plural::counted;
 
 /// Returns the answer for a workload with pods of an earlier template, or with pods that are not available yet.
 pub fn unfinished(workload: &Object, desired: i64) -> Option<Answer> {

@@ -8,7 +8,7 @@ use super::answer::Answer;
 use super::node::first_with_failed_trial;
 use super::objects::{ENDPOINT_SLICE, NETWORK_POLICY, Object, Objects, POD, items, text};
 use super::workload::first_held_up;
-use crate::plural::counted;
+use terminal::plural::counted;
 
 pub fn examine(objects: &Objects, service: &Object) -> Result<Answer> {
     if let Some(answer) = Answer::for_finalizers(service).or_else(|| without_address(service)) {

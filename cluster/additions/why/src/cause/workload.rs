@@ -6,7 +6,7 @@ use kube::api::ListParams;
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, items, text};
 use super::{failover, node, pod, rollout};
-use crate::plural::counted;
+use terminal::plural::counted;
 
 /// Number of unready pods that are examined for a cause.
 const EXAMINED_PODS: usize = 10;

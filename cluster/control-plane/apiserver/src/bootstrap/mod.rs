@@ -71,7 +71,7 @@ pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Res
     ensure_all(writer, &objects::optional(cfg)).await?;
     ensure_all(writer, &roles_and_bindings(cfg)).await?;
     // A feature must not keep the server from starting. `repair` tries again.
-    if let Err(status) = ensure_all(writer, &of_extensions(cfg)).await {
+    if let Err(status) = ensure_all(writer, &cfg.extensions.objects).await {
         tracing::warn!("cannot create the kinds and roles of an extension: {status}");
     }
     startup.finish(Step::DefaultRoles);
@@ -85,10 +85,6 @@ pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Res
         ensure_all(writer, &kubeadm::config_maps(cfg)).await?;
     }
     Ok(())
-}
-
-fn of_extensions(cfg: &Config) -> Vec<(&'static str, Value)> {
-    cfg.extensions.iter().flat_map(|extension| extension.objects.clone()).collect()
 }
 
 /// Returns the RBAC objects. A standalone server has only those of kube-apiserver.
@@ -108,7 +104,7 @@ fn roles_and_bindings(cfg: &Config) -> Vec<(&'static str, Value)> {
 pub(crate) async fn repair(cfg: &Config, writer: &Writer) {
     let timer = AlignedTimer::from_host_clock();
     let all = [objects::namespaces(cfg), objects::required(cfg), kubeadm::config_maps(cfg)].concat();
-    let added = of_extensions(cfg);
+    let added = &cfg.extensions.objects;
     loop {
         timer.tick(REPAIR_INTERVAL).await;
         // Servers of two releases must not keep revising each other's definitions.

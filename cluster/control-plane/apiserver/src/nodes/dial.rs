@@ -38,7 +38,7 @@ const MAX_ERROR_BYTES: usize = 4096;
 const ERRNO: &str = "trireme-errno";
 
 /// Connects to agents and pods.
-pub(crate) struct Agents {
+pub struct Agents {
     tls: TlsConnector,
     /// For kubelets, if they may sign their own certificates.
     tls_of_kubelets: Option<TlsConnector>,

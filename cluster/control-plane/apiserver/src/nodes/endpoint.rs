@@ -2,7 +2,7 @@
 
 /// Endpoint to connect to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     pub host: String,
     pub port: u16,
     pub tls: bool,

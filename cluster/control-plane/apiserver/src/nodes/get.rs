@@ -38,7 +38,7 @@ impl Agents {
     }
 
     /// Returns the JSON object in a successful response; `None` if the agent's release does not have the path.
-    pub(crate) async fn request_json(
+    pub async fn request_json(
         &self,
         method: Method,
         agent: &Endpoint,

@@ -13,9 +13,9 @@ pub(crate) mod resource_metrics;
 mod routes;
 mod target;
 
-pub(crate) use dial::Agents;
-pub(crate) use endpoint::Endpoint;
+pub use dial::Agents;
+pub use endpoint::Endpoint;
+pub use target::own_agent_of_node;
 pub(crate) use target::{
-    ProxyName, agent_of_node, agent_of_pod, node_target, own_agent_of_node, pod_target, reachable_agent,
-    service_target,
+    ProxyName, agent_of_node, agent_of_pod, node_target, pod_target, reachable_agent, service_target,
 };

@@ -27,7 +27,7 @@ pub(crate) fn agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status>
     agent_endpoint(name, &read_node(view, name)?)
 }
 
-pub(crate) fn own_agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status> {
+pub fn own_agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status> {
     own_agent(name, &read_node(view, name)?)
 }
 

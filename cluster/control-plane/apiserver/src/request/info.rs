@@ -7,7 +7,7 @@ use super::view::{self, View};
 
 /// Attributes of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RequestInfo {
+pub struct RequestInfo {
     /// Unmodified path.
     pub path: String,
     /// Resource request. For others only `path` and `verb` (the lower-case method) are set.

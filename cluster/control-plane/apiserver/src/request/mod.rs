@@ -10,11 +10,12 @@ mod view;
 
 pub(crate) use body::RequestBody;
 pub(crate) use identity::ObjectIdentity;
-pub(crate) use info::RequestInfo;
+pub use info::RequestInfo;
 pub(crate) use negotiate::{MediaType, Negotiated, Representation, ResponseKind, ZPage};
 pub(crate) use open_requests::{Limit, OpenRequests, Permit};
-pub(crate) use query::{Query, VersionMatch};
-pub(crate) use view::{PURGED, View};
+pub use query::Query;
+pub(crate) use query::VersionMatch;
+pub use view::{PURGED, View};
 
 use registry::authorization::{Attributes, Decision, Target};
 use registry::request::context::RequestContext;

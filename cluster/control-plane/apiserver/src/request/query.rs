@@ -14,7 +14,7 @@ pub(crate) enum VersionMatch {
 
 /// Parameters in their original order. Names may repeat (`command` of exec).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Query {
+pub struct Query {
     raw: String,
     pairs: Vec<(String, String)>,
 }
@@ -39,7 +39,7 @@ impl Query {
     }
 
     /// Returns the first value of a parameter; empty if it is missing.
-    pub(crate) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.pairs.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
     }
 
@@ -60,7 +60,7 @@ impl Query {
     }
 
     /// Parses a flag like Kubernetes: true if present and neither `false` (in any case) nor `0`.
-    pub(crate) fn flag(&self, name: &str) -> bool {
+    pub fn flag(&self, name: &str) -> bool {
         let value = self.pairs.iter().find(|(k, _)| k == name).map(|(_, value)| value);
         value.is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
@@ -70,7 +70,7 @@ impl Query {
         self.pairs.iter().any(|(k, _)| k == name).then(|| self.flag(name))
     }
 
-    pub(crate) fn number(&self, name: &str) -> Result<Option<u64>, Status> {
+    pub fn number(&self, name: &str) -> Result<Option<u64>, Status> {
         match self.get(name) {
             "" => Ok(None),
             text => text.parse().map(Some).map_err(|_| {
@@ -101,7 +101,7 @@ impl Query {
     }
 
     /// Parses `dryRun`. The only supported value is `All`.
-    pub(crate) fn dry_run(&self) -> Result<bool, Status> {
+    pub fn dry_run(&self) -> Result<bool, Status> {
         let mut values = self.all("dryRun").filter(|v| !v.is_empty()).peekable();
         if values.peek().is_none() {
             return Ok(false);

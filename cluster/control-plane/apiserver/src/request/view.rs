@@ -2,11 +2,11 @@
 
 /// Subresource whose deletion authorizes a purge. The permission to delete the object cannot: a purge passes no admission,
 /// on which the limits of nodes and the policies of administrators rely.
-pub(crate) const PURGED: &str = "history";
+pub const PURGED: &str = "history";
 
 /// A view of objects: see `views/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum View {
+pub enum View {
     Logs,
     Usage,
     Why,

@@ -45,7 +45,7 @@ pub(crate) struct Routes {
 impl Routes {
     /// Returns whether a path is that of an extension's route.
     pub(crate) fn is_extension(&self, path: &str) -> bool {
-        crate::extension::route(&self.non_resource.cfg.extensions, path).is_some()
+        self.non_resource.cfg.extensions.route(path).is_some()
     }
 }
 

@@ -139,7 +139,7 @@ pub(super) async fn serve(
     permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let request = &permitted.request;
-    if let Some(route) = crate::extension::route(&routes.cfg.extensions, &request.info.path) {
+    if let Some(route) = routes.cfg.extensions.route(&request.info.path) {
         return super::extensions::serve(route, permitted).await;
     }
     let handler = find(&request.method, &request.info.path).await?;

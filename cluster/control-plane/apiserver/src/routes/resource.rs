@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 
 use crate::authn::Authn;
 use crate::authz::Authorizers;
+use crate::extension::Extensions;
 use crate::reply::Reply;
 use crate::routes::subresources;
 use crate::verbs::Call;
@@ -58,7 +59,7 @@ pub(crate) struct ResourceRoutes {
     pub token_issuer: subresources::TokenIssuer,
     pub authn: Arc<Authn>,
     pub authorizers: Arc<Authorizers>,
-    pub replaces_before_eviction: bool,
+    pub extensions: Extensions,
     pub has_console: bool,
 }
 
@@ -102,7 +103,9 @@ async fn route_verb(call: &Call, routes: &ResourceRoutes) -> Result<Reply, Statu
         "list" => verbs::list(call, &routes.encodings).await,
         "watch" => verbs::watch(call, &routes.watches).await,
         "create" => verbs::create(call).await,
-        "update" if !info.name.is_empty() => verbs::update(call, &routes.authorizers, None).await,
+        "update" if !info.name.is_empty() => {
+            verbs::update(call, &routes.authorizers, &routes.extensions, None).await
+        }
         "patch" if info.is_heartbeat_stream => {
             verbs::heartbeat_stream(call, &routes.patches.heartbeats, &routes.watches)
         }
@@ -134,11 +137,13 @@ async fn route_subresource(call: &Call, routes: &ResourceRoutes) -> Result<Reply
     }
     match (handler, info.verb) {
         (Subresource::ObjectPart, "get") => verbs::get(call, &routes.encodings).await,
-        (Subresource::ObjectPart, "update") => verbs::update(call, &routes.authorizers, Some(name)).await,
+        (Subresource::ObjectPart, "update") => {
+            verbs::update(call, &routes.authorizers, &routes.extensions, Some(name)).await
+        }
         (Subresource::ObjectPart, _) => verbs::patch(call, &routes.patches, Some(name)).await,
         (Subresource::Scale, _) => verbs::scale(call).await,
         (Subresource::Binding, _) => subresources::bind_pod(call).await,
-        (Subresource::Eviction, _) => subresources::evict(call, routes.replaces_before_eviction).await,
+        (Subresource::Eviction, _) => subresources::evict(call, routes.extensions.evictions.as_deref()).await,
         (Subresource::Token, _) => subresources::request_token(call, &routes.token_issuer).await,
         (Subresource::Log, _) => connect::log(call, &routes.tunnels).await,
         (Subresource::Session, _) => connect::session(call, &routes.tunnels).await,

@@ -6,7 +6,6 @@ use jiff::Timestamp;
 use registry::admission::{Admission, Handles, PolicyMetrics, WebhookMetrics};
 use registry::alloc::Ranges;
 use registry::encryption::{Vault, VaultConfig};
-use registry::history::History;
 use registry::keys::KeyManager;
 use registry::pipeline::Writer;
 use registry::request::offload;
@@ -36,7 +35,7 @@ use crate::peers::heartbeats::HeartbeatRelay;
 use crate::reply::StallMonitor;
 use crate::request::OpenRequests;
 use crate::routes::subresources::TokenIssuer;
-use crate::routes::views::{HistoryViews, LogSources, Views};
+use crate::routes::views::{LogSources, Views};
 use crate::routes::{NonResourceRoutes, ResourceRoutes, Routes};
 use crate::verbs::{EncodingCache, Patches, Watches};
 
@@ -117,7 +116,7 @@ impl Builder<'_> {
 
     fn authorizers(&mut self, store: &Arc<Store>) -> Result<Arc<Authorizers>, StartError> {
         let file = self.cfg.authorization_config.as_deref();
-        let of_nodes = self.cfg.extensions.iter().flat_map(|own| own.node_resources.clone()).collect();
+        let of_nodes = self.cfg.extensions.node_resources.clone();
         let chain = Arc::new(Authorizers::new(store.clone(), file, of_nodes, &self.cfg.registry)?);
         let on_load = self.startup.finisher(Step::Roles);
         self.tasks.add_for(&chain, |chain| async move { chain.follow_roles(on_load).await });
@@ -156,14 +155,16 @@ impl Builder<'_> {
         };
         let admission = Admission::new(handles, &cfg.admission)?;
         let ranges = Ranges::new(cfg.service_cidrs.clone(), cfg.node_ports.clone());
-        let history = History::new(cfg.history, &cfg.registry)?;
-        let writer = Arc::new(Writer::new(store.clone(), served, admission, webhooks, history, ranges));
+        let recorder = cfg.extensions.recorder.clone();
+        let writer = Arc::new(Writer::new(store.clone(), served, admission, webhooks, recorder, ranges));
         let on_load = self.startup.finisher(Step::Admission);
         self.tasks.add_for(&writer, |writer| async move { writer.admission.follow(on_load).await });
         let on_load = self.startup.finisher(Step::Definitions);
         self.tasks
             .add_for(&writer, |writer| async move { writer.served.follow(&writer.store, on_load).await });
-        self.tasks.add_for(&writer, |writer| async move { writer.history.run(&writer.store).await });
+        if let Some(recorder) = cfg.extensions.recorder.clone() {
+            self.tasks.add(recorder.run(store.clone()));
+        }
         Ok(writer)
     }
 
@@ -214,7 +215,7 @@ impl Builder<'_> {
             token_issuer: TokenIssuer::new(cfg),
             authn: authn.clone(),
             authorizers: authorizers.clone(),
-            replaces_before_eviction: cfg.replaces_before_eviction,
+            extensions: cfg.extensions.clone(),
             has_console: !cfg.console.is_empty(),
         };
         let non_resource = NonResourceRoutes {
@@ -290,6 +291,7 @@ impl Builder<'_> {
             authorizers: authorizers.clone(),
             unchanged_applies: Default::default(),
             heartbeats,
+            evictions: self.cfg.extensions.evictions.clone(),
             stop: self.stop.clone(),
         }
     }
@@ -307,16 +309,19 @@ impl Builder<'_> {
 
     fn views(&self, writer: &Arc<Writer>, agents: &Arc<Agents>, authorizers: &Arc<Authorizers>) -> Views {
         let cfg = self.cfg;
-        let store = writer.store.clone();
-        let history = HistoryViews {
+        let logs = LogSources {
+            store: writer.store.clone(),
+            agents: agents.clone(),
+            archive: cfg.log_archive.clone(),
+        };
+        Views {
+            logs,
+            extensions: cfg.extensions.clone(),
             writer: writer.clone(),
             authorizers: authorizers.clone(),
-            is_enabled: cfg.history.is_enabled(),
-            undo: cfg.undo,
-        };
-        let logs =
-            LogSources { store: store.clone(), agents: agents.clone(), archive: cfg.log_archive.clone() };
-        Views { history, logs, explain: cfg.explain, store, agents: agents.clone(), stop: self.stop.clone() }
+            agents: agents.clone(),
+            stop: self.stop.clone(),
+        }
     }
 }
 

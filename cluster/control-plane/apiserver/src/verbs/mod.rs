@@ -12,11 +12,9 @@ mod leases;
 pub(crate) mod list;
 pub(crate) mod patch;
 mod removed_keys;
-mod roll_annotations;
 pub(crate) mod scale;
 mod select;
 mod sent;
-pub(crate) mod stored_objects;
 pub(crate) mod update;
 pub(crate) mod watch;
 

@@ -9,14 +9,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use registry::convert;
 use registry::write::{Stored, Write};
-use rules::eviction::cordon_warning;
 use tokio_util::sync::CancellationToken;
 
 use super::apply::Apply;
 use super::apply::unchanged_applies::UnchangedApplies;
 use super::call::Call;
-use super::stored_objects::StoredObjects;
 use crate::authz::Authorizers;
+use crate::eviction::EvictionHandler;
 use crate::peers::heartbeats::{self, HeartbeatRelay};
 use crate::reply::Reply;
 use registry::failure::Failure;
@@ -32,6 +31,7 @@ const SUPPORTED_MEDIA_TYPES: [&str; 4] = [
 
 /// State that the patches of a server share.
 pub(crate) struct Patches {
+    pub evictions: Option<Arc<dyn EvictionHandler>>,
     /// Authorizes an apply that creates its object.
     pub authorizers: Arc<Authorizers>,
     pub unchanged_applies: UnchangedApplies,
@@ -79,7 +79,7 @@ pub(crate) async fn patch(
             match patch {
                 Patch::Diff(patch) => {
                     let old = old.ok_or_else(|| write.not_found(name))?;
-                    patch_object(call, write, &view, old, patch).await
+                    patch_object(call, patches, write, &view, old, patch).await
                 }
                 Patch::Apply(apply) => apply.attempt(call, &patches.authorizers, write, &view, old).await,
             }
@@ -143,6 +143,7 @@ pub(super) fn invalid_options(message: &str) -> Status {
 
 async fn patch_object(
     call: &Call,
+    patches: &Patches,
     write: &Write<'_>,
     view: &View,
     old: Stored,
@@ -167,12 +168,10 @@ async fn patch_object(
         patch.validation,
     )?;
     drop(current);
-    if is_cordon(write, patch) {
-        // An unreadable volume must not prevent a cordon.
-        let warning = cordon_warning(&StoredObjects(view), name, write.ctx().now);
-        decoded.warnings.extend(warning.unwrap_or_else(|_| {
-            Some("the volumes could not be checked for trireme.io/move-on-drain".to_owned())
-        }));
+    if let Some(handler) = &patches.evictions
+        && is_cordon(write, patch)
+    {
+        decoded.warnings.extend(handler.cordon_warning(view, name, write.ctx().now));
     }
     let decoded = Decoded::new(write.resource, decoded.object, decoded.warnings);
     let mut valid = call.writer().prepare(decoded, write, view, Some(&old)).await?;

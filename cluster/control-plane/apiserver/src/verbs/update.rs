@@ -8,6 +8,7 @@ use registry::write::{Stored, Write};
 use super::call::Call;
 use super::sent::SentObject;
 use crate::authz::Authorizers;
+use crate::extension::Extensions;
 use crate::reply::Reply;
 use registry::failure::Failure;
 use registry::pipeline::{Committed, Decoded};
@@ -16,6 +17,7 @@ use registry::storage::View;
 pub(crate) async fn update(
     call: &Call,
     authorizers: &Authorizers,
+    extensions: &Extensions,
     subresource: Option<&str>,
 ) -> Result<Reply, Status> {
     let sent = SentObject::read(call).await?;
@@ -32,7 +34,10 @@ pub(crate) async fn update(
             match Stored::read(&view, &write.key(name))? {
                 Some(old) => {
                     let old = convert::for_write(&call.writer().webhooks, old, write).await?;
-                    super::roll_annotations::keep(write.resource, &old.value, &mut object);
+                    extensions
+                        .kept_fields
+                        .iter()
+                        .for_each(|keep| keep(write.resource, &old.value, &mut object));
                     replace(call, write, &view, old, object).await
                 }
                 None if write.resource.create_on_update && subresource.is_none() => {

@@ -10,9 +10,9 @@ use kube::{Resource, api::ObjectMeta};
 use std::sync::Arc;
 
 /// Index of pods and other managed objects by the uid of their controller.
-pub(crate) const BY_CONTROLLER: &str = "controller";
+pub const BY_CONTROLLER: &str = "controller";
 /// Index of objects without a controller, by namespace.
-pub(crate) const ORPHANS: &str = "orphans";
+pub const ORPHANS: &str = "orphans";
 /// Index of objects by `NAMESPACE/KEY=VALUE` of each label.
 pub(crate) const BY_LABEL: &str = "label";
 /// Index of objects by the labels that their selector requires: a prefix tree, see [`selector_values`].

@@ -7,7 +7,7 @@ pub(crate) mod builtin;
 pub(crate) mod definitions;
 pub(crate) mod discovered;
 pub(crate) mod indexes;
-pub(crate) mod objects;
+pub mod objects;
 pub mod pods;
 pub(crate) mod slow_resources;
 pub(crate) mod wall_clock;

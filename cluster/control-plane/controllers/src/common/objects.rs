@@ -29,19 +29,19 @@ pub(crate) fn labels(meta: &ObjectMeta) -> &Labels {
 }
 
 /// Returns an annotation of an object.
-pub(crate) fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-pub(crate) fn name(meta: &ObjectMeta) -> &str {
+pub fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or("")
 }
 
-pub(crate) fn namespace(meta: &ObjectMeta) -> &str {
+pub fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or("")
 }
 
-pub(crate) fn uid(meta: &ObjectMeta) -> &str {
+pub fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or("")
 }
 
@@ -227,7 +227,7 @@ pub(crate) fn version_precondition(meta: &ObjectMeta) -> DeleteParams {
 }
 
 /// Returns the client for a namespaced kind in one namespace.
-pub(crate) fn api_in<K>(client: &kube::Client, namespace: &str) -> Api<K>
+pub fn api_in<K>(client: &kube::Client, namespace: &str) -> Api<K>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
 {

@@ -57,7 +57,7 @@ pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
 }
 
-pub(crate) fn is_ready(pod: &Pod) -> bool {
+pub fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Returns whether the pod has been ready for at least `min_ready_seconds`.
-pub(crate) fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
+pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
     match ready_since(pod) {
         None => false,
         Some(_) if min_ready_seconds <= 0 => true,
@@ -113,7 +113,7 @@ pub(crate) fn original_key(namespace: &str, name: &str) -> String {
 }
 
 /// Returns whether a container is in a crash loop, or lacks a part of its configuration.
-pub(crate) fn cannot_start(pod: &Pod) -> bool {
+pub fn cannot_start(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
     let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
     let mut reasons = containers.filter_map(|one| one.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
@@ -121,7 +121,7 @@ pub(crate) fn cannot_start(pod: &Pod) -> bool {
 }
 
 /// Returns the highest restart count of the pod's containers.
-pub(crate) fn restart_count(pod: &Pod) -> i32 {
+pub fn restart_count(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|s| s.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|c| c.restart_count).max().unwrap_or(0)
 }

@@ -37,6 +37,6 @@ fn is_unreachable(node: &k8s_openapi::api::core::v1::Node) -> bool {
 }
 
 /// Returns whether the node's Ready condition is False or Unknown.
-pub(crate) fn has_failed(node: &k8s_openapi::api::core::v1::Node) -> bool {
+pub fn has_failed(node: &k8s_openapi::api::core::v1::Node) -> bool {
     taints::condition(node, "Ready").is_some_and(|status| status != "True")
 }

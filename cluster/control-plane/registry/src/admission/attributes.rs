@@ -232,7 +232,7 @@ impl<'a> Attributes<'a> {
         (storage.group.as_str(), storage.plural.as_str(), self.subresource())
     }
 
-    pub(super) fn has(&self, plugin: Plugin) -> bool {
+    pub fn has(&self, plugin: Plugin) -> bool {
         self.handles.enabled.has(plugin)
     }
 

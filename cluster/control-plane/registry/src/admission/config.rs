@@ -33,7 +33,7 @@ pub struct AdmissionConfig {
     pub default_tolerations: DefaultTolerations,
     /// Creates namespaces without the ServiceAccount `default`, because its controller is disabled.
     pub omits_default_account: bool,
-    pub extensions: Vec<AdmissionExtension>,
+    pub extensions: Vec<&'static dyn AdmissionExtension>,
 }
 
 impl AdmissionConfig {

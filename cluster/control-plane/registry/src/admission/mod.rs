@@ -13,20 +13,18 @@
 //! - `extension`: checks of features in other crates
 //! - `misspelled_keys`: warnings about annotations and labels; `metrics`
 
-mod attributes;
+pub mod attributes;
 mod checks;
 mod config;
 mod configured;
 mod dynamic;
-mod enabled;
+pub mod enabled;
 mod expected_namespace;
 mod extension;
-mod handles;
+pub mod handles;
 mod metrics;
 mod order;
 mod plugins;
-mod protection;
-mod reserved_claims;
 mod unreadable;
 mod warnings;
 
@@ -35,14 +33,13 @@ pub use checks::cluster_settings::initialize_cluster_settings;
 pub use config::AdmissionConfig;
 pub use configured::{CONFIGURATIONS, ConfiguredCell};
 pub(crate) use expected_namespace::with_expected_namespace;
-pub use extension::AdmissionExtension;
+pub use extension::{AdmissionExtension, Check};
 pub use handles::Handles;
 pub use metrics::{PolicyMetrics, WebhookMetrics};
 pub use plugins::event_limits::EventLimits;
 pub use plugins::images::ImagePolicy;
 pub use plugins::optional::ClusterTolerations;
 pub use plugins::tolerations::DefaultTolerations;
-pub(crate) use protection::is_protected;
 pub use warnings::misspelled_keys::METADATA;
 
 use std::sync::Arc;
@@ -66,7 +63,6 @@ use plugins::images::ImageReviews;
 pub struct Admission {
     handles: Handles,
     plugins: PluginState,
-    extensions: Vec<AdmissionExtension>,
     /// Configured webhooks and policies.
     configured: ConfiguredCell,
 }
@@ -84,13 +80,9 @@ impl Admission {
             node_selectors: config.node_selectors.clone(),
             cluster_tolerations: config.cluster_tolerations.clone(),
             omits_default_account: config.omits_default_account,
-        };
-        Ok(Self {
-            handles,
-            plugins,
             extensions: config.extensions.clone(),
-            configured: ConfiguredCell::default(),
-        })
+        };
+        Ok(Self { handles, plugins, configured: ConfiguredCell::default() })
     }
 
     /// Returns the configured webhooks and policies.
@@ -98,7 +90,7 @@ impl Admission {
         &self.configured
     }
 
-    /// Keeps the configured webhooks and policies up to date, and checks the index of protected objects once.
+    /// Keeps the configured webhooks and policies up to date, and starts the extensions.
     /// Calls `on_load` after each complete read.
     pub async fn follow(&self, on_load: impl Fn()) {
         let reset = |view: &View| {
@@ -110,7 +102,8 @@ impl Admission {
             self.configured.forget_deletions(event.revision);
         };
         let store = &self.handles.store;
-        tokio::join!(store.follow_prefix(CONFIGURATIONS, reset, change), protection::rebuild(store));
+        let starts = self.plugins.extensions.iter().filter_map(|extension| extension.start(store));
+        tokio::join!(store.follow_prefix(CONFIGURATIONS, reset, change), futures::future::join_all(starts));
     }
 
     /// Fails if this server cannot read a webhook configuration, policy or binding, or lacks the key of a parameter.
@@ -187,15 +180,15 @@ impl Admission {
     ) -> Result<(), Status> {
         let start = Instant::now();
         order::validate(&self.plugins, attributes, object, additions).await?;
-        extension::check(&self.extensions, attributes, object).await?;
+        extension::check(&self.plugins.extensions, attributes, object).await?;
         self.handles.stages.observe("check_plugins", start);
         let configured = self.configured_for(attributes)?;
         dynamic::check(&configured, attributes, Some(object)).await?;
         plugins::quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
         warnings::unserved::warn(attributes, object);
         warnings::ignored_fields::warn(attributes, object);
-        warnings::misspelled_keys::warn(&self.extensions, attributes, object);
-        self.extensions.iter().for_each(|extension| (extension.warn)(attributes, object));
+        warnings::misspelled_keys::warn(attributes, object);
+        self.plugins.extensions.iter().for_each(|extension| extension.warn(attributes, object));
         Ok(())
     }
 
@@ -209,12 +202,15 @@ impl Admission {
     ) -> Result<TxnAdditions, Status> {
         let attributes = Attributes::of_delete(&self.handles, write, view, &old.value, options);
         order::validate_deletion(&attributes, &old.value)?;
-        let additions = protection::check_deletion(&attributes, old, options).await?;
+        let mut additions = TxnAdditions::default();
+        for extension in &self.plugins.extensions {
+            extension::run(extension.check_deletion(&attributes, old, options, &mut additions)).await?;
+        }
         dynamic::check_delete(&*self.configured_for(&attributes)?, &attributes).await?;
         Ok(additions)
     }
 
-    /// Refuses the deletion of a collection as a whole if it would take a protected object. `view` is linearizable.
+    /// Validates the deletion of a collection as a whole. `view` is linearizable.
     pub async fn validate_collection_deletion(
         &self,
         write: &Write<'_>,
@@ -222,12 +218,19 @@ impl Admission {
         objects: &[Object],
         options: &DeleteOptions,
     ) -> Result<(), Status> {
-        protection::check_collection(&self.handles, write, view, objects, options).await
+        for extension in &self.plugins.extensions {
+            extension::run(extension.check_collection(&self.handles, write, view, objects, options)).await?;
+        }
+        Ok(())
     }
 
-    /// Returns the number of objects at these keys that delete protection would let `user` delete.
-    pub(crate) fn count_unprotected(&self, view: &View, user: &api::User, keys: &[String]) -> usize {
-        protection::count_unprotected(&self.handles, view, user, keys)
+    /// Returns whether the server must not delete this object together with another one.
+    pub(crate) fn is_protected(&self, key: &str, object: &Value) -> bool {
+        self.plugins.extensions.iter().any(|extension| extension.is_protected(key, object))
+    }
+
+    pub fn handles(&self) -> &Handles {
+        &self.handles
     }
 
     /// Runs all stages for an object that is not stored: a binding, eviction, token request or review, or the options
@@ -249,12 +252,14 @@ impl Admission {
             &Attributes { handles, write, view: &view, operation, name, old: None, delete: None };
         if operation == Operation::Create {
             order::mutate(&self.plugins, attributes, object).await?;
-            extension::check(&self.extensions, attributes, object).await?;
+            extension::check(&self.plugins.extensions, attributes, object).await?;
         }
         let configured = self.configured_for(attributes)?;
         dynamic::mutate(&configured, &self.plugins, attributes, object).await?;
         if attributes.target() == ("", "pods", "eviction") {
-            protection::check_eviction(attributes, object).await?;
+            for extension in &self.plugins.extensions {
+                extension::run(extension.check_eviction(attributes, object)).await?;
+            }
         }
         dynamic::check(&configured, attributes, Some(object)).await
     }

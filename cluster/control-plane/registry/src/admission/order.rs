@@ -14,6 +14,7 @@ use super::checks::{
 };
 use super::configured::policy;
 use super::enabled::Plugin as Name;
+use super::extension::AdmissionExtension;
 use super::plugins::event_limits::EventCounts;
 use super::plugins::images::ImageReviews;
 use super::plugins::optional::ClusterTolerations;
@@ -22,8 +23,8 @@ use super::plugins::{
     certificates, classes, event_limits, images, limit_range, namespace, node_restriction, nodes, optional,
     priority, runtime_class, service_account,
 };
+use super::unreadable;
 use super::warnings::{cluster_policies, dns_config};
-use super::{protection, reserved_claims, unreadable};
 use crate::write::{Operation, TxnAdditions};
 
 /// Configuration and counters of single plugins.
@@ -36,6 +37,7 @@ pub(super) struct PluginState {
     pub node_selectors: BTreeMap<String, String>,
     pub cluster_tolerations: ClusterTolerations,
     pub omits_default_account: bool,
+    pub extensions: Vec<&'static dyn AdmissionExtension>,
 }
 
 type Mutate = fn(&PluginState, &Attributes<'_>, &mut Value) -> Result<(), Status>;
@@ -239,7 +241,6 @@ const PLUGINS: &[Plugin] = &[
         |a| a.target() == ("", "persistentvolumeclaims", ""),
         Step::Validate(|_, a, claim, _| classes::check_resize(a, claim)),
     ),
-    always(new_claims, Step::Validate(|_, a, _, additions| reserved_claims::check(a, additions))),
     // RuntimeClass.
     always(new_pods, Step::Mutate(|_, a, pod| runtime_class::mutate(a.view, pod))),
     // CertificateApproval, CertificateSigning and CertificateSubjectRestriction.
@@ -267,30 +268,6 @@ const PLUGINS: &[Plugin] = &[
         Name::DenyServiceExternalIps,
         services,
         Step::Validate(|_, a, service, _| optional::check_external_ips(a, service)),
-    ),
-    plugin(
-        Name::DeleteProtection,
-        |a| a.target() == ("apps", "deployments", ""),
-        Step::Mutate(|_, a, deployment| {
-            protection::keep_in_rollback(a, deployment);
-            Ok(())
-        }),
-    ),
-    plugin(
-        Name::DeleteProtection,
-        everything,
-        Step::Validate(|_, a, object, _| {
-            protection::warn_if_lifted(a, object);
-            Ok(())
-        }),
-    ),
-    // DeleteProtection. Its index is kept also while it is disabled: other servers may have it enabled.
-    always(
-        everything,
-        Step::Validate(|_, a, object, additions| {
-            protection::mark(a, object, additions);
-            Ok(())
-        }),
     ),
     // Kubernetes does these checks outside of its plugins.
     always(
@@ -366,6 +343,7 @@ pub(super) async fn mutate(
             Step::Validate(_) | Step::Check(_) => {}
         }
     }
+    state.extensions.iter().for_each(|extension| extension.mutate(attributes, object));
     Ok(())
 }
 
@@ -383,7 +361,7 @@ pub(super) async fn validate(
             Step::Mutate(_) | Step::CheckSent(_) => {}
         }
     }
-    Ok(())
+    state.extensions.iter().try_for_each(|extension| extension.validate(attributes, object, additions))
 }
 
 /// Runs the plugins that validate a deletion.

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 /// Prefix of all entries.
-pub(crate) const PREFIX: &str = "/trireme/history/";
+pub const PREFIX: &str = "/trireme/history/";
 
 /// The parsed key of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,12 +21,12 @@ pub struct HistoryKey<'k> {
 }
 
 /// Returns the prefix of the entries of the objects whose keys begin with `objects`.
-pub(crate) fn prefix_for(objects: &str) -> String {
+pub fn prefix_for(objects: &str) -> String {
     [PREFIX, objects.trim_start_matches('/')].concat()
 }
 
 /// Returns the key of a new entry. Release 0.3 reads `expiry`.
-pub(crate) fn new_key(object: &str, verb: &str, expiry: Timestamp) -> String {
+pub fn new_key(object: &str, verb: &str, expiry: Timestamp) -> String {
     format!("{}/{verb}-{}-{:x}", prefix_for(object), expiry.as_second(), rand::random::<u64>())
 }
 
@@ -40,7 +40,7 @@ impl<'k> HistoryKey<'k> {
     }
 
     /// Returns the parts of an object's key, without a verb.
-    pub(crate) fn for_object(object: &'k str) -> Option<Self> {
+    pub fn for_object(object: &'k str) -> Option<Self> {
         let (group, rest) = object.strip_prefix('/')?.split_once('/')?;
         let (resource, rest) = rest.split_once('/')?;
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
@@ -49,13 +49,13 @@ impl<'k> HistoryKey<'k> {
     }
 
     /// Returns whether the object is a namespace or a CustomResourceDefinition.
-    pub(crate) fn is_for_container(&self) -> bool {
+    pub fn is_for_container(&self) -> bool {
         self.is_for_namespace()
             || (self.group, self.resource) == ("apiextensions.k8s.io", "customresourcedefinitions")
     }
 
     /// Returns whether the object is a PersistentVolume or a claim for one.
-    pub(crate) fn is_for_storage(&self) -> bool {
+    pub fn is_for_storage(&self) -> bool {
         self.group.is_empty() && matches!(self.resource, "persistentvolumes" | "persistentvolumeclaims")
     }
 

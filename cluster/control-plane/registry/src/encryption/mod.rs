@@ -21,7 +21,7 @@
 mod cache;
 mod config;
 pub(crate) mod envelope;
-pub(crate) mod history_key;
+pub mod history_key;
 pub(crate) mod keyfile;
 pub(crate) mod keyring;
 pub(crate) mod kms;

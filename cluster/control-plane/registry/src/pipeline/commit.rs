@@ -10,11 +10,10 @@ use bytes::Bytes;
 use store::{Guard, Op, Priority, Put, Rejection, Txn};
 
 use super::definition::{definition_guard, refuse_terminating};
-use super::{Valid, Writer};
+use super::{Valid, WriteRecorder, Writer};
 use crate::alloc;
 use crate::convert;
 use crate::failure::{Failure, write_error_status};
-use crate::history::{self, History};
 use crate::storage::{Applied, Consistency, Object, Revision, View, WriteError, read_error_status};
 use crate::write::{Stored, TxnAdditions, Write, encoded};
 
@@ -65,7 +64,9 @@ impl Valid {
         if write.dry_run {
             return Ok(Committed::now(put.value, true, self.warnings));
         }
-        self.additions.ops.extend(writer.history.created(write, &self.object, &put));
+        if let Some(recorder) = &writer.recorder {
+            self.additions.ops.extend(recorder.created(write, &self.object, &put));
+        }
         drop(self.object);
         let guard = Guard::Absent { key };
         let op = Op::Put(put);
@@ -104,7 +105,9 @@ impl Valid {
             writer.delete_endpoints(write, view, &old, &mut additions)?;
             Op::Delete { key }
         } else {
-            writer.history.updated(write, view, &old, &self.object, &put, &mut additions);
+            if let Some(recorder) = &writer.recorder {
+                recorder.updated(write, view, &old, &self.object, &put, &mut additions);
+            }
             Op::Put(put)
         };
         let guard = old.guard();
@@ -163,8 +166,10 @@ impl Writer {
         if write.dry_run {
             return Ok(with_version(&put, old.revision));
         }
-        if history::is_tracked(write, &next) {
-            History::pass_over(&self.store.local_view().await?, old, &put, &mut additions);
+        if let Some(recorder) = &self.recorder
+            && recorder.is_tracked(write, &next)
+        {
+            recorder.pass_over(&self.store.local_view().await?, old, &put, &mut additions);
         }
         let priority = priority_of_update(write, &next);
         drop(next);
@@ -209,25 +214,39 @@ async fn propose(
     guards.extend(write.fence.cloned());
     let mut ops = vec![op];
     ops.extend(additions.ops);
-    let mut txn = Txn { guards, ops };
-    let entry_bytes = History::bytes_in(&txn);
+    let txn = Txn { guards, ops };
+    let outcome = match &writer.recorder {
+        Some(recorder) => propose_recorded(writer, &**recorder, txn, priority).await,
+        None => writer.propose(txn, priority).await,
+    };
+    outcome.map_err(|error| match error {
+        WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
+        WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),
+        other => Failure::Final(write_error_status(other)),
+    })
+}
+
+/// Commits a transaction, and repeats it with less of the recorder's entries if the store refuses those.
+async fn propose_recorded(
+    writer: &Writer,
+    recorder: &dyn WriteRecorder,
+    mut txn: Txn,
+    priority: Priority,
+) -> Result<Applied, WriteError> {
+    let entry_bytes = recorder.bytes_in(&txn);
     let outcome = loop {
-        let fallback = History::fallback(&txn);
+        let fallback = recorder.fallback(&txn);
         let outcome = writer.propose(txn, priority).await;
-        let may_help = outcome.as_ref().is_err_and(|error| writer.history.may_have_caused(error));
+        let may_help = outcome.as_ref().is_err_and(|error| recorder.may_have_caused(error));
         match fallback {
             Some(smaller) if may_help => txn = smaller,
             _ => break outcome,
         }
     };
     if entry_bytes > 0 {
-        writer.history.count_bytes(entry_bytes);
+        recorder.count_bytes(entry_bytes);
     }
-    outcome.map_err(|error| match error {
-        WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
-        WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),
-        other => Failure::Final(write_error_status(other)),
-    })
+    outcome
 }
 
 /// Returns the conflict for an object that has changed.

@@ -48,7 +48,7 @@ impl Writer {
             Deletion::Pending => TxnAdditions::default(),
             _ => self.admit_deletion(write, view, old, options).await?,
         };
-        additions.ops.extend(self.history.deleted(write, old, view, &self.served));
+        additions.ops.extend(self.deletion_entry(write, old, view));
         match deletion {
             Deletion::Remove => {
                 let object = self.remove_with(write, view, old, additions).await?;

@@ -7,7 +7,6 @@ use api::writes::delete::{DeleteOptions, Deletion, before_delete};
 use store::{Guard, Op};
 
 use super::Writer;
-use crate::admission::is_protected;
 use crate::storage::View;
 use crate::write::{Stored, TxnAdditions, Write, encoded};
 
@@ -35,7 +34,7 @@ impl Writer {
             return Ok(());
         };
         additions.guards.push(old.guard());
-        if is_protected(&key, &old.value) {
+        if self.admission.is_protected(&key, &old.value) {
             return Ok(());
         }
         match before_delete(resource, &old.value, &DeleteOptions::default(), &write.ctx())? {
@@ -43,7 +42,7 @@ impl Writer {
             Deletion::Update(next) => additions.ops.push(Op::Put(encoded(resource, key, &next)?)),
             Deletion::Pending => {}
         }
-        additions.ops.extend(self.history.deleted(&write, &old, view, &self.served));
+        additions.ops.extend(self.deletion_entry(&write, &old, view));
         Ok(())
     }
 }

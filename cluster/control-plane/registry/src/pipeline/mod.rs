@@ -14,6 +14,7 @@ mod delete;
 mod endpoints;
 mod fenced_pods;
 mod owners;
+mod recorder;
 mod stages;
 mod trace;
 
@@ -22,6 +23,7 @@ pub use commit::Committed;
 pub use create::generates_name;
 pub use definition::refuse_terminating;
 pub use delete::Deleted;
+pub use recorder::WriteRecorder;
 pub use stages::{Decoded, Valid};
 pub use trace::join_trace;
 
@@ -32,10 +34,10 @@ use tokio::sync::Semaphore;
 
 use crate::admission::{Admission, CONFIGURATIONS};
 use crate::alloc::Ranges;
-use crate::history::History;
 use crate::served::ServedCell;
-use crate::storage::{Applied, Store, WriteError};
+use crate::storage::{Applied, Store, View, WriteError};
 use crate::webhook::Webhooks;
+use crate::write::{Stored, Write};
 
 /// Writes objects: admission, validation, allocation and commit.
 pub struct Writer {
@@ -44,7 +46,7 @@ pub struct Writer {
     pub admission: Admission,
     /// For the conversion of custom resources.
     pub webhooks: Arc<Webhooks>,
-    pub history: History,
+    recorder: Option<Arc<dyn WriteRecorder>>,
     ranges: Ranges,
     /// One permit, for writers that repeatedly conflict, for example over the last free quota.
     turns: Semaphore,
@@ -56,10 +58,15 @@ impl Writer {
         served: Arc<ServedCell>,
         admission: Admission,
         webhooks: Arc<Webhooks>,
-        history: History,
+        recorder: Option<Arc<dyn WriteRecorder>>,
         ranges: Ranges,
     ) -> Self {
-        Self { store, served, admission, webhooks, history, ranges, turns: Semaphore::new(1) }
+        Self { store, served, admission, webhooks, recorder, ranges, turns: Semaphore::new(1) }
+    }
+
+    /// Returns the recorder's entry for the start of a deletion.
+    fn deletion_entry(&self, write: &Write<'_>, old: &Stored, view: &View) -> Option<Op> {
+        self.recorder.as_ref()?.deleted(write, old, view, &self.served)
     }
 
     /// Commits a transaction. Admission configuration in it is effective before the response is sent.

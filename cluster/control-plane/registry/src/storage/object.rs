@@ -183,7 +183,7 @@ impl Object {
     }
 
     /// Returns the rest of the object's TTL at the time of a view, at least a second.
-    pub(crate) fn remaining_ttl(&self, clock_ms: u64) -> Duration {
+    pub fn remaining_ttl(&self, clock_ms: u64) -> Duration {
         Duration::from_millis(self.expires_ms.map_or(0, u64::from).saturating_sub(clock_ms).max(1000))
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct File {
+pub struct File {
     pub api_version: String,
     pub kind: String,
     pub profiles: Vec<ProfileSettings>,
@@ -40,7 +40,7 @@ impl File {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct ProfileSettings {
+pub struct ProfileSettings {
     pub scheduler_name: Option<String>,
     pub percentage_of_nodes_to_score: Option<i64>,
     /// By extension point.
@@ -50,14 +50,14 @@ pub(super) struct ProfileSettings {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct PluginChanges {
+pub struct PluginChanges {
     pub enabled: Vec<PluginEntry>,
     pub disabled: Vec<PluginEntry>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PluginEntry {
+pub struct PluginEntry {
     pub name: String,
     #[serde(default)]
     pub weight: u16,
@@ -65,7 +65,7 @@ pub(super) struct PluginEntry {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PluginConfig {
+pub struct PluginConfig {
     pub name: String,
     #[serde(default)]
     pub args: serde_json::Map<String, Value>,

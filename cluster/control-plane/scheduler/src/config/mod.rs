@@ -76,7 +76,7 @@ impl Config {
         !self.extenders.is_empty()
     }
 
-    pub(crate) fn profile(&self, name: &str) -> Option<&Arc<Profile>> {
+    pub fn profile(&self, name: &str) -> Option<&Arc<Profile>> {
         self.profiles.iter().find(|profile| profile.name == name)
     }
 

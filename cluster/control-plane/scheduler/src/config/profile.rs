@@ -21,7 +21,7 @@ pub(super) const SCORES: [(Plugin, i64); 9] = [
 ];
 
 #[derive(Clone, Debug)]
-pub(crate) struct Profile {
+pub struct Profile {
     pub name: String,
     /// Plugins that are enabled, apart from their scores.
     pub enabled: PluginSet,
@@ -49,7 +49,7 @@ pub(crate) struct Profile {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ScoringStrategy {
+pub enum ScoringStrategy {
     LeastAllocated,
     MostAllocated,
     /// Points of utilization and score, both from 0 to 100, in ascending order of utilization.

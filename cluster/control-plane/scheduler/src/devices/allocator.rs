@@ -15,7 +15,7 @@ const MAX_DEVICES: usize = 256;
 
 /// A device that a request accepts.
 #[derive(Clone)]
-pub(super) struct Candidate<'a> {
+pub struct Candidate<'a> {
     pub request: &'a Request<'a>,
     pub published: PublishedDevice<'a>,
     pub consumption: Consumption,

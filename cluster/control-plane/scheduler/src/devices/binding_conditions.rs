@@ -10,7 +10,7 @@ use rules::resource_claims::{allocated_devices, allocation, claim_names};
 const TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Readiness {
+pub enum Readiness {
     Ready,
     Pending,
     Failed,

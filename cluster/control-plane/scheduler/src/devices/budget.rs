@@ -11,7 +11,7 @@ const PER_NODE: i64 = 5_000;
 pub(super) const EXCEEDED: &str = "timed out trying to allocate devices";
 
 /// Remaining work; negative after an expensive step.
-pub(super) struct Budget(Cell<i64>);
+pub struct Budget(Cell<i64>);
 
 impl Default for Budget {
     fn default() -> Budget {

@@ -40,7 +40,7 @@ pub(crate) fn stored_claim<'a>(
 }
 
 /// Extended resources of a pod that have a DeviceClass.
-pub(crate) struct ClassResources<'a> {
+pub struct ClassResources<'a> {
     pod: &'a Pod,
     /// Name of the class by the name of the resource.
     classes: BTreeMap<&'a str, &'a str>,

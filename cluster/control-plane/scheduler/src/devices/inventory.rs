@@ -23,7 +23,7 @@ use std::{
 };
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DeviceObjects {
+pub struct DeviceObjects {
     pub classes: BTreeMap<String, Arc<DeviceClass>>,
     pub taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     /// Names of the nodes on which a claim must not be allocated. Only while a gang is decided.
@@ -173,7 +173,7 @@ impl DeviceObjects {
 
 /// Devices of one driver that are published together.
 #[derive(Default)]
-pub(super) struct Pool<'a> {
+pub struct Pool<'a> {
     slices: Vec<&'a Slice>,
     taint_rules: Vec<&'a DeviceTaintRuleSpec>,
     /// By the name of the device.
@@ -212,7 +212,7 @@ impl Pool<'_> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct PublishedDevice<'a> {
+pub struct PublishedDevice<'a> {
     pub pool: &'a Pool<'a>,
     pub slice: &'a ResourceSliceSpec,
     pub device: &'a Device,

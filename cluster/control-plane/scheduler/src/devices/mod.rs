@@ -37,7 +37,7 @@ use std::{
 };
 
 /// ResourceClaims of a pod.
-pub(crate) struct PodDevices<'a> {
+pub struct PodDevices<'a> {
     objects: &'a DeviceObjects,
     /// Claims in `spec.resourceClaims`.
     claims: Vec<Arc<ResourceClaim>>,
@@ -185,7 +185,7 @@ impl<'a> Variant<'a> {
 }
 
 /// Devices for a pod on one node.
-pub(crate) struct NodeDevices<'a> {
+pub struct NodeDevices<'a> {
     variant: &'a Variant<'a>,
     chosen: Vec<Candidate<'a>>,
 }
@@ -219,7 +219,7 @@ impl NodeDevices<'_> {
 }
 
 /// Returns the claim without this pod, and without its allocation if no other pod uses it; `None` if nothing changes.
-pub(crate) fn released(claim: &ResourceClaim, pod: &Pod) -> Option<ResourceClaim> {
+pub fn released(claim: &ResourceClaim, pod: &Pod) -> Option<ResourceClaim> {
     let mut status = claim.status.clone()?;
     let others = status.reserved_for.get_or_insert_default();
     others.retain(|consumer| Some(&consumer.uid) != pod.metadata.uid.as_ref());

@@ -18,7 +18,7 @@ const COMPILATION_COST: usize = 2_000;
 const COMPILATION_COST_PER_BYTE: usize = 50;
 
 /// A request, or one of its subrequests (`firstAvailable`).
-pub(super) struct Request<'a> {
+pub struct Request<'a> {
     pub claim: Arc<ResourceClaim>,
     /// `REQUEST` or `REQUEST/SUBREQUEST`.
     pub name: String,
@@ -29,7 +29,7 @@ pub(super) struct Request<'a> {
 }
 
 /// Consumed amounts by the name of the capacity.
-pub(super) type Consumption = BTreeMap<String, Quantity>;
+pub type Consumption = BTreeMap<String, Quantity>;
 
 impl<'a> Request<'a> {
     /// Returns the alternatives of a request, the preferred one first.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 const NAMED_NODES: usize = 16;
 
 /// Number of nodes by the text of a reason.
-pub(crate) type Histogram = BTreeMap<String, usize>;
+pub type Histogram = BTreeMap<String, usize>;
 
 /// Explains the rejections of all nodes.
 pub(crate) fn explain(filters: &Filters, rejected: &[(NodeId, Reason)]) -> Failure {

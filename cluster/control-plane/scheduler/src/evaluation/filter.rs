@@ -20,7 +20,7 @@ use rules::resource_claims::entries;
 use std::mem::discriminant;
 
 /// A pod's requirements, computed once for all nodes.
-pub(crate) struct Filters<'a> {
+pub struct Filters<'a> {
     pub attempt: Attempt<'a>,
     pub taints: Taints,
     pub selection: NodeSelection,
@@ -40,7 +40,7 @@ pub(crate) struct Filters<'a> {
 
 /// Effect on the filters of adding pods to one node, or removing them.
 #[derive(Clone, Default)]
-pub(crate) struct Change {
+pub struct Change {
     resources: Vec<i64>,
     exclusive: exclusive_use::Change,
     volumes: volume_limits::Change,
@@ -50,7 +50,7 @@ pub(crate) struct Change {
 
 /// Result of the filters for all nodes. A node that the pod's affinity does not name is in neither list.
 #[derive(Default)]
-pub(crate) struct Fit<'a> {
+pub struct Fit<'a> {
     pub feasible: Vec<NodeId>,
     /// For each feasible node; empty if the pod has no ResourceClaims.
     pub devices: Vec<NodeDevices<'a>>,

@@ -20,7 +20,7 @@ const SCORE_FACTOR: i64 = 10;
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 #[derive(Clone)]
-pub(crate) struct Extender {
+pub struct Extender {
     settings: Arc<ExtenderSettings>,
     client: reqwest::Client,
     url: String,
@@ -29,14 +29,14 @@ pub(crate) struct Extender {
 /// Failure of an extender that is not ignorable.
 #[derive(Debug, thiserror::Error)]
 #[error("extender {url}: {reason}")]
-pub(crate) struct ExtenderError {
+pub struct ExtenderError {
     url: String,
     reason: String,
 }
 
 /// Victims of a preemption on one node.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Candidate {
+pub struct Candidate {
     pub node: String,
     pub victims: Vec<Arc<PodInfo>>,
     /// Number of victims that their PodDisruptionBudgets do not allow.
@@ -44,7 +44,7 @@ pub(crate) struct Candidate {
 }
 
 #[derive(Debug, PartialEq)]
-pub(crate) enum Question {
+pub enum Question {
     /// Filter and score these nodes.
     Nodes(Vec<Arc<Node>>),
     /// Review these candidates, each with all pods of its node.
@@ -53,21 +53,21 @@ pub(crate) enum Question {
 
 /// Results of the extenders for one pod. `None` is a question that has yet to be asked.
 #[derive(Clone, Debug)]
-pub(crate) struct Answers {
+pub struct Answers {
     pub nodes: Option<NodeAnswers>,
     pub victims: Option<VictimAnswer>,
 }
 
 /// Both maps are by node name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeAnswers {
+pub struct NodeAnswers {
     /// The reason, and whether preemption may help.
     pub rejected: HashMap<String, (String, bool)>,
     pub scores: HashMap<String, i64>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum VictimAnswer {
+pub enum VictimAnswer {
     Unchanged,
     Replaced(Vec<Candidate>),
 }

@@ -13,7 +13,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct ExtenderSettings {
+pub struct ExtenderSettings {
     pub(super) url_prefix: String,
     pub(super) filter_verb: String,
     pub(super) prioritize_verb: String,
@@ -31,7 +31,7 @@ pub(crate) struct ExtenderSettings {
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct ManagedResource {
+pub struct ManagedResource {
     pub name: String,
     pub ignored_by_scheduler: bool,
 }

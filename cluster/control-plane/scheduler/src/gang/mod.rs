@@ -28,12 +28,12 @@ use std::{collections::HashMap, sync::Arc};
 const MAX_RESTARTS: usize = 16;
 
 /// Returns the number of pods that have to be bound together; 0 for a group that is no gang.
-pub(crate) fn min_count(group: &PodGroup) -> usize {
+pub fn min_count(group: &PodGroup) -> usize {
     group.spec.scheduling_policy.gang.as_ref().map_or(0, |gang| gang.min_count.max(0) as usize)
 }
 
 /// Decisions for the pods of one gang.
-pub(crate) struct GangAttempt {
+pub struct GangAttempt {
     group: ObjectKey,
     needed: usize,
     pods: Vec<Arc<PodInfo>>,

@@ -15,7 +15,7 @@ use crate::{
 use client::ObjectKey;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Volume};
 
-pub(crate) struct ExclusiveUse<'a> {
+pub struct ExclusiveUse<'a> {
     nodes: &'a NodeTable,
     ports: &'a [HostPort],
     disks: Vec<&'a Volume>,
@@ -26,7 +26,7 @@ pub(crate) struct ExclusiveUse<'a> {
 
 /// Additional conflicts.
 #[derive(Clone, Default)]
-pub(crate) struct Change {
+pub struct Change {
     ports: i64,
     disks: i64,
     claim_users: i64,

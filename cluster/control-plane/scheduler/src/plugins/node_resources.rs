@@ -16,7 +16,7 @@ use crate::{
 use std::sync::Arc;
 
 /// Requests of a pod that have to fit.
-pub(crate) struct ResourceFit<'a>(Vec<Request<'a>>);
+pub struct ResourceFit<'a>(Vec<Request<'a>>);
 
 struct Request<'a> {
     resource: &'a Resource,

@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::Arc};
 pub(crate) const HARD_EFFECTS: [&str; 2] = ["NoSchedule", "NoExecute"];
 
 /// Cordons and taints of all nodes, against the tolerations of a pod.
-pub(crate) struct Taints(Arc<Column<NodeMatch>>);
+pub struct Taints(Arc<Column<NodeMatch>>);
 
 impl Taints {
     pub fn new(spec: &PodSpec, cluster: &ClusterState) -> Self {
@@ -65,7 +65,7 @@ fn match_taints(spec: &PodSpec, node: &Node) -> NodeMatch {
 }
 
 /// Node selector and node affinity of a pod and of its profile, against all nodes.
-pub(crate) enum NodeSelection {
+pub enum NodeSelection {
     All,
     Column(Arc<Column<NodeMatch>>),
     /// The affinity names its nodes, as for the pods of a DaemonSet. In ascending order.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Required terms of a pod, and the required anti-affinity of other pods to it. Terminating pods count: they still run.
-pub(crate) struct PodAffinity<'a> {
+pub struct PodAffinity<'a> {
     cluster: &'a ClusterState,
     pod: &'a PodInfo,
     /// Pods that match all required affinity terms, and their number in the domains of each term.
@@ -28,7 +28,7 @@ pub(crate) struct PodAffinity<'a> {
 
 /// Additional matches in the node's domains.
 #[derive(Clone, Default)]
-pub(crate) struct Change {
+pub struct Change {
     affinity: i64,
     anti_affinity: i64,
     existing_anti_affinity: i64,

@@ -35,7 +35,7 @@ static SYSTEM_DEFAULTS: LazyLock<[TopologySpreadConstraint; 2]> = LazyLock::new(
 });
 
 /// Inputs of the constraints of one pod.
-pub(crate) struct Spreading<'a, 'b> {
+pub struct Spreading<'a, 'b> {
     pub pod: &'a PodInfo,
     pub profile: &'a Profile,
     pub cluster: &'a ClusterState,
@@ -54,7 +54,7 @@ struct Constraint<'a> {
 }
 
 /// A constraint with `DoNotSchedule`, and the current distribution of its pods.
-pub(crate) struct RequiredConstraint<'a> {
+pub struct RequiredConstraint<'a> {
     constraint: Constraint<'a>,
     by_domain: Vec<i64>,
     /// Count and domain of the two domains with the fewest pods; `None` if there are fewer than `minDomains`.

@@ -17,7 +17,7 @@ use std::{
 
 /// CSI volumes of a pod, by driver.
 #[derive(Default)]
-pub(crate) struct VolumeLimits(Vec<DriverVolumes>);
+pub struct VolumeLimits(Vec<DriverVolumes>);
 
 struct DriverVolumes {
     driver: String,
@@ -28,7 +28,7 @@ struct DriverVolumes {
 }
 
 /// Additional users of each volume.
-pub(crate) type Change = BTreeMap<VolumeId, i64>;
+pub type Change = BTreeMap<VolumeId, i64>;
 
 impl VolumeLimits {
     pub fn new(pod: &PodInfo, cluster: &ClusterState) -> Self {

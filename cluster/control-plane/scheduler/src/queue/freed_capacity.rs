@@ -18,7 +18,7 @@ const EVENT: super::Event = "AssignedPodDelete";
 const MAX_COMPARISONS: usize = 1_000_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct CapacityOffers(BTreeMap<NodeId, Offer>);
+pub struct CapacityOffers(BTreeMap<NodeId, Offer>);
 
 #[derive(Debug)]
 struct Offer {

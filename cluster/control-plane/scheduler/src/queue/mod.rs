@@ -32,11 +32,11 @@ const VOLUME_ATTEMPTS_WITHOUT_BACKOFF: u32 = 3;
 type Order = (Reverse<i32>, u64);
 
 /// Cause of a pod's move to a queue: the label `event` of `scheduler_queue_incoming_pods_total`.
-pub(crate) type Event = &'static str;
+pub type Event = &'static str;
 
 /// All pods without a node.
 #[derive(Debug)]
-pub(crate) struct SchedulingQueue {
+pub struct SchedulingQueue {
     /// Backoff after the first failed attempt, and the limit up to which it doubles.
     pub backoff_limits: (Duration, Duration),
     /// Moves by queue and event, since the metrics last took them.
@@ -60,7 +60,7 @@ pub(crate) struct SchedulingQueue {
 }
 
 #[derive(Debug)]
-pub(crate) struct QueuedPod {
+pub struct QueuedPod {
     pub pod: Arc<PodInfo>,
     pub arrived: Instant,
     pub attempts: u32,
@@ -78,7 +78,7 @@ pub(crate) struct QueuedPod {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum QueueState {
+pub enum QueueState {
     Active,
     Backoff,
     /// Waits for a cluster event that matters to one of the plugins.

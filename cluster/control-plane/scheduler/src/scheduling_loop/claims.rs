@@ -13,10 +13,10 @@ use rules::resource_claims::{allocation, consumers};
 use serde_json::{Value, json};
 
 /// Each claim with the result of its write.
-pub(super) type Written = Vec<(ObjectKey, Option<ResourceClaim>)>;
+pub type Written = Vec<(ObjectKey, Option<ResourceClaim>)>;
 
 /// Claims to write, each with the pods that lose their reservation.
-pub(super) struct ClaimWrites(Vec<(ResourceClaim, Vec<ResourceClaimConsumerReference>)>);
+pub struct ClaimWrites(Vec<(ResourceClaim, Vec<ResourceClaimConsumerReference>)>);
 
 impl ClaimWrites {
     pub fn assume(claims: Vec<ResourceClaim>, objects: &mut DeviceObjects) -> Self {

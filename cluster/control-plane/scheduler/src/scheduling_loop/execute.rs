@@ -21,7 +21,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinError, time::Instant};
 
 /// Result of a task.
-pub(super) struct Outcome {
+pub struct Outcome {
     pod: Arc<PodInfo>,
     began: Instant,
     /// Duration of the task alone.

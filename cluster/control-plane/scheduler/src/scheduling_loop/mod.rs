@@ -55,7 +55,7 @@ const BATCH: usize = 32;
 /// Pause of a standby, in which the changes of each object are merged.
 const STANDBY_DELAY: Duration = Duration::from_millis(100);
 
-pub(crate) struct SchedulingLoop {
+pub struct SchedulingLoop {
     client: kube::Client,
     config: Arc<Config>,
     metrics: Metrics,

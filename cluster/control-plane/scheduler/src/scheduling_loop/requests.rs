@@ -24,7 +24,7 @@ use tokio::time::timeout;
 const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BindError {
+pub enum BindError {
     #[error("{}", client::error_message(.0))]
     Api(#[from] kube::Error),
     #[error(transparent)]

@@ -12,7 +12,7 @@ const CHUNK: usize = 1024;
 /// Applies one event; returns false if there is none.
 type Source = Box<dyn FnMut(&mut SchedulingLoop, &mut Context) -> bool + Send>;
 
-pub(crate) struct Sources(Vec<Source>);
+pub struct Sources(Vec<Source>);
 
 impl Sources {
     pub fn new(caches: &Caches) -> Self {

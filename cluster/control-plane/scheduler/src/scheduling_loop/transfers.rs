@@ -21,7 +21,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_FACTOR: u32 = 4;
 
 #[derive(Default)]
-pub(super) struct OpenTransfers {
+pub struct OpenTransfers {
     /// Volumes that need a node or placeholders, with the time of the next attempt.
     due: HashMap<String, Instant>,
     paused_until: Option<Instant>,

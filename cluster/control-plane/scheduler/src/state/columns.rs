@@ -4,14 +4,14 @@
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 /// Index of a node in all columns.
-pub(crate) type NodeId = usize;
+pub type NodeId = usize;
 
 /// Number of columns in one cache. The least recently used one is dropped.
 const MAX_COLUMNS: usize = 256;
 
 /// Logical time of each node's last change.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Generations {
+pub struct Generations {
     by_node: Vec<u64>,
     latest: u64,
 }
@@ -34,14 +34,14 @@ impl Generations {
 
 /// Values by node, and the state that computing them needs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Column<T, S = ()> {
+pub struct Column<T, S = ()> {
     pub values: Vec<T>,
     pub state: S,
 }
 
 /// Columns by a key that contains all inputs of their values, except the node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ColumnCache<T, S = ()> {
+pub struct ColumnCache<T, S = ()> {
     entries: RefCell<HashMap<String, Entry<T, S>>>,
     uses: std::cell::Cell<u64>,
 }
@@ -89,7 +89,7 @@ impl<T: Clone + Default, S: Clone + Default> ColumnCache<T, S> {
 
 /// Numbers above zero by node.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct NodeCounts(HashMap<NodeId, i64>);
+pub struct NodeCounts(HashMap<NodeId, i64>);
 
 impl NodeCounts {
     pub fn add(&mut self, node: NodeId, change: i64) {

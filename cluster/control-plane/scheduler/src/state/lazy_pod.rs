@@ -10,7 +10,7 @@ use std::{
 /// Dereferences to the pod. That of a packed pod decodes it, and keeps it in memory: decisions read the fields of
 /// [`super::pod_info::PodInfo`] for the pods on nodes.
 #[derive(Debug)]
-pub(crate) enum LazyPod {
+pub enum LazyPod {
     Decoded(Arc<Pod>),
     Packed(Stored<Pod>, OnceLock<Arc<Pod>>),
 }

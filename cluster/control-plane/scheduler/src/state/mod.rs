@@ -14,7 +14,7 @@
 pub(crate) mod columns;
 mod lazy_pod;
 pub(crate) mod nodes;
-pub(crate) mod pod_info;
+pub mod pod_info;
 pub(crate) mod pods;
 pub(crate) mod preemption_cost;
 pub(crate) mod resources;
@@ -42,7 +42,7 @@ use workloads::Workloads;
 
 /// The only input of a decision besides the pod and its profile.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClusterState {
+pub struct ClusterState {
     pub nodes: NodeTable,
     pub pods: PodTable,
     pub storage: StorageObjects,
@@ -61,7 +61,7 @@ pub(crate) struct ClusterState {
 
 /// Results of plugins for each node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CachedColumns {
+pub struct CachedColumns {
     pub taints: ColumnCache<NodeMatch>,
     pub node_affinity: ColumnCache<NodeMatch>,
     pub volume_topology: ColumnCache<NodeMatch>,
@@ -75,14 +75,14 @@ pub(crate) struct CachedColumns {
 
 /// Result of two rules that depend on the node alone, and a score.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct NodeMatch {
+pub struct NodeMatch {
     pub violates: [bool; 2],
     pub score: i32,
 }
 
 /// Volumes of one CSI driver on one node.
 #[derive(Clone, Debug)]
-pub(crate) struct VolumeUsage {
+pub struct VolumeUsage {
     /// Number of further volumes that can be attached.
     pub free: i64,
     /// Number of pods and attachments that use each volume handle.

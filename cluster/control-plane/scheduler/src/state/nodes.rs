@@ -11,7 +11,7 @@ use rules::placement::taints;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeInfo {
+pub struct NodeInfo {
     pub name: String,
     /// `None` if pods are assigned to the node but its Node object was not received or was deleted.
     pub node: Option<Arc<Node>>,
@@ -24,14 +24,14 @@ pub(crate) struct NodeInfo {
 
 /// One resource on all nodes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ResourceColumn {
+pub struct ResourceColumn {
     pub allocatable: Vec<i64>,
     pub requested: Vec<i64>,
 }
 
 /// All vectors are indexed by [`NodeId`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NodeTable {
+pub struct NodeTable {
     pub infos: Vec<NodeInfo>,
     /// Nodes with a Node object, in ascending order.
     pub registered: Vec<NodeId>,

@@ -20,7 +20,7 @@ use std::{
 };
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct PodInfo {
+pub struct PodInfo {
     pub pod: LazyPod,
     pub key: ObjectKey,
     uid: Box<str>,
@@ -49,14 +49,14 @@ pub(crate) struct PodInfo {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct AffinityTerm {
+pub struct AffinityTerm {
     pub kind: TermKind,
     pub topology_key: String,
     pub selector: PodSelector,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum TermKind {
+pub enum TermKind {
     Affinity,
     AntiAffinity,
     /// With its weight; that of anti-affinity is negative.

@@ -17,7 +17,7 @@ const MAX_COUNTERS: usize = 4096;
 
 /// Pods that match all selectors.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct PodQuery {
+pub struct PodQuery {
     pub selectors: Vec<PodSelector>,
     pub includes_terminating: bool,
 }
@@ -30,7 +30,7 @@ impl PodQuery {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PodTable {
+pub struct PodTable {
     slots: Vec<Option<(NodeId, Arc<PodInfo>)>>,
     unused_slots: Vec<u32>,
     by_uid: HashMap<String, u32>,

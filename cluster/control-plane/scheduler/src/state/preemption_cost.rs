@@ -6,7 +6,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 /// The criteria of kube-scheduler in their order; less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PreemptionCost {
+pub struct PreemptionCost {
     /// Number of victims that their PodDisruptionBudgets do not allow.
     pub violations: usize,
     highest_priority: Option<i32>,

@@ -13,7 +13,7 @@ const MAX_AMOUNT: i64 = 1 << 47;
 
 /// Name of a resource. CPU is counted in millicores, all others in their base unit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Resource {
+pub enum Resource {
     Cpu,
     Memory,
     Pods,
@@ -62,14 +62,14 @@ impl Resource {
 }
 
 /// Amounts above zero, each resource once.
-pub(crate) type Amounts = Vec<(Resource, i64)>;
+pub type Amounts = Vec<(Resource, i64)>;
 
 /// Host port of a container: address, protocol, port.
-pub(crate) type HostPort = (String, String, i32);
+pub type HostPort = (String, String, i32);
 
 /// Requests of a pod.
 #[derive(Debug, PartialEq)]
-pub(crate) struct PodRequests {
+pub struct PodRequests {
     /// Effective requests, as on its node during a resize; and one of `pods`.
     pub amounts: Amounts,
     /// CPU and memory, with defaults for containers without requests. For scoring only.

@@ -9,13 +9,13 @@ use std::{
     sync::Arc,
 };
 
-pub(crate) type Labels = BTreeMap<String, String>;
+pub type Labels = BTreeMap<String, String>;
 /// Labels of each namespace.
-pub(crate) type Namespaces = HashMap<String, Labels>;
+pub type Namespaces = HashMap<String, Labels>;
 
 /// Selects pods by namespace and labels.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct PodSelector {
+pub struct PodSelector {
     pub labels: LabelSelector,
     pub namespaces: Vec<String>,
     /// Selects further namespaces.
@@ -79,7 +79,7 @@ pub(crate) fn add_label_keys(
 
 /// Hash of a label or a namespace. A collision only adds a candidate, which its selector then refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Token(u64);
+pub struct Token(u64);
 
 impl Token {
     /// Token of all pods.
@@ -101,7 +101,7 @@ impl Token {
 
 /// Map whose entries stand for selectors. Each is filed under one anchor of its selector.
 #[derive(Clone, Debug)]
-pub(crate) struct SelectorMap<K, V> {
+pub struct SelectorMap<K, V> {
     entries: HashMap<Arc<K>, (Vec<Token>, V)>,
     by_token: HashMap<Token, Vec<Arc<K>>>,
 }

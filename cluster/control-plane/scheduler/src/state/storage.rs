@@ -20,7 +20,7 @@ use std::{
 
 /// Storage objects of the cluster, assumed changes included.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct StorageObjects {
+pub struct StorageObjects {
     pub drivers: HashMap<String, Arc<CSIDriver>>,
     pub capacities: BTreeMap<ObjectKey, Arc<CSIStorageCapacity>>,
     /// Space of nodes that local volumes have, or are about to get.
@@ -40,7 +40,7 @@ pub(crate) struct StorageObjects {
 
 /// Object to update so that a claim gets a volume. The volume controllers complete the binding.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum VolumeStep {
+pub enum VolumeStep {
     /// An existing volume with its `claimRef` set.
     Bind(Arc<PersistentVolume>),
     /// A claim with its `selected-node` annotation set, for dynamic provisioning.
@@ -48,7 +48,7 @@ pub(crate) enum VolumeStep {
 }
 
 /// CSI driver and volume handle.
-pub(crate) type VolumeId = (String, String);
+pub type VolumeId = (String, String);
 
 impl StorageObjects {
     pub fn claim(&self, key: &ObjectKey) -> Option<&Arc<PersistentVolumeClaim>> {

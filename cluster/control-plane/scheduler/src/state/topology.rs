@@ -10,11 +10,11 @@ use std::{collections::HashMap, sync::Arc};
 /// Domain of the nodes without the label.
 pub(crate) const NO_DOMAIN: usize = 0;
 
-pub(crate) type TopologyCache = ColumnCache<u32, HashMap<String, u32>>;
+pub type TopologyCache = ColumnCache<u32, HashMap<String, u32>>;
 
 /// The domain of each node for one topology key. Domains are numbered from 1.
 #[derive(Clone)]
-pub(crate) struct Topology(Arc<Column<u32, HashMap<String, u32>>>);
+pub struct Topology(Arc<Column<u32, HashMap<String, u32>>>);
 
 impl Topology {
     pub(super) fn new(key: &str, nodes: &NodeTable, cache: &TopologyCache) -> Self {
@@ -48,7 +48,7 @@ impl Topology {
 
 /// Sums by domain, for any number of topology keys.
 #[derive(Default)]
-pub(crate) struct DomainSums(Vec<(Topology, Vec<i64>)>);
+pub struct DomainSums(Vec<(Topology, Vec<i64>)>);
 
 impl DomainSums {
     /// Adds the count of each node, multiplied by `weight`, to its domain.

@@ -15,7 +15,7 @@ use std::{
 };
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Workloads {
+pub struct Workloads {
     services: SelectorMap<ObjectKey, Labels>,
     /// Selectors of ReplicaSets, StatefulSets and ReplicationControllers, by uid.
     controllers: HashMap<String, LabelSelector>,

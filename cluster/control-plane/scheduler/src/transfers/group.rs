@@ -12,7 +12,7 @@ use rules::{
 use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Default)]
-pub(super) struct Group {
+pub struct Group {
     /// Volumes without a target node, and their transfers, by name.
     pub members: BTreeMap<String, (Arc<PersistentVolume>, Transfer)>,
     /// Claims of all volumes with a transfer.

@@ -29,11 +29,11 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 const MAX_CANDIDATES: usize = 32;
 
 /// Reason why no node fits, as a phrase.
-pub(crate) struct NoTarget(pub String);
+pub struct NoTarget(pub String);
 
 /// Returns the volumes of a group with their target node, in the order in which they must be written. `pending`: the pods without a
 /// node. `is_pinned` tells the pods whose template has a `nodeName`.
-pub(crate) fn place(
+pub fn place(
     cluster: &ClusterState,
     config: &Config,
     pending: &[Arc<PodInfo>],

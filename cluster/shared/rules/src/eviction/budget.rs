@@ -51,7 +51,7 @@ pub fn selects(budget: &Value, pod: &Value) -> bool {
     selector.is_some_and(|selector| selector.matches_map(get(pod, "metadata.labels")))
 }
 
-pub(super) fn decide<O: Objects>(objects: &O, pod: &Value) -> Result<Budget, O::Error> {
+pub fn decide_budget<O: Objects>(objects: &O, pod: &Value) -> Result<Budget, O::Error> {
     if matches!(text(pod, "status.phase"), "Succeeded" | "Failed" | "Pending" | "") || meta::is_deleting(pod)
     {
         return Ok(Budget::Unaffected);

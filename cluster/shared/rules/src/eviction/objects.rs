@@ -5,14 +5,13 @@ use api::json::{items, text};
 use api::meta;
 use k8s_openapi::jiff::Timestamp;
 
-pub(super) const NAMESPACE: Kind = Kind { name: "Namespace", resource: "core/namespaces" };
-pub(super) const CLAIM: Kind =
-    Kind { name: "PersistentVolumeClaim", resource: "core/persistentvolumeclaims" };
-pub(super) const NODE: Kind = Kind { name: "Node", resource: "core/nodes" };
-pub(super) const VOLUME: Kind = Kind { name: "PersistentVolume", resource: "core/persistentvolumes" };
-pub(super) const CLASS: Kind = Kind { name: "StorageClass", resource: "storage.k8s.io/storageclasses" };
-pub(super) const DEPLOYMENT: Kind = Kind { name: "Deployment", resource: "apps/deployments" };
-pub(super) const REPLICA_SET: Kind = Kind { name: "ReplicaSet", resource: "apps/replicasets" };
+pub const NAMESPACE: Kind = Kind { name: "Namespace", resource: "core/namespaces" };
+pub const CLAIM: Kind = Kind { name: "PersistentVolumeClaim", resource: "core/persistentvolumeclaims" };
+pub const NODE: Kind = Kind { name: "Node", resource: "core/nodes" };
+pub const VOLUME: Kind = Kind { name: "PersistentVolume", resource: "core/persistentvolumes" };
+pub const CLASS: Kind = Kind { name: "StorageClass", resource: "storage.k8s.io/storageclasses" };
+pub const DEPLOYMENT: Kind = Kind { name: "Deployment", resource: "apps/deployments" };
+pub const REPLICA_SET: Kind = Kind { name: "ReplicaSet", resource: "apps/replicasets" };
 
 /// A kind of objects that are read by name.
 #[derive(Clone, Copy)]

@@ -6,8 +6,8 @@ use api::writes::codec::{OwnKind, decode_as};
 use http::StatusCode;
 use registry::write::Stored;
 
+use crate::eviction::set_condition;
 use crate::reply::{self, Reply};
-use crate::routes::subresources::set_condition;
 use crate::verbs::Call;
 use registry::failure::Failure;
 

@@ -74,15 +74,3 @@ fn component_statuses(call: &Call) -> Result<Reply, Status> {
     let items: Vec<Value> = names.iter().map(|n| item(n)).collect();
     call.list_reply(json!({}), items)
 }
-
-/// Sets a condition in a pod's status, replacing one of the same type.
-fn set_condition(pod: &mut Value, condition: Value) {
-    let conditions = &mut pod["status"]["conditions"];
-    match conditions.as_array_mut() {
-        Some(list) => match list.iter_mut().find(|c| c["type"] == condition["type"]) {
-            Some(known) => *known = condition,
-            None => list.push(condition),
-        },
-        None => *conditions = json!([condition]),
-    }
-}

@@ -1,42 +1,32 @@
 //! Views of objects that Kubernetes does not have. Each is authorized as a request for the object (`request/view.rs`).
 //!
-//! - `logs`: search in the logs of all nodes; `usage`: usage of the last day; `why`: what holds an object up
-//! - `history`: earlier versions, deleted objects, and undo
-//! - `data`: the data of a local volume; `purge`: erases history and kept data
-//! - `purge_scope`: the namespace of a purge; `purge_volumes`: selects its volumes; `purge_nodes`: erases them
+//! `logs` searches the logs of all nodes, and `usage` returns the usage of the last day. Additions answer the other views.
 
-mod data;
-mod history;
 mod logs;
-mod purge;
-mod purge_nodes;
-mod purge_scope;
-mod purge_volumes;
 mod usage;
-mod why;
 
-pub(crate) use history::HistoryViews;
 pub(crate) use logs::LogSources;
 
 use std::sync::Arc;
 
 use api::Status;
-use registry::storage::Store;
+use http::StatusCode;
+use registry::pipeline::Writer;
 use tokio_util::sync::CancellationToken;
 
-use crate::authz::AuthorizedRequest;
-use crate::config::Explain;
+use crate::authz::{AuthorizedRequest, Authorizers};
+use crate::extension::{Extensions, ViewRequest};
 use crate::in_process::ApiService;
 use crate::nodes::Agents;
-use crate::reply::Reply;
-use crate::request::{OpenRequests, View};
+use crate::reply::{self, Reply};
+use crate::request::{Negotiated, OpenRequests, View};
 
 /// The handlers of the views.
 pub(crate) struct Views {
-    pub history: HistoryViews,
     pub logs: LogSources,
-    pub explain: Option<Explain>,
-    pub store: Arc<Store>,
+    pub extensions: Extensions,
+    pub writer: Arc<Writer>,
+    pub authorizers: Arc<Authorizers>,
     pub agents: Arc<Agents>,
     /// Ends searches that follow the logs.
     pub stop: CancellationToken,
@@ -56,20 +46,24 @@ pub(crate) async fn serve(
         let message = "this path is not available with constrained impersonation";
         return Err(Status::failure(403, "Forbidden", message));
     }
+    let AuthorizedRequest { request, user, .. } = &permitted;
     match view {
-        View::History => history::list(&views.history, &permitted).await,
-        View::Purge => purge::purge(&views.history, &views.agents, &limits.examinations, &permitted).await,
-        View::Data => data::state(&views.store, &views.agents, &permitted.request).await,
-        View::Deletion => history::deletion(&views.history, &permitted).await,
-        View::Deleted => history::deleted(&views.history, &permitted).await,
-        View::Undo => history::undo(&views.history, &limits.examinations, &permitted, api).await,
-        View::Logs => {
-            logs::search(&views.logs, &limits.log_searches, &views.stop, &permitted.request, &permitted.user)
-                .await
-        }
-        View::Usage => usage::history(&views.store, &views.agents, &permitted.request.info).await,
-        View::Why => {
-            why::explain(views.explain, &limits.examinations, &permitted.request, &permitted.user, api).await
+        View::Logs => logs::search(&views.logs, &limits.log_searches, &views.stop, request, user).await,
+        View::Usage => usage::series(&views.writer.store, &views.agents, &request.info).await,
+        _ => {
+            let request = ViewRequest {
+                info: &request.info,
+                query: &request.query,
+                user,
+                writer: &views.writer,
+                authorizer: &*views.authorizers,
+                agents: &views.agents,
+                request,
+                examinations: &limits.examinations,
+                api,
+            };
+            let answer = views.extensions.serve_view(view, request).await?;
+            Ok(reply::value(StatusCode::OK, Negotiated::JSON, &answer, false))
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::request::RequestInfo;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-pub(super) async fn history(store: &Store, agents: &Agents, info: &RequestInfo) -> Result<Reply, Status> {
+pub(super) async fn series(store: &Store, agents: &Agents, info: &RequestInfo) -> Result<Reply, Status> {
     let view = store.local_view().await?;
     let (agent, path) = if info.resource == "pods" {
         let pod = view.get(&format!("/core/pods/{}/{}", info.namespace, info.name));

@@ -167,7 +167,10 @@ async fn old_secrets_stay_encrypted_through_a_rotation_and_can_be_purged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_history_stays_within_its_size_and_age() {
     const MAX_BYTES: u64 = 200_000;
-    let cluster = Cluster::start_with(|config| config.history.max_bytes = MAX_BYTES).await;
+    let cluster = Cluster::start_with(|config| {
+        crate::support::with_history(config, |limits| limits.max_bytes = MAX_BYTES)
+    })
+    .await;
     let admin = cluster.admin();
     for n in 0..60 {
         let map = json!({"metadata": {"name": format!("m{n}")}, "data": {"k": "x".repeat(10_000)}});
@@ -187,8 +190,10 @@ async fn the_history_stays_within_its_size_and_age() {
     assert_eq!(verbs(&entries(&admin, "default/configmaps/m59").await), ["delete", "create"]);
     cluster.stop().await;
 
-    let cluster =
-        Cluster::start_with(|config| config.history.retention = std::time::Duration::from_secs(1)).await;
+    let cluster = Cluster::start_with(|config| {
+        crate::support::with_history(config, |limits| limits.retention = std::time::Duration::from_secs(1))
+    })
+    .await;
     let admin = cluster.admin();
     let path = format!("{VIEWS}/default/configmaps/a/history");
     admin.post(MAPS, &json!({"metadata": {"name": "a"}})).await.expect(201);
@@ -207,8 +212,9 @@ async fn a_server_that_records_nothing_deletes_only_entries_beyond_its_size() {
     for (max_bytes, left) in [(8000, 1), (0, 0)] {
         let dir = cluster.dir.path().join(format!("api-{max_bytes}"));
         let mut config = apiserver::Config::new("s2", loopback(), "10.0.0.2:6443", dir, cluster.pki.clone());
-        config.history = apiserver::HistoryLimits { retention: std::time::Duration::ZERO, max_bytes };
-        let other = apiserver::start(config, cluster.store.clone()).await.unwrap();
+        undo::register(&mut config, undo::HistoryLimits { retention: std::time::Duration::ZERO, max_bytes })
+            .unwrap();
+        let other = crate::support::start(config, cluster.store.clone()).await.unwrap();
         let counts = async || {
             let large = entries(&admin, "default/configmaps/large").await.len();
             wait::check([large, entries(&admin, "default/configmaps/small").await.len()], |counts| {

@@ -10,8 +10,8 @@ use crate::support::{Client, Cluster, loopback, ready, until};
 async fn start_without_history(cluster: &Cluster) -> (apiserver::Apiserver, Client) {
     let dir = cluster.dir.path().join("second");
     let mut config = apiserver::Config::new("s2", loopback(), "10.0.0.2:6443", dir, cluster.pki.clone());
-    config.history.retention = std::time::Duration::ZERO;
-    let server = apiserver::start(config, cluster.store.clone()).await.unwrap();
+    crate::support::with_history(&mut config, |limits| limits.retention = std::time::Duration::ZERO);
+    let server = crate::support::start(config, cluster.store.clone()).await.unwrap();
     ready(&server).await;
     let client = Client { service: server.in_process("jane", &["system:masters"]) };
     (server, client)
@@ -123,7 +123,10 @@ async fn a_deletion_is_listed_until_undo_has_restored_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn churn_leaves_an_earlier_namespace_whole_and_shows_in_the_reach() {
-    let cluster = Cluster::start_with(|config| config.history.max_bytes = 400_000).await;
+    let cluster = Cluster::start_with(|config| {
+        crate::support::with_history(config, |limits| limits.max_bytes = 400_000)
+    })
+    .await;
     let _controllers = cluster.start_controllers();
     let admin = cluster.admin();
     let is_trimmed = async || admin.get("/trireme/v1/deleted").await.expect(200)["reach"]["trimmed"] == true;
@@ -155,7 +158,10 @@ async fn churn_leaves_an_earlier_namespace_whole_and_shows_in_the_reach() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trims_during_a_cascade_keep_the_namespace_for_its_claims() {
-    let cluster = Cluster::start_with(|config| config.history.max_bytes = 200_000).await;
+    let cluster = Cluster::start_with(|config| {
+        crate::support::with_history(config, |limits| limits.max_bytes = 200_000)
+    })
+    .await;
     let admin = cluster.admin();
     let prod = "/api/v1/namespaces/prod";
     admin.post("/api/v1/namespaces", &named("prod")).await.expect(201);

@@ -102,7 +102,7 @@ async fn an_eviction_waits_for_the_replacement_and_respects_the_budget() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ordinary_eviction_applies_after_the_time_limit_or_an_opt_out() {
-    let cluster = Cluster::start_with(|config| config.replaces_before_eviction = true).await;
+    let cluster = Cluster::start_with(|config| drains::register(config, true)).await;
     let admin = cluster.admin();
     let _controllers = cluster.start_controllers();
     admin.post(DEPLOYMENTS, &deployment("web", json!({}))).await.expect(201);

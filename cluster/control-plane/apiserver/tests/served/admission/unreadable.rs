@@ -42,7 +42,7 @@ async fn start(dir: &Path, store: &Store, missing: Option<u8>) -> (Apiserver, Cl
     let pki = Pki::load(&dir.join("pki")).unwrap();
     let mut config = Config::new("s1", loopback(), "10.0.0.1:6443", dir.to_owned(), pki);
     config.encryption_config = Some(dir.join("encryption.yaml"));
-    let api = apiserver::start(config, store.clone()).await.unwrap();
+    let api = crate::support::start(config, store.clone()).await.unwrap();
     ready(&api).await;
     let admin = Client { service: api.in_process("kubernetes-admin", &["system:masters"]) };
     (api, admin)

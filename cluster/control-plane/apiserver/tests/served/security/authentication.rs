@@ -311,7 +311,7 @@ async fn invalid_configuration_files_prevent_the_start() {
         let dir = place.dir.path().join("api");
         let mut config = Config::new("s1", loopback(), "10.0.0.1:6443", dir, place.pki.clone());
         change(&mut config);
-        let refused = apiserver::start(config, store.clone()).await.err().expect("it does not start");
+        let refused = crate::support::start(config, store.clone()).await.err().expect("it does not start");
         assert!(matches!(refused, StartError::Authentication(_)), "{refused}");
         assert!(refused.to_string().contains(expected), "{expected}\n{refused}");
     }

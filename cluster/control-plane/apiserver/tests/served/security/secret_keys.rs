@@ -40,7 +40,7 @@ impl Member {
         let mut config =
             Config::new(&format!("s{id}"), listen, &listen.to_string(), dir.to_owned(), pki.clone());
         config.encryption_config = Some(dir.with_extension("yaml")).filter(|file| file.exists());
-        let api = apiserver::start(config, store.clone()).await.unwrap();
+        let api = crate::support::start(config, store.clone()).await.unwrap();
         let _controllers = controllers::start(&api, &pki);
         Member { api, store, _controllers }
     }

@@ -38,7 +38,7 @@ impl Server {
         let pki = Pki::create(&dir.join("pki")).unwrap();
         let mut config = Config::new("s1", loopback(), "10.0.0.1:6443", dir.to_owned(), pki.clone());
         change(&mut config);
-        let api = apiserver::start(config, store.clone()).await.unwrap();
+        let api = crate::support::start(config, store.clone()).await.unwrap();
         let _controllers = controllers::start(&api, &pki);
         Server { api, store, _controllers }
     }
@@ -334,7 +334,8 @@ async fn secrets_without_their_key_are_unreadable_but_kept() {
     let pki = Pki::create(&dir.path().join("pki")).unwrap();
     let store = open_store(&pki, &dir.path().join("store"), prometheus::Registry::new()).await;
     let config = Config::new("s1", loopback(), "10.0.0.1:6443", dir.path().to_owned(), pki);
-    let refused = apiserver::start(config, store.clone()).await.err().expect("a damaged file is refused");
+    let refused =
+        crate::support::start(config, store.clone()).await.err().expect("a damaged file is refused");
     assert!(refused.to_string().contains("encryption-keys.json is damaged"), "{refused}");
 
     std::fs::write(&file, right).unwrap();

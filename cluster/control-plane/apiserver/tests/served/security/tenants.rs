@@ -100,15 +100,18 @@ async fn the_ninth_examination_of_a_user_is_refused_also_after_disconnecting() {
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     static FINISH: Semaphore = Semaphore::const_new(0);
     let cluster = Cluster::start_with(|config| {
-        config.explain = Some(|api, [.., name]| {
-            let examination = tokio::spawn(async move {
-                if name == "slow" {
-                    STARTED.fetch_add(1, Ordering::Relaxed);
-                    let _ = FINISH.acquire().await;
-                }
-                drop(api);
-            });
-            Box::pin(async { Ok(examination.await.is_ok().into()) })
+        config.extensions.add_view(apiserver::View::Why, |request| {
+            Box::pin(async move {
+                let (api, name) = (request.begin_examination()?, request.info.name.clone());
+                let examination = tokio::spawn(async move {
+                    if name == "slow" {
+                        STARTED.fetch_add(1, Ordering::Relaxed);
+                        let _ = FINISH.acquire().await;
+                    }
+                    drop(api);
+                });
+                Ok(examination.await.is_ok().into())
+            })
         });
     })
     .await;

@@ -42,7 +42,7 @@ fn run(
         lease_heartbeats: store.map(|_| api.lease_heartbeats()),
         quiescent: store.map(store::Store::quiescent),
         heartbeats: None,
-        external: Vec::new(),
+        external: vec![rolls::controller(pki.clone())],
         selection: Default::default(),
         shared: SharedCaches::start(&client),
         node_monitoring,

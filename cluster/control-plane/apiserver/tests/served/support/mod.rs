@@ -62,9 +62,8 @@ impl Cluster {
         store.init_cluster().await.unwrap();
         let mut config = Config::new("s1", loopback(), "10.0.0.1:6443", dir.path().join("api"), pki.clone());
         config.registry = registry;
-        config.admission.extensions.push(volumes::ADMISSION);
         change(&mut config);
-        let api = apiserver::start(config, store.clone()).await.unwrap();
+        let api = start(config, store.clone()).await.unwrap();
         let ready = tokio::time::timeout(std::time::Duration::from_secs(30), api.ready());
         ready.await.expect("bootstrap within 30 s");
         Cluster { api, store, pki, dir }
@@ -119,7 +118,7 @@ pub async fn serve(
 ) -> Apiserver {
     let mut config = Config::new(name, loopback(), advertise, dir.join("api"), pki.clone());
     config.registry = registry;
-    apiserver::start(config, store.clone()).await.unwrap()
+    start(config, store.clone()).await.unwrap()
 }
 
 pub async fn ready(api: &Apiserver) {
@@ -308,4 +307,24 @@ impl Client {
         let attempt = async || wait::check(self.get(path).await.code, |found| *found == code);
         wait::until_async(&format!("{path} answers {code}"), attempt).await;
     }
+}
+
+/// Starts a server with the additions, as the program does. Those that the test has registered keep their settings.
+pub async fn start(mut config: Config, store: Store) -> Result<Apiserver, apiserver::StartError> {
+    if config.extensions.recorder.is_none() {
+        with_history(&mut config, |_| ());
+    }
+    if config.extensions.evictions.is_none() {
+        drains::register(&mut config, false);
+    }
+    rolls::register(&mut config);
+    config.admission.extensions.push(&volumes::VolumeAdmission);
+    apiserver::start(config, store).await
+}
+
+/// Registers a history with other limits than the default ones.
+pub fn with_history(config: &mut Config, change: impl FnOnce(&mut undo::HistoryLimits)) {
+    let mut limits = undo::HistoryLimits::default();
+    change(&mut limits);
+    undo::register(config, limits).unwrap();
 }

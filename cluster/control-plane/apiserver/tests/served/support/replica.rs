@@ -32,7 +32,7 @@ impl Replica {
         let advertise = format!("10.0.0.{id}:6443");
         let mut config = Config::new(&format!("s{id}"), loopback(), &advertise, dir.join("api"), pki.clone());
         config.registry = registry;
-        let api = apiserver::start(config, store.clone()).await.unwrap();
+        let api = crate::support::start(config, store.clone()).await.unwrap();
         ready(&api).await;
         let _controllers = controllers::start_on_member(&api, &pki, &store);
         Replica { api, store, pki, peer, _controllers }

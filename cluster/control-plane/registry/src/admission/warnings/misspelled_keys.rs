@@ -5,13 +5,19 @@ use api::json::{get, items, members};
 use base::config_file::closest;
 
 use crate::admission::Attributes;
-use crate::admission::extension::AdmissionExtension;
 
 const DOMAIN: &str = "trireme.io";
 /// Keys that users set, without the domain.
 const SETTINGS: &[&str] = &[
     "acme",
+    "after-backup",
     "allow-external-name-from",
+    "backup",
+    "backup-hook-container",
+    "backup-hook-timeout",
+    "backup-max-pause",
+    "before-backup",
+    "restore-partial",
     "cron-time-zone",
     "delete-protection",
     "fence-by-default",
@@ -36,11 +42,11 @@ pub const METADATA: [&str; 4] = [
 ];
 
 /// Adds a `Warning` header for each misspelled key that the object has and `old` did not.
-pub(crate) fn warn(extensions: &[AdmissionExtension], attributes: &Attributes<'_>, object: &Value) {
+pub(crate) fn warn(attributes: &Attributes<'_>, object: &Value) {
     let Some(notes) = attributes.notes().filter(|_| attributes.subresource().is_empty()) else { return };
     // The limit bounds the work for an object with very many such keys.
     for key in keys(object).filter(|key| key.starts_with("trireme")).take(64) {
-        if let Some(name) = intended(extensions, key)
+        if let Some(name) = intended(key)
             && attributes.old.is_none_or(|old| keys(old).all(|own| own != key))
         {
             notes.warn(format!("{key}: no effect: did you mean {DOMAIN}/{name}?"));
@@ -56,9 +62,9 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
 }
 
 /// Returns the setting of which `key` is a misspelling.
-fn intended(extensions: &[AdmissionExtension], key: &str) -> Option<&'static str> {
+fn intended(key: &str) -> Option<&'static str> {
     let (domain, name) = key.split_once('/')?;
-    let settings = || SETTINGS.iter().chain(extensions.iter().flat_map(|own| own.settings)).copied();
+    let settings = || SETTINGS.iter().copied();
     if domain == DOMAIN && (settings().any(|own| own == name) || name == VOLUME_SPACE) {
         return None;
     }
@@ -80,7 +86,7 @@ mod tests {
             ("trireme.io/volume-space", None),
             ("trireme.example.org/backup", None),
         ] {
-            assert_eq!(intended(&[], key), expected, "{key}");
+            assert_eq!(intended(key), expected, "{key}");
         }
     }
 }

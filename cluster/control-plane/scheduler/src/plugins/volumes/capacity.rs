@@ -13,7 +13,7 @@ use std::collections::HashMap;
 /// Topology segments in which a volume of a claim's size can be provisioned. Drivers of local storage publish one for each
 /// node, so they are filed by a label that they require.
 #[derive(Default)]
-pub(super) struct Segments {
+pub struct Segments {
     by_label: HashMap<String, HashMap<String, Vec<Segment>>>,
     others: Vec<Segment>,
 }

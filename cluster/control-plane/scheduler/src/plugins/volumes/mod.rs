@@ -53,7 +53,7 @@ pub(crate) fn provisioning_failure(
 }
 
 /// Persistent volumes and claims of a pod.
-pub(crate) struct PodVolumes<'a> {
+pub struct PodVolumes<'a> {
     nodes: &'a NodeTable,
     promises: &'a Promises,
     /// For each bound volume that restricts nodes: whether they violate its node affinity, and its zone labels.

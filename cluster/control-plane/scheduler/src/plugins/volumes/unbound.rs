@@ -19,7 +19,7 @@ use std::{collections::HashMap, sync::Arc};
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// An unbound claim whose class waits for the first consumer.
-pub(super) struct UnboundClaim<'a> {
+pub struct UnboundClaim<'a> {
     pub claim: &'a PersistentVolumeClaim,
     class: &'a StorageClass,
     selected_node: Option<&'a String>,
@@ -35,7 +35,7 @@ pub(super) struct UnboundClaim<'a> {
 
 /// Origin of a claim's volume on one node.
 #[derive(Clone, Copy)]
-pub(super) enum Source<'a> {
+pub enum Source<'a> {
     Existing(&'a PersistentVolume),
     New,
 }

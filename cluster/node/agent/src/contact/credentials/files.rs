@@ -150,6 +150,30 @@ fn write(path: &Path, text: &str) -> Result<(), FilesError> {
     replace().map_err(|source| FilesError::File { path: path.to_owned(), source })
 }
 
+/// Directory of the credentials in an agent's data directory.
+pub fn credentials_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join("pki")
+}
+
+/// Returns whether the data directory has node credentials. If they are damaged, the agent reports that when it starts.
+pub fn has_joined(data_dir: &Path) -> bool {
+    !matches!(load(&credentials_dir(data_dir)), Ok(None))
+}
+
+/// Returns whether the node has no credentials, or expired ones, which the servers may refuse.
+pub fn may_need_token(data_dir: &Path) -> bool {
+    load(&credentials_dir(data_dir)).is_ok_and(|stored| {
+        stored.is_none_or(|stored| expired_at(&stored, std::time::SystemTime::now()).is_some())
+    })
+}
+
+/// Returns when the client certificate expired; `None` if it is valid.
+pub fn expired_at(stored: &Credentials, now: std::time::SystemTime) -> Option<String> {
+    // The certificate was parsed when it was loaded.
+    let expiry = pki::describe("client certificate", &stored.client.cert_pem).ok()?.not_after;
+    (std::time::SystemTime::from(expiry) < now).then(|| expiry.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,9 +6,10 @@ use crate::common::{
     objects::{annotation, remaining},
     pods::{is_available, is_ready, next_available},
 };
-use api::{annotations::REPLACEMENT_REQUESTED, replacement::LONGEST_WAIT_S};
+use api::annotations::REPLACEMENT_REQUESTED;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use rules::eviction::LONGEST_WAIT_S;
 use std::{sync::Arc, time::Duration};
 
 /// Time for which a mark outlasts the wait, so that a client that retries gets the ordinary eviction, and no new wait.

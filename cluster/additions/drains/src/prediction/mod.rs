@@ -1,0 +1,388 @@
+//! Predicts a drain: cordons a node in a [`Simulator`], evicts its pods as far as [`rules::eviction`] allows, and schedules their
+//! replacements one after the other. Pure.
+//!
+//! A replacement is a copy of its pod with the same name and uid. It is assumed to become ready if the pod is ready.
+//!
+//! `objects` has the input of the eviction rules; `obstacles` says why a pod stays; `owners` has the controllers; `replacement`
+//! builds and places a replacement; `remarks` names the data that a pod loses; `moves` takes local volumes along.
+
+mod moves;
+mod objects;
+mod obstacles;
+mod owners;
+mod remarks;
+mod replacement;
+#[cfg(test)]
+mod tests;
+
+use crate::replacement::{CREATION_LIMIT, Decision, decide, requested_at};
+use client::{FromJson, ObjectKey};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use objects::DrainObjects;
+use owners::{Owners, controller};
+use rules::eviction::LONGEST_WAIT_S;
+use rules::eviction::{Budget, decide_budget};
+use scheduler::{config::Config, simulator::Simulator, state::pod_info::PodInfo};
+use serde_json::{Value, json};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+/// API version, kind and resource of the objects that a prediction needs, from all namespaces.
+pub const DRAIN_KINDS: [[&str; 3]; 22] = [
+    ["v1", "Node", "nodes"],
+    ["v1", "Namespace", "namespaces"],
+    ["v1", "PersistentVolume", "persistentvolumes"],
+    ["v1", "PersistentVolumeClaim", "persistentvolumeclaims"],
+    ["v1", "Service", "services"],
+    ["v1", "ReplicationController", "replicationcontrollers"],
+    ["apps/v1", "Deployment", "deployments"],
+    ["apps/v1", "ReplicaSet", "replicasets"],
+    ["apps/v1", "StatefulSet", "statefulsets"],
+    ["batch/v1", "Job", "jobs"],
+    ["policy/v1", "PodDisruptionBudget", "poddisruptionbudgets"],
+    ["storage.k8s.io/v1", "StorageClass", "storageclasses"],
+    ["storage.k8s.io/v1", "CSINode", "csinodes"],
+    ["storage.k8s.io/v1", "CSIDriver", "csidrivers"],
+    ["storage.k8s.io/v1", "CSIStorageCapacity", "csistoragecapacities"],
+    ["storage.k8s.io/v1", "VolumeAttachment", "volumeattachments"],
+    ["resource.k8s.io/v1", "DeviceClass", "deviceclasses"],
+    ["resource.k8s.io/v1", "DeviceTaintRule", "devicetaintrules"],
+    ["resource.k8s.io/v1", "ResourceSlice", "resourceslices"],
+    ["resource.k8s.io/v1", "ResourceClaim", "resourceclaims"],
+    ["scheduling.k8s.io/v1alpha2", "PodGroup", "podgroups"],
+    ["v1", "Pod", "pods"],
+];
+
+/// Effect of a drain on one pod: of the node, or a victim of a preemption.
+#[derive(Debug, PartialEq)]
+pub struct Prediction {
+    pub fate: Fate,
+    /// Reasons and side effects, each a phrase.
+    pub remarks: Vec<String>,
+    /// Reasons why the drain may wait for the pod even after its eviction, each a phrase.
+    pub doubts: Vec<String>,
+    /// Options without which `kubectl drain` refuses to evict anything.
+    pub options: Vec<&'static str>,
+}
+
+/// State of a pod after the drain.
+#[derive(Debug, PartialEq)]
+pub enum Fate {
+    /// Its replacement goes to the first of these nodes, or to another one, which has the same score.
+    Moves(Vec<String>),
+    /// Its replacement does not fit.
+    Pending,
+    /// Its eviction is refused, or a finalizer holds up its deletion.
+    Blocks,
+    /// It is not evicted.
+    Stays,
+    /// It is deleted without a replacement.
+    Ends,
+    /// Another scheduler decides.
+    Unknown,
+}
+
+/// Returns the effects of draining `node`. Each of the objects has its `kind`. `replaces_first`: the servers' setting
+/// `--replace-before-eviction`. `admit` gets the pods that a drain evicts, and returns the refusals of admission.
+pub fn predict_drain(
+    config: Config,
+    objects: Vec<Value>,
+    node: &str,
+    replaces_first: bool,
+    now: Timestamp,
+    admit: impl FnOnce(&[ObjectKey]) -> BTreeMap<ObjectKey, String>,
+) -> Result<BTreeMap<ObjectKey, Prediction>, serde_json::Error> {
+    let mut drain = Drain {
+        simulator: Simulator::new(config),
+        node: node.to_owned(),
+        replaces_first,
+        now,
+        objects: DrainObjects::default(),
+        remaining: Vec::new(),
+        owners: Owners::default(),
+        replaced_first: HashSet::new(),
+        waiting: Vec::new(),
+        results: BTreeMap::new(),
+    };
+    let mut pods = Vec::new();
+    for object in objects {
+        pods.extend(drain.add(object)?);
+    }
+    pods.sort_by_cached_key(|pod| order(pod));
+    pods.retain(|pod| drain.needs_eviction(pod));
+    let mut refusals = admit(&pods.iter().map(|pod| pod.key.clone()).collect::<Vec<_>>());
+    pods.iter().for_each(|pod| drain.enqueue(pod, refusals.remove(&pod.key)));
+    // Time passes only while nothing else happens, up to the limits of the wait for a replacement.
+    for pause in [Duration::ZERO, CREATION_LIMIT, api::formats::duration::seconds(LONGEST_WAIT_S.into())] {
+        drain.now += pause;
+        drain.settle();
+    }
+    std::mem::take(&mut drain.remaining).iter().for_each(|pod| drain.record_blocked(pod));
+    let finish = |(key, mut result): (ObjectKey, Outcome)| {
+        result.prediction.remarks.splice(0..0, result.reason);
+        (key, result.prediction)
+    };
+    Ok(drain.results.into_iter().map(finish).collect())
+}
+
+struct Drain {
+    simulator: Simulator,
+    node: String,
+    replaces_first: bool,
+    now: Timestamp,
+    objects: DrainObjects,
+    /// Pods whose eviction is admitted, and has not succeeded yet.
+    remaining: Vec<Arc<PodInfo>>,
+    owners: Owners,
+    /// Uids of the pods whose replacement was created before their eviction.
+    replaced_first: HashSet<String>,
+    /// Replacements without a node.
+    waiting: Vec<Arc<PodInfo>>,
+    results: BTreeMap<ObjectKey, Outcome>,
+}
+
+/// A prediction, and the reason for its fate. Both change while the drain proceeds.
+struct Outcome {
+    prediction: Prediction,
+    reason: Option<String>,
+}
+
+impl Drain {
+    /// Adds an object to the state. Returns it if it is a pod of the node.
+    fn add(&mut self, mut object: Value) -> Result<Option<Arc<PodInfo>>, serde_json::Error> {
+        self.objects.add(object.clone().into());
+        match object["kind"].as_str().unwrap_or_default() {
+            "Pod" => return Ok(self.add_pod(PodInfo::new(Arc::new(Pod::from_value(&object)?)))),
+            "Node" if object["metadata"]["name"] == self.node => {
+                let mut taints = object["spec"]["taints"].as_array().cloned().unwrap_or_default();
+                taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));
+                object["spec"]["taints"] = taints.into();
+                object["spec"]["unschedulable"] = true.into();
+                self.objects.add(object.clone().into());
+            }
+            _ => self.owners.add(&object),
+        }
+        self.simulator.put(object).map(|()| None)
+    }
+
+    fn add_pod(&mut self, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
+        let node = pod.spec().node_name.clone();
+        let nominated = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+        match (&node, nominated) {
+            _ if has_ended(&pod) => {}
+            (Some(node), _) => _ = self.simulator.cluster.put_pod(node, pod.clone()),
+            (None, Some(node)) => self.simulator.cluster.nominate(node, pod.clone()),
+            (None, None) => {}
+        }
+        (node.as_ref() == Some(&self.node)).then_some(pod)
+    }
+
+    /// Applies the filters of `kubectl drain`, and records the fate of a pod that it skips.
+    fn needs_eviction(&mut self, pod: &Arc<PodInfo>) -> bool {
+        let is_daemon =
+            controller(pod).is_some_and(|own| own.kind == "DaemonSet" && own.api_version == "apps/v1");
+        let (reason, options) = if pod.is_mirror {
+            ("it is a static pod", Vec::new())
+        } else if is_daemon && !has_ended(pod) {
+            ("it belongs to a DaemonSet", vec!["--ignore-daemonsets"])
+        } else {
+            return true;
+        };
+        self.record(pod, Fate::Stays, Some(reason.to_owned())).options = options;
+        false
+    }
+
+    /// Queues a pod for its eviction, unless its fate is already certain. `refusal`: the answer of admission.
+    fn enqueue(&mut self, pod: &Arc<PodInfo>, refusal: Option<String>) {
+        let mut finalizers = obstacles::finalizers(pod, self.now);
+        let (fate, reason) = match refusal.or_else(|| finalizers.take_if(|_| pod.is_terminating)) {
+            None if has_ended(pod) => (Fate::Ends, Some("it has completed".to_owned())),
+            obstacle => (Fate::Blocks, obstacle),
+        };
+        if reason.is_none() {
+            self.remaining.push(pod.clone());
+        }
+        let unreachable = obstacles::unreachable_node(&self.simulator.cluster, &self.node);
+        let prediction = self.record(pod, fate, reason);
+        prediction.doubts.extend(finalizers);
+        if !has_ended(pod) {
+            prediction.doubts.extend(unreachable);
+            prediction.options = remarks::drain_options(pod);
+        }
+    }
+
+    /// Evicts and schedules until nothing changes. Each ready replacement lets its budget allow the next eviction.
+    fn settle(&mut self) {
+        loop {
+            let mut has_changed = false;
+            for pod in self.remaining.clone() {
+                has_changed |= self.evict(&pod);
+            }
+            if !self.schedule_waiting() && !has_changed {
+                return;
+            }
+        }
+    }
+
+    /// Decides as a server does. The budget of a pod that waits for its replacement is not asked.
+    fn verdict(&self, pod: &PodInfo) -> (Decision, Budget) {
+        let pod = self.objects.pod(pod);
+        let Ok(decision) = decide(&self.objects, pod, self.replaces_first, self.now);
+        let Ok(budget) = match decision {
+            Decision::Request(_) | Decision::Wait(_) => Ok(Budget::Unaffected),
+            Decision::Evict | Decision::EvictUnreplaced(_) => decide_budget(&self.objects, pod),
+        };
+        (decision, budget)
+    }
+
+    /// Simulates one request for an eviction. Returns whether it has changed something.
+    fn evict(&mut self, pod: &Arc<PodInfo>) -> bool {
+        let (decision, budget) = self.verdict(pod);
+        if matches!(budget, Budget::Refuses(_)) {
+            return false;
+        }
+        let moved =
+            match moves::take_along(&mut self.simulator, &mut self.objects, &self.owners, pod, self.now) {
+                Ok(moved) => moved,
+                Err(reason) => {
+                    self.remaining.retain(|other| other.uid() != pod.uid());
+                    self.record(pod, Fate::Blocks, Some(reason.0));
+                    return true;
+                }
+            };
+        let remark = match decision {
+            Decision::Wait(_) => return false,
+            Decision::Request(_) => {
+                let old = replacement::keep_running(&mut self.simulator.cluster, pod, &self.node);
+                self.objects.add_marked(pod, old.uid(), self.now);
+                self.replaced_first.insert(old.uid().to_owned());
+                self.remaining.push(old);
+                Some("its eviction waits for the replacement".to_owned())
+            }
+            Decision::EvictUnreplaced(reason) => {
+                Some(format!("it is evicted before a replacement is available: {reason}"))
+            }
+            Decision::Evict => None,
+        };
+        self.delete(pod, None).remarks.extend(moved.into_iter().chain(remark));
+        true
+    }
+
+    /// Records the fate of a pod that is left at the end.
+    fn record_blocked(&mut self, pod: &PodInfo) {
+        let (_, budget) = self.verdict(pod);
+        let reason = match budget {
+            Budget::Refuses(refusal) => obstacles::budget(refusal),
+            _ => "its eviction waits for the replacement".to_owned(),
+        };
+        let outcome = self.outcome(pod);
+        let pending = outcome.reason.take().filter(|_| outcome.prediction.fate == Fate::Pending);
+        let remark = pending.map(|reason| format!("its replacement does not fit while it runs: {reason}"));
+        self.record(pod, Fate::Blocks, Some(reason)).remarks = Vec::from_iter(remark);
+    }
+
+    /// Removes a pod from its node, and queues its replacement.
+    fn delete(&mut self, pod: &Arc<PodInfo>, preemptor: Option<&ObjectKey>) -> &mut Prediction {
+        let mut remarks = remarks::losses(pod, &self.simulator.cluster, &self.node);
+        remarks.extend(preemptor.map(|key| format!("it is preempted by {key}")));
+        let owner = controller(pod);
+        let foreign = owner.filter(|own| own.kind != "DaemonSet" && self.owners.of_pod(pod).is_null());
+        remarks.extend(foreign.map(|own| format!("only if {} {} creates it again", own.kind, own.name)));
+        let object = self.objects.delete(pod);
+        self.remaining.retain(|other| other.uid() != pod.uid());
+        replacement::release(&mut self.simulator.cluster, pod);
+        if self.replaced_first.contains(pod.uid()) {
+            return &mut self.outcome(pod).prediction;
+        }
+        let reason = match owner {
+            _ if pod.is_terminating => Some("it is being deleted already".to_owned()),
+            None => Some("no controller creates it again".to_owned()),
+            Some(own) if own.kind == "ReplicaSet" && requested_at(&object).is_some() => {
+                Some("its replacement was requested already".to_owned())
+            }
+            Some(_) => None,
+        };
+        if reason.is_none() {
+            self.objects.add_replacement(pod.uid(), object);
+            self.waiting.push(replacement::create(&mut self.simulator.cluster, pod));
+        }
+        let prediction = self.record(pod, Fate::Ends, reason);
+        prediction.remarks = remarks;
+        prediction
+    }
+
+    /// Tries each waiting replacement once. Returns whether one of them has got a node.
+    fn schedule_waiting(&mut self) -> bool {
+        self.waiting.sort_by_cached_key(|pod| order(pod));
+        let mut has_placed = false;
+        for pod in self.waiting.clone() {
+            let (fate, reason) = self.schedule(&pod);
+            if let Fate::Moves(nodes) = &fate {
+                self.waiting.retain(|other| other.uid() != pod.uid());
+                self.objects.start(&pod, &nodes[0]);
+                has_placed = true;
+            }
+            self.record(&pod, fate, reason);
+        }
+        has_placed
+    }
+
+    fn schedule(&mut self, pod: &Arc<PodInfo>) -> (Fate, Option<String>) {
+        let spec = &self.owners.of_pod(pod)["spec"];
+        let is_earlier =
+            |other: &&Arc<PodInfo>| controller(other) == controller(pod) && order(other) < order(pod);
+        if spec["podManagementPolicy"] == "OrderedReady"
+            && let Some(earlier) = self.waiting.iter().find(is_earlier)
+        {
+            return (Fate::Pending, Some(format!("its StatefulSet waits for {}", earlier.key.name)));
+        }
+        if let Some(node) = spec["template"]["spec"]["nodeName"].as_str().filter(|name| !name.is_empty()) {
+            self.simulator.cluster.put_pod(node, pod.clone());
+            return (Fate::Moves(vec![node.to_owned()]), Some("its template has this nodeName".to_owned()));
+        }
+        if self.simulator.config.profile(pod.scheduler_name()).is_none() {
+            return (Fate::Unknown, Some(format!("the scheduler {} decides", pod.scheduler_name())));
+        }
+        match replacement::place(&mut self.simulator, pod, &self.waiting) {
+            Ok((nodes, victims)) => {
+                victims.iter().for_each(|victim| _ = self.delete(victim, Some(&pod.key)));
+                let reason = nodes.contains(&self.node).then(|| "it tolerates the cordon".to_owned());
+                (Fate::Moves(nodes), reason)
+            }
+            Err(reason) => {
+                let reason = reason.replace(&format!("{}: cordoned. Run kubectl uncordon.", self.node), "");
+                let reason = reason.trim().trim_end_matches('.').replace("  ", " ");
+                (
+                    Fate::Pending,
+                    Some(if reason.is_empty() { "there is no other node".to_owned() } else { reason }),
+                )
+            }
+        }
+    }
+
+    fn record(&mut self, pod: &PodInfo, fate: Fate, reason: Option<String>) -> &mut Prediction {
+        let result = self.outcome(pod);
+        (result.prediction.fate, result.reason) = (fate, reason);
+        &mut result.prediction
+    }
+
+    fn outcome(&mut self, pod: &PodInfo) -> &mut Outcome {
+        let prediction =
+            Prediction { fate: Fate::Stays, remarks: Vec::new(), doubts: Vec::new(), options: Vec::new() };
+        self.results.entry(pod.key.clone()).or_insert(Outcome { prediction, reason: None })
+    }
+}
+
+/// Orders by priority, as the scheduler's queue does; then the pods of a StatefulSet by their ordinals.
+fn order(pod: &PodInfo) -> (Reverse<i32>, usize, ObjectKey) {
+    (Reverse(pod.priority), pod.key.name.len(), pod.key.clone())
+}
+
+fn has_ended(pod: &PodInfo) -> bool {
+    matches!(pod.pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+}

@@ -1,0 +1,6 @@
+//! `trireme local save`, `reset`, `clone` and `states`, one in each file. `crate::states` has their mechanisms.
+
+pub mod clone;
+pub mod list;
+pub mod reset;
+pub mod save;

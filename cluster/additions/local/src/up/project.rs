@@ -1,0 +1,87 @@
+//! Brings the labels, manifests and images of a cluster file into the cluster.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use client::Api;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use crate::local_cluster::connect;
+use crate::local_cluster::layout::{Cluster, Files};
+use crate::local_cluster::user_namespace::PendingCommand;
+use host::data_dir::quoted;
+use host::process::Process;
+
+/// Field manager of the labels. The server removes those that it no longer applies.
+const MANAGER: &str = "trireme-local";
+const API_TIMEOUT: Duration = Duration::from_secs(60);
+const MANIFEST_LINKS: &str = "run/manifests";
+
+/// Returns the directory that servers apply.
+pub fn manifests_dir(files: &Files, cluster: &Cluster) -> Option<PathBuf> {
+    match cluster.setup.manifests.is_empty() {
+        true => cluster.server_options.manifests_dir.clone(),
+        false => Some(files.root.join(MANIFEST_LINKS)),
+    }
+}
+
+/// Fills the directory for the manifests of a cluster file with links to them.
+pub fn link_manifests(files: &Files, cluster: &Cluster) -> Result<()> {
+    let dir = files.root.join(MANIFEST_LINKS);
+    runtime::remove_tree(&dir).with_context(|| format!("remove {}", dir.display()))?;
+    for (number, path) in
+        cluster.setup.manifests.iter().chain(&cluster.server_options.manifests_dir).enumerate()
+    {
+        let link = dir.join(format!("{number:02}-{}", path.file_name().unwrap_or_default().display()));
+        let created = std::fs::create_dir_all(&dir).and_then(|()| std::os::unix::fs::symlink(path, &link));
+        created.with_context(|| format!("create {}", link.display()))?;
+    }
+    Ok(())
+}
+
+/// Stops the agents whose mounts have changed. Their pods keep running, and the start that follows gives them the new ones.
+pub fn stop_outdated_agents(files: &Files, previous: &Cluster, cluster: &Cluster) -> Result<()> {
+    for (index, node) in cluster.node_hosts().enumerate() {
+        if previous.setup.host_path_map(index) != cluster.setup.host_path_map(index)
+            && let Some(agent) = Process::find(&files.process(&node.name))?
+        {
+            agent.stop(Duration::from_secs(8)).with_context(|| format!("stop {}", node.name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives the nodes their labels. An agent could not set all of them, such as the roles.
+pub fn label_nodes(files: &Files, cluster: &Cluster) -> Result<()> {
+    let apply = async {
+        for (node, setup) in cluster.node_hosts().zip(&cluster.setup.nodes) {
+            let metadata = json!({"name": node.name, "labels": setup.labels});
+            let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}));
+            let nodes = Api::<Node>::all(connect(files, cluster)?);
+            nodes.patch(&node.name, &PatchParams::apply(MANAGER).force(), &patch).await?;
+        }
+        anyhow::Ok(())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { tokio::time::timeout(API_TIMEOUT, apply).await? }).context("label the nodes")
+}
+
+/// Prepares the commands that load images into the cluster in `root`, each with the image's name. An image that no engine
+/// has is pulled, and the nodes' copy is enough if that fails. They must start outside of the cluster's user namespace, in which an engine would not find its images.
+pub fn prepare_images(images: &[String], root: &Path) -> Result<Vec<(String, PendingCommand)>> {
+    let program = quoted(&std::env::current_exe().context("find the path of this program")?);
+    let root = quoted(&std::path::absolute(root)?);
+    let prepare = |image: &String| {
+        let command =
+            |verb: &str| format!("{program} image {verb} --data-dir {root} {}", quoted(Path::new(image)));
+        let script = match image.starts_with('/') {
+            true => command("import"),
+            false => format!("{{ {} || {} || {}; }}", command("load"), command("pull"), command("inspect")),
+        };
+        Ok((image.clone(), PendingCommand::prepare(&script)?))
+    };
+    images.iter().map(prepare).collect()
+}

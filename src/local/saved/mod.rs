@@ -1,6 +1,0 @@
-//! `trireme local save`, `reset`, `clone` and `states`, one in each file. `local::states` has their mechanisms.
-
-pub mod clone;
-pub mod list;
-pub mod reset;
-pub mod save;

@@ -70,13 +70,13 @@ pub enum Call {
     /// A linearizable read of these keys at one revision.
     Read { keys: Vec<String> },
     /// A transaction.
-    Txn { guards: Vec<Guard>, ops: Vec<Op> },
+    Txn { preconditions: Vec<Precondition>, ops: Vec<Op> },
 }
 
 /// Precondition of a transaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "guard", rename_all = "snake_case")]
-pub enum Guard {
+pub enum Precondition {
     Absent {
         key: String,
     },
@@ -132,7 +132,7 @@ pub enum Outcome {
     Applied {
         revision: u64,
     },
-    /// Not applied: a guard failed, or the key to delete does not exist. `current` is the key's revision, 0 if the
+    /// Not applied: a precondition failed, or the key to delete does not exist. `current` is the key's revision, 0 if the
     /// response does not contain it.
     Conflict {
         key: String,

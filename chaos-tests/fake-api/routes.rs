@@ -11,7 +11,7 @@ use api::selector::{FieldSelector, LabelSelector};
 use api::writes::delete::DeleteOptions;
 use api::writes::scale;
 use api::writes::steps::PatchKind;
-use api::{Registry, Status};
+use api::{ResourceSet, Status};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;
@@ -73,10 +73,10 @@ impl Call {
             return Ok(Reply::Json("{}".to_owned()));
         }
         self.connection.send().await?;
-        if let Some(document) = self.store.with_registry(|registry| discover(registry, path)) {
+        if let Some(document) = self.store.with_registry(|resource_set| discover(resource_set, path)) {
             return Ok(Reply::Json(document.to_string()));
         }
-        let Some(target) = self.store.with_registry(|registry| parse(registry, path)) else {
+        let Some(target) = self.store.with_registry(|resource_set| parse(resource_set, path)) else {
             if (path, self.head.uri.query()) == ("/trireme/v1/storage/migrate", Some("wait=false")) {
                 // Nothing is encrypted here.
                 return Ok(Reply::Json(r#"{"pending": false}"#.to_owned()));
@@ -87,7 +87,7 @@ impl Call {
             return self.read(target);
         }
         self.connection.commit().await?;
-        self.check_fence()?;
+        self.check_epoch()?;
         let before = self.store.revision();
         let written = self.write(target)?;
         self.connection.respond(&self.store.changes_after(before)).await?;
@@ -125,8 +125,8 @@ impl Call {
     }
 
     /// Refuses the writes of a deposed leader.
-    fn check_fence(&self) -> Result<(), Status> {
-        let Some(fence) = self.header(client::FENCE_HEADER) else { return Ok(()) };
+    fn check_epoch(&self) -> Result<(), Status> {
+        let Some(fence) = self.header(client::EPOCH_HEADER) else { return Ok(()) };
         let [namespace, name, epoch] = fence.split('/').collect::<Vec<_>>()[..] else {
             panic!("fence {fence}")
         };
@@ -211,16 +211,16 @@ fn issue_token(mut request: Value) -> String {
 }
 
 /// Returns the discovery document at `path`.
-fn discover(registry: &Registry, path: &str) -> Option<Value> {
+fn discover(resource_set: &ResourceSet, path: &str) -> Option<Value> {
     match path {
-        "/api" => Some(discovery::aggregated_core(registry)),
-        "/apis" => Some(discovery::aggregated(registry, &registry.groups(), |_, _| None)),
+        "/api" => Some(discovery::aggregated_core(resource_set)),
+        "/apis" => Some(discovery::aggregated(resource_set, &resource_set.groups(), |_, _| None)),
         _ => None,
     }
 }
 
 /// Returns the stored object or the collection at `path`.
-pub fn parse(registry: &Registry, path: &str) -> Option<Target> {
+pub fn parse(resource_set: &ResourceSet, path: &str) -> Option<Target> {
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     let (group, version, rest) = match &segments[..] {
         ["api", version, rest @ ..] => ("", *version, rest),
@@ -233,8 +233,9 @@ pub fn parse(registry: &Registry, path: &str) -> Option<Target> {
         }
         _ => ("", rest),
     };
-    let resource =
-        registry.get(group, version, rest.first()?).filter(|found| found.is_stored() && rest.len() <= 3)?;
+    let resource = resource_set
+        .get(group, version, rest.first()?)
+        .filter(|found| found.is_stored() && rest.len() <= 3)?;
     Some(Target {
         resource: resource.clone(),
         namespace: namespace.to_owned(),

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use api::json::Value;
 use api::json::{items, set, text};
-use api::{Registry, Resource, meta};
+use api::{Resource, ResourceSet, meta};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-static BUILTIN: LazyLock<Registry> = LazyLock::new(Registry::builtin);
+static BUILTIN: LazyLock<ResourceSet> = LazyLock::new(ResourceSet::builtin);
 
 /// Origin of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ struct Collection {
 }
 
 struct State {
-    registry: Registry,
+    resource_set: ResourceSet,
     /// By plural.
     collections: BTreeMap<String, Collection>,
     log: Vec<Arc<Change>>,
@@ -141,7 +141,7 @@ pub struct Store {
 
 impl Store {
     pub fn new(settings: Settings) -> Arc<Store> {
-        let state = State { registry: BUILTIN.clone(), collections: BTreeMap::new(), log: Vec::new() };
+        let state = State { resource_set: BUILTIN.clone(), collections: BTreeMap::new(), log: Vec::new() };
         Arc::new(Store { state: Mutex::new(state), writing: ReentrantMutex::new(()), settings })
     }
 
@@ -153,12 +153,12 @@ impl Store {
     /// Serves the resources of a CustomResourceDefinition, without storing the definition.
     pub fn define(&self, definition: &Value) {
         let mut state = self.state.lock();
-        state.registry = state.registry.with_crd(definition);
+        state.resource_set = state.resource_set.with_crd(definition);
     }
 
     /// Calls `read` with the served resources.
-    pub fn with_registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
-        read(&self.state.lock().registry)
+    pub fn with_registry<T>(&self, read: impl FnOnce(&ResourceSet) -> T) -> T {
+        read(&self.state.lock().resource_set)
     }
 
     /// Returns the target of an object. Panics if there is no such resource.
@@ -256,9 +256,9 @@ impl Store {
         let state = &mut *self.state.lock();
         let at = (self.settings.clock)();
         if resource.plural == "customresourcedefinitions" {
-            state.registry = match exists {
-                true => state.registry.with_crd(&object.value),
-                false => state.registry.without_crd(object.name()),
+            state.resource_set = match exists {
+                true => state.resource_set.with_crd(&object.value),
+                false => state.resource_set.without_crd(object.name()),
             };
         }
         let collection = state.collections.entry(resource.plural.clone()).or_default();

@@ -1,9 +1,9 @@
-//! Fenced writes: a write under a lease's epoch is applied only while the lease has this epoch.
+//! Writes of leaders: a write under a lease's epoch is applied only while the lease has this epoch.
 
 use std::collections::BTreeMap;
 
 use super::facts::{Change, Facts};
-use crate::history::{Call, Guard, Op, Outcome, Token};
+use crate::history::{Call, Op, Outcome, Precondition, Token};
 
 pub fn check(facts: &Facts) -> Vec<String> {
     // A history of two hours is too long to search for each operation.
@@ -15,10 +15,10 @@ pub fn check(facts: &Facts) -> Vec<String> {
     }
     let mut broken = Vec::new();
     for operation in &facts.operations {
-        let Call::Txn { guards, ops } = operation.call else { continue };
+        let Call::Txn { preconditions, ops } = operation.call else { continue };
         let Some(revision) = revision_of(&puts, operation.outcome, ops) else { continue };
-        for guard in guards {
-            let Guard::Lease { key, epoch } = guard else { continue };
+        for precondition in preconditions {
+            let Precondition::Lease { key, epoch } = precondition else { continue };
             let before = by_key.range((key.as_str(), 0)..(key.as_str(), revision)).next_back();
             let held =
                 before.filter(|(_, change)| !change.delete).and_then(|(_, c)| facts.epochs.get(&c.token));

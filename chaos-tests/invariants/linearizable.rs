@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{Facts, Operation};
 use super::linearizability::{self, Action, Condition, Linearizability, TimedAction};
-use crate::history::{Call, Guard, Op, Outcome, Token};
+use crate::history::{Call, Op, Outcome, Precondition, Token};
 
 /// Prefix of the violation text for histories that the checker gave up on.
 pub const UNDECIDED: &str = "undecided";
@@ -93,13 +93,15 @@ fn revision_of(operation: &Operation) -> Option<(u64, bool)> {
 fn keys_of(call: &Call) -> Box<dyn Iterator<Item = &str> + '_> {
     match call {
         Call::Read { keys } => Box::new(keys.iter().map(String::as_str)),
-        Call::Txn { guards, ops } => Box::new(guards.iter().map(key_of).chain(ops.iter().map(Op::key))),
+        Call::Txn { preconditions, ops } => {
+            Box::new(preconditions.iter().map(key_of).chain(ops.iter().map(Op::key)))
+        }
     }
 }
 
-fn key_of(guard: &Guard) -> &str {
-    match guard {
-        Guard::Absent { key } | Guard::At { key, .. } | Guard::Lease { key, .. } => key,
+fn key_of(precondition: &Precondition) -> &str {
+    match precondition {
+        Precondition::Absent { key } | Precondition::At { key, .. } | Precondition::Lease { key, .. } => key,
     }
 }
 
@@ -134,8 +136,10 @@ fn timed_action(facts: &Facts, operation: &Operation, keys: &BTreeSet<&str>) -> 
             Action::Read { seen: seen.collect() }
         }
         (Call::Read { .. }, _) | (_, Some(Outcome::Rejected { .. })) => return None,
-        (Call::Txn { guards, ops }, outcome) => {
-            let conditions = guards.iter().map(|guard| condition(facts, guard, place[key_of(guard)]));
+        (Call::Txn { preconditions, ops }, outcome) => {
+            let conditions = preconditions
+                .iter()
+                .map(|precondition| condition(facts, precondition, place[key_of(precondition)]));
             let mut conditions: Vec<Condition> = conditions.collect();
             for op in ops {
                 if let Op::Delete { key } = op {
@@ -154,7 +158,7 @@ fn timed_action(facts: &Facts, operation: &Operation, keys: &BTreeSet<&str>) -> 
                     let current = current_token(facts, keys, key, *current);
                     Action::Rejected { conditions, key, current }
                 }
-                Some(Outcome::Fenced { key, current }) => {
+                Some(Outcome::StaleEpoch { key, current }) => {
                     let current = current.is_none().then_some(None);
                     Action::Rejected { conditions, key: place[key.as_str()], current }
                 }
@@ -178,11 +182,11 @@ fn current_token(
     facts.changes.get(&(revision, *name)).map(|change| Some(change.token))
 }
 
-fn condition(facts: &Facts, guard: &Guard, key: usize) -> Condition {
-    match guard {
-        Guard::Absent { .. } => Condition::Absent { key },
-        Guard::At { token, .. } => Condition::OneOf { key, tokens: vec![*token] },
-        Guard::Lease { epoch, .. } => {
+fn condition(facts: &Facts, precondition: &Precondition, key: usize) -> Condition {
+    match precondition {
+        Precondition::Absent { .. } => Condition::Absent { key },
+        Precondition::At { token, .. } => Condition::OneOf { key, tokens: vec![*token] },
+        Precondition::Lease { epoch, .. } => {
             let tokens = facts.epochs.iter().filter(|(_, known)| *known == epoch).map(|(token, _)| *token);
             Condition::OneOf { key, tokens: tokens.collect() }
         }
@@ -199,7 +203,7 @@ mod tests {
         let put = |token| Op::Put { key: "k".to_owned(), token, epoch: None, expires: false };
         let invoke = |op, call| What::Invoke { op, client: op, member: 1, call };
         let mut lines: Vec<What> =
-            (1..=40).map(|op| invoke(op, Call::Txn { guards: vec![], ops: vec![put(op)] })).collect();
+            (1..=40).map(|op| invoke(op, Call::Txn { preconditions: vec![], ops: vec![put(op)] })).collect();
         let seen = vec![Seen { key: "k".to_owned(), found: Some((1, 1_000)) }];
         lines.push(invoke(99, Call::Read { keys: vec!["k".to_owned()] }));
         lines.push(What::Return { op: 99, outcome: Outcome::Read { revision: 0, seen } });

@@ -19,8 +19,9 @@ pub fn check(facts: &Facts) -> Vec<String> {
     let mut broken = Vec::new();
     for operation in &facts.operations {
         let Call::Txn { ops, .. } = operation.call else { continue };
-        let Some(outcome @ (Outcome::Conflict { .. } | Outcome::Fenced { .. } | Outcome::Rejected { .. })) =
-            operation.outcome
+        let Some(
+            outcome @ (Outcome::Conflict { .. } | Outcome::StaleEpoch { .. } | Outcome::Rejected { .. }),
+        ) = operation.outcome
         else {
             continue;
         };

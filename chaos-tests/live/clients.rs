@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::connection::ApiConnection;
 use super::objects::{self, NAMES};
 use super::state::WorkloadState;
-use crate::history::{Call, Guard, Op, Outcome, Seen, Token, What};
+use crate::history::{Call, Op, Outcome, Precondition, Seen, Token, What};
 use crate::sim::rng::SimRng;
 
 /// Groups of keys in use at a time. Each fault switches to new ones, which bounds the histories for the linearizability
@@ -43,28 +43,28 @@ impl LiveClient {
         let keys = NAMES.map(|name| objects::key(group, name));
         let one = keys[self.rng.below(NAMES.len() as u64) as usize].clone();
         let put = Op::Put { key: one.clone(), token: self.shared.recorder.id(), epoch: None, expires: false };
-        let absent = Guard::Absent { key: one.clone() };
-        let (guards, op) = match self.rng.below(100) {
+        let absent = Precondition::Absent { key: one.clone() };
+        let (preconditions, op) = match self.rng.below(100) {
             0..25 => return Call::Read { keys: keys.to_vec() },
             25..35 => return Call::Read { keys: vec![one] },
             35..50 => (vec![], put),
             50..60 => (vec![absent], put),
             60..82 => (vec![self.unchanged(&one)], put),
             82..90 => match self.unchanged(&one) {
-                unchanged @ Guard::At { .. } => (vec![unchanged], Op::Delete { key: one }),
+                unchanged @ Precondition::At { .. } => (vec![unchanged], Op::Delete { key: one }),
                 _ => (vec![], put),
             },
             _ => (vec![], Op::Delete { key: one }),
         };
-        Call::Txn { guards, ops: vec![op] }
+        Call::Txn { preconditions, ops: vec![op] }
     }
 
-    /// Guard that the key has not changed since the client saw it.
-    fn unchanged(&self, key: &str) -> Guard {
+    /// Precondition that the key has not changed since the client saw it.
+    fn unchanged(&self, key: &str) -> Precondition {
         let key = key.to_owned();
         match self.seen.get(&key) {
-            Some(Some((revision, token))) => Guard::At { key, revision: *revision, token: *token },
-            _ => Guard::Absent { key },
+            Some(Some((revision, token))) => Precondition::At { key, revision: *revision, token: *token },
+            _ => Precondition::Absent { key },
         }
     }
 

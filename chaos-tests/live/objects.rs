@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use super::connection::{ApiRequest, ApiResult};
-use crate::history::{Call, Guard, Op, Outcome, Seen, Token};
+use crate::history::{Call, Op, Outcome, Precondition, Seen, Token};
 
 /// Namespace of the workload.
 pub const NAMESPACE: &str = "chaos";
@@ -46,19 +46,19 @@ pub fn request(call: &Call) -> ApiRequest {
             "{COLLECTION}?labelSelector=group%3D{}",
             group_of(keys.first().map_or("", |k| k))
         )),
-        Call::Txn { guards, ops } => write(guards.first(), &ops[0]),
+        Call::Txn { preconditions, ops } => write(preconditions.first(), &ops[0]),
     }
 }
 
-fn write(guard: Option<&Guard>, op: &Op) -> ApiRequest {
+fn write(precondition: Option<&Precondition>, op: &Op) -> ApiRequest {
     let path = format!("{COLLECTION}/{}", op.key());
     let json = "application/json";
-    match (op, guard) {
-        (Op::Put { key, token, .. }, Some(Guard::Absent { .. })) => {
+    match (op, precondition) {
+        (Op::Put { key, token, .. }, Some(Precondition::Absent { .. })) => {
             let body = Some(object(key, *token));
             ApiRequest { method: "POST", path: COLLECTION.to_owned(), content_type: json, body }
         }
-        (Op::Put { key, token, .. }, Some(Guard::At { revision, .. })) => {
+        (Op::Put { key, token, .. }, Some(Precondition::At { revision, .. })) => {
             let mut body = object(key, *token);
             body["metadata"]["resourceVersion"] = revision.to_string().into();
             ApiRequest { method: "PUT", path, content_type: json, body: Some(body) }
@@ -70,9 +70,9 @@ fn write(guard: Option<&Guard>, op: &Op) -> ApiRequest {
             content_type: "application/apply-patch+yaml",
             body: Some(object(key, *token)),
         },
-        (Op::Delete { .. }, guard) => {
+        (Op::Delete { .. }, precondition) => {
             let mut body = json!({"apiVersion": "v1", "kind": "DeleteOptions"});
-            if let Some(Guard::At { revision, .. }) = guard {
+            if let Some(Precondition::At { revision, .. }) = precondition {
                 body["preconditions"] = json!({"resourceVersion": revision.to_string()});
             }
             ApiRequest { method: "DELETE", path, content_type: json, body: Some(body) }
@@ -85,7 +85,7 @@ fn write(guard: Option<&Guard>, op: &Op) -> ApiRequest {
 pub fn outcome(call: &Call, result: ApiResult) -> Outcome {
     match call {
         Call::Read { keys } => read_outcome(keys, result),
-        Call::Txn { guards, ops } => write_outcome(guards.first(), &ops[0], result),
+        Call::Txn { preconditions, ops } => write_outcome(preconditions.first(), &ops[0], result),
     }
 }
 
@@ -110,11 +110,11 @@ fn read_outcome(keys: &[String], result: ApiResult) -> Outcome {
     }
 }
 
-fn write_outcome(guard: Option<&Guard>, op: &Op, result: ApiResult) -> Outcome {
+fn write_outcome(precondition: Option<&Precondition>, op: &Op, result: ApiResult) -> Outcome {
     let key = op.key().to_owned();
-    let creates = matches!(guard, Some(Guard::Absent { .. }));
-    // A delete without a guard can conflict by a 404 only; an apply cannot conflict.
-    let needs_object = matches!(op, Op::Delete { .. }) || (guard.is_some() && !creates);
+    let creates = matches!(precondition, Some(Precondition::Absent { .. }));
+    // A delete without a precondition can conflict by a 404 only; an apply cannot conflict.
+    let needs_object = matches!(op, Op::Delete { .. }) || (precondition.is_some() && !creates);
     match result {
         ApiResult::Response(200 | 201, body) => match revision_of(&body) {
             Some(revision) => Outcome::Applied { revision },
@@ -122,7 +122,7 @@ fn write_outcome(guard: Option<&Guard>, op: &Op, result: ApiResult) -> Outcome {
         },
         ApiResult::Response(404, _) if needs_object => Outcome::Conflict { key, current: None },
         // The object exists in another version. The response does not contain its revision.
-        ApiResult::Response(409, _) if guard.is_some() => Outcome::Conflict { key, current: Some(0) },
+        ApiResult::Response(409, _) if precondition.is_some() => Outcome::Conflict { key, current: Some(0) },
         result @ (ApiResult::Response(400..=499 | 503 | 507, _) | ApiResult::NotSent(_)) => {
             Outcome::Rejected { reason: reason(result) }
         }
@@ -172,26 +172,26 @@ pub fn listed(list: &Value) -> Vec<Seen> {
 mod tests {
     use super::*;
 
-    fn txn(guard: Option<Guard>, op: Op) -> Call {
-        Call::Txn { guards: guard.into_iter().collect(), ops: vec![op] }
+    fn txn(precondition: Option<Precondition>, op: Op) -> Call {
+        Call::Txn { preconditions: precondition.into_iter().collect(), ops: vec![op] }
     }
 
     fn put() -> Op {
         Op::Put { key: key(1, "a"), token: 5, epoch: None, expires: false }
     }
 
-    fn absent() -> Option<Guard> {
-        Some(Guard::Absent { key: key(1, "a") })
+    fn absent() -> Option<Precondition> {
+        Some(Precondition::Absent { key: key(1, "a") })
     }
 
-    fn at() -> Option<Guard> {
-        Some(Guard::At { key: key(1, "a"), revision: 7, token: 4 })
+    fn at() -> Option<Precondition> {
+        Some(Precondition::At { key: key(1, "a"), revision: 7, token: 4 })
     }
 
     #[test]
     fn each_write_has_its_verb() {
         let delete = || Op::Delete { key: key(1, "a") };
-        let verb = |guard, op| request(&txn(guard, op)).method;
+        let verb = |precondition, op| request(&txn(precondition, op)).method;
         assert_eq!(
             [verb(absent(), put()), verb(at(), put()), verb(None, put()), verb(at(), delete())],
             ["POST", "PUT", "PATCH", "DELETE"]
@@ -203,7 +203,10 @@ mod tests {
     #[test]
     fn only_unambiguous_rejections_are_known_outcomes() {
         let response = |code| ApiResult::Response(code, json!({"metadata": {}}));
-        let kind = |guard: Option<Guard>, op: Op, result| match outcome(&txn(guard, op), result) {
+        let kind = |precondition: Option<Precondition>, op: Op, result| match outcome(
+            &txn(precondition, op),
+            result,
+        ) {
             Outcome::Conflict { current, .. } => {
                 if current.is_some() {
                     "other"

@@ -141,7 +141,7 @@ async fn last_write(endpoints: &ClusterEndpoints, shared: &WorkloadState) -> Opt
         let op = shared.recorder.id();
         let token = shared.recorder.id();
         let put = Op::Put { key: "z-last".to_owned(), token, epoch: None, expires: false };
-        let call = Call::Txn { guards: vec![], ops: vec![put] };
+        let call = Call::Txn { preconditions: vec![], ops: vec![put] };
         let client = u64::MAX;
         shared.recorder.record(What::Invoke { op, client, member: 1, call: call.clone() });
         let outcome = objects::outcome(&call, connection.send(objects::request(&call)).await);

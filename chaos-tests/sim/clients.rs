@@ -11,7 +11,7 @@ use super::observe::token_of;
 use super::process::RunningMember;
 use super::rng::SimRng;
 use super::world::World;
-use crate::history::{Call, Guard, Op, Outcome, Seen, Token, What, node_of};
+use crate::history::{Call, Op, Outcome, Precondition, Seen, Token, What, node_of};
 
 /// Groups of keys. A transaction changes keys of one group only.
 const GROUPS: u64 = 6;
@@ -80,8 +80,8 @@ impl SimClient {
             0..35 => Call::Read { keys: NAMES.map(key).to_vec() },
             35..50 => self.txn(vec![], vec![self.put(&one)]),
             50..60 => {
-                let guards = vec![Guard::Absent { key: one.clone() }];
-                self.txn(guards, vec![self.put(&one)])
+                let preconditions = vec![Precondition::Absent { key: one.clone() }];
+                self.txn(preconditions, vec![self.put(&one)])
             }
             60..78 => self.txn(self.unchanged(&one), vec![self.put(&one)]),
             78..86 => self.txn(self.unchanged(&one), vec![Op::Delete { key: one.clone() }]),
@@ -98,21 +98,21 @@ impl SimClient {
         }
     }
 
-    fn txn(&self, guards: Vec<Guard>, ops: Vec<Op>) -> Call {
-        Call::Txn { guards, ops }
+    fn txn(&self, preconditions: Vec<Precondition>, ops: Vec<Op>) -> Call {
+        Call::Txn { preconditions, ops }
     }
 
     fn put(&self, key: &str) -> Op {
         Op::Put { key: key.to_owned(), token: self.world.id(), epoch: None, expires: false }
     }
 
-    /// Guard that the key has not changed since the client saw it.
-    fn unchanged(&self, key: &str) -> Vec<Guard> {
+    /// Precondition that the key has not changed since the client saw it.
+    fn unchanged(&self, key: &str) -> Vec<Precondition> {
         match self.seen.get(key) {
             Some(Some((revision, token))) => {
-                vec![Guard::At { key: key.to_owned(), revision: *revision, token: *token }]
+                vec![Precondition::At { key: key.to_owned(), revision: *revision, token: *token }]
             }
-            Some(None) => vec![Guard::Absent { key: key.to_owned() }],
+            Some(None) => vec![Precondition::Absent { key: key.to_owned() }],
             None => vec![],
         }
     }
@@ -121,8 +121,8 @@ impl SimClient {
         if let Some(epoch) = self.epoch.clone()
             && self.rng.per_mille(750)
         {
-            let guards = vec![Guard::Lease { key: LEASE.to_owned(), epoch }];
-            return self.txn(guards, vec![self.put(&format!("/work/{}", self.rng.clone().below(3)))]);
+            let preconditions = vec![Precondition::Lease { key: LEASE.to_owned(), epoch }];
+            return self.txn(preconditions, vec![self.put(&format!("/work/{}", self.rng.clone().below(3)))]);
         }
         if self.rng.per_mille(400) {
             return Call::Read { keys: vec![LEASE.to_owned()] };
@@ -141,7 +141,7 @@ impl SimClient {
         let work = async {
             match &call {
                 Call::Read { keys } => read(running, keys).await,
-                Call::Txn { guards, ops } => write(running, guards, ops).await,
+                Call::Txn { preconditions, ops } => write(running, preconditions, ops).await,
             }
         };
         let outcome = running.process.end.run_until_cancelled(work).await;
@@ -180,7 +180,7 @@ impl SimClient {
             }
             Outcome::Conflict { key, .. } => drop(self.seen.remove(key)),
             // In half of the cases keep the stale epoch, as a deposed leader that retries.
-            Outcome::Fenced { .. } if self.rng.per_mille(500) => self.epoch = None,
+            Outcome::StaleEpoch { .. } if self.rng.per_mille(500) => self.epoch = None,
             _ => self.member = None,
         }
     }
@@ -199,9 +199,11 @@ async fn read(running: &RunningMember, keys: &[String]) -> Outcome {
     }
 }
 
-async fn write(running: &RunningMember, guards: &[Guard], ops: &[Op]) -> Outcome {
-    let txn =
-        Txn { guards: guards.iter().map(store_guard).collect(), ops: ops.iter().map(store_op).collect() };
+async fn write(running: &RunningMember, preconditions: &[Precondition], ops: &[Op]) -> Outcome {
+    let txn = Txn {
+        preconditions: preconditions.iter().map(store_guard).collect(),
+        ops: ops.iter().map(store_op).collect(),
+    };
     match running.store.propose(txn).await {
         Ok(applied) => {
             let wrong = |object: &Arc<Object>| object.revision != applied.revision;
@@ -215,17 +217,23 @@ async fn write(running: &RunningMember, guards: &[Guard], ops: &[Op]) -> Outcome
         Err(WriteError::Rejected(Rejection::Conflict { key, current, .. })) => {
             Outcome::Conflict { key, current }
         }
-        Err(WriteError::Rejected(Rejection::Fenced { key, current, .. })) => Outcome::Fenced { key, current },
+        Err(WriteError::Rejected(Rejection::StaleEpoch { key, current, .. })) => {
+            Outcome::StaleEpoch { key, current }
+        }
         Err(WriteError::Rejected(other)) => Outcome::Rejected { reason: other.to_string() },
         Err(WriteError::Unknown(doubt)) => Outcome::Unknown { reason: doubt.to_string() },
     }
 }
 
-fn store_guard(guard: &Guard) -> store::Guard {
-    match guard {
-        Guard::Absent { key } => store::Guard::Absent { key: key.clone() },
-        Guard::At { key, revision, .. } => store::Guard::AtRevision { key: key.clone(), revision: *revision },
-        Guard::Lease { key, epoch } => store::Guard::Lease { key: key.clone(), epoch: epoch.clone() },
+fn store_guard(precondition: &Precondition) -> store::Precondition {
+    match precondition {
+        Precondition::Absent { key } => store::Precondition::Absent { key: key.clone() },
+        Precondition::At { key, revision, .. } => {
+            store::Precondition::AtRevision { key: key.clone(), revision: *revision }
+        }
+        Precondition::Lease { key, epoch } => {
+            store::Precondition::Lease { key: key.clone(), epoch: epoch.clone() }
+        }
     }
 }
 

@@ -143,9 +143,9 @@ async fn hanging_disks(cluster: &SimCluster, member: &RunningMember) -> Result<(
 
 /// Sends a write through the log that changes nothing, so that the history need not record it. Returns whether it was decided.
 pub(super) async fn conflicting_write(member: &RunningMember) -> bool {
-    let guards = vec![store::Guard::AtRevision { key: "/absent".to_owned(), revision: 1 }];
+    let preconditions = vec![store::Precondition::AtRevision { key: "/absent".to_owned(), revision: 1 }];
     let ops = vec![Op::Put(Put { key: "/absent".to_owned(), ..Put::default() })];
-    let result = member.store.propose(Txn { guards, ops }).await;
+    let result = member.store.propose(Txn { preconditions, ops }).await;
     matches!(result, Err(store::WriteError::Rejected(store::Rejection::Conflict { .. })))
 }
 

@@ -174,7 +174,7 @@ impl ClientApi {
             value: message.slice_ref(request.value),
             ..Put::default()
         };
-        let applied = self.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await?;
+        let applied = self.store.propose(Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] }).await?;
         let mut response = MessageBuilder::new(48);
         response.bytes(1, wire::header(self.id, applied.revision, 0).inner());
         Ok(response.finish())

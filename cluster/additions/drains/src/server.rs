@@ -85,7 +85,7 @@ async fn evict_or_mark(
     if items(&pod.value, "spec.volumes").iter().any(|volume| has(volume, "persistentVolumeClaim")) {
         // A view from before the cordon would leave the volumes behind.
         let node = Stored::read(view, &format!("/core/nodes/{}", text(&pod.value, "spec.nodeName")))?;
-        additions.guards.extend(node.map(|node| node.guard()));
+        additions.preconditions.extend(node.map(|node| node.precondition()));
     }
     if hold != Hold::None {
         add_move_finalizer(&mut updated);
@@ -130,11 +130,12 @@ fn volume_updates(eviction: &Eviction<'_>, records: &[Transfer]) -> Result<TxnAd
     let mut additions = TxnAdditions::default();
     for record in records {
         let serving = eviction.writer.served.get();
-        let kind = serving.registry.get("", "v1", "persistentvolumes").ok_or_else(Status::no_such_path)?;
+        let kind =
+            serving.resource_set.get("", "v1", "persistentvolumes").ok_or_else(Status::no_such_path)?;
         let key = kind.key("", &record.volume);
         let mut stored = Stored::read(&eviction.view, &key)?.expect("the volume was found in this view");
         stored.value["metadata"]["annotations"][TRANSFER] = record.encode().into();
-        additions.guards.push(stored.guard());
+        additions.preconditions.push(stored.precondition());
         additions.ops.push(Op::Put(encoded(kind, key, &stored.value)?));
     }
     Ok(additions)

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use api::json::{Value, json};
 use api::writes::conversion;
 use api::writes::steps::{default, prepare_create};
-use api::{Ctx, Registry, Resource, Status, User, protobuf};
+use api::{Ctx, Resource, ResourceSet, Status, User, protobuf};
 use jiff::Timestamp;
 use registry::alloc::reservations;
 use registry::write::encoded;
@@ -152,7 +152,7 @@ impl Facts {
         if self.networks.services.is_empty() {
             return Ok(None);
         }
-        let builtin = Registry::builtin();
+        let builtin = ResourceSet::builtin();
         let resource = builtin.get("networking.k8s.io", "v1", "servicecidrs").expect("a built-in kind");
         let mut object = json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
@@ -177,7 +177,7 @@ fn ctx() -> Ctx {
 }
 
 struct Converter {
-    registry: Registry,
+    resource_set: ResourceSet,
     definitions: BTreeMap<String, Value>,
     ip_addresses: Arc<Resource>,
     /// Objects that reserve the addresses and node ports of Services.
@@ -188,18 +188,19 @@ struct Converter {
 
 impl Converter {
     fn new(found: &[Found]) -> Self {
-        let mut registry = Registry::builtin();
-        let ip_addresses = registry.get("networking.k8s.io", "v1", "ipaddresses").expect("a built-in kind");
+        let mut resource_set = ResourceSet::builtin();
+        let ip_addresses =
+            resource_set.get("networking.k8s.io", "v1", "ipaddresses").expect("a built-in kind");
         let ip_addresses = ip_addresses.clone();
         let mut definitions = BTreeMap::new();
         for Found { object, .. } in found {
             if object["kind"] == "CustomResourceDefinition" {
-                registry = registry.with_crd(object);
+                resource_set = resource_set.with_crd(object);
                 let name = object["metadata"]["name"].as_str().unwrap_or_default();
                 definitions.insert(name.to_owned(), object.clone());
             }
         }
-        Self { registry, definitions, ip_addresses, reservations: Vec::new(), mixed: BTreeSet::new() }
+        Self { resource_set, definitions, ip_addresses, reservations: Vec::new(), mixed: BTreeSet::new() }
     }
 
     /// Returns the stored form of an object.
@@ -210,8 +211,8 @@ impl Converter {
         let namespace = text("/metadata/namespace");
         let name = text("/metadata/name");
         let (group, short) = version.split_once('/').unwrap_or(("", &version));
-        let resource = self.registry.by_kind(group, short, &kind).or_else(|| {
-            let mut custom = self.registry.iter().filter(|resource| resource.custom.is_some());
+        let resource = self.resource_set.by_kind(group, short, &kind).or_else(|| {
+            let mut custom = self.resource_set.iter().filter(|resource| resource.custom.is_some());
             custom.find(|resource| resource.group == group && resource.kind == kind)
         });
         let Some(resource) = resource.cloned() else {
@@ -220,7 +221,7 @@ impl Converter {
         if resource.custom.is_some() {
             return self.custom(&resource, resource.key(&namespace, &name), object);
         }
-        let stored = self.registry.storage_of(&resource).cloned().unwrap_or_else(|| resource.clone());
+        let stored = self.resource_set.storage_of(&resource).cloned().unwrap_or_else(|| resource.clone());
         let mut object = resource.convert_to_stored(object);
         default(&stored, &mut object);
         if kind == "Namespace" {
@@ -253,11 +254,11 @@ impl Converter {
             known["storage"] = is_own.into();
             known["served"] = is_own.into();
         }
-        let registry = Registry::default().with_crd(&definition);
-        let own = registry.by_kind(&resource.group, &version, &resource.kind);
+        let resource_set = ResourceSet::default().with_crd(&definition);
+        let own = resource_set.by_kind(&resource.group, &version, &resource.kind);
         let own =
             own.ok_or_else(|| Status::bad_request(format!("its definition has no version {version}")))?;
-        let definitions = Registry::builtin();
+        let definitions = ResourceSet::builtin();
         let definitions = definitions.get("apiextensions.k8s.io", "v1", "customresourcedefinitions");
         self.mixed.extend(definitions.map(|resource| resource.key("", &custom.definition)));
         encoded(own, key, &object)

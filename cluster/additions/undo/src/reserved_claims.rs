@@ -5,7 +5,7 @@ use api::Status;
 use api::annotations::{RESERVED_CLAIMS, SWAP_LEASE};
 use api::json::Value;
 use jiff::Timestamp;
-use store::Guard;
+use store::Precondition;
 
 use registry::admission::Attributes;
 use registry::write::{Stored, TxnAdditions};
@@ -21,18 +21,18 @@ pub fn check(attributes: &Attributes<'_>, additions: &mut TxnAdditions) -> Resul
         return Ok(());
     }
     let key = format!("/coordination.k8s.io/leases/{}/{SWAP_LEASE}", attributes.namespace());
-    // The guard is needed because the view may be older than the reservation.
-    let guard = match Stored::read(attributes.view, &key)? {
+    // The precondition is needed because the view may be older than the reservation.
+    let precondition = match Stored::read(attributes.view, &key)? {
         // Not 409: controllers conclude from that code that the claim exists.
         Some(lease) if reserves(&lease.value, attributes.name, Timestamp::now()) => {
             return Err(attributes.forbid(format!(
                 "the name is reserved by the Lease {SWAP_LEASE} while `trireme undo` swaps the volume; try again later"
             )));
         }
-        Some(lease) => lease.guard(),
-        None => Guard::Absent { key },
+        Some(lease) => lease.precondition(),
+        None => Precondition::Absent { key },
     };
-    additions.guards.push(guard);
+    additions.preconditions.push(precondition);
     Ok(())
 }
 

@@ -13,7 +13,7 @@
 //!   clients go to another server.
 //! - The runtime's worker threads also serve Raft: CPU-heavy work runs outside of them (`registry::request::offload`).
 //! - Stored bytes are sent unchanged: a plain JSON read decodes nothing.
-//! - A write's transaction is guarded by everything that its decision was based on, so a slightly old view is safe.
+//! - A write's transaction is conditional on everything that its decision was based on, so a slightly old view is safe.
 //!
 //! Map, in the order in which a request passes the modules:
 //! - `config`: configuration of a server; `extension`: additions of features; `in_process`: the API without a socket

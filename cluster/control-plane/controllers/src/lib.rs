@@ -59,7 +59,7 @@ mod workloads;
 use bytes::Bytes;
 use caches::Caches;
 pub use caches::SharedCaches;
-use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
+use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, run_while_leading, with_epoch};
 pub use context::ControllerContext;
 pub use controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys};
 pub use external::ExternalController;
@@ -287,7 +287,7 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     let inputs =
         Inputs { options: Arc::new(options), environment, confirmed: elector.confirmed(), heartbeats };
     run_while_leading(elector.leadership(), shutdown, |held, stop| {
-        let client = fenced(&client, &held);
+        let client = with_epoch(&client, &held);
         let context = ControllerContext { client, caches: caches.clone(), metrics: metrics.clone(), stop };
         run_term(context, held, &inputs)
     })

@@ -62,7 +62,7 @@ fn rejected(rejection: Rejection) -> Status {
         Rejection::Conflict { key, .. } => {
             Status::failure(409, "Conflict", format!("the object at {key} has been modified"))
         }
-        Rejection::Fenced { key, .. } => Status::failure(
+        Rejection::StaleEpoch { key, .. } => Status::failure(
             409,
             "Conflict",
             format!("fenced: the writer does not hold the lease {key} any more; nothing was written"),

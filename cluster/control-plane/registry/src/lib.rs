@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A write passes through these types in order, and no stage can be skipped: `Decoded -> Admitted -> Valid ->
 //!   Committed` ([`pipeline`]).
-//! - A write's transaction is guarded by everything that its decision was based on, so a slightly old view is safe.
+//! - A write's transaction is conditional on everything that its decision was based on, so a slightly old view is safe.
 //! - A write is acknowledged only after the store has applied it.
 //! - Objects are only accessible through [`storage`], which encrypts and decrypts them.
 //!

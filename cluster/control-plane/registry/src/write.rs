@@ -6,7 +6,7 @@ use api::json::Value;
 use api::writes::steps::encode;
 use api::{Ctx, Resource, Status, User};
 use std::time::Duration;
-use store::{Guard, Op, Put};
+use store::{Op, Precondition, Put};
 
 use crate::request::context::RequestContext;
 use crate::request::offload;
@@ -52,7 +52,7 @@ pub struct Write<'c> {
     pub manager: &'c str,
     pub dry_run: bool,
     /// Lease that the writer must still hold.
-    pub fence: Option<&'c Guard>,
+    pub epoch: Option<&'c Precondition>,
     /// State of the client's request; `None` for writes of the server itself.
     pub request: Option<&'c RequestContext>,
 }
@@ -126,16 +126,16 @@ impl Stored {
         Ok(Stored { object, value, stale: false, is_converted: false })
     }
 
-    /// Returns the guard that the object has not changed.
-    pub fn guard(&self) -> Guard {
-        self.object.guard()
+    /// Returns the precondition that the object has not changed.
+    pub fn precondition(&self) -> Precondition {
+        self.object.precondition()
     }
 }
 
-/// Additional guards and operations in the transaction of an object's change.
+/// Additional preconditions and operations in the transaction of an object's change.
 #[derive(Default)]
 pub struct TxnAdditions {
-    pub guards: Vec<Guard>,
+    pub preconditions: Vec<Precondition>,
     pub ops: Vec<Op>,
 }
 

@@ -53,7 +53,7 @@ mod testing;
 mod trace;
 pub mod transfers;
 
-use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced};
+use client::{Elector, ElectorConfig, FailedHolder, Leadership, with_epoch};
 use futures::future::BoxFuture;
 use metrics::Metrics;
 use scheduling_loop::SchedulingLoop;
@@ -148,7 +148,7 @@ async fn run_elector(client: kube::Client, options: Options, shutdown: Cancellat
                         .await,
                 );
             };
-            scheduling.run(fenced(&client, &held), &caches, sources, config.clone(), end).await;
+            scheduling.run(with_epoch(&client, &held), &caches, sources, config.clone(), end).await;
         }
     };
     tokio::select! {

@@ -147,11 +147,11 @@ pub enum WriteError {
 /// Reason for the rejection of a write, which is certainly not applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum Rejection {
-    /// A guard failed, or there was no object to delete.
-    #[error("conflict on {key} (guard {guard:?}, current revision {current:?})")]
+    /// A precondition failed, or there was no object to delete.
+    #[error("conflict on {key} (guard {precondition:?}, current revision {current:?})")]
     Conflict {
-        /// Index of the guard in the transaction; `None` for a delete without an object.
-        guard: Option<u32>,
+        /// Index of the precondition in the transaction; `None` for a delete without an object.
+        precondition: Option<u32>,
         /// The key.
         key: String,
         /// Current revision of the object; `None` if there is none.
@@ -159,9 +159,9 @@ pub enum Rejection {
     },
     /// The lease is no longer in the writer's epoch.
     #[error("fenced: {key} is in epoch {current:?}")]
-    Fenced {
-        /// Index of the guard.
-        guard: u32,
+    StaleEpoch {
+        /// Index of the precondition.
+        precondition: u32,
         /// Key of the lease.
         key: String,
         /// Current epoch of the lease; `None` if it was deleted.

@@ -10,7 +10,7 @@
 //!   expires). Replicas apply the same writes in the same order: the same revision is the same state on every
 //!   replica. At apply the revision is spliced into the object's bytes, which never change afterwards: reads and
 //!   watches return them ready to be sent.
-//! - **Write** ([`Store::propose`]): guards and operations, all or nothing. `Ok`: synced to the disks of a quorum
+//! - **Write** ([`Store::propose`]): preconditions and operations, all or nothing. `Ok`: synced to the disks of a quorum
 //!   and applied on this replica (which therefore reads its own writes, even with [`Consistency::Local`]).
 //!   [`WriteError::Rejected`]: certainly not applied, now or later. [`WriteError::Unknown`]: possibly applied. A
 //!   write is applied at most once, however often it was sent: a ticket (member, start, number) goes through the
@@ -144,8 +144,8 @@ pub use error::{
 pub use files::snapshot::SnapshotStream;
 pub use leadership::Leadership;
 pub use object::{
-    Applied, EventKind, Guard, Head, Object, Op, PREFETCH_DISTANCE, Pairs, Put, Revision, SpliceRange, Txn,
-    Value,
+    Applied, EventKind, Head, Object, Op, PREFETCH_DISTANCE, Pairs, Precondition, Put, Revision, SpliceRange,
+    Txn, Value,
 };
 pub use open::Environment;
 pub use peer::broadcast::Broadcasts;

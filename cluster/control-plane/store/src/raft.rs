@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::common::codec;
 use crate::common::codec::{CodecError, Raw};
 use crate::common::member::MemberId;
-use crate::object::{Guard, Op, Txn};
+use crate::object::{Op, Precondition, Txn};
 
 openraft::declare_raft_types!(
     /// Type configuration of openraft for this store.
@@ -110,13 +110,13 @@ pub(crate) enum Body<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TxnRef<'a> {
     #[serde(borrow)]
-    pub guards: Vec<GuardRef<'a>>,
+    pub preconditions: Vec<PreconditionRef<'a>>,
     #[serde(borrow)]
     pub ops: Vec<OpRef<'a>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum GuardRef<'a> {
+pub(crate) enum PreconditionRef<'a> {
     Absent { key: &'a str },
     AtRevision { key: &'a str, revision: u64 },
     Lease { key: &'a str, epoch: &'a str },
@@ -147,18 +147,20 @@ pub(crate) struct PutRef<'a> {
 impl<'a> TxnRef<'a> {
     pub(crate) fn of(txn: &'a Txn) -> Self {
         TxnRef {
-            guards: txn.guards.iter().map(GuardRef::of).collect(),
+            preconditions: txn.preconditions.iter().map(PreconditionRef::of).collect(),
             ops: txn.ops.iter().map(OpRef::of).collect(),
         }
     }
 }
 
-impl<'a> GuardRef<'a> {
-    fn of(guard: &'a Guard) -> Self {
-        match guard {
-            Guard::Absent { key } => GuardRef::Absent { key },
-            Guard::AtRevision { key, revision } => GuardRef::AtRevision { key, revision: *revision },
-            Guard::Lease { key, epoch } => GuardRef::Lease { key, epoch },
+impl<'a> PreconditionRef<'a> {
+    fn of(precondition: &'a Precondition) -> Self {
+        match precondition {
+            Precondition::Absent { key } => PreconditionRef::Absent { key },
+            Precondition::AtRevision { key, revision } => {
+                PreconditionRef::AtRevision { key, revision: *revision }
+            }
+            Precondition::Lease { key, epoch } => PreconditionRef::Lease { key, epoch },
         }
     }
 }
@@ -243,10 +245,10 @@ mod tests {
 
     fn txn() -> Txn {
         Txn {
-            guards: vec![
-                Guard::Absent { key: "/k".to_owned() },
-                Guard::AtRevision { key: "/k".to_owned(), revision: 300 },
-                Guard::Lease { key: "/l".to_owned(), epoch: "a/1".to_owned() },
+            preconditions: vec![
+                Precondition::Absent { key: "/k".to_owned() },
+                Precondition::AtRevision { key: "/k".to_owned(), revision: 300 },
+                Precondition::Lease { key: "/l".to_owned(), epoch: "a/1".to_owned() },
             ],
             ops: vec![
                 Op::Put(Put {

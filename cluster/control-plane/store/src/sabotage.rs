@@ -27,10 +27,10 @@ pub enum Sabotage {
     DeletedObjectKept,
     /// Some transactions get the revision of the one before.
     RevisionReused,
-    /// Guards on revisions are not checked.
-    GuardIgnored,
-    /// Guards on a lease's epoch are not checked.
-    FenceIgnored,
+    /// Preconditions on revisions are not checked.
+    PreconditionIgnored,
+    /// Preconditions on a lease's epoch are not checked.
+    EpochIgnored,
     /// A rejected transaction is applied nevertheless.
     RejectedApplied,
     /// Only the first operation of a transaction is applied.
@@ -104,8 +104,8 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("snapshot-without-deletes", Sabotage::SnapshotWithoutDeletes),
     ("deleted-object-kept", Sabotage::DeletedObjectKept),
     ("revision-reused", Sabotage::RevisionReused),
-    ("guard-ignored", Sabotage::GuardIgnored),
-    ("fence-ignored", Sabotage::FenceIgnored),
+    ("guard-ignored", Sabotage::PreconditionIgnored),
+    ("fence-ignored", Sabotage::EpochIgnored),
     ("rejected-applied", Sabotage::RejectedApplied),
     ("transaction-split", Sabotage::TransactionSplit),
     ("minority-membership", Sabotage::MinorityMembership),

@@ -45,7 +45,7 @@ pub async fn start(
     let key = key.map_err(|source| NetworkError::File { path, source })?;
     let public_key = key.as_ref().map(PrivateKey::public_key);
     let config = OverlayConfig { stacks: cfg.stacks.clone(), interface: cfg.interface.clone(), key };
-    let overlay_guard = monitor.guard("overlay", |table| table == overlay::TABLE);
+    let overlay_drift = monitor.watch("overlay", |table| table == overlay::TABLE);
     let overlay = Overlay::open(kernel.clone(), Arc::new(config)).await.map_err(NetworkError::Node)?;
     let leases = Leases::open(&cfg.state_dir)?;
     let host_ports = leases.all().map(host_port_change).collect();
@@ -75,7 +75,7 @@ pub async fn start(
         pod_cidrs,
         nodes_without_key: register_nodes_without_key(&cfg.registry)?,
     };
-    tokio::spawn(controller.run(overlay, overlay_guard, shutdown.clone()));
+    tokio::spawn(controller.run(overlay, overlay_drift, shutdown.clone()));
     let cluster_cidrs = cfg.stacks.iter().map(|stack| stack.cluster_cidr).collect();
     let traffic =
         host_firewall::PodTraffic { cluster_cidrs, dns: services.dns_socket, api_ports: Vec::new() };
@@ -162,7 +162,7 @@ impl BuiltInNetwork {
         for lease in self.leases.lock().all() {
             self.attached.insert(self.link_config(lease), None);
         }
-        let repairs = self.attached.clone().keep_intact(self.kernel.clone(), monitor.routing_guard("pods"));
+        let repairs = self.attached.clone().keep_intact(self.kernel.clone(), monitor.watch_routing("pods"));
         tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(repairs));
     }
 

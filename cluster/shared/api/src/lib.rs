@@ -13,7 +13,7 @@
 //! - The definition of a kind is in its own file under `kinds/`; only `scale.rs` and `resource/` have rules for single kinds.
 //!
 //! Map of the files, in the order of request processing:
-//! - [`registry`], [`resource`]: the served resources, and the hooks of a kind (`Strategy`)
+//! - [`resource_set`], [`resource`]: the served resources, and the hooks of a kind (`Strategy`)
 //! - [`pipeline`]: the stages that the API server calls; [`context`]: their inputs besides the object
 //! - [`codec`]: decoding and encoding of objects; [`protobuf`]: protobuf encoding of the built-in kinds;
 //!   [`conversion`]: conversion of custom resources between versions; [`byte_string`], [`pem`]: base64 byte values
@@ -77,7 +77,7 @@ pub mod writes;
 pub use context::Ctx;
 pub use field::{FieldError, FieldErrorKind};
 pub use resource::Resource;
-pub use resource_set::Registry;
+pub use resource_set::ResourceSet;
 pub use responses::release::{kubernetes_version, trireme_version};
 pub use status::Status;
 pub use user::User;

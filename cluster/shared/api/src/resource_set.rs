@@ -1,4 +1,4 @@
-//! `Registry`: all resources that a server serves, as an immutable value.
+//! `ResourceSet`: all resources that a server serves, as an immutable value.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -35,9 +35,9 @@ const GROUP_ORDER: [&str; 23] = [
     "storagemigration.k8s.io",
 ];
 
-/// Cheap to clone. A change (of a CRD) creates a new registry.
+/// Cheap to clone. A change (of a CRD) creates a new resource set.
 #[derive(Clone, Default)]
-pub struct Registry {
+pub struct ResourceSet {
     all: Vec<Arc<Resource>>,
     by_plural: Arc<Index>,
     by_kind: Arc<Index>,
@@ -64,20 +64,20 @@ pub struct Group {
     pub versions: Vec<String>,
 }
 
-impl Registry {
+impl ResourceSet {
     /// Returns the built-in resources.
-    pub fn builtin() -> Registry {
+    pub fn builtin() -> ResourceSet {
         Self::of(kinds::TABLE.iter().map(|definition| Arc::new(definition.resource())).collect())
     }
 
     /// Built-in resources take precedence over custom ones with the same group and plural.
-    fn of(mut all: Vec<Arc<Resource>>) -> Registry {
+    fn of(mut all: Vec<Arc<Resource>>) -> ResourceSet {
         all.sort_by_cached_key(|r| order(r));
         let builtin: HashSet<(&str, &str)> =
             all.iter().filter(|r| r.custom.is_none()).map(|r| (&*r.group, &*r.plural)).collect();
         let hidden = |r: &Resource| r.custom.is_some() && builtin.contains(&(&*r.group, &*r.plural));
         let all: Vec<_> = all.iter().filter(|r| !hidden(r)).cloned().collect();
-        Registry { by_plural: index_by(&all, |r| &r.plural), by_kind: index_by(&all, |r| &r.kind), all }
+        ResourceSet { by_plural: index_by(&all, |r| &r.plural), by_kind: index_by(&all, |r| &r.kind), all }
     }
 
     /// Finds a resource by request path: group (empty for core), version, plural.
@@ -126,9 +126,9 @@ impl Registry {
         groups
     }
 
-    /// Returns a registry with the served versions of an Established CustomResourceDefinition, which replace its
+    /// Returns a resource set with the served versions of an Established CustomResourceDefinition, which replace its
     /// previous ones.
-    pub fn with_crd(&self, crd: &Value) -> Registry {
+    pub fn with_crd(&self, crd: &Value) -> ResourceSet {
         let name = text(crd, "metadata.name");
         let known = self.all.iter().filter_map(|r| r.custom.as_ref()).find(|c| c.definition == name);
         if known.is_some_and(|custom| kinds::has_same_resources(&custom.family, crd)) {
@@ -139,13 +139,13 @@ impl Registry {
         Self::of(all)
     }
 
-    /// Returns whether this is the same registry, unchanged.
-    pub fn is_same(&self, other: &Registry) -> bool {
+    /// Returns whether this is the same resource set, unchanged.
+    pub fn is_same(&self, other: &ResourceSet) -> bool {
         Arc::ptr_eq(&self.by_plural, &other.by_plural)
     }
 
-    /// Returns a registry without the resources of the definition `PLURAL.GROUP`.
-    pub fn without_crd(&self, name: &str) -> Registry {
+    /// Returns a resource set without the resources of the definition `PLURAL.GROUP`.
+    pub fn without_crd(&self, name: &str) -> ResourceSet {
         let others = self.others(name);
         if others.len() == self.all.len() { self.clone() } else { Self::of(others) }
     }
@@ -170,15 +170,15 @@ mod tests {
 
     #[test]
     fn all_builtin_kinds_are_registered() {
-        let registry = Registry::builtin();
-        assert_eq!(registry.iter().count(), 74);
-        assert_eq!(registry.groups().len(), 21);
-        let pods = registry.get("", "v1", "pods").unwrap();
+        let resource_set = ResourceSet::builtin();
+        assert_eq!(resource_set.iter().count(), 74);
+        assert_eq!(resource_set.groups().len(), 21);
+        let pods = resource_set.get("", "v1", "pods").unwrap();
         assert_eq!(pods.key("a", "b"), "/core/pods/a/b");
         assert!(pods.subresource("eviction").is_some());
-        let v1 = registry.get("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
+        let v1 = resource_set.get("autoscaling", "v1", "horizontalpodautoscalers").unwrap();
         assert!(v1.converts());
-        assert_eq!(registry.storage_of(v1).unwrap().version, "v2");
+        assert_eq!(resource_set.storage_of(v1).unwrap().version, "v2");
     }
 
     #[test]
@@ -191,10 +191,10 @@ mod tests {
                 "versions": [{"name": "v1", "served": true, "storage": true}, {"name": "v2", "served": true}],
             },
         });
-        let registry = Registry::builtin().with_crd(&crd);
-        let role = registry.get("rbac.authorization.k8s.io", "v1", "roles").unwrap();
+        let resource_set = ResourceSet::builtin().with_crd(&crd);
+        let role = resource_set.get("rbac.authorization.k8s.io", "v1", "roles").unwrap();
         assert!(role.custom.is_none());
-        assert!(registry.get("rbac.authorization.k8s.io", "v2", "roles").is_none());
-        assert_eq!(registry.iter().count(), Registry::builtin().iter().count());
+        assert!(resource_set.get("rbac.authorization.k8s.io", "v2", "roles").is_none());
+        assert_eq!(resource_set.iter().count(), ResourceSet::builtin().iter().count());
     }
 }

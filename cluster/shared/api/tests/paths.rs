@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use api::Registry;
+use api::ResourceSet;
 use api::schema::{Schema, Type};
 use regex::Regex;
 
@@ -100,7 +100,7 @@ struct Schemas {
 }
 
 static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
-    let mut kinds: Vec<_> = Registry::builtin().iter().map(|resource| resource.schema()).collect();
+    let mut kinds: Vec<_> = ResourceSet::builtin().iter().map(|resource| resource.schema()).collect();
     let subresources =
         [("autoscaling", "Scale"), ("policy", "Eviction"), ("authentication.k8s.io", "TokenRequest")];
     kinds.extend(subresources.map(|(group, kind)| api::schema::builtin(group, "v1", kind).expect(kind)));

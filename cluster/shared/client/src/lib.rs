@@ -7,7 +7,7 @@
 //!   a mixture of several. A component can store the result of its own write at once ([`Cache::record_write`]), so
 //!   that it never acts on a state older than its own last action.
 //! - A [`Queue`] gives a key to one worker at a time, and never loses a request to process a key.
-//! - Writes of a leader carry its epoch ([`fenced`]): a deposed leader cannot write.
+//! - Writes of a leader carry its epoch ([`with_epoch`]): a deposed leader cannot write.
 //! - Callers pass names as they are. [`Api`], [`Requests`] and [`CacheBuilder::named`] encode them.
 //! - A [`Recorder`] never blocks its caller.
 //!
@@ -60,7 +60,7 @@ pub use connect::{
     ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
 };
 pub use election::elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
-pub use election::epoch_client::{FENCE_HEADER, fenced};
+pub use election::epoch_client::{EPOCH_HEADER, with_epoch};
 pub use names::url_encode;
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};

@@ -39,13 +39,13 @@ pub struct Point {
 }
 
 #[derive(Debug, Default)]
-pub struct History {
+pub struct Series {
     last: Option<Reading>,
     older: VecDeque<Point>,
     recent: VecDeque<Point>,
 }
 
-impl History {
+impl Series {
     pub fn add(&mut self, now: Reading) {
         let Some(last) = self.last.replace(now).filter(|last| last.time < now.time) else { return };
         // A counter that is lower than before has begun again, as after a restart of the pod.
@@ -92,19 +92,19 @@ mod tests {
 
     #[test]
     fn points_are_rates_also_after_a_counter_restarts() {
-        let mut history = History::default();
+        let mut series = Series::default();
         [(0, 100.0), (1, 115.0), (1, 115.0), (2, 3.0)]
             .into_iter()
-            .for_each(|(step, cpu)| history.add(reading(step, cpu)));
+            .for_each(|(step, cpu)| series.add(reading(step, cpu)));
         let point = |time, cpu, memory| Point { time, cpu, memory, received: 10.0, sent: 0.0 };
-        assert_eq!(history.points(), [point(30, 0.5, 1.0), point(60, 0.1, 2.0)]);
+        assert_eq!(series.points(), [point(30, 0.5, 1.0), point(60, 0.1, 2.0)]);
     }
 
     #[test]
     fn a_day_is_kept_with_less_detail() {
-        let mut history = History::default();
-        (0..=6000).for_each(|step| history.add(reading(step, f64::from(step) * 15.0)));
-        let points = history.points();
+        let mut series = Series::default();
+        (0..=6000).for_each(|step| series.add(reading(step, f64::from(step) * 15.0)));
+        let points = series.points();
         assert_eq!(points.len(), OLDER_POINTS + RECENT_POINTS);
         assert_eq!(points[points.len() - 1].time - points[0].time, 86_400 - 300);
         assert!((points[0].cpu - 0.5).abs() < 1e-6 && points[0].memory == (points[0].time / 30) as f32);

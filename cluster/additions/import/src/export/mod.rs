@@ -6,7 +6,7 @@ mod replacements;
 
 use std::collections::BTreeSet;
 
-use api::Registry;
+use api::ResourceSet;
 use api::json::Value;
 use api::json::{remove, text};
 use jiff::Timestamp;
@@ -51,9 +51,9 @@ pub fn is_object_key(key: &str) -> bool {
 /// Converts objects, each with its key in the store.
 pub fn export(objects: Vec<(String, Value)>, now: Timestamp) -> Exported {
     let networks = Networks::of(objects.iter().map(|(_, object)| object), &[]);
-    let registry = Registry::builtin();
+    let resource_set = ResourceSet::builtin();
     let builtin: BTreeSet<String> =
-        registry.iter().filter_map(|resource| Some(split(&resource.key("", ""))?.0.to_owned())).collect();
+        resource_set.iter().filter_map(|resource| Some(split(&resource.key("", ""))?.0.to_owned())).collect();
     let mut report = Report::of_export();
     let mut rows = Vec::new();
     for (key, mut object) in objects {
@@ -121,10 +121,10 @@ mod tests {
 
     #[test]
     fn the_beta_versions_can_be_imported_again() {
-        let registry = Registry::builtin();
+        let resource_set = ResourceSet::builtin();
         for (resource, version) in BETA_VERSIONS {
             let (group, plural) = resource.split_once('/').unwrap();
-            let kind = &registry.get(group, "v1", plural).unwrap().kind;
+            let kind = &resource_set.get(group, "v1", plural).unwrap().kind;
             assert_eq!(crate::rules::current_version(version, kind), Some(format!("{group}/v1").as_str()));
         }
     }

@@ -6,7 +6,7 @@ use api::json::write_string;
 use api::json::{Map, Value, json};
 use api::json::{flag, has, items, text};
 use api::status::qualified;
-use api::{Registry, meta};
+use api::{ResourceSet, meta};
 use jiff::Timestamp;
 
 use super::entries::{self, Entry};
@@ -86,7 +86,7 @@ impl<'d> Deletion<'d> {
     }
 
     fn owner_key(&self, reference: &Value) -> Option<String> {
-        owner_key(&self.served.get().registry, self.key.namespace, reference)
+        owner_key(&self.served.get().resource_set, self.key.namespace, reference)
     }
 
     /// Returns the JSON of the entry, which contains the stored bytes of the object.
@@ -149,7 +149,7 @@ impl<'d> Deletion<'d> {
             counts.insert(self.key.name.to_owned(), json!(self.view.count(&format!("/{group}/{plural}/"))));
         }
         let served = self.served.get();
-        for resource in served.registry.iter().filter(|r| r.namespaced && self.key.is_for_namespace()) {
+        for resource in served.resource_set.iter().filter(|r| r.namespaced && self.key.is_for_namespace()) {
             let (group, plural) = (resource.storage.group.as_str(), resource.storage.plural.as_str());
             let prefix = resource.key(self.key.name, "");
             let count =
@@ -162,9 +162,9 @@ impl<'d> Deletion<'d> {
 }
 
 /// Returns the key of an owner of an object in `namespace`; `None` if its kind is unknown or cannot own that object.
-pub(super) fn owner_key(registry: &Registry, namespace: &str, reference: &Value) -> Option<String> {
+pub(super) fn owner_key(resource_set: &ResourceSet, namespace: &str, reference: &Value) -> Option<String> {
     let group = text(reference, "apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
-    let resource = registry.iter().find(|r| r.group == group && r.kind == text(reference, "kind"))?;
+    let resource = resource_set.iter().find(|r| r.group == group && r.kind == text(reference, "kind"))?;
     (!resource.namespaced || !namespace.is_empty()).then(|| resource.key(namespace, text(reference, "name")))
 }
 

@@ -7,7 +7,7 @@
 use api::json;
 use api::json::Value;
 use api::json::{items, remove, set, text};
-use store::{Guard, Op, Put};
+use store::{Op, Precondition, Put};
 
 use super::difference::{changed_parts, digest};
 use super::entries::{self, Entry};
@@ -109,7 +109,9 @@ pub(super) fn advance(
             .ops
             .push(Op::Put(Put { value: json::to_vec(&contents).into(), ..last.to_put(view.clock_ms())? }));
         // A purged entry must not come back.
-        additions.guards.push(Guard::AtRevision { key: last.key.to_string(), revision: last.revision });
+        additions
+            .preconditions
+            .push(Precondition::AtRevision { key: last.key.to_string(), revision: last.revision });
     }
     Ok(())
 }

@@ -191,7 +191,7 @@ impl History {
             trim::delete(store, of_object).await?;
             if self.limits.is_enabled() {
                 let put = self.purge_entry(of_object, user);
-                let txn = Txn { guards: Vec::new(), ops: vec![Op::Put(put)] };
+                let txn = Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] };
                 match store.propose(txn).await {
                     Err(error) if !self.may_have_caused(&error) => return Err(write_error_status(error)),
                     _ => {}
@@ -333,8 +333,10 @@ impl WriteRecorder for History {
             other => Some(other.clone()),
         };
         let has_entry = txn.ops.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(PREFIX)));
-        has_entry
-            .then(|| Txn { guards: txn.guards.clone(), ops: txn.ops.iter().filter_map(reduced).collect() })
+        has_entry.then(|| Txn {
+            preconditions: txn.preconditions.clone(),
+            ops: txn.ops.iter().filter_map(reduced).collect(),
+        })
     }
 
     /// Returns whether an entry may be the reason for an error. Pauses the history if space is short.

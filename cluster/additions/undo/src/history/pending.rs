@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use api::json::Value;
 use api::json::{items, text, texts};
-use api::{Registry, User, meta};
+use api::{ResourceSet, User, meta};
 
 use super::deletion::owner_key;
 use super::entries::{Entry, UID};
@@ -16,7 +16,7 @@ use registry::storage::{Object, View};
 /// dependants count after that. Reads all objects in the scope of the root, so callers must offload it.
 pub fn pending(
     view: &View,
-    registry: &Registry,
+    resource_set: &ResourceSet,
     admission: &Admission,
     root: &Entry,
     cascade: &[Entry],
@@ -26,7 +26,7 @@ pub fn pending(
     }
     let uids: HashSet<_> = cascade.iter().chain([root]).filter_map(|entry| entry.0.index(UID)).collect();
     let mut keys = Vec::new();
-    for (prefix, (group, plural)) in prefixes(registry, root.key().namespace) {
+    for (prefix, (group, plural)) in prefixes(resource_set, root.key().namespace) {
         let is_pending = |object: Value| {
             let owners = items(&object, "metadata.ownerReferences");
             has_history(group, plural, &object)
@@ -35,7 +35,7 @@ pub fn pending(
                 && owners.iter().any(|owner| uids.contains(text(owner, "uid")))
                 && !owners
                     .iter()
-                    .any(|owner| keeps_dependant(view, registry, meta::namespace(&object), owner))
+                    .any(|owner| keeps_dependant(view, resource_set, meta::namespace(&object), owner))
         };
         // The collector cannot delete an unreadable object.
         for object in view.range(&prefix, None).filter(|object| mentions(object, &uids)) {
@@ -48,9 +48,9 @@ pub fn pending(
 }
 
 /// Returns the group and plural of the resources with a history by their key prefix in a namespace, or in the whole cluster.
-fn prefixes<'r>(registry: &'r Registry, namespace: &str) -> BTreeMap<String, (&'r str, &'r str)> {
+fn prefixes<'r>(resource_set: &'r ResourceSet, namespace: &str) -> BTreeMap<String, (&'r str, &'r str)> {
     let mut prefixes = BTreeMap::new();
-    for resource in registry.iter().filter(|resource| resource.namespaced || namespace.is_empty()) {
+    for resource in resource_set.iter().filter(|resource| resource.namespaced || namespace.is_empty()) {
         let (group, plural) = (resource.storage.group.as_str(), resource.storage.plural.as_str());
         if has_history(group, plural, &Value::Null) {
             let prefix =
@@ -69,8 +69,8 @@ fn mentions(object: &Object, uids: &HashSet<&str>) -> bool {
 }
 
 /// Returns whether an owner is alive, orphans its dependants, or cannot be looked up.
-fn keeps_dependant(view: &View, registry: &Registry, namespace: &str, reference: &Value) -> bool {
-    let Some(key) = owner_key(registry, namespace, reference) else { return true };
+fn keeps_dependant(view: &View, resource_set: &ResourceSet, namespace: &str, reference: &Value) -> bool {
+    let Some(key) = owner_key(resource_set, namespace, reference) else { return true };
     let Some(owner) = view.get(&key) else { return false };
     let Ok(owner) = owner.parse_value() else { return true };
     let orphans = texts(&owner, "metadata.finalizers").any(|name| name == meta::ORPHAN);

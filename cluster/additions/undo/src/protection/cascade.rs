@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use api::Registry;
+use api::ResourceSet;
 use api::json::Value;
 use api::json::{text, texts};
 use api::meta::{ORPHAN, is_deleting};
@@ -28,7 +28,7 @@ enum Fate {
 
 /// Effects of one request.
 pub(super) struct Cascade<'a> {
-    pub registry: &'a Registry,
+    pub resource_set: &'a ResourceSet,
     /// Returns the object at a store key.
     pub read: &'a dyn Fn(&str) -> Option<Value>,
     /// Store keys of the objects that the request deletes.
@@ -103,7 +103,8 @@ impl Cascade<'_> {
         let mut takes_one = false;
         for owner in owners(object) {
             let group = text(owner, "apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
-            let resource = self.registry.iter().find(|r| r.group == group && r.kind == text(owner, "kind"));
+            let resource =
+                self.resource_set.iter().find(|r| r.group == group && r.kind == text(owner, "kind"));
             // The garbage collector keeps an object whose owner it cannot look up. A tenant can name any cluster-scoped
             // owner, so that link must not refuse a deletion: the collector orphans the object if it cannot delete it.
             let Some(resource) = resource.filter(|r| r.namespaced != namespace.is_empty()) else {
@@ -167,7 +168,7 @@ mod tests {
     #[test]
     fn deletions_take_dependants_contents_and_volumes() {
         let all = objects();
-        let registry = Registry::builtin();
+        let resource_set = ResourceSet::builtin();
         let a = "/core/configmaps/n/a";
         let b = "/core/configmaps/n/b";
         let contents = "a b child claim cycle-1 cycle-2 of-earlier of-unknown orphan orphaning shared volume";
@@ -183,7 +184,7 @@ mod tests {
             (&["/apiextensions.k8s.io/customresourcedefinitions/dbs.g.io"], false, "db".to_owned()),
         ] {
             let mut cascade = Cascade {
-                registry: &registry,
+                resource_set: &resource_set,
                 read: &|key| all.get(key).cloned(),
                 targets: &targets.iter().copied().collect(),
                 orphans: &|_| orphans,

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `markers/linked/NAMESPACE/KEY` | the object at `/KEY` has owners, or is the volume of a claim in NAMESPACE |
 //! | `markers/single/NAMESPACE/KEY` | only the deletion of its namespace or definition can take the object |
-//! | `changed/NAMESPACE` | written with each new linked marker; guards the deletions in the namespace |
+//! | `changed/NAMESPACE` | written with each new linked marker; a precondition of the deletions in the namespace |
 //!
 //! A marker is only a hint: the object decides. Imports and release 0.2 write no markers, so each server checks them when it
 //! starts.
@@ -17,7 +17,7 @@ use api::json::Value;
 use api::json::text;
 use base::Backoff;
 use bytes::Bytes;
-use store::{Guard, Op, Put, Txn};
+use store::{Op, Precondition, Put, Txn};
 
 use super::rules::{KeyParts, is_protected, owners, reclaiming_claim};
 use registry::failure::write_error_status;
@@ -83,9 +83,9 @@ pub(super) fn replace(view: &View, old: Option<Marker>, new: Option<Marker>, add
     additions.ops.push(put(new.0));
 }
 
-/// Returns the guard that no object in the namespace got a linked marker after the view.
-pub(super) fn unchanged(view: &View, namespace: &str) -> Guard {
-    guard(view, format!("{CHANGED}{namespace}"))
+/// Returns the precondition that no object in the namespace got a linked marker after the view.
+pub(super) fn unchanged(view: &View, namespace: &str) -> Precondition {
+    precondition(view, format!("{CHANGED}{namespace}"))
 }
 
 /// Adds the operation that removes the key of [`unchanged`], for a namespace that is deleted.
@@ -93,16 +93,16 @@ pub(super) fn forget_namespace(view: &View, namespace: &str, additions: &mut Txn
     delete(view, format!("{CHANGED}{namespace}"), additions);
 }
 
-fn guard(view: &View, key: String) -> Guard {
+fn precondition(view: &View, key: String) -> Precondition {
     match view.get(&key) {
-        Some(found) => Guard::AtRevision { key, revision: found.revision },
-        None => Guard::Absent { key },
+        Some(found) => Precondition::AtRevision { key, revision: found.revision },
+        None => Precondition::Absent { key },
     }
 }
 
 fn delete(view: &View, key: String, additions: &mut TxnAdditions) {
     if view.get(&key).is_some() {
-        additions.guards.push(guard(view, key.clone()));
+        additions.preconditions.push(precondition(view, key.clone()));
         additions.ops.push(Op::Delete { key });
     }
 }
@@ -152,9 +152,10 @@ fn find_suspects(view: &View) -> Vec<Suspect> {
 
 fn correction(view: &View, (key, marker): &Suspect) -> Result<Txn, Status> {
     let object = view.get(key).map(|object| object.parse_value()).transpose()?;
-    let mut additions = TxnAdditions { guards: vec![guard(view, key.clone())], ops: Vec::new() };
+    let mut additions =
+        TxnAdditions { preconditions: vec![precondition(view, key.clone())], ops: Vec::new() };
     replace(view, marker.clone(), object.and_then(|object| Marker::for_object(key, &object)), &mut additions);
-    Ok(Txn { guards: additions.guards, ops: additions.ops })
+    Ok(Txn { preconditions: additions.preconditions, ops: additions.ops })
 }
 
 async fn repair(store: &Store, suspect: &Suspect) -> Result<(), Status> {

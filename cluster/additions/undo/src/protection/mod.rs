@@ -1,7 +1,7 @@
 //! DeleteProtection: refuses to delete an object with the annotation [`DELETE_PROTECTION`], or another whose deletion would
 //! take it, or the volume of a protected claim.
 //!
-//! An acknowledged protection holds on every server: a deletion is guarded by the revisions of the object and of its
+//! An acknowledged protection holds on every server: a deletion is conditional on the revisions of the object and of its
 //! namespace's markers, or else decided on a linearizable view. The deletions of controllers are checked like any other, so
 //! an object that is protected in the middle of a cascade stays, too.
 //!
@@ -21,7 +21,7 @@ use api::json::texts;
 use api::meta::{self, ORPHAN};
 use api::status::Cause;
 use api::writes::delete::{DeleteOptions, Deletion, before_delete};
-use api::{Registry, Status, User};
+use api::{ResourceSet, Status, User};
 
 use cascade::{Cascade, Known};
 pub use lifting::{keep_in_rollback, warn_if_lifted};
@@ -81,7 +81,7 @@ pub async fn check_deletion(
         let protected = rules::is_protected(&old.object.key, &old.value).then(|| old.object.key.to_string());
         let targets = BTreeSet::from([&*old.object.key]);
         if write.storage.namespaced && !write.dry_run {
-            additions.guards.push(markers::unchanged(view, write.namespace));
+            additions.preconditions.push(markers::unchanged(view, write.namespace));
             request.check(view, &targets, Vec::from_iter(protected)).await?;
         } else {
             request.check_objects(&handles.store.fresh_view().await?, &targets).await?;
@@ -132,7 +132,7 @@ pub fn count_unprotected(handles: &Handles, view: &View, user: &User, keys: &[St
         let targets = BTreeSet::from([key]);
         let candidates = Marker::candidates(view, KeyParts::parse(key).namespace);
         protected_claims(view, &targets).is_ok_and(|claims| !claims.is_empty())
-            || !protected_among(&candidates, &served.registry, view, user, &targets, &orphans).is_empty()
+            || !protected_among(&candidates, &served.resource_set, view, user, &targets, &orphans).is_empty()
     };
     let is_refused = |at: usize, key: &str| {
         let object = read(view, key).unwrap_or_default();
@@ -145,14 +145,14 @@ pub fn count_unprotected(handles: &Handles, view: &View, user: &User, keys: &[St
 /// Returns the keys of the first protected candidates that a deletion would take. See [`Cascade`] for the arguments.
 fn protected_among(
     candidates: &[Marker],
-    registry: &Registry,
+    resource_set: &ResourceSet,
     view: &View,
     user: &User,
     targets: &BTreeSet<&str>,
     orphans: &dyn Fn(&Value) -> bool,
 ) -> Vec<String> {
     let mut cascade =
-        Cascade { registry, read: &|key| read(view, key), targets, orphans, known: Known::default() };
+        Cascade { resource_set, read: &|key| read(view, key), targets, orphans, known: Known::default() };
     let taken = candidates.iter().filter(|marker| match marker.is_linked() {
         true => cascade.takes(marker.object_key()),
         false => cascade.takes_container(marker.object_key(), 0),
@@ -264,7 +264,7 @@ impl DeleteRequest<'_> {
                 Ok(Deletion::Pending) => texts(object, "metadata.finalizers").any(|name| name == ORPHAN),
                 Ok(Deletion::Remove) | Err(_) => false,
             };
-        protected_among(candidates, &served.registry, view, user, targets, &orphans)
+        protected_among(candidates, &served.resource_set, view, user, targets, &orphans)
     }
 
     /// Returns the protected objects and the remedy, for a refusal. It names only objects that the user may read.

@@ -1,6 +1,6 @@
 //! Executes a plan, one stage after the other.
 //!
-//! A failure ends it before the next stage, so nothing runs without its guards or its data. If only configuration was created
+//! A failure ends it before the next stage, so nothing runs without its restrictions or its data. If only configuration was created
 //! until then, that is deleted again. Data is never deleted: after that point, repeating the restore continues it.
 
 use std::collections::HashMap;

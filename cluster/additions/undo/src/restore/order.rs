@@ -1,6 +1,6 @@
 //! The order in which objects are created.
 //!
-//! Guards come before anything that runs. Objects come before the controllers that would create their own instead: an operator
+//! Restrictions come before anything that runs. Objects come before the controllers that would create their own instead: an operator
 //! must find its old password, and a StatefulSet its old claims.
 
 use std::collections::HashMap;
@@ -48,7 +48,7 @@ pub(super) enum Stage {
 }
 
 /// Returns whether a resource, named with its group, restricts other objects.
-pub(super) fn is_guard(resource: &str) -> bool {
+pub(super) fn is_restriction(resource: &str) -> bool {
     !resource.ends_with(".rbac.authorization.k8s.io")
         && GUARD_WORDS.iter().any(|word| resource.contains(word))
 }
@@ -69,7 +69,7 @@ pub(super) fn stage(name: &ObjectName) -> Stage {
         | ("batch", _)
         | ("", "replicationcontrollers") => Stage::Workloads,
         ("gateway.networking.k8s.io", "gateways") | ("networking.k8s.io", "ingresses") => Stage::Custom(0),
-        _ if is_guard(&qualified(&name.resource, &name.group)) => Stage::Policies,
+        _ if is_restriction(&qualified(&name.resource, &name.group)) => Stage::Policies,
         _ if is_built_in => Stage::Configuration,
         _ => Stage::Custom(0),
     }

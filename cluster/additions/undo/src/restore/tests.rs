@@ -57,7 +57,7 @@ fn names(steps: &[Step]) -> String {
 }
 
 #[test]
-fn guards_and_data_precede_all_that_runs_and_derived_objects_are_skipped() {
+fn restrictions_and_data_precede_all_that_runs_and_derived_objects_are_skipped() {
     let deleted = shop([
         object("prometheuses.example.com/operated", json!({})),
         object("statefulsets.apps/db", owned_by("Prometheus", "operated")),
@@ -79,7 +79,7 @@ fn guards_and_data_precede_all_that_runs_and_derived_objects_are_skipped() {
 }
 
 #[test]
-fn a_lost_guard_blocks_the_restore() {
+fn a_lost_restriction_blocks_the_restore() {
     for (address, needs) in
         [("networkpolicies.networking.k8s.io/a", 1), ("limitranges/a", 1), ("secrets/a", 0)]
     {

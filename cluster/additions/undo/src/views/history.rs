@@ -58,7 +58,7 @@ pub async fn deletion(history: &History, request: &ViewRequest<'_>) -> Result<Va
     let mut withheld = BTreeMap::<String, u64>::new();
     let (pending, found) = offload::run(SEARCH_BYTES, || {
         let (found, served) = (cascade(&view, &root), request.writer.served.get());
-        (history::pending(&view, &served.registry, &request.writer.admission, &root, &found), found)
+        (history::pending(&view, &served.resource_set, &request.writer.admission, &root, &found), found)
     });
     for entry in found {
         let key = entry.key();
@@ -117,7 +117,7 @@ pub(super) fn is_for_namespace(info: &RequestInfo) -> bool {
 
 /// Returns the key of the object in the path. Refuses a path with another scope: it was authorized for another object.
 pub(super) fn object_key(served: &ServedCell, view: &View, info: &RequestInfo) -> Result<String, Status> {
-    let find = || served.get().registry.preferred(&info.group, &info.resource).cloned();
+    let find = || served.get().resource_set.preferred(&info.group, &info.resource).cloned();
     let resource = find().or_else(|| {
         served.refresh(view);
         find()

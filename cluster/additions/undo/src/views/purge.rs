@@ -176,7 +176,7 @@ fn with_dependants(view: &View, info: &RequestInfo, purged: &[Entry]) -> Vec<Ent
 
 /// Returns the deletions of claims whose owner had the kind and name of the object, or was a pod of that StatefulSet.
 fn claims_by_owner_name(request: &ViewRequest<'_>, view: &View, info: &RequestInfo) -> Vec<Entry> {
-    let resource = request.writer.served.get().registry.preferred(&info.group, &info.resource).cloned();
+    let resource = request.writer.served.get().resource_set.preferred(&info.group, &info.resource).cloned();
     let is_object = |owner: &Value| match text(owner, "kind") {
         "Pod" if info.resource == "statefulsets" => text(owner, "name")
             .rsplit_once('-')

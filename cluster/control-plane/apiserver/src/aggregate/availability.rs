@@ -147,7 +147,7 @@ pub(super) async fn write_condition(
     availability: &Availability,
 ) -> Result<(), Status> {
     let serving = aggregator.writer.served.get();
-    let kind = serving.registry.get("apiregistration.k8s.io", "v1", "apiservices");
+    let kind = serving.resource_set.get("apiregistration.k8s.io", "v1", "apiservices");
     let kind = kind.ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let mut write = server_write(kind, "", &user);

@@ -62,7 +62,7 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
         Some(shown)
     };
     let groups = all(&served, &table);
-    let document = discovery::aggregated(&served.registry, &groups, version);
+    let document = discovery::aggregated(&served.resource_set, &groups, version);
     let document = Bytes::from(served.runtime_config.filter_aggregated(document).to_string());
     *cache = Some(CachedDocument { served, generation, document: document.clone() });
     document

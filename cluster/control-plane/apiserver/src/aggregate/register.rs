@@ -179,7 +179,7 @@ fn is_managed(object: &Value, existed_at_start: bool, synced: bool) -> bool {
 
 async fn apply(aggregator: &Arc<Aggregator>, action: Action) -> Result<(), Status> {
     let serving = aggregator.writer.served.get();
-    let kind = serving.registry.get("apiregistration.k8s.io", "v1", "apiservices");
+    let kind = serving.resource_set.get("apiregistration.k8s.io", "v1", "apiservices");
     let kind = kind.ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let write = &server_write(kind, "", &user);
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn every_builtin_group_version_gets_an_api_service() {
-        let wanted = desired_api_services(api::Registry::builtin().iter());
+        let wanted = desired_api_services(api::ResourceSet::builtin().iter());
         assert_eq!(
             wanted["v1."].spec,
             json!({"version": "v1", "groupPriorityMinimum": 18000, "versionPriority": 1})

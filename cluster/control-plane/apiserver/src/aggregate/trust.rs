@@ -92,7 +92,7 @@ fn desired_data(aggregator: &Aggregator, view: &View, data: &Map) -> Map {
 
 async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
     let serving = aggregator.writer.served.get();
-    let maps = serving.registry.get("", "v1", "configmaps").ok_or_else(Status::no_such_path)?;
+    let maps = serving.resource_set.get("", "v1", "configmaps").ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let write = &server_write(maps, NAMESPACE, &user);
     let view = aggregator.writer.store.fresh_view().await?;

@@ -141,7 +141,7 @@ async fn ensure(writer: &Writer, plural: &'static str, object: &Value) -> Result
         None => (String::new(), "v1".to_owned()),
     };
     let serving = writer.served.get();
-    let Some(resource) = serving.registry.get(&group, &version, plural) else {
+    let Some(resource) = serving.resource_set.get(&group, &version, plural) else {
         return Err(Status::internal(format!("{group}/{version} {plural} is not served")));
     };
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();

@@ -91,7 +91,7 @@ impl Eviction<'_> {
         };
         let key = format!("{BUDGET_PREFIX}{}/{name}", self.write.namespace);
         let stored = Stored::read(&self.view, &key)?.expect("the budget was found in this view");
-        additions.guards.push(stored.guard());
+        additions.preconditions.push(stored.precondition());
         if is_counted {
             let mut next = stored.value;
             let allowed = next["status"]["disruptionsAllowed"].as_i64().unwrap_or(0);
@@ -99,7 +99,7 @@ impl Eviction<'_> {
             next["status"]["disruptedPods"][self.name] = api::meta::time(now).into();
             let serving = self.writer.served.get();
             let kind = serving
-                .registry
+                .resource_set
                 .get("policy", "v1", "poddisruptionbudgets")
                 .ok_or_else(Status::no_such_path)?;
             additions.ops.push(Op::Put(encoded(kind, key, &next)?));

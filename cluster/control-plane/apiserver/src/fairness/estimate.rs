@@ -24,7 +24,7 @@ pub(super) async fn estimate_list(
         return WorkEstimate::ONE;
     }
     let served = served.get();
-    let Some(resource) = served.registry.get(&info.group, &info.version, &info.resource) else {
+    let Some(resource) = served.resource_set.get(&info.group, &info.version, &info.resource) else {
         return WorkEstimate::ONE;
     };
     let Ok(view) = store.local_view().await else { return WorkEstimate::ONE };

@@ -85,8 +85,9 @@ impl PeerSender {
         let value = api::json::Value::from(message).to_string().into();
         let put = Put { key, value, ttl: Some(KEY_TTL), ..Put::default() };
         // Like the writes of Leases, which would take its place, the entry may use the reserve of a full disk.
-        let outcome =
-            store.propose_with(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }, Priority::High).await;
+        let outcome = store
+            .propose_with(Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] }, Priority::High)
+            .await;
         outcome.inspect_err(|error| tracing::debug!(%error, "cannot commit a message to the servers")).is_ok()
     }
 }

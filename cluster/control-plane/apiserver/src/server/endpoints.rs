@@ -45,7 +45,7 @@ pub(super) async fn run(
         () = stop.cancelled() => {}
     }
     // Removes the endpoint at once, instead of when the key expires.
-    let leave = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Delete { key }] });
+    let leave = store.propose(Txn { preconditions: Vec::new(), ops: vec![Op::Delete { key }] });
     if let Ok(Err(error)) = tokio::time::timeout(Duration::from_secs(1), leave).await {
         tracing::debug!(%error, "cannot remove the registration of this server");
     }
@@ -180,7 +180,7 @@ async fn create_or_update(
     field: &str,
 ) -> Result<(), Status> {
     let serving = writer.served.get();
-    let resource = serving.registry.get(group, "v1", plural).ok_or_else(Status::no_such_path)?;
+    let resource = serving.resource_set.get(group, "v1", plural).ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let write = &server_write(resource, "default", &user);
     if writer.store.fresh_view().await?.get(&write.key("kubernetes")).is_none() {

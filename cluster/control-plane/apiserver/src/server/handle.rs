@@ -158,7 +158,7 @@ fn metric_labels(
     query: &Query,
 ) -> RequestLabels {
     let served = served.get();
-    let resource = served.registry.get(&info.group, &info.version, &info.resource);
+    let resource = served.resource_set.get(&info.group, &info.version, &info.resource);
     let serves = |r: &Resource| {
         info.subresource.is_empty()
             || info.view == Some(View::Purge)

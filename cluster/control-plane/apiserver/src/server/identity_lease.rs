@@ -56,7 +56,7 @@ async fn renew(
     let user = User::server();
     let now = Timestamp::now();
     let resource =
-        served.registry.get("coordination.k8s.io", "v1", "leases").ok_or_else(Status::no_such_path)?;
+        served.resource_set.get("coordination.k8s.io", "v1", "leases").ok_or_else(Status::no_such_path)?;
     let write = &server_write(resource, "kube-system", &user);
     let view = writer.store.local_view().await?;
     let exists = view.get(&write.key(name)).is_some();

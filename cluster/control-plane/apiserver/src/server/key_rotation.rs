@@ -319,7 +319,7 @@ async fn update_config_map(
     let mut data = json!({});
     if writer.store.local_view().await?.get(&format!("{CONFIG_MAPS}{name}")).is_none() && edit(&mut data) {
         let serving = writer.served.get();
-        let kind = serving.registry.preferred("", "configmaps").ok_or_else(Status::no_such_path)?;
+        let kind = serving.resource_set.preferred("", "configmaps").ok_or_else(Status::no_such_path)?;
         let user = User::server();
         let write = server_write(kind, NAMESPACE, &user);
         let object = json!({

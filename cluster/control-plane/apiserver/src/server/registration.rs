@@ -11,7 +11,7 @@ use api::annotations::reserved_addresses::ReservedAddresses;
 use api::json::{Value, json};
 use parking_lot::Mutex;
 use registry::storage::{Revision, Store};
-use store::{AlignedTimer, Guard, Op, Put, Txn};
+use store::{AlignedTimer, Op, Precondition, Put, Txn};
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -104,7 +104,7 @@ async fn renew(
             value["disk"] = json!(disk);
             let ttl = Some(if is_heard { LONG_TTL } else { TTL });
             let put = Put { key: key.to_owned(), value: value.to_string().into(), ttl, ..Put::default() };
-            let outcome = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await;
+            let outcome = store.propose(Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] }).await;
             let outcome = outcome.inspect_err(|error| tracing::debug!(%error, "cannot register this server"));
             written = (is_heard && outcome.is_ok()).then(|| (Instant::now(), free));
         };
@@ -152,9 +152,9 @@ async fn remove_silent(store: &Store, heartbeats: &ServerHeartbeats) {
         for (key, revision) in stored {
             let mut silence = earlier.remove(&key).unwrap_or_default();
             if silence.check(revision, heartbeats.last(&Renewed::Registration { key: key.clone() })) {
-                let guards = vec![Guard::AtRevision { key: key.clone(), revision }];
+                let preconditions = vec![Precondition::AtRevision { key: key.clone(), revision }];
                 if let Err(error) =
-                    store.propose(Txn { guards, ops: vec![Op::Delete { key: key.clone() }] }).await
+                    store.propose(Txn { preconditions, ops: vec![Op::Delete { key: key.clone() }] }).await
                 {
                     tracing::debug!(%error, %key, "cannot remove the registration of a server");
                 }

@@ -10,7 +10,7 @@ use api::{Resource, Status};
 use bytes::Bytes;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
-use store::Guard;
+use store::Precondition;
 
 use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
@@ -23,8 +23,8 @@ use registry::served::{API_SERVICES, DEFINITIONS, is_outdated_definition};
 use registry::storage::{Store, View};
 use registry::write::{Operation, Write};
 
-/// Header of a leader's write with the lease that fences it: `NAMESPACE/LEASE/EPOCH`.
-const FENCE_HEADER: &str = "trireme-fence";
+/// Header of a leader's write with its Lease and epoch: `NAMESPACE/LEASE/EPOCH`.
+const EPOCH_HEADER: &str = "trireme-fence";
 
 /// An authorized request with its resource.
 pub(crate) struct Call {
@@ -36,7 +36,7 @@ pub(crate) struct Call {
     /// In the version that is stored.
     pub storage: Arc<Resource>,
     pub accept: Negotiated,
-    fence: Option<Guard>,
+    epoch: Option<Precondition>,
     is_repeatable: AtomicBool,
 }
 
@@ -48,11 +48,11 @@ impl Call {
         let info = &request.info;
         let find = || {
             let serving = writer.served.get();
-            let resource = serving.registry.get(&info.group, &info.version, &info.resource)?.clone();
+            let resource = serving.resource_set.get(&info.group, &info.version, &info.resource)?.clone();
             if request.peer.address.is_some() && !serving.runtime_config.allows(&resource) {
                 return None;
             }
-            let storage = serving.registry.storage_of(&resource).unwrap_or(&resource).clone();
+            let storage = serving.resource_set.storage_of(&resource).unwrap_or(&resource).clone();
             Some((resource, storage))
         };
         let (resource, storage) = match find() {
@@ -74,7 +74,7 @@ impl Call {
             true => accept.unwrap_or(Negotiated::JSON),
             false => accept?,
         };
-        let fence = fence_of(&request)?;
+        let epoch = epoch_precondition(&request)?;
         Ok(Call {
             writer: writer.clone(),
             request,
@@ -82,7 +82,7 @@ impl Call {
             resource,
             storage,
             accept,
-            fence,
+            epoch,
             is_repeatable: AtomicBool::new(true),
         })
     }
@@ -105,7 +105,7 @@ impl Call {
         let serving = self.writer.served.get();
         let info = &self.request.info;
         let resource = serving
-            .registry
+            .resource_set
             .get(&info.group, &info.version, &info.resource)
             .ok_or_else(Status::no_such_path)?;
         check_scope(resource, info)?;
@@ -169,7 +169,7 @@ impl Call {
             user: &self.user,
             manager,
             dry_run: self.request.query.dry_run()?,
-            fence: self.fence.as_ref(),
+            epoch: self.epoch.as_ref(),
             request: Some(&self.request.stage_results.context),
         })
     }
@@ -393,16 +393,16 @@ fn check_scope(resource: &Resource, info: &RequestInfo) -> Result<(), Status> {
     }
 }
 
-/// Returns the guard that the writer still holds its lease; `None` for writes without a fence.
-pub(crate) fn fence_of(request: &Request) -> Result<Option<Guard>, Status> {
-    let header = request.header(FENCE_HEADER);
+/// Returns the precondition that the writer still holds its lease; `None` for writes without an epoch.
+pub(crate) fn epoch_precondition(request: &Request) -> Result<Option<Precondition>, Status> {
+    let header = request.header(EPOCH_HEADER);
     if header.is_empty() {
         return Ok(None);
     }
     let mut parts = header.splitn(3, '/');
     let (Some(namespace), Some(lease), Some(epoch)) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(Status::bad_request(format!("{FENCE_HEADER}: expected NAMESPACE/LEASE/EPOCH")));
+        return Err(Status::bad_request(format!("{EPOCH_HEADER}: expected NAMESPACE/LEASE/EPOCH")));
     };
     let epoch = percent_decode_str(epoch).decode_utf8_lossy().into_owned();
-    Ok(Some(Guard::Lease { key: format!("/coordination.k8s.io/leases/{namespace}/{lease}"), epoch }))
+    Ok(Some(Precondition::Lease { key: format!("/coordination.k8s.io/leases/{namespace}/{lease}"), epoch }))
 }

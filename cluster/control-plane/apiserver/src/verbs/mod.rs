@@ -18,7 +18,7 @@ mod sent;
 pub(crate) mod update;
 pub(crate) mod watch;
 
-pub(crate) use call::{Call, fence_of};
+pub(crate) use call::{Call, epoch_precondition};
 pub(crate) use create::create;
 pub(crate) use delete::{delete, delete_collection};
 pub(crate) use encoding_cache::EncodingCache;

@@ -6,7 +6,7 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
 };
 use api::{
-    Registry, admission::policy::expression_warnings,
+    ResourceSet, admission::policy::expression_warnings,
     kinds::api_objects::custom_resource_definition::is_served,
 };
 use client::{Api, ObjectKey};
@@ -39,8 +39,8 @@ impl Controller for PolicyStatusController {
         let Some(policy) = cache.get("", &key.name).filter(|policy| is_unchecked(policy)) else {
             return Ok(None);
         };
-        let registry = served_resources(&self.context.client).await?;
-        let next = checked(&policy, &registry).map_err(kube::Error::SerdeError)?;
+        let resource_set = served_resources(&self.context.client).await?;
+        let next = checked(&policy, &resource_set).map_err(kube::Error::SerdeError)?;
         let api: Api<ValidatingAdmissionPolicy> = Api::all(self.context.client.clone());
         let parameters = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
         if let Some(written) = ignore_not_found(api.replace_status(&key.name, &parameters, &next).await)? {
@@ -57,24 +57,24 @@ fn is_unchecked(policy: &ValidatingAdmissionPolicy) -> bool {
 }
 
 /// Returns all resources with their schemas, including custom ones.
-async fn served_resources(client: &Client) -> Result<Registry, kube::Error> {
+async fn served_resources(client: &Client) -> Result<ResourceSet, kube::Error> {
     let api: Api<DynamicObject> = Api::all_with(client.clone(), &definitions());
-    let mut registry = Registry::builtin();
+    let mut resource_set = ResourceSet::builtin();
     let definitions = api.list(&ListParams::default()).await?.items;
     for definition in definitions.into_iter().filter(|definition| is_served(&definition.data.clone().into()))
     {
         let definition = api::json::to_value(definition).map_err(kube::Error::SerdeError)?;
-        registry = registry.with_crd(&definition);
+        resource_set = resource_set.with_crd(&definition);
     }
-    Ok(registry)
+    Ok(resource_set)
 }
 
 /// Returns the policy with the result of its check.
 fn checked(
     policy: &ValidatingAdmissionPolicy,
-    registry: &Registry,
+    resource_set: &ResourceSet,
 ) -> Result<ValidatingAdmissionPolicy, serde_json::Error> {
-    let warnings = expression_warnings(&api::json::to_value(policy)?, registry);
+    let warnings = expression_warnings(&api::json::to_value(policy)?, resource_set);
     let mut next = policy.clone();
     let status = next.status.get_or_insert_default();
     status.observed_generation = policy.metadata.generation;
@@ -107,13 +107,13 @@ mod tests {
                 },
             }))
         };
-        let registry = Registry::builtin();
+        let resource_set = ResourceSet::builtin();
         let good = policy("object.spec.replicas > 1");
         assert!(is_unchecked(&good));
-        let next = checked(&good, &registry).unwrap();
+        let next = checked(&good, &resource_set).unwrap();
         assert!(!is_unchecked(&next));
         assert_eq!(next.status.unwrap().type_checking, Some(TypeChecking::default()));
-        let next = checked(&policy("object.spec.copies > 1"), &registry).unwrap();
+        let next = checked(&policy("object.spec.copies > 1"), &resource_set).unwrap();
         let warnings = next.status.unwrap().type_checking.unwrap().expression_warnings.unwrap();
         assert_eq!(warnings[0].field_ref, "spec.validations[0].expression");
     }

@@ -1,7 +1,7 @@
 //! Built-in resources.
 
-use api::Registry;
+use api::ResourceSet;
 use std::sync::LazyLock;
 
-/// Registry of the built-in resources, created once.
-pub(crate) static BUILTIN: LazyLock<Registry> = LazyLock::new(Registry::builtin);
+/// ResourceSet of the built-in resources, created once.
+pub(crate) static BUILTIN: LazyLock<ResourceSet> = LazyLock::new(ResourceSet::builtin);

@@ -33,7 +33,7 @@ const DEFAULT_LIMIT: i32 = 10;
 
 /// Revisions of one owner.
 #[derive(Debug)]
-pub(crate) struct History {
+pub(crate) struct Revisions {
     /// Revision of the current template; it may not have been created yet.
     pub current: ControllerRevision,
     /// Write that is required for it.
@@ -91,7 +91,7 @@ pub(crate) fn construct_history<K: Resource<DynamicType = ()>>(
     template: &PodTemplateSpec,
     collisions: Option<i32>,
     mut revisions: Vec<Arc<ControllerRevision>>,
-) -> History {
+) -> Revisions {
     revisions.sort_by_key(|revision| (revision.revision, name(&revision.metadata).to_owned()));
     let last = revisions.last().map_or(0, |revision| revision.revision);
     let same = |revision: &Arc<ControllerRevision>| {
@@ -104,7 +104,7 @@ pub(crate) fn construct_history<K: Resource<DynamicType = ()>>(
             current.revision = last + 1;
             Write::Renumber
         });
-        return History { current, write, others: revisions };
+        return Revisions { current, write, others: revisions };
     }
     let hash = template_hash(template, collisions);
     let mut labels: Labels = template.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
@@ -123,10 +123,10 @@ pub(crate) fn construct_history<K: Resource<DynamicType = ()>>(
         data: Some(RawExtension(revision_data(template))),
         revision: last + 1,
     };
-    History { current, write: Some(Write::Create), others: revisions }
+    Revisions { current, write: Some(Write::Create), others: revisions }
 }
 
-impl History {
+impl Revisions {
     /// Returns the part of a DaemonSet's `limit` that is left for unused revisions: old ones in use count, too.
     pub fn limit_of_unused(&self, limit: Option<i32>, hashes_in_use: &BTreeSet<String>) -> i32 {
         let used = self.others.iter().filter(|revision| hashes_in_use.contains(hash_of(revision))).count();

@@ -1,6 +1,6 @@
 //! Options of a write that describe its namespace. `trireme undo` sets them.
 //!
-//! - `namespaceUID` is a precondition. It holds at the commit, because a create is guarded by the namespace's revision.
+//! - `namespaceUID` is a precondition. It holds at the commit, because a create is conditional on the namespace's revision.
 //! - `assumedNamespace` gives a dry run the labels and annotations of a namespace that does not exist yet.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use api::json::json;
 use api::status::Cause;
 use api::writes::steps::{default, prepare_create, validate_create};
-use api::{Ctx, Registry, Status};
+use api::{Ctx, ResourceSet, Status};
 use serde::Deserialize;
 use store::Put;
 
@@ -52,7 +52,7 @@ pub(crate) fn with_expected_namespace(
     if existing.is_some() || !write.storage.namespaced {
         return Ok(view);
     }
-    let objects = new_namespace(&served.get().registry, write, metadata)?;
+    let objects = new_namespace(&served.get().resource_set, write, metadata)?;
     Ok(view.assuming(&objects))
 }
 
@@ -72,12 +72,13 @@ fn check_uid(write: &Write<'_>, namespace: Option<&Stored>, expected: &str) -> R
 
 /// Returns the objects that the creation of the namespace would store.
 fn new_namespace(
-    registry: &Registry,
+    resource_set: &ResourceSet,
     write: &Write<'_>,
     metadata: AssumedMetadata,
 ) -> Result<Vec<Put>, Status> {
-    let namespaces =
-        registry.get("", "v1", "namespaces").ok_or_else(|| Status::internal("namespaces are not served"))?;
+    let namespaces = resource_set
+        .get("", "v1", "namespaces")
+        .ok_or_else(|| Status::internal("namespaces are not served"))?;
     let name = write.namespace;
     let mut namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     for (field, pairs) in [("labels", metadata.labels), ("annotations", metadata.annotations)] {
@@ -89,6 +90,6 @@ fn new_namespace(
     prepare_create(namespaces, &mut namespace, &Ctx { namespace: None, ..write.ctx() })?;
     validate_create(namespaces, &namespace)?;
     let mut objects = vec![encoded(namespaces, namespaces.key("", name), &namespace)?];
-    objects.extend(default_account(registry, write, name)?);
+    objects.extend(default_account(resource_set, write, name)?);
     Ok(objects)
 }

@@ -113,7 +113,7 @@ impl Admission {
             Some(error) => Err(error.clone()),
             None => configured::policy::check_keys(
                 &configured.policies,
-                &self.handles.served.get().registry,
+                &self.handles.served.get().resource_set,
                 view,
             ),
         }
@@ -166,7 +166,7 @@ impl Admission {
     /// Sets the fields that only the server may set, after clients' values for them were removed.
     pub fn complete(&self, write: &Write<'_>, view: &View, object: &mut Value, old: Option<&Value>) {
         if write.storage.group == "apiextensions.k8s.io" && write.subresource.is_none() {
-            checks::definition::complete(&self.handles.served.get().registry, write, view, object, old);
+            checks::definition::complete(&self.handles.served.get().resource_set, write, view, object, old);
         }
     }
 

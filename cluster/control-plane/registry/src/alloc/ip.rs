@@ -8,7 +8,7 @@ use api::writes::steps::{default, prepare_create};
 use api::{Ctx, Resource, Status};
 use ipnet::IpNet;
 use rand::RngExt;
-use store::{Guard, Op, Put};
+use store::{Op, Precondition, Put};
 
 use super::{Ranges, invalid};
 use crate::service_ranges::{family, service_ranges};
@@ -165,7 +165,7 @@ fn reserve_address(
     if view.get(&key).is_some() {
         return Err(refuse(format!("failed to allocate IP {address}: provided IP is already allocated")));
     }
-    additions.guards.push(Guard::Absent { key: key.clone() });
+    additions.preconditions.push(Precondition::Absent { key: key.clone() });
     let name = service["metadata"]["name"].as_str().unwrap_or_default();
     let put = reservation(&ranges.ip_addresses, address, write.namespace, name, &write.ctx())?;
     additions.ops.push(Op::Put(put));
@@ -204,7 +204,7 @@ pub(super) fn release(view: &View, service: &Value, additions: &mut TxnAdditions
 fn release_address(view: &View, address: &str, additions: &mut TxnAdditions) {
     let key = format!("{IP_ADDRESSES}{address}");
     if let Some(held) = view.get(&key) {
-        additions.guards.push(Guard::AtRevision { key: key.clone(), revision: held.revision });
+        additions.preconditions.push(Precondition::AtRevision { key: key.clone(), revision: held.revision });
         additions.ops.push(Op::Delete { key });
     }
 }

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::{Ctx, FieldError, Registry, Resource, Status};
+use api::{Ctx, FieldError, Resource, ResourceSet, Status};
 use ipnet::IpNet;
 use store::Put;
 
@@ -32,7 +32,7 @@ impl Ranges {
     /// # Panics
     /// Never: IPAddress is a built-in kind.
     pub fn new(service_cidrs: Vec<IpNet>, node_ports: RangeInclusive<u16>) -> Self {
-        let builtin = Registry::builtin();
+        let builtin = ResourceSet::builtin();
         let ip_addresses = builtin.get("networking.k8s.io", "v1", "ipaddresses").expect("a built-in kind");
         Self { service_cidrs, node_ports, ip_addresses: ip_addresses.clone() }
     }

@@ -6,7 +6,7 @@ use api::Status;
 use api::json::{Value, json};
 use bytes::Bytes;
 use rand::RngExt;
-use store::{Guard, Op, Put};
+use store::{Op, Precondition, Put};
 
 use super::{Ranges, invalid};
 use crate::storage::View;
@@ -65,7 +65,7 @@ pub(super) fn allocate(
     allocate_missing(ranges, view, service, &mut now)?;
     for port in now.difference(&before) {
         let put = reservation(*port, write.namespace, &service["metadata"]["name"]);
-        additions.guards.push(Guard::Absent { key: put.key.clone() });
+        additions.preconditions.push(Precondition::Absent { key: put.key.clone() });
         additions.ops.push(Op::Put(put));
     }
     for port in before.difference(&now) {
@@ -241,7 +241,7 @@ pub(super) fn release(view: &View, service: &Value, additions: &mut TxnAdditions
 fn release_port(view: &View, port: u16, additions: &mut TxnAdditions) {
     let key = format!("{RESERVED_PORTS}{port}");
     if let Some(held) = view.get(&key) {
-        additions.guards.push(Guard::AtRevision { key: key.clone(), revision: held.revision });
+        additions.preconditions.push(Precondition::AtRevision { key: key.clone(), revision: held.revision });
         additions.ops.push(Op::Delete { key });
     }
 }

@@ -1,6 +1,6 @@
 //! Keyring: the wrapped data-encryption keys of the cluster, in one object of the store.
 //!
-//! The decisions in this module are pure. Every change is written with a guard on the revision that it is based on.
+//! The decisions in this module are pure. Every change is written with a precondition on the revision that it is based on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::error::Unspecified;
 use serde::{Deserialize, Serialize};
-use store::{Guard, Revision};
+use store::{Precondition, Revision};
 
 use super::envelope::DekId;
 use super::kms::Encrypted;
@@ -186,12 +186,12 @@ impl Keyring {
     }
 }
 
-/// Returns the guard that the keyring has not changed since a transaction was encrypted.
-pub fn keyring_guard(revision: Option<Revision>) -> Guard {
+/// Returns the precondition that the keyring has not changed since a transaction was encrypted.
+pub fn keyring_precondition(revision: Option<Revision>) -> Precondition {
     let key = KEYRING.to_owned();
     match revision {
-        Some(revision) => Guard::AtRevision { key, revision },
-        None => Guard::Absent { key },
+        Some(revision) => Precondition::AtRevision { key, revision },
+        None => Precondition::Absent { key },
     }
 }
 

@@ -8,7 +8,7 @@
 //! - a key per **write**, derived from the DEK and a random salt (`envelope`).
 //!
 //! Invariants:
-//! - An encrypted write is guarded by the revision of the keyring: a dropped DEK encrypts nothing, and a write that
+//! - An encrypted write is conditional on the revision of the keyring: a dropped DEK encrypts nothing, and a write that
 //!   was prepared in plain text is not committed once the cluster encrypts.
 //! - A DEK becomes active only when every server can use it ([`crate::keys`]). The exception is the first DEK of a new
 //!   cluster, which has no objects to read yet.

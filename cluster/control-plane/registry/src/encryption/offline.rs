@@ -39,7 +39,7 @@ pub async fn encrypt_new_cluster(
     let ring = Keyring::new(first, true);
     let value = Bytes::from(serde_json::to_vec(&ring).unwrap_or_default());
     vault.set_keyring(Some(1), Some(ring)).await;
-    let txn = Txn { guards: Vec::new(), ops: puts.into_iter().map(Op::Put).collect() };
+    let txn = Txn { preconditions: Vec::new(), ops: puts.into_iter().map(Op::Put).collect() };
     let sealed = vault.seal(&txn)?.unwrap_or(txn);
     let puts = sealed.ops.into_iter().filter_map(|op| match op {
         Op::Put(put) => Some(put),

@@ -17,7 +17,7 @@ use super::cache::Cache;
 use super::config::{self, ConfigError};
 use super::envelope::{Clear, Dek, DekId, Opened, SealedPairs, dek_of};
 use super::keyfile::{KeyFile, KeyFileError};
-use super::keyring::{CLUSTER, KEYRING, Keyring, WrappedDek, keyring_guard};
+use super::keyring::{CLUSTER, KEYRING, Keyring, WrappedDek, keyring_precondition};
 use super::metrics::Metrics;
 use super::rules::{Provider, Rules, is_secret_field, resource_name};
 use super::{DecryptError, EncryptError};
@@ -332,7 +332,7 @@ impl Vault {
         Ok(Arc::new(Dek::new(wrapped.id, &secret)))
     }
 
-    /// Encrypts the objects of a transaction and guards it with the keyring's revision. Returns `None` if no rule
+    /// Encrypts the objects of a transaction, and makes it conditional on the keyring's revision. Returns `None` if no rule
     /// matches any of them.
     pub fn seal(&self, txn: &Txn) -> Result<Option<Txn>, EncryptError> {
         let rules = self.rules.load();
@@ -354,7 +354,7 @@ impl Vault {
                 })?;
             }
         }
-        sealed.guards.push(keyring_guard(keys.revision));
+        sealed.preconditions.push(keyring_precondition(keys.revision));
         Ok(Some(sealed))
     }
 

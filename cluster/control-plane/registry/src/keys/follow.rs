@@ -7,7 +7,7 @@ use api::Status;
 use base::Backoff;
 use futures::StreamExt;
 use pki::post_to_servers;
-use store::Guard;
+use store::Precondition;
 use tokio::time::Instant;
 
 use super::providers::Update;
@@ -122,7 +122,7 @@ impl KeyManager {
         };
         let first = WrappedDek::new(&kek, CLUSTER).map_err(no_random)?;
         let ring = Keyring::new(first, view.count(SECRETS) == 0);
-        self.write_ring(&ring, vec![Guard::Absent { key: KEYRING.to_owned() }]).await?;
+        self.write_ring(&ring, vec![Precondition::Absent { key: KEYRING.to_owned() }]).await?;
         tracing::info!(kek = kek.id, "created the cluster's encryption keys");
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::json::Value;
 use api::{Resource, Status, schema};
-use store::{Guard, Op, Put, Rejection, Txn};
+use store::{Op, Precondition, Put, Rejection, Txn};
 
 use super::providers::Update;
 use super::{ENCRYPTION_PREFIX, KeyManager};
@@ -49,12 +49,12 @@ impl KeyManager {
     /// [`POLL_INTERVAL`], so that the caller can start the next pass at once.
     ///
     /// # Errors
-    /// The store cannot be read, refuses writes, or `fence` does not hold any more.
-    pub async fn migrate(&self, fence: Option<&Guard>, waits: bool) -> Result<bool, Status> {
+    /// The store cannot be read, refuses writes, or `epoch` does not hold any more.
+    pub async fn migrate(&self, epoch: Option<&Precondition>, waits: bool) -> Result<bool, Status> {
         let view = self.store.fresh_view().await?;
         let mut changes = self.store.vault().changes();
         changes.mark_unchanged();
-        let is_left = self.migrate_once(&view, fence).await?;
+        let is_left = self.migrate_once(&view, epoch).await?;
         if is_left || !waits {
             return Ok(is_left);
         }
@@ -76,12 +76,12 @@ impl KeyManager {
     }
 
     /// Returns whether work is left.
-    async fn migrate_once(&self, view: &View, fence: Option<&Guard>) -> Result<bool, Status> {
+    async fn migrate_once(&self, view: &View, epoch: Option<&Precondition>) -> Result<bool, Status> {
         let vault = self.store.vault();
         let Some(object) = view.get(KEYRING) else { return Ok(true) };
         let Some(ring) = vault.keys().ring.clone() else { return Ok(true) };
         let writers = vault.rules.load().writers();
-        let update = self.update_keyring(view, &ring, &writers, fence).await?;
+        let update = self.update_keyring(view, &ring, &writers, epoch).await?;
         if update == Update::Written {
             return Ok(true);
         }
@@ -93,7 +93,7 @@ impl KeyManager {
             rules: Arc::as_ptr(&vault.rules.load_full()) as usize,
         };
         if *self.migrated.lock() != Some(now) {
-            match self.rewrite_all(fence).await? {
+            match self.rewrite_all(epoch).await? {
                 true => *self.migrated.lock() = Some(now),
                 false => is_left = true,
             }
@@ -102,11 +102,12 @@ impl KeyManager {
     }
 
     /// Rewrites every object that is not stored as it should be. Returns false if some could not be written.
-    async fn rewrite_all(&self, fence: Option<&Guard>) -> Result<bool, Status> {
+    async fn rewrite_all(&self, epoch: Option<&Precondition>) -> Result<bool, Status> {
         let vault = self.store.vault();
         let view = self.store.fresh_view().await?;
         let served = self.served.get();
-        let kinds = BYTE_VALUES.iter().filter_map(|(group, plural)| served.registry.preferred(group, plural));
+        let kinds =
+            BYTE_VALUES.iter().filter_map(|(group, plural)| served.resource_set.preferred(group, plural));
         let kinds: Vec<(String, &Arc<Resource>)> = kinds.map(|kind| (kind.key_prefix(), kind)).collect();
         let mut written = 0_u64;
         let mut failed = 0_u64;
@@ -125,7 +126,7 @@ impl KeyManager {
                 Ok(_) => continue,
             };
             let outcome = match wanted {
-                Ok(put) => self.rewrite(&object, put, fence).await,
+                Ok(put) => self.rewrite(&object, put, epoch).await,
                 Err(status) => Err(status),
             };
             match outcome {
@@ -146,11 +147,11 @@ impl KeyManager {
     }
 
     /// Replaces an object. If it was changed concurrently, that write has stored it as it should be.
-    async fn rewrite(&self, object: &Object, put: Put, fence: Option<&Guard>) -> Result<(), Status> {
-        let own = Guard::AtRevision { key: object.key.to_string(), revision: object.revision };
-        let guards = [own].into_iter().chain(fence.cloned()).collect();
-        match self.store.propose(Txn { guards, ops: vec![Op::Put(put)] }).await {
-            Err(WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. })) => Ok(()),
+    async fn rewrite(&self, object: &Object, put: Put, epoch: Option<&Precondition>) -> Result<(), Status> {
+        let own = Precondition::AtRevision { key: object.key.to_string(), revision: object.revision };
+        let preconditions = [own].into_iter().chain(epoch.cloned()).collect();
+        match self.store.propose(Txn { preconditions, ops: vec![Op::Put(put)] }).await {
+            Err(WriteError::Rejected(Rejection::Conflict { precondition: Some(0), .. })) => Ok(()),
             outcome => outcome.map(|_| ()).map_err(write_error_status),
         }
     }
@@ -191,9 +192,9 @@ mod tests {
 
     #[test]
     fn all_resources_with_byte_values_are_known() {
-        let registry = api::Registry::builtin();
+        let resource_set = api::ResourceSet::builtin();
         let with_bytes =
-            registry.iter().filter(|r| r.is_stored() && has_bytes(&r.schema(), &mut HashSet::new()));
+            resource_set.iter().filter(|r| r.is_stored() && has_bytes(&r.schema(), &mut HashSet::new()));
         let mut found: Vec<(&str, &str)> =
             with_bytes.map(|r| (r.group.as_str(), r.plural.as_str())).collect();
         found.sort_unstable();

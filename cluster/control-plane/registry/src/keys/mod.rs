@@ -18,7 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pki::Pki;
 use ring::error::Unspecified;
-use store::{Guard, Op, Put, Txn};
+use store::{Op, Precondition, Put, Txn};
 
 use crate::encryption::KEYRING;
 use crate::encryption::keyring::{KEY_REPORTS, KeyReport, Keyring};
@@ -52,16 +52,21 @@ impl KeyManager {
         Self { store, served, pki, name, address, migrated: Mutex::default() }
     }
 
-    /// Writes the keyring, guarded by the revision that it is based on.
-    async fn write_ring(&self, ring: &Keyring, guards: Vec<Guard>) -> Result<(), Status> {
-        self.put(KEYRING, ring, guards).await
+    /// Writes the keyring, conditional on the revision that it is based on.
+    async fn write_ring(&self, ring: &Keyring, preconditions: Vec<Precondition>) -> Result<(), Status> {
+        self.put(KEYRING, ring, preconditions).await
     }
 
-    async fn put(&self, key: &str, value: &impl serde::Serialize, guards: Vec<Guard>) -> Result<(), Status> {
+    async fn put(
+        &self,
+        key: &str,
+        value: &impl serde::Serialize,
+        preconditions: Vec<Precondition>,
+    ) -> Result<(), Status> {
         let value = serde_json::to_vec(value).map_err(|e| Status::internal(e.to_string()))?;
         let put = Put { key: key.to_owned(), value: Bytes::from(value), ..Put::default() };
         self.store
-            .propose(Txn { guards, ops: vec![Op::Put(put)] })
+            .propose(Txn { preconditions, ops: vec![Op::Put(put)] })
             .await
             .map(|_| ())
             .map_err(write_error_status)

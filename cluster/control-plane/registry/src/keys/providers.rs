@@ -4,12 +4,12 @@
 //! like those of the bootstrap objects and of the controllers' Lease. So each server sees to the first keys that it needs.
 
 use api::Status;
-use store::Guard;
+use store::Precondition;
 
 use super::{KeyManager, key_reports, no_random};
 use crate::encryption::KEYRING;
 use crate::encryption::envelope::DekId;
-use crate::encryption::keyring::{Keyring, WrappedDek, keyring_guard};
+use crate::encryption::keyring::{Keyring, WrappedDek, keyring_precondition};
 use crate::encryption::kms::KmsError;
 use crate::encryption::rules::Provider;
 use crate::encryption::wrap::{Secret, random};
@@ -45,7 +45,7 @@ impl KeyManager {
         view: &View,
         ring: &Keyring,
         providers: &[Provider],
-        fence: Option<&Guard>,
+        epoch: Option<&Precondition>,
     ) -> Result<Update, Status> {
         let members = self.store.members().await.map_err(|e| Status::service_unavailable(e.to_string()))?;
         let members: Vec<u64> = members.iter().map(|member| member.id).collect();
@@ -65,8 +65,8 @@ impl KeyManager {
         if next == *ring {
             return Ok(result);
         }
-        let unchanged = keyring_guard(view.get(KEYRING).map(|object| object.revision));
-        self.write_ring(&next, [unchanged].into_iter().chain(fence.cloned()).collect()).await?;
+        let unchanged = keyring_precondition(view.get(KEYRING).map(|object| object.revision));
+        self.write_ring(&next, [unchanged].into_iter().chain(epoch.cloned()).collect()).await?;
         Ok(Update::Written)
     }
 

@@ -8,7 +8,7 @@ use api::json::{Value, json};
 use super::{KeyManager, key_reports, no_random};
 use crate::encryption::envelope::DekId;
 use crate::encryption::keyfile::StoredKey;
-use crate::encryption::keyring::{CLUSTER, Keyring, WrappedDek, keyring_guard};
+use crate::encryption::keyring::{CLUSTER, Keyring, WrappedDek, keyring_precondition};
 use crate::encryption::{EncryptError, KEYRING};
 use crate::storage::{Revision, View};
 
@@ -36,7 +36,7 @@ impl KeyManager {
         let (ring, revision, _) = self.ring().await?;
         let kek = self.store.vault().file.create_key().map_err(|e| Status::internal(e.to_string()))?;
         let dek = WrappedDek::new(&kek, CLUSTER).map_err(no_random)?;
-        self.write_ring(&ring.with_pending_key(dek), vec![keyring_guard(Some(revision))]).await
+        self.write_ring(&ring.with_pending_key(dek), vec![keyring_precondition(Some(revision))]).await
     }
 
     /// Drops keys that no object uses.
@@ -45,8 +45,8 @@ impl KeyManager {
         let (ring, revision, view) = self.ring().await?;
         let used: BTreeSet<DekId> = self.key_usage(&view).await.by_dek.into_keys().collect();
         match ring.pruned(&used) {
-            // A concurrent write uses a key that is kept, or fails because of the same guard.
-            Some(pruned) => self.write_ring(&pruned, vec![keyring_guard(Some(revision))]).await,
+            // A concurrent write uses a key that is kept, or fails because of the same precondition.
+            Some(pruned) => self.write_ring(&pruned, vec![keyring_precondition(Some(revision))]).await,
             None => Ok(()),
         }
     }
@@ -64,7 +64,7 @@ impl KeyManager {
         if next == ring {
             return Ok(());
         }
-        self.write_ring(&next, vec![keyring_guard(Some(revision))]).await
+        self.write_ring(&next, vec![keyring_precondition(Some(revision))]).await
     }
 
     /// Returns the key-encryption keys with these IDs, for another server of the cluster.

@@ -24,7 +24,7 @@ const MAX_QUEUE_WAIT: Duration = Duration::from_secs(1);
 impl Writer {
     /// Decides on a view and commits. Repeats both if the basis of the decision has changed.
     ///
-    /// The first attempt uses this replica's state without contacting the others: the guards of the transaction make that
+    /// The first attempt uses this replica's state without contacting the others: the preconditions of the transaction make that
     /// safe. A rejection based on such a view is returned only if a linearizable read confirms it.
     pub async fn attempt<T, F, Fut>(&self, decide: F) -> Result<T, Status>
     where

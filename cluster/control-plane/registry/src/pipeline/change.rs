@@ -27,7 +27,7 @@ pub fn server_write<'c>(resource: &'c Arc<Resource>, namespace: &'c str, user: &
         user,
         manager: "trireme",
         dry_run: false,
-        fence: None,
+        epoch: None,
         request: None,
     }
 }
@@ -40,7 +40,7 @@ impl Writer {
         edit: impl Fn(&mut Value) -> bool,
     ) -> Result<(), Status> {
         let served = self.served.get();
-        let Some(kind) = served.registry.preferred(object.group, object.plural) else {
+        let Some(kind) = served.resource_set.preferred(object.group, object.plural) else {
             return Err(Status::no_such_path());
         };
         let user = User::server();

@@ -7,9 +7,9 @@ use api::Status;
 use api::json::Value;
 use api::writes::delete::finished_by_update;
 use bytes::Bytes;
-use store::{Guard, Op, Priority, Put, Rejection, Txn};
+use store::{Op, Precondition, Priority, Put, Rejection, Txn};
 
-use super::definition::{definition_guard, refuse_terminating};
+use super::definition::{definition_precondition, refuse_terminating};
 use super::{Valid, WriteRecorder, Writer};
 use crate::alloc;
 use crate::convert;
@@ -68,9 +68,9 @@ impl Valid {
             self.additions.ops.extend(recorder.created(write, &self.object, &put));
         }
         drop(self.object);
-        let guard = Guard::Absent { key };
+        let precondition = Precondition::Absent { key };
         let op = Op::Put(put);
-        let outcome = propose(writer, write, guard, op, Priority::Normal, self.additions, taken).await;
+        let outcome = propose(writer, write, precondition, op, Priority::Normal, self.additions, taken).await;
         let applied = outcome.map_err(Failure::conflict_as_final)?;
         Ok(Committed::now(first(&applied)?, true, self.warnings))
     }
@@ -110,12 +110,13 @@ impl Valid {
             }
             Op::Put(put)
         };
-        let guard = old.guard();
-        additions.guards.extend(old.object.renewal_guard());
+        let precondition = old.precondition();
+        additions.preconditions.extend(old.object.renewal_precondition());
         let priority = priority_of_update(write, &self.object);
         drop((self.object, old.value));
         let outcome =
-            propose(writer, write, guard, op, priority, additions, || modified(write, &old.object)).await;
+            propose(writer, write, precondition, op, priority, additions, || modified(write, &old.object))
+                .await;
         let applied = match outcome {
             Err(Failure::Conflict(status)) if !conditional => return Err(Failure::Stale(status)),
             other => other.map_err(Failure::conflict_as_final)?,
@@ -138,10 +139,11 @@ impl Writer {
             return Ok(old.object.clone());
         }
         self.delete_endpoints(write, view, old, &mut additions)?;
-        additions.guards.extend(old.object.renewal_guard());
+        additions.preconditions.extend(old.object.renewal_precondition());
         let op = Op::Delete { key: old.object.key.to_string() };
         let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
-        match propose(self, write, old.guard(), op, Priority::High, additions, || write.modified(name)).await
+        match propose(self, write, old.precondition(), op, Priority::High, additions, || write.modified(name))
+            .await
         {
             Ok(applied) => applied.objects.first().cloned().ok_or_else(no_object),
             Err(Failure::Conflict(status)) => Err(Failure::Stale(status)),
@@ -173,9 +175,10 @@ impl Writer {
         }
         let priority = priority_of_update(write, &next);
         drop(next);
-        let guard = old.guard();
-        additions.guards.extend(old.renewal_guard());
-        let outcome = propose(self, write, guard, Op::Put(put), priority, additions, || modified(write, old));
+        let precondition = old.precondition();
+        additions.preconditions.extend(old.renewal_precondition());
+        let outcome =
+            propose(self, write, precondition, Op::Put(put), priority, additions, || modified(write, old));
         match outcome.await {
             Ok(applied) => first(&applied),
             Err(Failure::Conflict(status)) => Err(Failure::Stale(status)),
@@ -192,35 +195,35 @@ fn priority_of_update(write: &Write<'_>, next: &Value) -> Priority {
     if is_needed { Priority::High } else { Priority::Normal }
 }
 
-/// Commits one change with its additions. A conflict on the object's own guard returns `mine`; one on any other
-/// guard means that the basis of the decision has changed.
+/// Commits one change with its additions. A conflict on the object's own precondition returns `mine`; one on any other
+/// precondition means that the basis of the decision has changed.
 async fn propose(
     writer: &Writer,
     write: &Write<'_>,
-    own: Guard,
+    own: Precondition,
     op: Op,
     priority: Priority,
     additions: TxnAdditions,
     mine: impl FnOnce() -> Status,
 ) -> Result<Applied, Failure> {
-    let definition = definition_guard(write);
-    // This follows the guard, so that it sees a deletion that began at the guarded revision.
-    if matches!(own, Guard::Absent { .. }) {
+    let definition = definition_precondition(write);
+    // This follows the precondition, so that it sees a deletion that began at its revision.
+    if matches!(own, Precondition::Absent { .. }) {
         refuse_terminating(write)?;
     }
-    let mut guards = vec![own];
-    guards.extend(definition);
-    guards.extend(additions.guards);
-    guards.extend(write.fence.cloned());
+    let mut preconditions = vec![own];
+    preconditions.extend(definition);
+    preconditions.extend(additions.preconditions);
+    preconditions.extend(write.epoch.cloned());
     let mut ops = vec![op];
     ops.extend(additions.ops);
-    let txn = Txn { guards, ops };
+    let txn = Txn { preconditions, ops };
     let outcome = match &writer.recorder {
         Some(recorder) => propose_recorded(writer, &**recorder, txn, priority).await,
         None => writer.propose(txn, priority).await,
     };
     outcome.map_err(|error| match error {
-        WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
+        WriteError::Rejected(Rejection::Conflict { precondition: Some(0), .. }) => Failure::Conflict(mine()),
         WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),
         other => Failure::Final(write_error_status(other)),
     })

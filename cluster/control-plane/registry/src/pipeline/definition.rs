@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use api::Status;
-use store::Guard;
+use store::Precondition;
 
 use crate::served::definition_key;
 use crate::write::Write;
 
-/// Returns the guard that the definition still has the form that the write has used; `None` for built-in kinds.
-pub(super) fn definition_guard(write: &Write<'_>) -> Option<Guard> {
+/// Returns the precondition that the definition still has the form that the write has used; `None` for built-in kinds.
+pub(super) fn definition_precondition(write: &Write<'_>) -> Option<Precondition> {
     let custom = write.resource.custom.as_ref()?;
     let revision = custom.family.newest_revision.load(Ordering::Acquire);
-    Some(Guard::AtRevision { key: definition_key(custom), revision })
+    Some(Precondition::AtRevision { key: definition_key(custom), revision })
 }
 
 /// Refuses new objects of a definition that is being deleted.

@@ -4,7 +4,7 @@
 use api::Status;
 use api::meta;
 use api::writes::delete::{DeleteOptions, Deletion, before_delete};
-use store::{Guard, Op};
+use store::{Op, Precondition};
 
 use super::Writer;
 use crate::storage::View;
@@ -26,14 +26,14 @@ impl Writer {
             return Ok(());
         }
         let served = self.served.get();
-        let Some(resource) = served.registry.preferred("", "endpoints") else { return Ok(()) };
+        let Some(resource) = served.resource_set.preferred("", "endpoints") else { return Ok(()) };
         let write = Write { resource, storage: resource, subresource: None, ..*write };
         let key = write.key(name);
         let Some(old) = Stored::read(view, &key)? else {
-            additions.guards.push(Guard::Absent { key });
+            additions.preconditions.push(Precondition::Absent { key });
             return Ok(());
         };
-        additions.guards.push(old.guard());
+        additions.preconditions.push(old.precondition());
         if self.admission.is_protected(&key, &old.value) {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 //! can be skipped.
 //!
 //! `stages`, `commit`: the stages; `attempt`: repeats them when the basis of the decision has changed; `create`,
-//! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: guards of custom resources;
+//! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: preconditions of custom resources;
 //! `fenced_pods`: their shortest grace period; `endpoints`: their deletion with a Service
 
 mod attempt;

@@ -1,4 +1,4 @@
-//! Served resources: the registry, with the discovery and OpenAPI documents generated from it. Built-in kinds are
+//! Served resources: the resource set, with the discovery and OpenAPI documents generated from it. Built-in kinds are
 //! served unless `--runtime-config` disables them, custom resources according to their definitions in the store.
 
 pub mod runtime_config;
@@ -13,7 +13,7 @@ use api::resource::Custom;
 use api::responses::discovery;
 use api::responses::openapi;
 use api::responses::openapi::{Foreign, Served};
-use api::{Registry, Resource, Status};
+use api::{Resource, ResourceSet, Status};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -43,7 +43,7 @@ pub fn is_outdated_definition(status: &Status) -> bool {
 /// Snapshot of the served resources. Documents are generated on the first request for them.
 pub struct ServedResources {
     /// Includes the resources that `runtime_config` disables.
-    pub registry: Registry,
+    pub resource_set: ResourceSet,
     pub runtime_config: Arc<RuntimeConfig>,
     aggregated_core: OnceLock<Bytes>,
     v2_json: OnceLock<Bytes>,
@@ -52,9 +52,9 @@ pub struct ServedResources {
 }
 
 impl ServedResources {
-    fn new(registry: Registry, runtime_config: Arc<RuntimeConfig>) -> Self {
+    fn new(resource_set: ResourceSet, runtime_config: Arc<RuntimeConfig>) -> Self {
         Self {
-            registry,
+            resource_set,
             runtime_config,
             aggregated_core: OnceLock::new(),
             v2_json: OnceLock::new(),
@@ -65,12 +65,12 @@ impl ServedResources {
 
     /// Returns the resources that clients can use, in discovery order.
     pub fn enabled(&self) -> impl Iterator<Item = &Arc<Resource>> {
-        self.registry.iter().filter(|resource| self.runtime_config.allows(resource))
+        self.resource_set.iter().filter(|resource| self.runtime_config.allows(resource))
     }
 
     /// Returns the aggregated discovery document of `/api`.
     pub fn aggregated_core(&self) -> Bytes {
-        let make = || self.runtime_config.filter_aggregated(discovery::aggregated_core(&self.registry));
+        let make = || self.runtime_config.filter_aggregated(discovery::aggregated_core(&self.resource_set));
         self.aggregated_core.get_or_init(|| make().to_string().into()).clone()
     }
 
@@ -194,7 +194,7 @@ impl ServedCell {
     pub fn new(runtime_config: RuntimeConfig) -> Self {
         Self {
             current: ArcSwap::from_pointee(ServedResources::new(
-                Registry::builtin(),
+                ResourceSet::builtin(),
                 Arc::new(runtime_config),
             )),
             included: Mutex::default(),
@@ -236,11 +236,11 @@ impl ServedCell {
         }
         let found: BTreeMap<Arc<str>, _> =
             view.range(DEFINITIONS, None).map(|o| (o.key.clone(), o)).collect();
-        let mut registry = None::<Registry>;
+        let mut resource_set = None::<ResourceSet>;
         let base = self.get();
         for key in included.definitions.keys().filter(|k| !found.contains_key(*k)) {
             let name = key.strip_prefix(DEFINITIONS).unwrap_or(key);
-            registry = Some(registry.as_ref().unwrap_or(&base.registry).without_crd(name));
+            resource_set = Some(resource_set.as_ref().unwrap_or(&base.resource_set).without_crd(name));
         }
         let mut definitions = BTreeMap::new();
         for (key, object) in &found {
@@ -250,7 +250,7 @@ impl ServedCell {
             }
             match object.parse_value() {
                 Ok(definition) => {
-                    let before = registry.as_ref().unwrap_or(&base.registry);
+                    let before = resource_set.as_ref().unwrap_or(&base.resource_set);
                     let name = key.strip_prefix(DEFINITIONS).unwrap_or(key);
                     let after = if is_served(&definition) {
                         before.with_crd(&definition)
@@ -258,7 +258,7 @@ impl ServedCell {
                         before.without_crd(name)
                     };
                     if !after.is_same(before) {
-                        registry = Some(after);
+                        resource_set = Some(after);
                     }
                 }
                 Err(error) => {
@@ -268,8 +268,8 @@ impl ServedCell {
             }
         }
         *included = Included { view_revision: view.revision(), definitions };
-        if let Some(registry) = registry {
-            self.current.store(Arc::new(ServedResources::new(registry, base.runtime_config.clone())));
+        if let Some(resource_set) = resource_set {
+            self.current.store(Arc::new(ServedResources::new(resource_set, base.runtime_config.clone())));
             self.changes.send_modify(|count| *count += 1);
         }
     }

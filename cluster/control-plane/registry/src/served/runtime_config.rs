@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::Value;
-use api::{Registry, Resource};
+use api::{Resource, ResourceSet};
 
 /// Keys of the built-in resource metrics. Only these keys affect them: in Kubernetes another server provides them.
 const RESOURCE_METRICS: [&str; 2] = ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"];
@@ -28,7 +28,7 @@ impl RuntimeConfig {
         if entries.is_empty() {
             return Ok(Self::default());
         }
-        let builtin = Registry::builtin();
+        let builtin = ResourceSet::builtin();
         let mut switches = BTreeMap::new();
         for entry in entries.iter().filter(|entry| !entry.is_empty()) {
             let (key, is_enabled) = parse_entry(&builtin, entry).map_err(|why| format!("{entry}: {why}"))?;
@@ -106,7 +106,7 @@ fn keys_of(resource: &Resource) -> [String; 4] {
 }
 
 /// Returns the key as [`keys_of`] writes it, and the value.
-fn parse_entry(builtin: &Registry, entry: &str) -> Result<(String, bool), String> {
+fn parse_entry(builtin: &ResourceSet, entry: &str) -> Result<(String, bool), String> {
     let (key, value) = entry.split_once('=').unwrap_or((entry, ""));
     let is_enabled = match value.trim().to_lowercase().as_str() {
         "" | "true" => true,

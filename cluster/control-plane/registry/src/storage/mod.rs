@@ -5,7 +5,7 @@
 //! - No other module has a [`store::Store`]: an object's bytes are only available from [`Object`], whose methods
 //!   decrypt them or return an error. Readers cannot bypass decryption.
 //! - [`Store::propose`] encrypts by the keys of the operations: writers cannot bypass encryption either.
-//! - An encrypted transaction is guarded by the revision of the keyring that it was encrypted with. So committed
+//! - An encrypted transaction is conditional on the revision of the keyring that it was encrypted with. So committed
 //!   objects are encrypted with a key that every replica had at that moment.
 //! - Views and watches have the stored Leases, unless their `renewals` are requested.
 
@@ -278,8 +278,9 @@ impl Store {
                 Err(why) => return Err(why.into()),
             };
             match self.raw.propose_with(sealed, priority).await {
-                Err(store::WriteError::Rejected(Rejection::Conflict { guard: Some(_), key, .. }))
-                    if key == KEYRING => {}
+                Err(store::WriteError::Rejected(Rejection::Conflict {
+                    precondition: Some(_), key, ..
+                })) if key == KEYRING => {}
                 outcome => return Ok(self.applied(outcome?)),
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::CompactBytes;
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
-use store::{Guard, Head, Pairs, Put, Revision, SpliceRange};
+use store::{Head, Pairs, Precondition, Put, Revision, SpliceRange};
 
 use crate::encryption::history_key::HistoryKey;
 use crate::encryption::{DecryptError, DekId, SealedPairs, Vault, dek_of, is_sealed};
@@ -28,7 +28,7 @@ pub(super) struct Origin {
     /// Revision of the stored Lease.
     pub revision: Revision,
     /// Holds while the renewal record is the same.
-    pub record: Guard,
+    pub record: Precondition,
 }
 
 impl Deref for Object {
@@ -87,14 +87,14 @@ impl Object {
         Self { origin: Some(Arc::new(origin)), ..self }
     }
 
-    /// Returns the guard that the stored object has not changed.
-    pub(crate) fn guard(&self) -> Guard {
+    /// Returns the precondition that the stored object has not changed.
+    pub(crate) fn precondition(&self) -> Precondition {
         let revision = self.origin.as_ref().map_or(self.revision, |origin| origin.revision);
-        Guard::AtRevision { key: self.key.to_string(), revision }
+        Precondition::AtRevision { key: self.key.to_string(), revision }
     }
 
-    /// Returns the guard that a marked Lease was not renewed. Without it, a candidate could replace a live holder.
-    pub(crate) fn renewal_guard(&self) -> Option<Guard> {
+    /// Returns the precondition that a marked Lease was not renewed. Without it, a candidate could replace a live holder.
+    pub(crate) fn renewal_precondition(&self) -> Option<Precondition> {
         self.origin.as_ref().map(|origin| origin.record.clone())
     }
 

@@ -109,7 +109,7 @@ impl SchedulingLoop {
         }
     }
 
-    /// Schedules pods with a fenced client, until `end`.
+    /// Schedules pods with a leader's client, until `end`.
     pub async fn run(
         mut self,
         client: kube::Client,

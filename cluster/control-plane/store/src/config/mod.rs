@@ -103,7 +103,7 @@ pub struct Limits {
     pub object_bytes: usize,
     /// Maximum size of all values of a transaction, in bytes.
     pub txn_bytes: usize,
-    /// Maximum number of operations and guards in a transaction.
+    /// Maximum number of operations and preconditions in a transaction.
     pub txn_ops: usize,
     /// Maximum length of a key, in bytes.
     pub key_bytes: usize,

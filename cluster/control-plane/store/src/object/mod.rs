@@ -184,7 +184,7 @@ impl Op {
 
 /// Precondition, checked at apply: if it fails, the transaction changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Guard {
+pub enum Precondition {
     /// The key has no object.
     Absent {
         /// The key.
@@ -206,21 +206,23 @@ pub enum Guard {
     },
 }
 
-impl Guard {
-    /// Returns the key that this guard checks.
+impl Precondition {
+    /// Returns the key that this precondition checks.
     #[must_use]
     pub fn key(&self) -> &str {
         match self {
-            Guard::Absent { key } | Guard::AtRevision { key, .. } | Guard::Lease { key, .. } => key,
+            Precondition::Absent { key }
+            | Precondition::AtRevision { key, .. }
+            | Precondition::Lease { key, .. } => key,
         }
     }
 }
 
-/// Atomic transaction with one revision: all guards hold and all operations are applied, or none.
+/// Atomic transaction with one revision: all preconditions hold and all operations are applied, or none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Txn {
     /// Preconditions.
-    pub guards: Vec<Guard>,
+    pub preconditions: Vec<Precondition>,
     /// Operations. Each key occurs at most once.
     pub ops: Vec<Op>,
 }

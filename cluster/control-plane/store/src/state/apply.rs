@@ -11,7 +11,7 @@ use crate::common::member::MemberId;
 use crate::error::Rejection;
 use crate::object::{Applied, EventKind, Head, Object, Pairs, Revision, expiry, spliced};
 use crate::raft::{
-    Batch, Body, Entry, GuardRef, OpRef, Payload, Proposal, PutRef, StoredMembership, Ticket, TxnRef,
+    Batch, Body, Entry, OpRef, Payload, PreconditionRef, Proposal, PutRef, StoredMembership, Ticket, TxnRef,
 };
 use crate::sabotage::{self, Sabotage, invariant};
 use crate::state::changed_keys::ChangedKeys;
@@ -23,7 +23,7 @@ use crate::state::root::{Change, Checkpoint, MIN_CHANGES, Root};
 /// tree node changed since.
 const CHECKPOINT_CHANGES: u64 = 4096;
 
-/// Name of the field that a lease guard compares.
+/// Name of the field that a lease precondition compares.
 const EPOCH_FIELD: &str = "epoch";
 
 /// Retention limits of the history.
@@ -170,8 +170,8 @@ impl State {
     }
 
     fn apply_txn(&mut self, txn: &TxnRef<'_>) -> Result<Applied, Rejection> {
-        for (index, guard) in txn.guards.iter().enumerate() {
-            let checked = self.check(index as u32, guard);
+        for (index, precondition) in txn.preconditions.iter().enumerate() {
+            let checked = self.check(index as u32, precondition);
             if checked.is_err() && sabotage::is(Sabotage::RejectedApplied) {
                 self.apply_ops(txn);
             }
@@ -181,7 +181,11 @@ impl State {
             if let OpRef::Delete { key } = op
                 && !self.root.objects.contains_key(*key)
             {
-                return Err(Rejection::Conflict { guard: None, key: (*key).to_owned(), current: None });
+                return Err(Rejection::Conflict {
+                    precondition: None,
+                    key: (*key).to_owned(),
+                    current: None,
+                });
             }
         }
         Ok(self.apply_ops(txn))
@@ -205,30 +209,30 @@ impl State {
         Applied { revision, objects }
     }
 
-    fn check(&self, index: u32, guard: &GuardRef<'_>) -> Result<(), Rejection> {
+    fn check(&self, index: u32, precondition: &PreconditionRef<'_>) -> Result<(), Rejection> {
         let conflict = |key: &str, current: Option<&Arc<Object>>| Rejection::Conflict {
-            guard: Some(index),
+            precondition: Some(index),
             key: key.to_owned(),
             current: current.map(|object| object.revision),
         };
-        match guard {
-            GuardRef::Absent { key } => match self.root.objects.get(*key) {
+        match precondition {
+            PreconditionRef::Absent { key } => match self.root.objects.get(*key) {
                 None => Ok(()),
                 found => Err(conflict(key, found)),
             },
-            GuardRef::AtRevision { .. } if sabotage::is(Sabotage::GuardIgnored) => Ok(()),
-            GuardRef::Lease { .. } if sabotage::is(Sabotage::FenceIgnored) => Ok(()),
-            GuardRef::AtRevision { key, revision } => match self.root.objects.get(*key) {
+            PreconditionRef::AtRevision { .. } if sabotage::is(Sabotage::PreconditionIgnored) => Ok(()),
+            PreconditionRef::Lease { .. } if sabotage::is(Sabotage::EpochIgnored) => Ok(()),
+            PreconditionRef::AtRevision { key, revision } => match self.root.objects.get(*key) {
                 Some(object) if object.revision == *revision => Ok(()),
                 found => Err(conflict(key, found)),
             },
-            GuardRef::Lease { key, epoch } => {
+            PreconditionRef::Lease { key, epoch } => {
                 let current = self.root.objects.get(*key).and_then(|lease| lease.field(EPOCH_FIELD));
                 if current == Some(*epoch) {
                     return Ok(());
                 }
                 let current = current.map(str::to_owned);
-                Err(Rejection::Fenced { guard: index, key: (*key).to_owned(), current })
+                Err(Rejection::StaleEpoch { precondition: index, key: (*key).to_owned(), current })
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Application of log entries: guards, expiry, history, repeated proposals, snapshots.
+//! Application of log entries: preconditions, expiry, history, repeated proposals, snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::error::Rejection;
 use crate::files::snapshot;
-use crate::object::{Guard, Object, Op, Put, Txn};
+use crate::object::{Object, Op, Precondition, Put, Txn};
 use crate::raft::{Body, Proposal, Ticket, TxnRef};
 
 fn limits() -> HistoryLimits {
@@ -38,7 +38,7 @@ impl Sim {
     }
 
     fn put(&mut self, key: &str, value: &str) -> Arc<Object> {
-        let txn = Txn { guards: vec![], ops: vec![put(key, value)] };
+        let txn = Txn { preconditions: vec![], ops: vec![put(key, value)] };
         self.txn(&txn).expect("applied").objects[0].clone()
     }
 
@@ -60,22 +60,22 @@ fn delete(key: &str) -> Op {
     Op::Delete { key: key.to_owned() }
 }
 
-fn absent(key: &str) -> Guard {
-    Guard::Absent { key: key.to_owned() }
+fn absent(key: &str) -> Precondition {
+    Precondition::Absent { key: key.to_owned() }
 }
 
-fn at(key: &str, revision: u64) -> Guard {
-    Guard::AtRevision { key: key.to_owned(), revision }
+fn at(key: &str, revision: u64) -> Precondition {
+    Precondition::AtRevision { key: key.to_owned(), revision }
 }
 
-fn lease(epoch: &str) -> Guard {
-    Guard::Lease { key: "lease".to_owned(), epoch: epoch.to_owned() }
+fn lease(epoch: &str) -> Precondition {
+    Precondition::Lease { key: "lease".to_owned(), epoch: epoch.to_owned() }
 }
 
 #[test]
-fn guards_accept_or_reject_the_whole_transaction() {
+fn preconditions_accept_or_reject_the_whole_transaction() {
     // State: "a" changed at 2, "lease" with epoch "e1" at 3.
-    let cases: Vec<(&str, Vec<Guard>, Vec<Op>, bool)> = vec![
+    let cases: Vec<(&str, Vec<Precondition>, Vec<Op>, bool)> = vec![
         ("no guard", vec![], vec![put("a", "()")], true),
         ("absent, no object", vec![absent("b")], vec![put("b", "()")], true),
         ("absent, but an object exists", vec![absent("a")], vec![put("a", "()")], false),
@@ -90,15 +90,15 @@ fn guards_accept_or_reject_the_whole_transaction() {
         ("one of two deletes fails", vec![], vec![delete("a"), delete("b")], false),
         ("two operations", vec![at("a", 2)], vec![delete("a"), put("b", "()")], true),
     ];
-    for (name, guards, ops, passes) in cases {
+    for (name, preconditions, ops, passes) in cases {
         let mut sim = Sim::default();
         sim.put("a", "()");
         sim.put("a", "()");
         let mut held = Put { key: "lease".to_owned(), ..Put::default() };
         held.fields = vec![("epoch".to_owned(), "e1".to_owned())];
-        sim.txn(&Txn { guards: vec![], ops: vec![Op::Put(held)] }).expect("applied");
+        sim.txn(&Txn { preconditions: vec![], ops: vec![Op::Put(held)] }).expect("applied");
         let before = sim.state.root.clone();
-        let result = sim.txn(&Txn { guards, ops });
+        let result = sim.txn(&Txn { preconditions, ops });
         assert_eq!(result.is_ok(), passes, "{name}: {result:?}");
         if passes {
             assert_eq!(sim.state.root.revision, 4, "{name}");
@@ -113,11 +113,14 @@ fn guards_accept_or_reject_the_whole_transaction() {
 fn rejections_contain_the_current_revision_and_epoch() {
     let mut sim = Sim::default();
     sim.put("a", "()");
-    let rejected = sim.txn(&Txn { guards: vec![absent("b"), at("a", 9)], ops: vec![put("a", "()")] });
-    let expected = Rejection::Conflict { guard: Some(1), key: "a".to_owned(), current: Some(1) };
+    let rejected = sim.txn(&Txn { preconditions: vec![absent("b"), at("a", 9)], ops: vec![put("a", "()")] });
+    let expected = Rejection::Conflict { precondition: Some(1), key: "a".to_owned(), current: Some(1) };
     assert_eq!(rejected, Err(expected));
-    let rejected = sim.txn(&Txn { guards: vec![lease("x")], ops: vec![put("a", "()")] });
-    assert_eq!(rejected, Err(Rejection::Fenced { guard: 0, key: "lease".to_owned(), current: None }));
+    let rejected = sim.txn(&Txn { preconditions: vec![lease("x")], ops: vec![put("a", "()")] });
+    assert_eq!(
+        rejected,
+        Err(Rejection::StaleEpoch { precondition: 0, key: "lease".to_owned(), current: None })
+    );
 }
 
 #[test]
@@ -131,14 +134,14 @@ fn the_revision_is_spliced_into_the_bytes() {
     for _ in 0..88 {
         sim.put("b", "()");
     }
-    let deleted = sim.txn(&Txn { guards: vec![], ops: vec![delete("a")] }).expect("deleted");
+    let deleted = sim.txn(&Txn { preconditions: vec![], ops: vec![delete("a")] }).expect("deleted");
     assert_eq!((&*deleted.objects[0].value.bytes(), deleted.objects[0].revision), (&b"(100)"[..], 100));
 }
 
 #[test]
 fn a_repeated_proposal_is_applied_once() {
     let mut state = State::default();
-    let txn = Txn { guards: vec![], ops: vec![put("a", "()")] };
+    let txn = Txn { preconditions: vec![], ops: vec![put("a", "()")] };
     let mut apply = |member, boot, seq, floor| {
         let ticket = Ticket { member, boot, seq, floor };
         let done = state.apply(0, &Proposal { ticket, body: Body::Txn(TxnRef::of(&txn)) });
@@ -161,12 +164,12 @@ fn a_repeated_proposal_is_applied_once() {
 fn objects_expire_in_order_each_with_its_own_revision() {
     let mut sim = Sim { now_ms: 1_000, ..Sim::default() };
     for (key, ttl_ms) in [("late", 900), ("soon", 100), ("next", 200)] {
-        sim.txn(&Txn { guards: vec![], ops: vec![with_ttl(key, ttl_ms)] }).expect("applied");
+        sim.txn(&Txn { preconditions: vec![], ops: vec![with_ttl(key, ttl_ms)] }).expect("applied");
     }
     sim.put("forever", "()");
     assert_eq!(sim.state.root.next_expiry_ms, Some(1_100));
     // Written again with a later expiry time.
-    sim.txn(&Txn { guards: vec![], ops: vec![with_ttl("soon", 5_000)] }).expect("applied");
+    sim.txn(&Txn { preconditions: vec![], ops: vec![with_ttl("soon", 5_000)] }).expect("applied");
     sim.apply(Body::Expire { before_ms: 1_150, limit: 10 });
     assert_eq!(sim.keys(), ["forever", "late", "next", "soon"], "nothing has expired");
     sim.apply(Body::Expire { before_ms: 2_000, limit: 1 });
@@ -190,7 +193,7 @@ fn every_retained_revision_can_be_viewed() {
         } else {
             put(&key, "()")
         };
-        sim.txn(&Txn { guards: vec![], ops: vec![op] }).expect("applied");
+        sim.txn(&Txn { preconditions: vec![], ops: vec![op] }).expect("applied");
         states.push(sim.state.root.objects.clone());
     }
     sim.state.trim_history(&HistoryLimits { changes: 1_500, ..limits() });
@@ -244,7 +247,7 @@ fn a_snapshot_contains_state_history_and_sessions() {
         sim.now_ms += 1;
         sim.put(&format!("k{}", step % 40), "(value)");
     }
-    sim.txn(&Txn { guards: vec![], ops: vec![with_ttl("e", 50), delete("k3")] }).expect("applied");
+    sim.txn(&Txn { preconditions: vec![], ops: vec![with_ttl("e", 50), delete("k3")] }).expect("applied");
     sim.state.trim_history(&HistoryLimits { changes: 700, ..limits() });
     let mut bytes = Vec::new();
     snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
@@ -317,7 +320,7 @@ fn a_published_view_is_reconstructed_once_and_dropped_with_its_history() {
 fn stored_bytes_of_snapshots_stay_what_they_are() {
     let mut sim = Sim { now_ms: 1_000, ..Sim::default() };
     sim.put("a", "(1)");
-    sim.txn(&Txn { guards: vec![], ops: vec![with_ttl("b", 50), delete("a")] }).expect("applied");
+    sim.txn(&Txn { preconditions: vec![], ops: vec![with_ttl("b", 50), delete("a")] }).expect("applied");
     sim.state.trim_history(&HistoryLimits { changes: 2, ..limits() });
     let mut bytes = Vec::new();
     snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");

@@ -148,7 +148,7 @@ impl Store {
             let label = match &result {
                 Ok(_) => "applied",
                 Err(WriteError::Rejected(Rejection::Conflict { .. })) => "conflict",
-                Err(WriteError::Rejected(Rejection::Fenced { .. })) => "fenced",
+                Err(WriteError::Rejected(Rejection::StaleEpoch { .. })) => "fenced",
                 Err(WriteError::Rejected(_)) => "rejected",
                 Err(WriteError::Unknown(_)) => "unknown",
             };

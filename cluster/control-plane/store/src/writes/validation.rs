@@ -24,8 +24,8 @@ pub(crate) fn check_txn(txn: &Txn, limits: &Limits) -> Result<(), Rejection> {
     if txn.ops.is_empty() {
         return invalid("a transaction without operations");
     }
-    if txn.ops.len() + txn.guards.len() > limits.txn_ops {
-        let size = txn.ops.len() + txn.guards.len();
+    if txn.ops.len() + txn.preconditions.len() > limits.txn_ops {
+        let size = txn.ops.len() + txn.preconditions.len();
         return too_large("the number of operations and guards".to_owned(), size, limits.txn_ops);
     }
     let mut keys = HashSet::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::common::net::MemNet;
 use crate::common::{Cluster, apply, create, data, delete, linearizable, put, until, write};
-use store::{Consistency, Guard, MembershipError, Op, OpenError, Rejection, Store, Txn, WriteError};
+use store::{Consistency, MembershipError, Op, OpenError, Precondition, Rejection, Store, Txn, WriteError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_writes_and_reads() {
@@ -36,10 +36,10 @@ async fn every_member_writes_and_reads_its_own_writes() {
             assert!(linearizable(other).await.get(&key).is_some(), "every member sees it afterwards");
         }
         let again = apply(store, create(&key, "y")).await.expect_err("it exists");
-        let WriteError::Rejected(Rejection::Conflict { guard, current, .. }) = again else {
+        let WriteError::Rejected(Rejection::Conflict { precondition, current, .. }) = again else {
             panic!("{again}");
         };
-        assert_eq!((guard, current), (Some(0), Some(index as u64 + 1)));
+        assert_eq!((precondition, current), (Some(0), Some(index as u64 + 1)));
     }
     cluster.shutdown().await;
 }
@@ -54,14 +54,14 @@ async fn a_fenced_writer_cannot_write() {
         write(lease)
     };
     let fenced = |epoch: &str| Txn {
-        guards: vec![Guard::Lease { key: "/leases/x".to_owned(), epoch: epoch.to_owned() }],
+        preconditions: vec![Precondition::Lease { key: "/leases/x".to_owned(), epoch: epoch.to_owned() }],
         ops: vec![Op::Put(put("/k", epoch))],
     };
     apply(store, lease("a/1")).await.expect("the lease");
-    apply(store, fenced("a/1")).await.expect("the leader writes");
+    apply(store, with_epoch("a/1")).await.expect("the leader writes");
     apply(store, lease("b/2")).await.expect("another leads");
-    let error = apply(store, fenced("a/1")).await.expect_err("deposed");
-    assert!(matches!(error, WriteError::Rejected(Rejection::Fenced { .. })), "{error}");
+    let error = apply(store, with_epoch("a/1")).await.expect_err("deposed");
+    assert!(matches!(error, WriteError::Rejected(Rejection::StaleEpoch { .. })), "{error}");
     cluster.shutdown().await;
 }
 
@@ -117,12 +117,13 @@ async fn counting(open: Open, writer: usize) -> (String, u64, u64) {
         let current = data(&view, &key).map_or(0, |d| d.parse::<u64>().expect("a number"));
         assert!(current >= acknowledged, "an acknowledged write was lost: {current} < {acknowledged}");
         assert!(current <= tried, "{key} is {current}, only {tried} was tried");
-        let guard = match view.get(&key) {
-            Some(object) => Guard::AtRevision { key: key.clone(), revision: object.revision },
-            None => Guard::Absent { key: key.clone() },
+        let precondition = match view.get(&key) {
+            Some(object) => Precondition::AtRevision { key: key.clone(), revision: object.revision },
+            None => Precondition::Absent { key: key.clone() },
         };
         tried = current + 1;
-        let txn = Txn { guards: vec![guard], ops: vec![Op::Put(put(&key, &tried.to_string()))] };
+        let txn =
+            Txn { preconditions: vec![precondition], ops: vec![Op::Put(put(&key, &tried.to_string()))] };
         match store.propose(txn).await {
             Ok(_) => acknowledged = tried,
             // After an unknown outcome the next read shows the result. A write that was given up can still take

@@ -375,12 +375,16 @@ async fn errors_name_the_limit_or_the_invalid_part_of_a_transaction() {
     cluster.limits.key_bytes = 20;
     let cluster = cluster.grown(1).await;
     let store = cluster.store(0);
-    let twice =
-        |key: &str| store::Txn { guards: vec![], ops: [key; 2].map(|k| store::Op::Put(put(k, ""))).to_vec() };
+    let twice = |key: &str| store::Txn {
+        preconditions: vec![],
+        ops: [key; 2].map(|k| store::Op::Put(put(k, ""))).to_vec(),
+    };
     let mut misplaced = put("/k", "v");
     misplaced.splice_at = Some(1_000_000);
-    let many =
-        store::Txn { guards: vec![], ops: (0..4).map(|i| store::Op::Put(put(&i.to_string(), ""))).collect() };
+    let many = store::Txn {
+        preconditions: vec![],
+        ops: (0..4).map(|i| store::Op::Put(put(&i.to_string(), ""))).collect(),
+    };
     let cases = [
         (write(put("/k", &"x".repeat(1_000))), "the object /k is too large: "),
         (many, "the number of operations and guards is too large: 4, the limit is 3"),

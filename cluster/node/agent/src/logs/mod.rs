@@ -14,7 +14,7 @@ use jiff::Timestamp;
 
 pub use follow::{LogError, stream};
 pub use links::LogLinks;
-pub use retained::{LogHistory, WRITE_DELAY};
+pub use retained::{RetainedLogs, WRITE_DELAY};
 
 /// Record of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

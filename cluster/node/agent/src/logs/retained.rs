@@ -33,7 +33,7 @@ const PROGRESS_FILE: &str = "log-archive-progress";
 
 /// The logs of the node's pods, also of removed ones. Clones share them.
 #[derive(Clone)]
-pub struct LogHistory {
+pub struct RetainedLogs {
     pub node_name: String,
     /// Directory of all container logs.
     pub log_dir: PathBuf,
@@ -45,7 +45,7 @@ pub struct LogHistory {
     pods_known: CancellationToken,
 }
 
-impl LogHistory {
+impl RetainedLogs {
     pub fn new(node_name: String, log_dir: PathBuf, retention: Retention, workers: PodWorkers) -> Self {
         Self {
             node_name,

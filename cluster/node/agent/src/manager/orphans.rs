@@ -60,7 +60,7 @@ impl OrphanCleanup {
         deleted.retain(|uid| !live.contains(uid) && !running.contains(uid));
         let log_dir = self.log_dir.clone();
         let uids = deleted.clone();
-        let history = self.pods.log_history.clone();
+        let history = self.pods.retained_logs.clone();
         let removed = move || {
             logs::files::remove_orphans(
                 &log_dir,
@@ -71,7 +71,7 @@ impl OrphanCleanup {
         if let Err(error) = blocking::run(removed).await {
             tracing::warn!(%error, "logs of deleted pods not removed");
         }
-        self.pods.log_history.set_pods_known();
+        self.pods.retained_logs.set_pods_known();
         for uid in deleted {
             tokio::spawn(self.clone().remove_volumes(uid));
         }

@@ -9,7 +9,7 @@ use runtime::Runtime;
 use crate::common::blocking;
 use crate::common::metrics::Metrics;
 use crate::devices::DeviceManager;
-use crate::logs::{self, LogHistory, LogLinks};
+use crate::logs::{self, LogLinks, RetainedLogs};
 use crate::volumes::Layout;
 use crate::volumes::persistent::csi::Csi;
 use crate::volumes::persistent::iscsi::Iscsi;
@@ -24,7 +24,7 @@ pub struct PodCleanup {
     pub layout: Layout,
     pub metrics: Metrics,
     pub log_links: LogLinks,
-    pub log_history: LogHistory,
+    pub retained_logs: RetainedLogs,
 }
 
 impl PodCleanup {
@@ -55,7 +55,7 @@ impl PodCleanup {
         let log_path = self.runtime.container(id).map(|c| c.log_path);
         self.runtime.remove_container(id).await.map_err(|e| e.to_string())?;
         let links = self.log_links.clone();
-        let history = self.log_history.clone();
+        let history = self.retained_logs.clone();
         blocking::run(move || {
             if let Some((path, pod_dir)) =
                 log_path.as_deref().and_then(|path| Some((path, path.ancestors().nth(2)?)))
@@ -77,7 +77,7 @@ impl PodCleanup {
         let log_dir = log_dir.to_owned();
         let id = uid.to_owned();
         let links = self.log_links.clone();
-        let history = self.log_history.clone();
+        let history = self.retained_logs.clone();
         let removed = blocking::run(move || {
             history.retain(&log_dir, |_| true);
             // The logs first: those of pods without a directory are never removed.

@@ -26,7 +26,7 @@ use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::extension::{Handles, Started};
 use crate::fencer::{Fencer, FencerConfig, LocalHost, WitnessService};
 use crate::images::{self, ImageManager, PodImages};
-use crate::logs::{LogHistory, LogLinks};
+use crate::logs::{LogLinks, RetainedLogs};
 use crate::manager::PodManager;
 use crate::manager::orphans::OrphanCleanup;
 use crate::node::stall::{StallMonitor, StallState};
@@ -44,7 +44,7 @@ use crate::resources::allocation::{AllocationRequest, Amount};
 use crate::resources::cgroups::CgroupManager;
 use crate::resources::pressure::{EvictionManager, Pressures, disk_reserve};
 use crate::server::cri::CriServer;
-use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageHistory};
+use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageSeries};
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::persistent::csi::Csi;
 use crate::volumes::persistent::iscsi::Iscsi;
@@ -96,8 +96,8 @@ struct Agent {
     disk_usage: Arc<DiskUsageProvider>,
     record: Arc<ContactRecord>,
     log_links: LogLinks,
-    log_history: LogHistory,
-    usage_history: UsageHistory,
+    retained_logs: RetainedLogs,
+    usage_series: UsageSeries,
     resources: NodeResources,
     /// The Node object as last read or written; `None` until it is registered.
     node: watch::Sender<Option<Arc<Node>>>,
@@ -160,13 +160,13 @@ impl Agent {
                 cfg.log_dir.clone(),
             )),
             log_links,
-            log_history: LogHistory::new(
+            retained_logs: RetainedLogs::new(
                 cfg.node_name.clone(),
                 cfg.log_dir.clone(),
                 cfg.log_retention,
                 workers.clone(),
             ),
-            usage_history: UsageHistory::default(),
+            usage_series: UsageSeries::default(),
             record,
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, cfg.reserved(), &cfg.eviction),
             images: Arc::new(images),
@@ -251,8 +251,8 @@ impl Agent {
             () = manager.run() => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
             () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
-            () = self.log_history.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
-            () = self.usage_history.run(&self.runtime, &self.workers) => ended(shutdown, "usage history"),
+            () = self.retained_logs.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
+            () = self.usage_series.run(&self.runtime, &self.workers) => ended(shutdown, "usage history"),
             () = self.cri_server().run() => ended(shutdown, "CRI socket"),
             () = serving => ended(shutdown, "server"),
             () = shutdown.cancelled() => Ok(()),
@@ -340,7 +340,7 @@ impl Agent {
                 disk_usage: self.disk_usage.clone(),
                 volumes,
                 cpu_rates: CpuRates::default(),
-                history: self.usage_history.clone(),
+                series: self.usage_series.clone(),
                 node_name: self.cfg.node_name.clone(),
                 version: self.runtime.version(),
                 data_dir: self.cfg.data_dir.clone(),
@@ -350,7 +350,7 @@ impl Agent {
             kept_volumes: self.kept_volumes.clone(),
             added_routes,
             log_dir: self.cfg.log_dir.clone(),
-            log_search: LogSearch::new(self.log_history.clone()),
+            log_search: LogSearch::new(self.retained_logs.clone()),
             relay: Relay {
                 record: self.record.clone(),
                 servers: self.cfg.servers.clone(),
@@ -448,7 +448,7 @@ impl Agent {
             images: self.images.clone(),
             disk_usage: self.disk_usage.clone(),
             data_dir: self.cfg.data_dir.clone(),
-            log_history: self.log_history.clone(),
+            retained_logs: self.retained_logs.clone(),
             events: self.events.clone(),
             metrics: self.metrics.clone(),
             pressures: self.pressures.clone(),
@@ -466,7 +466,7 @@ impl Agent {
             layout: self.layout.clone(),
             metrics: self.metrics.clone(),
             log_links: self.log_links.clone(),
-            log_history: self.log_history.clone(),
+            retained_logs: self.retained_logs.clone(),
         });
         PodManager {
             runtime: self.runtime.clone(),

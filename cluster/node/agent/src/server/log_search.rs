@@ -10,7 +10,7 @@ use observe::logs::{MAX_LIMIT, Newest, Query};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::response::{self, Body};
-use crate::logs::{LogHistory, WRITE_DELAY};
+use crate::logs::{RetainedLogs, WRITE_DELAY};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// Searches that compile their pattern or read files at the same time. Further ones wait: the threads for file operations also start pods.
@@ -18,12 +18,12 @@ const MAX_SEARCHES: usize = 2;
 
 #[derive(Clone)]
 pub struct LogSearch {
-    logs: LogHistory,
+    logs: RetainedLogs,
     permits: Arc<Semaphore>,
 }
 
 impl LogSearch {
-    pub fn new(logs: LogHistory) -> Self {
+    pub fn new(logs: RetainedLogs) -> Self {
         Self { logs, permits: Arc::new(Semaphore::new(MAX_SEARCHES)) }
     }
 

@@ -35,7 +35,7 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/metrics/cadvisor", get(async |server: Agent| metrics(stats::cadvisor(&server.stats).await)))
         .route("/metrics/probes", get(async |server: Agent| info::probes(&server)))
         .route("/stats/summary", get(summary).post(summary))
-        .route("/stats/history", get(usage_history))
+        .route("/stats/history", get(usage_series))
         .route("/logs", any(host_logs))
         .route("/logs/{*file}", any(host_logs))
         .route("/logSearch", get(async |server: Agent, uri: Uri| server.log_search.serve(&uri).await))
@@ -67,12 +67,12 @@ async fn summary(server: Agent, uri: Uri) -> Response {
 }
 
 /// Returns the usage of the pod in the query, or else of the node.
-async fn usage_history(server: Agent, uri: Uri) -> Response {
+async fn usage_series(server: Agent, uri: Uri) -> Response {
     let query = Query::of(&uri);
-    let Some(name) = query.get("pod") else { return json(&server.stats.history.points("")) };
+    let Some(name) = query.get("pod") else { return json(&server.stats.series.points("")) };
     let worker = server.workers.find(query.get("namespace").unwrap_or_default(), name, None);
     let uid = worker.and_then(|worker| worker.pod().metadata.uid.clone());
-    json(&uid.map(|uid| server.stats.history.points(&uid)).unwrap_or_default())
+    json(&uid.map(|uid| server.stats.series.points(&uid)).unwrap_or_default())
 }
 
 async fn logs(server: Agent, path: Path<ContainerPath>, uri: Uri) -> Response {

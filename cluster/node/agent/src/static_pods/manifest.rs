@@ -6,7 +6,7 @@ use api::admission::node_restriction;
 use api::json::{Value, json};
 use api::writes::codec::FieldValidation;
 use api::writes::steps;
-use api::{Ctx, Registry, Status, User};
+use api::{Ctx, ResourceSet, Status, User};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use sha2::{Digest, Sha256};
@@ -38,8 +38,8 @@ impl From<Status> for ManifestError {
 /// Parses `bytes` (YAML or JSON) to a pod with all defaults. The node name is appended to its name, which makes it
 /// unique in the cluster. Its uid is a hash of content, file path and node.
 pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Pod, ManifestError> {
-    let registry = Registry::builtin();
-    let resource = registry.get("", "v1", "pods").ok_or(ManifestError::NoName)?;
+    let resource_set = ResourceSet::builtin();
+    let resource = resource_set.get("", "v1", "pods").ok_or(ManifestError::NoName)?;
     let text = base::config_file::decode(bytes.to_vec())
         .map_err(|error| ManifestError::Invalid(error.to_string()))?;
     let document = match base::config_file::documents(&text)[..] {

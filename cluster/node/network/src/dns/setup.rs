@@ -13,7 +13,7 @@ use super::supervisor::{RESPONSE_SECONDS, Supervisor, patiently};
 use super::zone::ZoneConfig;
 use crate::addresses::ports::{DNS_PORT, REDIRECTED_DNS_PORT};
 use crate::caches::Caches;
-use crate::kernel::drift::{Fact, Facts, Guard, Monitor, link_drift};
+use crate::kernel::drift::{DriftWatch, Fact, Facts, Monitor, link_drift};
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::register_reload_failures;
 use crate::pod_network::files::remove_path;
@@ -34,9 +34,13 @@ pub async fn start(
             std::fs::create_dir_all(state_dir).and_then(|()| std::fs::write(&path, dns_ip.to_string()));
         written.map_err(|source| NetworkError::File { path, source })?;
     }
-    let guard = monitor.routing_guard("dns");
+    let drift_watch = monitor.watch_routing("dns");
     add_address(kernel, dns_ip).await.map_err(NetworkError::Node)?;
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(keep_address(kernel.clone(), dns_ip, guard)));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(keep_address(
+        kernel.clone(),
+        dns_ip,
+        drift_watch,
+    )));
 
     let failed = |source| NetworkError::Dns { address: SocketAddr::new(dns_ip, DNS_PORT), source };
     // Some modes of kube-proxy reject redirected queries: their Service has no endpoints.
@@ -116,15 +120,19 @@ async fn remove_address(kernel: &Kernel, state_dir: &Path) -> Result<(), Network
     kernel.delete_address(loopback, address).await.map_err(NetworkError::Node)
 }
 
-async fn keep_address(kernel: Kernel, address: IpAddr, mut guard: Guard) {
+async fn keep_address(kernel: Kernel, address: IpAddr, mut drift_watch: DriftWatch) {
     loop {
-        guard.alert().await;
-        let result = repair_address(&kernel, address, &mut guard).await;
-        guard.finish(result);
+        drift_watch.alert().await;
+        let result = repair_address(&kernel, address, &mut drift_watch).await;
+        drift_watch.finish(result);
     }
 }
 
-async fn repair_address(kernel: &Kernel, address: IpAddr, guard: &mut Guard) -> Result<(), KernelError> {
+async fn repair_address(
+    kernel: &Kernel,
+    address: IpAddr,
+    drift_watch: &mut DriftWatch,
+) -> Result<(), KernelError> {
     let loopback = kernel.link("lo").await?.ok_or(KernelError::NoInterface("lo".into()))?;
     let link = loopback.header.index;
     let mut facts = Facts::default();
@@ -132,6 +140,6 @@ async fn repair_address(kernel: &Kernel, address: IpAddr, guard: &mut Guard) -> 
     let drift =
         link_drift("lo", Some(&loopback), &[]).or_else(|| facts.drift([Fact::Address { link, address }]));
     let Some(drift) = drift else { return Ok(()) };
-    guard.damaged(&drift);
+    drift_watch.damaged(&drift);
     add_address(kernel, address).await
 }

@@ -20,7 +20,7 @@ use super::link::Overlay;
 use super::plan::{LocalNode, Plan, plan};
 use crate::backoff::BACKOFF;
 use crate::kernel::KernelError;
-use crate::kernel::drift::{Alert, Guard, RETRY_DELAY};
+use crate::kernel::drift::{Alert, DriftWatch, RETRY_DELAY};
 use crate::pod_network::Encryption;
 
 /// Time for the other end of a new tunnel to configure it, before routes move there. WireGuard repeats a lost handshake only
@@ -42,15 +42,15 @@ pub struct OverlayController {
 
 impl OverlayController {
     /// Runs until `shutdown` is cancelled.
-    pub async fn run(self, overlay: Overlay, guard: Guard, shutdown: CancellationToken) {
+    pub async fn run(self, overlay: Overlay, drift_watch: DriftWatch, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = self.sync(overlay, guard) => tracing::error!("overlay controller ended: the node cache has stopped"),
+            () = self.sync(overlay, drift_watch) => tracing::error!("overlay controller ended: the node cache has stopped"),
             () = self.publish_key() => {}
         }
     }
 
-    async fn sync(&self, mut overlay: Overlay, mut guard: Guard) {
+    async fn sync(&self, mut overlay: Overlay, mut drift_watch: DriftWatch) {
         let mut changes = self.nodes.changes();
         let mut desired = Plan::default();
         let mut applied = None;
@@ -77,14 +77,14 @@ impl OverlayController {
                 };
                 let result = result.await;
                 is_damaged = result.is_err();
-                guard.finish(result);
+                drift_watch.finish(result);
                 if is_damaged {
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
                 applied = Some(desired.clone());
             }
-            match wait(&mut changes, (&overlay, applied.as_ref()), (&mut guard, &mut polls)).await {
+            match wait(&mut changes, (&overlay, applied.as_ref()), (&mut drift_watch, &mut polls)).await {
                 Wake::NodesChanged => {}
                 Wake::Damaged => is_damaged = true,
                 Wake::CacheStopped => return,
@@ -164,12 +164,12 @@ enum Wake {
 async fn wait(
     changes: &mut Changes<Node>,
     (overlay, applied): (&Overlay, Option<&Plan>),
-    (guard, polls): (&mut Guard, &mut Interval),
+    (drift_watch, polls): (&mut DriftWatch, &mut Interval),
 ) -> Wake {
     loop {
         let alert = tokio::select! {
             change = changes.next() => return change.map_or(Wake::CacheStopped, |_| Wake::NodesChanged),
-            alert = guard.alert() => Some(alert),
+            alert = drift_watch.alert() => Some(alert),
             _ = polls.tick() => None,
         };
         let drift = match (alert, applied) {
@@ -183,10 +183,10 @@ async fn wait(
             (None, Some(_)) => overlay.silent_drift(),
         };
         if let Ok(Some(drift)) = &drift {
-            guard.damaged(drift);
+            drift_watch.damaged(drift);
             return Wake::Damaged;
         }
-        guard.finish(drift.map(drop));
+        drift_watch.finish(drift.map(drop));
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::link::{self, PodLinkConfig};
-use crate::kernel::drift::{Facts, Guard};
+use crate::kernel::drift::{DriftWatch, Facts};
 use crate::kernel::netns;
 use crate::kernel::{self, Kernel, KernelError};
 
@@ -59,15 +59,15 @@ impl AttachedPods {
     }
 
     /// Keeps the links intact until the future is dropped.
-    pub async fn keep_intact(self: Arc<Self>, kernel: Kernel, mut guard: Guard) {
+    pub async fn keep_intact(self: Arc<Self>, kernel: Kernel, mut drift_watch: DriftWatch) {
         loop {
-            let result = self.repair_all(&kernel, &mut guard).await;
-            guard.finish(result);
-            guard.alert().await;
+            let result = self.repair_all(&kernel, &mut drift_watch).await;
+            drift_watch.finish(result);
+            drift_watch.alert().await;
         }
     }
 
-    async fn repair_all(&self, kernel: &Kernel, guard: &mut Guard) -> Result<(), KernelError> {
+    async fn repair_all(&self, kernel: &Kernel, drift_watch: &mut DriftWatch) -> Result<(), KernelError> {
         let pods: Vec<_> = self.0.lock().values().cloned().collect();
         let mut result = pods.iter().try_for_each(|pod| pod.config.sysctls().override_udev());
         // A list of the kernel may lack an entry if others change while it is read.
@@ -84,11 +84,11 @@ impl AttachedPods {
             let repaired = match (has_link, namespace) {
                 (_, Some(None)) | (false, None) => continue,
                 (true, _) => {
-                    guard.damaged(&drift);
+                    drift_watch.damaged(&drift);
                     link::configure_node(kernel, config).await
                 }
                 (false, Some(Some(namespace))) => {
-                    guard.damaged(&drift);
+                    drift_watch.damaged(&drift);
                     link::attach(kernel, &namespace, config).await
                 }
             };

@@ -40,7 +40,7 @@ pub struct Installed {
     pub policies: Cache<DynamicObject>,
 }
 
-/// A cache, and the guard of the task that reports its changes.
+/// A cache, and the handle of the task that reports its changes.
 type Watch = (Cache<DynamicObject>, DropGuard);
 
 impl ClusterWatches {
@@ -112,7 +112,7 @@ fn read(kind: &str, policy: &DynamicObject) -> ClusterPolicy {
     ClusterPolicy::read(kind, policy.metadata.name.as_deref().unwrap_or_default(), &policy.data["spec"])
 }
 
-/// Starts a task that notifies `changed`, and logs the problems of policies of `kind`. It ends with the guard.
+/// Starts a task that notifies `changed`, and logs the problems of policies of `kind`. It ends when the result is dropped.
 fn report_changes(
     cache: Cache<DynamicObject>,
     kind: Option<&'static str>,

@@ -22,7 +22,7 @@ use super::table::TABLE;
 use crate::addresses::family::Stack;
 use crate::backoff::BACKOFF;
 use crate::caches::Caches;
-use crate::kernel::drift::{Guard, Monitor};
+use crate::kernel::drift::{DriftWatch, Monitor};
 use crate::kernel::netlink::RequestError;
 use crate::metrics::PolicyMetrics;
 use crate::pods::{Lease, Leases};
@@ -62,7 +62,7 @@ pub fn start(
         requests,
         released: released.clone(),
         waiting: Vec::new(),
-        guard: config.monitor.guard("policies", |table| table.starts_with(TABLE)),
+        drift_watch: config.monitor.watch("policies", |table| table.starts_with(TABLE)),
     };
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(controller.run()));
     Ok(PolicyGate {
@@ -89,7 +89,7 @@ struct PolicyController {
     released: Arc<Notify>,
     /// Requests that the next snapshot answers.
     waiting: Vec<SyncRequest>,
-    guard: Guard,
+    drift_watch: DriftWatch,
 }
 
 /// Caches for which a server had sent a complete list before a snapshot.
@@ -115,7 +115,7 @@ impl PolicyController {
             match result {
                 Ok(()) => {
                     backoff.reset();
-                    self.guard.intact();
+                    self.drift_watch.intact();
                     while !self.next_event(current).await {}
                 }
                 Err(error) => {
@@ -143,7 +143,7 @@ impl PolicyController {
             change = next_peer_change(self.peers.as_mut(), current.peers) => {
                 return change.is_none_or(|c| c.record(&mut self.enforcer.lock().directory, &self.node_name));
             }
-            () = self.guard.table_changed() => {
+            () = self.drift_watch.table_changed() => {
                 let uids: Vec<String> = self.leases.lock().all().map(|lease| lease.uid.clone()).collect();
                 self.enforcer.lock().forget_tables(uids);
             }

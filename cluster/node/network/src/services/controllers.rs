@@ -19,7 +19,7 @@ use crate::caches::{
     SERVICES_BY_EXTERNAL_PORT, SERVICES_BY_NODE_PORT, SLICES_BY_SERVICE, affected_services, node_ports,
     wait_for_service_cidrs,
 };
-use crate::kernel::drift::Guard;
+use crate::kernel::drift::DriftWatch;
 use crate::proxy::{
     Change, Frontend, NodeContext, Owner, Proxy, Reserved, ServiceRules, SyncError, service_rules,
 };
@@ -47,7 +47,7 @@ pub struct ProxyController {
     pub slices: Cache<EndpointSlice>,
     pub proxy: Arc<Proxy>,
     pub health: HealthServer,
-    pub guard: Guard,
+    pub drift_watch: DriftWatch,
     /// Gets the revision of the EndpointSlices after their changes have reached the kernel.
     pub applied: watch::Sender<u64>,
 }
@@ -81,7 +81,7 @@ impl ProxyController {
                     loaded = true;
                     backoff.reset();
                     dirty.clear();
-                    self.guard.intact();
+                    self.drift_watch.intact();
                     revision.take().into_iter().for_each(|revision| _ = self.applied.send_replace(revision));
                 }
                 Err(error) => {
@@ -107,8 +107,8 @@ impl ProxyController {
                     None => return,
                 },
                 change = context_changes.next() => if change.is_none() { return },
-                () = self.guard.table_changed() => loaded = false,
-                _ = self.routes.guard.alert() => self.routes.repair().await,
+                () = self.drift_watch.table_changed() => loaded = false,
+                _ = self.routes.drift_watch.alert() => self.routes.repair().await,
             }
             while let Some(Some(change)) = service_changes.next().now_or_never() {
                 dirty.extend(self.affected_by(&change));

@@ -70,7 +70,7 @@ pub async fn start(
             kernel.clone(),
             link.to_owned(),
             node_ips.clone(),
-            monitor.routing_guard("service-routes"),
+            monitor.watch_routing("service-routes"),
         ),
         node_ips,
         service_ranges: cfg.stacks.iter().map(|stack| stack.service_cidr.trunc()).collect(),
@@ -87,7 +87,7 @@ pub async fn start(
             move || node_cache.get("", &node_name),
             shutdown,
         ),
-        guard: monitor.guard("services", |table| table == proxy::TABLE),
+        drift_watch: monitor.watch("services", |table| table == proxy::TABLE),
         applied: watch::Sender::new(0),
     };
     let confirmations = send_confirmations(caches.client.clone(), controller.applied.subscribe());

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 
 use crate::addresses::family::Address;
-use crate::kernel::drift::{Fact, Facts, Guard};
+use crate::kernel::drift::{DriftWatch, Fact, Facts};
 use crate::kernel::{self, Kernel, KernelError};
 
 /// The routes through one link.
@@ -19,12 +19,12 @@ pub struct ServiceRoutes {
     ranges: Option<Vec<IpNet>>,
     /// The kernel had the routes to `ranges`.
     was_written: bool,
-    pub guard: Guard,
+    pub drift_watch: DriftWatch,
 }
 
 impl ServiceRoutes {
-    pub fn new(kernel: Kernel, link: String, node_ips: Vec<IpAddr>, guard: Guard) -> Self {
-        Self { kernel, link, node_ips, ranges: None, was_written: false, guard }
+    pub fn new(kernel: Kernel, link: String, node_ips: Vec<IpAddr>, drift_watch: DriftWatch) -> Self {
+        Self { kernel, link, node_ips, ranges: None, was_written: false, drift_watch }
     }
 
     /// Routes exactly these ranges to the link. A failure is only logged: Services work without the routes on nodes with a
@@ -39,7 +39,7 @@ impl ServiceRoutes {
     /// Writes the routes unless the kernel has them.
     pub async fn repair(&mut self) {
         let result = self.write_missing().await;
-        self.guard.finish(result);
+        self.drift_watch.finish(result);
     }
 
     async fn write_missing(&mut self) -> Result<(), KernelError> {
@@ -53,7 +53,7 @@ impl ServiceRoutes {
             let mut facts = Facts::default();
             facts.read_routes(&self.kernel).await?;
             let Some(drift) = facts.drift(routes.iter().filter_map(Fact::from_route)) else { return Ok(()) };
-            self.guard.damaged(&drift);
+            self.drift_watch.damaged(&drift);
         }
         for route in routes {
             self.kernel.add_route(route).await?;

@@ -25,7 +25,7 @@ const LEASE_COLUMNS: &[Col] =
 struct Lease;
 
 impl Strategy for Lease {
-    /// Adds the field `epoch` (`HOLDER/TRANSITIONS`), which fences writes of former leaders.
+    /// Adds the field `epoch` (`HOLDER/TRANSITIONS`), by which the writes of former leaders are refused.
     fn more_fields(&self, object: &Value, fields: &mut Vec<(String, String)>) {
         let holder = text(object, "spec.holderIdentity");
         let transitions = int(object, "spec.leaseTransitions").unwrap_or_default();

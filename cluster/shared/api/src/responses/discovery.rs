@@ -2,7 +2,7 @@
 
 use crate::json::{Map, Value, json};
 use crate::resource::{Resource, Subresource, api_version, version_order};
-use crate::resource_set::{Group, Registry};
+use crate::resource_set::{Group, ResourceSet};
 
 /// `/api`: `APIVersions`.
 pub fn core_versions(server_address: &str) -> Value {
@@ -65,9 +65,9 @@ fn group_value(group: &Group) -> Value {
 }
 
 /// `/api/v1` and `/apis/GROUP/VERSION`: `APIResourceList`; `None` for an unknown group-version.
-pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Value> {
+pub fn resources(resource_set: &ResourceSet, group: &str, version: &str) -> Option<Value> {
     let mut list = Vec::new();
-    for r in registry.iter().filter(|r| r.group == group && r.version == version) {
+    for r in resource_set.iter().filter(|r| r.group == group && r.version == version) {
         list.push(resource_value(r));
         let mut subresources: Vec<&Subresource> = r.subresources.iter().collect();
         subresources.sort_by(|a, b| a.name.cmp(&b.name));
@@ -118,19 +118,19 @@ fn subresource_value(r: &Resource, s: &Subresource) -> Value {
 }
 
 /// `/api` as `apidiscovery.k8s.io/v2` APIGroupDiscoveryList.
-pub fn aggregated_core(registry: &Registry) -> Value {
+pub fn aggregated_core(resource_set: &ResourceSet) -> Value {
     let core = Group { name: String::new(), versions: vec!["v1".into()] };
-    aggregated(registry, &[core], |_, _| None)
+    aggregated(resource_set, &[core], |_, _| None)
 }
 
 /// `/apis` as `apidiscovery.k8s.io/v2` APIGroupDiscoveryList. `elsewhere` returns the `APIVersionDiscovery` of a
-/// group-version from another API server; it takes precedence over the registry.
+/// group-version from another API server; it takes precedence over the resource set.
 pub fn aggregated(
-    registry: &Registry,
+    resource_set: &ResourceSet,
     groups: &[Group],
     elsewhere: impl Fn(&str, &str) -> Option<Value>,
 ) -> Value {
-    let items: Vec<Value> = groups.iter().map(|g| aggregated_group(registry, g, &elsewhere)).collect();
+    let items: Vec<Value> = groups.iter().map(|g| aggregated_group(resource_set, g, &elsewhere)).collect();
     json!({
         "kind": "APIGroupDiscoveryList",
         "apiVersion": "apidiscovery.k8s.io/v2",
@@ -140,7 +140,7 @@ pub fn aggregated(
 }
 
 fn aggregated_group(
-    registry: &Registry,
+    resource_set: &ResourceSet,
     group: &Group,
     elsewhere: &impl Fn(&str, &str) -> Option<Value>,
 ) -> Value {
@@ -148,7 +148,7 @@ fn aggregated_group(
         if let Some(known) = elsewhere(&group.name, version) {
             return known;
         }
-        let served = registry.iter().filter(|r| r.group == group.name && r.version == *version);
+        let served = resource_set.iter().filter(|r| r.group == group.name && r.version == *version);
         let resources: Vec<Value> = served.map(|r| aggregated_resource(r)).collect();
         json!({"version": version, "resources": resources, "freshness": "Current"})
     });
@@ -203,24 +203,24 @@ mod tests {
 
     #[test]
     fn discovery_documents() {
-        let registry = Registry::builtin();
-        let core = resources(&registry, "", "v1").unwrap();
+        let resource_set = ResourceSet::builtin();
+        let core = resources(&resource_set, "", "v1").unwrap();
         let names: Vec<&str> =
             core["resources"].as_array().unwrap().iter().map(|r| r["name"].as_str().unwrap()).collect();
         assert_eq!(&names[..3], ["bindings", "componentstatuses", "configmaps"]);
         assert!(names.contains(&"serviceaccounts/token"));
-        assert!(resources(&registry, "nope", "v1").is_none());
-        let named = registry.groups();
+        assert!(resources(&resource_set, "nope", "v1").is_none());
+        let named = resource_set.groups();
         let autoscaling = group(&named, "autoscaling").unwrap();
         assert_eq!(autoscaling["preferredVersion"]["groupVersion"], "autoscaling/v2");
-        let all = aggregated(&registry, &named, |_, _| None);
+        let all = aggregated(&resource_set, &named, |_, _| None);
         assert_eq!(all["items"][1]["metadata"]["name"], "apps");
         let scale = &all["items"][1]["versions"][0]["resources"][2]["subresources"][0];
         assert_eq!(scale["responseKind"]["group"], "autoscaling");
         let batch = |group: &str, version: &str| {
             (group == "batch").then(|| json!({"version": version, "freshness": "Stale"}))
         };
-        let all = aggregated(&registry, &named, batch);
+        let all = aggregated(&resource_set, &named, batch);
         let found = all["items"].as_array().unwrap().iter().find(|g| g["metadata"]["name"] == "batch");
         assert_eq!(found.unwrap()["versions"], json!([{"version": "v1", "freshness": "Stale"}]));
     }

@@ -1,7 +1,7 @@
 //! The stages of a request, in the order in which the API server calls them. All are pure.
 //!
 //! The stages after `decode` work on the stored version: if `resource.converts()`, the server first converts the
-//! object ([`Resource::convert_to_stored`]) and passes the storage resource ([`crate::Registry::storage_of`]).
+//! object ([`Resource::convert_to_stored`]) and passes the storage resource ([`crate::ResourceSet::storage_of`]).
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -7,7 +7,7 @@ use api::json::{Value, json};
 use api::selector::{FieldSelector, LabelSelector};
 use api::writes::codec::{FieldValidation, PatchKind, decode, parse_body};
 use api::writes::steps::{apply_patch, default, server_side_apply, validate_create};
-use api::{Registry, Resource, protobuf, schema};
+use api::{Resource, ResourceSet, protobuf, schema};
 
 /// Fuzz target: one decoder.
 pub struct Target {
@@ -97,7 +97,7 @@ pub const TARGETS: &[Target] = &[
 
 fn pods() -> &'static Arc<Resource> {
     static PODS: OnceLock<Arc<Resource>> = OnceLock::new();
-    PODS.get_or_init(|| Registry::builtin().get("", "v1", "pods").unwrap().clone())
+    PODS.get_or_init(|| ResourceSet::builtin().get("", "v1", "pods").unwrap().clone())
 }
 
 fn pod() -> Value {

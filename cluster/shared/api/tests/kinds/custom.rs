@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions and their custom resources.
 
-use api::Registry;
+use api::ResourceSet;
 use api::json::{Value, json};
 use api::responses::table::IncludeObject;
 
@@ -39,9 +39,9 @@ spec:
           status: {type: object, properties: {rowers: {type: integer}}}
 ";
 
-fn boats() -> Registry {
+fn boats() -> ResourceSet {
     let definition = create(DEFINITIONS, DEFINITION).unwrap();
-    Registry::builtin().with_crd(&definition)
+    ResourceSet::builtin().with_crd(&definition)
 }
 
 #[test]
@@ -83,19 +83,19 @@ fn invalid_definitions_are_rejected() {
 
 #[test]
 fn custom_resources_are_registered() {
-    let registry = boats();
-    let v1 = registry.get("example.com", "v1", "boats").unwrap();
-    let beta = registry.get("example.com", "v1beta1", "boats").unwrap();
+    let resource_set = boats();
+    let v1 = resource_set.get("example.com", "v1", "boats").unwrap();
+    let beta = resource_set.get("example.com", "v1beta1", "boats").unwrap();
     assert!(!beta.is_storage_version() && v1.is_storage_version());
     // All stages use the version of the request.
-    assert_eq!(registry.storage_of(beta).unwrap().version, "v1beta1");
+    assert_eq!(resource_set.storage_of(beta).unwrap().version, "v1beta1");
     assert!(
         !v1.serves_stored(br#"{"apiVersion":"example.com/v1","spec":{}}"#),
         "defaults are filled in on reading"
     );
     assert!(!v1.serves_stored(br#"{"apiVersion":"example.com/v1beta1","spec":{"rowers":3}}"#));
-    assert_eq!(registry.groups().last().unwrap().versions, ["v1", "v1beta1"]);
-    assert!(registry.without_crd("boats.example.com").get("example.com", "v1", "boats").is_none());
+    assert_eq!(resource_set.groups().last().unwrap().versions, ["v1", "v1beta1"]);
+    assert!(resource_set.without_crd("boats.example.com").get("example.com", "v1", "boats").is_none());
 
     let boat = create_in(v1, &yaml("{metadata: {name: b}, spec: {}, status: {rowers: 9}}")).unwrap();
     assert_eq!(boat["spec"], json!({"rowers": 3}));
@@ -141,8 +141,8 @@ fn accepted_definitions_can_be_written_again() {
 #[test]
 fn deprecated_versions_return_a_warning() {
     let text = DEFINITION.replacen("served: true", "served: true\n    deprecated: true", 1);
-    let registry = Registry::builtin().with_crd(&create(DEFINITIONS, &text).unwrap());
-    let warning = |version: &str| registry.get("example.com", version, "boats").unwrap().deprecation();
+    let resource_set = ResourceSet::builtin().with_crd(&create(DEFINITIONS, &text).unwrap());
+    let warning = |version: &str| resource_set.get("example.com", version, "boats").unwrap().deprecation();
     let expected = "example.com/v1beta1 Boat is deprecated; use example.com/v1 Boat";
     assert_eq!((warning("v1beta1").as_deref(), warning("v1")), (Some(expected), None));
     assert!(
@@ -153,8 +153,8 @@ fn deprecated_versions_return_a_warning() {
 
 #[test]
 fn custom_tables_and_discovery() {
-    let registry = boats();
-    let v1 = registry.get("example.com", "v1", "boats").unwrap();
+    let resource_set = boats();
+    let v1 = resource_set.get("example.com", "v1", "boats").unwrap();
     let boat = create_in(v1, &yaml("{metadata: {name: b}, spec: {rowers: 4}}")).unwrap();
     let now = "2026-01-02T03:09:05Z".parse().unwrap();
     let table = api::responses::table::table(v1, &[boat], json!({}), IncludeObject::None, true, now);
@@ -162,7 +162,7 @@ fn custom_tables_and_discovery() {
     let names: Vec<&Value> =
         table["columnDefinitions"].as_array().unwrap().iter().map(|c| &c["name"]).collect();
     assert_eq!(names, ["Name", "Rowers", "Age"]);
-    let list = api::responses::discovery::resources(&registry, "example.com", "v1").unwrap();
+    let list = api::responses::discovery::resources(&resource_set, "example.com", "v1").unwrap();
     assert_eq!(list["resources"][0]["shortNames"], json!(["bt"]));
     assert_eq!(list["resources"][1]["name"], "boats/scale");
     assert_eq!(list["resources"][1]["group"], "autoscaling");
@@ -170,8 +170,8 @@ fn custom_tables_and_discovery() {
 
 #[test]
 fn metadata_of_custom_resources_is_object_metadata() {
-    let registry = boats();
-    let v1 = registry.get("example.com", "v1", "boats").unwrap();
+    let resource_set = boats();
+    let v1 = resource_set.get("example.com", "v1", "boats").unwrap();
     let error = create_in(v1, &yaml("{metadata: {name: b, labels: {a: 1}}}"));
     assert!(refusal(error).contains(
         "json: cannot unmarshal number into Go struct field ObjectMeta.metadata.labels of type string"

@@ -21,9 +21,9 @@ use std::sync::{Arc, LazyLock};
 use api::json::Value;
 use api::writes::steps;
 use api::writes::steps::{FieldValidation, decode, default, prepare_create, prepare_update};
-use api::{Ctx, Registry, Resource, Status, User};
+use api::{Ctx, Resource, ResourceSet, Status, User};
 
-static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::builtin);
+static REGISTRY: LazyLock<ResourceSet> = LazyLock::new(ResourceSet::builtin);
 
 /// Fixed time for all tests.
 pub const NOW: &str = "2026-01-02T03:04:05Z";

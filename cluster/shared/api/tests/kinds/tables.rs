@@ -172,8 +172,8 @@ fn other_kinds() {
 
 #[test]
 fn every_kind_prints_as_many_cells_as_it_has_columns() {
-    let registry = api::Registry::builtin();
-    for r in registry.iter().filter(|r| r.allows("list")) {
+    let resource_set = api::ResourceSet::builtin();
+    for r in resource_set.iter().filter(|r| r.allows("list")) {
         let object = json!({"metadata": {"name": "x"}});
         let table = table(r, &[object], json!({}), IncludeObject::None, true, NOW.parse().unwrap());
         let row = table["rows"][0]["cells"].as_array().unwrap();

@@ -1,4 +1,4 @@
-use api::Registry;
+use api::ResourceSet;
 use api::admission::policy::MutatingPolicy;
 use api::json::{Value, json};
 
@@ -27,8 +27,8 @@ fn mutated(mutation: Value) -> Result<Value, String> {
         "variables": [{"name": "image", "expression": "'c:' + string(object.spec.replicas)"}],
         "mutations": [mutation],
     }}));
-    let registry = Registry::builtin();
-    let schema = registry.get("apps", "v1", "deployments").unwrap().schema();
+    let resource_set = ResourceSet::builtin();
+    let schema = resource_set.get("apps", "v1", "deployments").unwrap().schema();
     policy.mutated(0, &Case::of(deployment()).input(), &schema).unwrap()
 }
 

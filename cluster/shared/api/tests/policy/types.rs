@@ -1,4 +1,4 @@
-use api::Registry;
+use api::ResourceSet;
 use api::admission::policy::expression_warnings;
 use api::cel::admission::{Environment, Returns};
 use api::json::{Value, json};
@@ -87,9 +87,9 @@ fn policy(group: &str, version: &str, resource: &str, validations: Value) -> Val
 
 #[test]
 fn policies_are_type_checked() {
-    let registry = Registry::builtin();
+    let resource_set = ResourceSet::builtin();
     let check = |validations: Value| {
-        expression_warnings(&policy("apps", "v1", "deployments", validations), &registry)
+        expression_warnings(&policy("apps", "v1", "deployments", validations), &resource_set)
     };
     let good = json!([
         {"expression": "object.spec.replicas > 1"},
@@ -131,7 +131,7 @@ fn policies_are_type_checked() {
         [("*", "v1", "deployments"), ("apps", "v1", "*"), ("a.example", "v1", "b")]
     {
         let policy = policy(group, version, resource, json!([{"expression": "object.x > ''"}]));
-        assert!(expression_warnings(&policy, &registry).is_empty());
+        assert!(expression_warnings(&policy, &resource_set).is_empty());
     }
 }
 
@@ -153,7 +153,7 @@ fn custom_resources_are_validated() {
             "conditions": [{"type": "Established", "status": "True"}],
         },
     });
-    let registry = Registry::builtin().with_crd(&definition);
+    let resource_set = ResourceSet::builtin().with_crd(&definition);
     let policy = policy(
         "stable.example.com",
         "v1",
@@ -164,7 +164,7 @@ fn custom_resources_are_validated() {
             {"expression": "object.spec.maxRetries < 10"},
         ]),
     );
-    let found = expression_warnings(&policy, &registry);
+    let found = expression_warnings(&policy, &resource_set);
     let fields: Vec<&str> = found.iter().filter_map(|w| w["fieldRef"].as_str()).collect();
     assert_eq!(fields, ["spec.validations[1].expression", "spec.validations[2].expression"]);
 }

@@ -8,7 +8,7 @@ use api::writes::codec::PatchKind;
 use api::writes::managed;
 use api::writes::managed::Writer;
 use api::writes::steps::{apply_patch, default, validate_create, validate_update};
-use api::{FieldError, Registry, Resource, Status, schema};
+use api::{FieldError, Resource, ResourceSet, Status, schema};
 use test_support::cpu_time;
 
 const ITEMS: usize = 100_000;
@@ -29,7 +29,7 @@ fn list(item: impl Fn(usize) -> Value) -> Value {
 }
 
 fn resource(group: &str, version: &str, plural: &str) -> std::sync::Arc<Resource> {
-    Registry::builtin().get(group, version, plural).unwrap().clone()
+    ResourceSet::builtin().get(group, version, plural).unwrap().clone()
 }
 
 fn writer(manager: &str) -> Writer<'_> {

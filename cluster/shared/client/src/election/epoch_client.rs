@@ -1,4 +1,4 @@
-//! API client of a leader, whose writes are fenced.
+//! API client of a leader, whose writes carry its epoch.
 
 use crate::{Leadership, in_process};
 use http::{HeaderName, HeaderValue, Method, Request};
@@ -7,12 +7,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tower::service_fn;
 
 /// Request header with the lease and the epoch of a write: `NAMESPACE/NAME/EPOCH`, the epoch percent-encoded.
-pub const FENCE_HEADER: &str = "trireme-fence";
+pub const EPOCH_HEADER: &str = "trireme-fence";
 
 /// Returns a client whose writes are refused once `leadership` has ended.
-pub fn fenced(client: &kube::Client, leadership: &Leadership) -> kube::Client {
+pub fn with_epoch(client: &kube::Client, leadership: &Leadership) -> kube::Client {
     let client = client.clone();
-    let name = HeaderName::from_static(FENCE_HEADER);
+    let name = HeaderName::from_static(EPOCH_HEADER);
     let value = header_value(leadership);
     in_process(service_fn(move |mut request: Request<Body>| {
         if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
@@ -40,8 +40,8 @@ mod tests {
         let seen: Arc<Mutex<Seen>> = Arc::default();
         let log = seen.clone();
         let inner = in_process(service_fn(move |request: Request<Body>| {
-            let fence = request.headers().get(FENCE_HEADER).map(|v| v.to_str().unwrap().to_owned());
-            log.lock().unwrap().push((request.method().clone(), fence));
+            let epoch = request.headers().get(EPOCH_HEADER).map(|v| v.to_str().unwrap().to_owned());
+            log.lock().unwrap().push((request.method().clone(), epoch));
             async { Ok::<_, std::convert::Infallible>(http::Response::new(Body::empty())) }
         }));
         let leadership = Leadership {
@@ -50,15 +50,15 @@ mod tests {
             epoch: "s1_a/7".into(),
             since_revision: 1,
         };
-        let client = fenced(&inner, &leadership);
+        let client = with_epoch(&inner, &leadership);
         for method in [Method::GET, Method::POST, Method::DELETE] {
             let request = Request::builder().method(method).uri("/api").body(Body::empty()).unwrap();
             client.send(request).await.unwrap();
         }
-        let fence = Some("kube-system/kube-scheduler/s1%5Fa%2F7".to_owned());
+        let epoch = Some("kube-system/kube-scheduler/s1%5Fa%2F7".to_owned());
         assert_eq!(
             *seen.lock().unwrap(),
-            vec![(Method::GET, None), (Method::POST, fence.clone()), (Method::DELETE, fence)]
+            vec![(Method::GET, None), (Method::POST, epoch.clone()), (Method::DELETE, epoch)]
         );
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use api::json::{has, text};
 use api::{Status, meta};
 use jiff::Timestamp;
-use store::{Guard, Op, Priority, Put, Rejection, Txn};
+use store::{Op, Precondition, Priority, Put, Rejection, Txn};
 
 use super::cascade::Relations;
 use super::deletion::lifetime;
@@ -111,11 +111,14 @@ pub(super) async fn record_loss(store: &Store, time: Timestamp, ttl: Duration) -
 
 async fn replace(store: &Store, old: Option<&Object>, put: Put) -> Result<(), Status> {
     let key = put.key.clone();
-    let guard = match old {
-        Some(old) => Guard::AtRevision { key, revision: old.revision },
-        None => Guard::Absent { key },
+    let precondition = match old {
+        Some(old) => Precondition::AtRevision { key, revision: old.revision },
+        None => Precondition::Absent { key },
     };
-    match store.propose_with(Txn { guards: vec![guard], ops: vec![Op::Put(put)] }, Priority::High).await {
+    match store
+        .propose_with(Txn { preconditions: vec![precondition], ops: vec![Op::Put(put)] }, Priority::High)
+        .await
+    {
         // The trim must continue, because it frees space.
         Err(error) if is_full(&error) || matches!(error, WriteError::NotEncrypted(_)) => {
             tracing::warn!(%error, "cannot record a loss of history entries");
@@ -133,7 +136,7 @@ pub(super) fn is_full(error: &WriteError) -> bool {
 pub(super) async fn delete(store: &Store, entries: &[&Entry]) -> Result<(), Status> {
     for batch in entries.chunks(DELETIONS_PER_TXN) {
         let ops = batch.iter().map(|entry| Op::Delete { key: entry.0.key.to_string() }).collect();
-        store.propose(Txn { guards: Vec::new(), ops }).await.map_err(write_error_status)?;
+        store.propose(Txn { preconditions: Vec::new(), ops }).await.map_err(write_error_status)?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use api::{Status, meta};
 
 use super::beside::Destination;
 use super::compare::{content, difference};
-use super::order::{Stage, is_guard, stages};
+use super::order::{Stage, is_restriction, stages};
 use super::prepare::{controller, creatable, drop_addresses, is_automatic, reason_for_loss, reason_to_skip};
 use super::snapshot::Snapshot;
 use super::step::{Action, Importance, Step};
@@ -82,7 +82,7 @@ pub(super) fn plan(
     planner.resolve_owners(&mut steps);
     planner.add_restarts(&mut steps);
     for missing in &deleted.missing {
-        match missing.is_recoverable || is_guard(&missing.resource) {
+        match missing.is_recoverable || is_restriction(&missing.resource) {
             true if is_rollout_record(&missing.resource) => outcome.skip(&missing.label, &missing.reason),
             true => outcome.block(&missing.label, &missing.reason, Need::Partial),
             false => outcome.fail(&missing.label, &missing.reason),

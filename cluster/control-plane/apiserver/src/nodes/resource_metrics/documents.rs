@@ -23,7 +23,7 @@ pub(crate) fn is_built_in(served: &ServedResources, group: &str, version: &str) 
     group == GROUP
         && VERSIONS.iter().any(|(known, _)| *known == version)
         && served.runtime_config.allows_resource_metrics(version)
-        && !served.registry.iter().any(|r| r.group == group && r.version == version)
+        && !served.resource_set.iter().any(|r| r.group == group && r.version == version)
 }
 
 /// Returns the APIResourceList.

@@ -63,7 +63,7 @@ pub(crate) async fn serve(
         return Err(Status::method_not_allowed(GROUP, &info.resource, info.verb));
     }
     let accept = Negotiated::from_accept(request.header(ACCEPT), ResponseKind::Custom)?;
-    let resource = served.registry.get("", "v1", &info.resource).ok_or_else(Status::no_such_path)?;
+    let resource = served.resource_set.get("", "v1", &info.resource).ok_or_else(Status::no_such_path)?;
     let (subjects, agents, mut measured) =
         offload::run_blocking_if(view.count(&prefix(resource, request)) > MANY_OBJECTS, || {
             let subjects = select(&view, resource, request)?;

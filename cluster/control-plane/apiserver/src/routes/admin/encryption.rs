@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
 use crate::request::Negotiated;
-use crate::verbs::fence_of;
+use crate::verbs::epoch_precondition;
 
 #[derive(Deserialize)]
 struct KeyRequest {
@@ -38,15 +38,15 @@ pub(crate) async fn prune(manager: &KeyManager, permitted: &AuthorizedRequest) -
     status(manager, permitted).await
 }
 
-/// POST: runs one pass of the storage migration for the controller, with its fence.
+/// POST: runs one pass of the storage migration for the controller, with its epoch.
 pub(crate) async fn migrate(
     manager: &KeyManager,
     stop: &CancellationToken,
     permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
-    let fence = fence_of(&permitted.request)?;
+    let epoch = epoch_precondition(&permitted.request)?;
     let pending = tokio::select! {
-        pending = manager.migrate(fence.as_ref(), permitted.request.query.get("wait") != "false") => pending?,
+        pending = manager.migrate(epoch.as_ref(), permitted.request.query.get("wait") != "false") => pending?,
         () = stop.cancelled() => return Err(Status::service_unavailable("this server is shutting down")),
     };
     let body = json!({"pending": pending});

@@ -28,7 +28,7 @@ async fn consume_token(writer: &Writer, user: &User) -> Result<(), Status> {
     let Some(id) = user.name.strip_prefix("system:bootstrap:") else { return Ok(()) };
     let name = JoinToken::secret_name(id);
     let serving = writer.served.get();
-    let kind = serving.registry.get("", "v1", "secrets").ok_or_else(Status::no_such_path)?;
+    let kind = serving.resource_set.get("", "v1", "secrets").ok_or_else(Status::no_such_path)?;
     let server_user = User::server();
     let write = server_write(kind, "kube-system", &server_user);
     let view = writer.store.fresh_view().await?;

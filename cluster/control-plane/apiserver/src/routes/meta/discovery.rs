@@ -79,7 +79,7 @@ pub(crate) async fn resources(
         let served = served.get();
         match resource_metrics::is_built_in(&served, group, version) {
             true => Some(resource_metrics::resource_list(version)),
-            false => discovery::resources(&served.registry, group, version)
+            false => discovery::resources(&served.resource_set, group, version)
                 .and_then(|list| served.runtime_config.filter_resource_list(group, version, list)),
         }
     };

@@ -59,7 +59,7 @@ pub(crate) async fn metrics(
 ) -> Result<Reply, Status> {
     let view = store.local_view().await?;
     let serving = served.get();
-    let stored = serving.registry.iter().filter(|r| r.is_stored());
+    let stored = serving.resource_set.iter().filter(|r| r.is_stored());
     let counts = stored.map(|resource| (&**resource, view.count(&resource.key_prefix())));
     metrics.certificates.update(&view, store.status().id);
     metrics_reply(metrics.render(fairness.executing(), fairness.queued(), counts))

@@ -37,7 +37,7 @@ pub(crate) async fn object_metrics(
     let view = store.fresh_view().await?;
     let served = served.get();
     let prefixes =
-        KINDS.iter().map(|kind| Some(served.registry.preferred(kind.group, kind.resource)?.key_prefix()));
+        KINDS.iter().map(|kind| Some(served.resource_set.preferred(kind.group, kind.resource)?.key_prefix()));
     let prefixes = prefixes
         .collect::<Option<_>>()
         .ok_or_else(|| Status::internal("a built-in resource is not served"))?;

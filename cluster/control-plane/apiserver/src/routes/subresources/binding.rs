@@ -30,7 +30,7 @@ pub(crate) async fn bind_pod(call: &Call) -> Result<Reply, Status> {
         return Err(Status::invalid("", "Binding", name, vec![error]));
     }
     let serving = call.writer().served.get();
-    let pods = serving.registry.get("", "v1", "pods").ok_or_else(Status::no_such_path)?;
+    let pods = serving.resource_set.get("", "v1", "pods").ok_or_else(Status::no_such_path)?;
     let manager = call.field_manager();
     let mut write = call.write(&manager, None)?;
     (write.resource, write.storage) = (pods, pods);

@@ -7,7 +7,7 @@
 use api::json::Value;
 use api::{FieldError, Status};
 use http::StatusCode;
-use store::{Guard, Op, Txn};
+use store::{Op, Precondition, Txn};
 
 use crate::authz::Authorizers;
 use crate::reply::{self, Reply};
@@ -31,9 +31,13 @@ pub(super) async fn delete(call: &Call, authorizers: &Authorizers) -> Result<Rep
         return Err(Status::invalid(group, plural, name, vec![FieldError::invalid(OPTION, true, why)]));
     }
     tracing::warn!(key = %object.key, user = call.user.name, "deleting an unreadable object");
-    let guards = vec![Guard::AtRevision { key: object.key.to_string(), revision: object.revision }];
+    let preconditions =
+        vec![Precondition::AtRevision { key: object.key.to_string(), revision: object.revision }];
     let ops = vec![Op::Delete { key: object.key.to_string() }];
-    call.writer().propose(Txn { guards, ops }, store::Priority::High).await.map_err(write_error_status)?;
+    call.writer()
+        .propose(Txn { preconditions, ops }, store::Priority::High)
+        .await
+        .map_err(write_error_status)?;
     let status = Status::success(group, plural, name, "");
     Ok(reply::value(StatusCode::OK, call.accept.without_table(), &status.to_json(), call.pretty()))
 }

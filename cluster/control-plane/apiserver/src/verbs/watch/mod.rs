@@ -193,7 +193,7 @@ async fn definition_changed(served: Arc<ServedCell>, resource: Arc<Resource>) {
     let mut changes = served.changes();
     loop {
         let serving = served.get();
-        let now = serving.registry.get(&resource.group, &resource.version, &resource.plural);
+        let now = serving.resource_set.get(&resource.group, &resource.version, &resource.plural);
         if now.is_none_or(|now| !Arc::ptr_eq(now, &resource)) || changes.changed().await.is_err() {
             return;
         }

@@ -247,7 +247,7 @@ async fn a_starting_server_corrects_the_index() {
     let imported = markers(&cluster.store).await.remove(0);
     let ops =
         [imported.clone(), "/core/secrets/shop/removed".to_owned()].map(|key| Op::Delete { key }).to_vec();
-    cluster.store.propose(Txn { guards: Vec::new(), ops }).await.unwrap();
+    cluster.store.propose(Txn { preconditions: Vec::new(), ops }).await.unwrap();
     admin.delete(&format!("{SHOP}?dryRun=All")).await.expect(200);
 
     let registry = prometheus::Registry::new();

@@ -181,7 +181,7 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_a_registered_one_i
     // If this fails, the registration expires a little later.
     let _ = servers[0]
         .store
-        .propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Delete { key }] })
+        .propose(store::Txn { preconditions: Vec::new(), ops: vec![store::Op::Delete { key }] })
         .await;
     tokio::time::timeout(Duration::from_secs(30), without_log()).await.expect("no entry for a dead server");
 

@@ -3,7 +3,7 @@
 use api::json::{Value, json};
 use api::writes::steps;
 use api::writes::steps::FieldValidation;
-use api::{Ctx, Registry, Resource, Status, User};
+use api::{Ctx, Resource, ResourceSet, Status, User};
 
 use super::table;
 
@@ -39,13 +39,14 @@ fn update(resource: &Resource, old: &Value, patch: &Value) -> Result<(), Status>
 
 #[test]
 fn objects_that_are_refused_today_can_be_labelled_and_finalized() {
-    let registry = Registry::builtin();
+    let resource_set = ResourceSet::builtin();
     let mut count = 0;
     let patch = json!({"metadata": {"labels": {"example.com/new": "a"}, "finalizers": null}});
     for group in table::read() {
         let version = group.object["apiVersion"].as_str().unwrap();
         let (api_group, version) = version.split_once('/').unwrap_or(("", version));
-        let resource = registry.by_kind(api_group, version, group.object["kind"].as_str().unwrap()).unwrap();
+        let resource =
+            resource_set.by_kind(api_group, version, group.object["kind"].as_str().unwrap()).unwrap();
         if resource.converts() || !resource.is_stored() {
             continue;
         }

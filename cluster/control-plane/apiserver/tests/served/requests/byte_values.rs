@@ -80,7 +80,7 @@ async fn invalid_stored_values_do_not_fail_lists() {
         stored("secrets", "b", "Secret", r#""data":{"k":"no base64","l":"YQ=="},"type":"Opaque""#),
         stored("configmaps", "c", "ConfigMap", r#""binaryData":{"k":"YW\nJj"}"#),
     ];
-    store.propose(Txn { guards: Vec::new(), ops }).await.unwrap();
+    store.propose(Txn { preconditions: Vec::new(), ops }).await.unwrap();
     let api = serve("s1", "10.0.0.1:6443", dir.path(), &pki, prometheus::Registry::new(), &store).await;
     ready(&api).await;
     let _controllers = controllers::start(&api, &pki);

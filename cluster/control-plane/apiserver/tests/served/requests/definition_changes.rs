@@ -49,7 +49,7 @@ async fn store_directly(cluster: &Cluster, version: &str, spec: &Value) {
         splice_at: Some(head.len() as u32),
         ..Put::default()
     };
-    cluster.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await.unwrap();
+    cluster.store.propose(Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] }).await.unwrap();
 }
 
 async fn stored(cluster: &Cluster) -> Value {

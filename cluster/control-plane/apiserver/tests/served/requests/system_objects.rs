@@ -24,7 +24,7 @@ async fn system_objects_cannot_be_deleted_or_are_created_again() {
     }
     // As in a cluster whose earlier release allowed it.
     let ops = vec![store::Op::Delete { key: "/core/namespaces/kube-node-lease".to_owned() }];
-    cluster.store.propose(store::Txn { guards: Vec::new(), ops }).await.unwrap();
+    cluster.store.propose(store::Txn { preconditions: Vec::new(), ops }).await.unwrap();
     for path in paths.into_iter().chain(["/api/v1/namespaces/kube-node-lease"]) {
         admin.until_code(path, 200).await;
     }

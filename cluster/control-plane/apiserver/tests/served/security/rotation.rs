@@ -411,7 +411,11 @@ async fn a_node_certificate_is_refused_two_years_after_its_expiry() {
         json!({"name": "n1", "creationTimestamp": "2001-01-01T00:00:00Z", "annotations": annotations});
     let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}).to_string().into();
     let put = store::Put { key: "/core/nodes/n1".to_owned(), value, ..store::Put::default() };
-    cluster.store.propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Put(put)] }).await.unwrap();
+    cluster
+        .store
+        .propose(store::Txn { preconditions: Vec::new(), ops: vec![store::Op::Put(put)] })
+        .await
+        .unwrap();
     let send =
         |identity| send_once(tls(ca.pem(), Some(identity)), cluster.api.local_addr(), get("/version", None));
     send(&identities[0]).await.unwrap();

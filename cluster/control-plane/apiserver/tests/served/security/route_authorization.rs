@@ -1,5 +1,5 @@
 //! Sends requests to all routes as a user without permissions, as users with exactly the required permission, and as
-//! an anonymous user. The routes come from the router and the registry, so new ones are included.
+//! an anonymous user. The routes come from the router and the resource set, so new ones are included.
 
 use std::collections::BTreeSet;
 
@@ -84,7 +84,7 @@ fn request(verb: &str, collection: &str, sub: &str) -> (Method, String) {
 /// Returns every verb of every built-in resource and subresource.
 fn resource_routes() -> Vec<Route> {
     let mut routes = Vec::new();
-    for resource in api::Registry::builtin().iter() {
+    for resource in api::ResourceSet::builtin().iter() {
         let root = match resource.group.as_str() {
             "" => format!("/api/{}", resource.version),
             group => format!("/apis/{group}/{}", resource.version),

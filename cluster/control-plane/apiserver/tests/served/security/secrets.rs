@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use store::{Consistency, Guard, Op, Put, Store, Txn};
+use store::{Consistency, Op, Precondition, Put, Store, Txn};
 use test_support::wait;
 use tokio_util::sync::DropGuard;
 
@@ -238,7 +238,7 @@ async fn ciphertext_moved_to_another_key_is_rejected() {
     let sealed = view.get("/core/secrets/default/mine").unwrap().value.bytes();
     let put = |key: &str, value: Bytes| {
         let put = Put { key: key.to_owned(), value, ..Put::default() };
-        cluster.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] })
+        cluster.store.propose(Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] })
     };
     put("/core/secrets/default/yours", sealed.clone()).await.unwrap();
     let mut changed = sealed.to_vec();
@@ -425,7 +425,10 @@ async fn unencrypted_secrets_are_encrypted_in_the_background() {
     };
     let key = put.key.clone();
     store
-        .propose(Txn { guards: vec![Guard::Absent { key: key.clone() }], ops: vec![Op::Put(put)] })
+        .propose(Txn {
+            preconditions: vec![Precondition::Absent { key: key.clone() }],
+            ops: vec![Op::Put(put)],
+        })
         .await
         .unwrap();
     let server = Server::start_with_store(dir.path(), store, |_| {}).await;

@@ -175,7 +175,7 @@ pub async fn endpoints(cluster: &Cluster, service: &str, port: Option<u16>) {
         labels: vec![("kubernetes.io/service-name".to_owned(), service.to_owned())],
         ..Put::default()
     };
-    cluster.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await.unwrap();
+    cluster.store.propose(Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] }).await.unwrap();
 }
 
 fn tls(own: &Pki, cluster: &Pki, service: &str) -> ServerConfig {

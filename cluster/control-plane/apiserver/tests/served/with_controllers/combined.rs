@@ -487,13 +487,13 @@ async fn unused_generated_tokens_are_invalidated() {
         let annotations = json!({"kubernetes.io/service-account.name": "old"});
         let secret = json!({"kind": "Secret", "apiVersion": "v1", "type": kind, "metadata": {"name": name,
             "namespace": "default", "uid": name, "creationTimestamp": "2020-01-01T00:00:00Z", "annotations": annotations}});
-        let resource = api::Registry::builtin().get("", "v1", "secrets").unwrap().clone();
+        let resource = api::ResourceSet::builtin().get("", "v1", "secrets").unwrap().clone();
         let put =
             registry::write::encoded(&resource, format!("/core/secrets/default/{name}"), &secret.into())
                 .unwrap();
         cluster
             .store
-            .propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Put(put)] })
+            .propose(store::Txn { preconditions: Vec::new(), ops: vec![store::Op::Put(put)] })
             .await
             .unwrap();
     }

@@ -35,7 +35,7 @@ const TOO_FEW: Explanation =
 
 /// Recent recommendations and changes of one autoscaler, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct Revisions {
     recommendations: Vec<(Timestamp, i32)>,
     /// Added (positive) or removed replicas.
     changes: Vec<(Timestamp, i32)>,
@@ -43,7 +43,7 @@ pub(super) struct History {
     earlier_change: Option<Timestamp>,
 }
 
-impl History {
+impl Revisions {
     pub fn new(earlier_change: Option<Timestamp>) -> Self {
         Self { earlier_change, ..Self::default() }
     }
@@ -171,7 +171,7 @@ mod tests {
     /// Second, recommendation; resulting replicas and reason.
     type Step = (i64, i32, i32, &'static str);
 
-    fn check(behavior: Value, mut history: History, mut current: i32, steps: &[Step]) {
+    fn check(behavior: Value, mut history: Revisions, mut current: i32, steps: &[Step]) {
         let spec = object(json!({"minReplicas": 2, "maxReplicas": 100, "behavior": behavior}));
         history.start(current, at(0));
         for &(second, recommended, expected, reason) in steps {
@@ -208,10 +208,10 @@ mod tests {
             (330, 1, 5, "ScaleDownStabilized"),
             (400, 1, 2, "TooFewReplicas"),
         ];
-        check(Value::Null, History::default(), 2, &steps);
+        check(Value::Null, Revisions::default(), 2, &steps);
         // The first metrics arrive after the window.
-        check(Value::Null, History::default(), 9, &[(300, 3, 3, "")]);
-        check(Value::Null, History::default(), 60, &[(0, i32::MAX, 100, "TooManyReplicas")]);
+        check(Value::Null, Revisions::default(), 9, &[(300, 3, 3, "")]);
+        check(Value::Null, Revisions::default(), 60, &[(0, i32::MAX, 100, "TooManyReplicas")]);
     }
 
     #[test]
@@ -219,13 +219,13 @@ mod tests {
         let policies = [("Pods", 4, 60), ("Percent", 10, 60)];
         let down =
             [(0, 2, 72, "ScaleDownLimit"), (59, 2, 72, "ScaleDownLimit"), (60, 2, 64, "ScaleDownLimit")];
-        check(both(0, "Max", &policies), History::default(), 80, &down);
-        check(both(0, "Min", &policies), History::default(), 80, &[(0, 2, 76, "ScaleDownLimit")]);
+        check(both(0, "Max", &policies), Revisions::default(), 80, &down);
+        check(both(0, "Min", &policies), Revisions::default(), 80, &[(0, 2, 76, "ScaleDownLimit")]);
         let up =
             [(0, 13, 13, ""), (15, 50, 14, "ScaleUpLimit"), (30, 9, 9, ""), (45, 50, 14, "ScaleUpLimit")];
-        check(both(0, "Max", &policies), History::default(), 10, &up);
+        check(both(0, "Max", &policies), Revisions::default(), 10, &up);
         let disabled = [(0, 50, 10, "ScaleUpLimit"), (15, 3, 10, "ScaleDownLimit")];
-        check(both(0, "Disabled", &policies), History::default(), 10, &disabled);
+        check(both(0, "Disabled", &policies), Revisions::default(), 10, &disabled);
     }
 
     #[test]
@@ -237,16 +237,16 @@ mod tests {
             (90, 3, 15, "ScaleDownStabilized"),
             (120, 3, 3, ""),
         ];
-        check(both(60, "Max", &[("Pods", 100, 1)]), History::default(), 10, &steps);
+        check(both(60, "Max", &[("Pods", 100, 1)]), Revisions::default(), 10, &steps);
     }
 
     #[test]
     fn a_new_leader_waits_for_a_whole_window_and_period() {
         let held = [(0, 2, 50, "ScaleDownStabilized"), (299, 2, 50, "ScaleDownStabilized"), (300, 2, 2, "")];
-        check(Value::Null, History::new(Some(at(-9000))), 50, &held);
+        check(Value::Null, Revisions::new(Some(at(-9000))), 50, &held);
         let limited =
             [(0, 2, 50, "ScaleDownLimit"), (49, 90, 50, "ScaleUpLimit"), (50, 2, 49, "ScaleDownLimit")];
-        check(both(0, "Max", &[("Pods", 1, 60)]), History::new(Some(at(-10))), 50, &limited);
+        check(both(0, "Max", &[("Pods", 1, 60)]), Revisions::new(Some(at(-10))), 50, &limited);
     }
 
     #[test]

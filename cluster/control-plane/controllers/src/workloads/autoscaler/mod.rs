@@ -25,7 +25,7 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
 };
 use api::selector::LabelSelector;
-use behavior::History;
+use behavior::Revisions;
 use client::{EventType, ObjectKey, Recorder};
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -77,7 +77,7 @@ struct State {
     target: CrossVersionObjectReference,
     /// Selector of the target's pods, as last read.
     selector: Option<LabelSelector>,
-    history: History,
+    history: Revisions,
 }
 
 impl Controller for AutoscalerController {
@@ -283,7 +283,7 @@ impl AutoscalerController {
             uid: uid(&autoscaler.metadata).to_owned(),
             target: spec.scale_target_ref.clone(),
             selector: None,
-            history: History::new(last_scale.map(|time| time.0)),
+            history: Revisions::new(last_scale.map(|time| time.0)),
         };
         let key = ObjectKey::from_object(autoscaler);
         let mut states = self.states.lock();

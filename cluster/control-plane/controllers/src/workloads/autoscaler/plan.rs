@@ -1,7 +1,7 @@
 //! Decision of an autoscaler: the highest proposal of its metrics, stabilized and limited.
 
 use super::{
-    behavior::{History, tolerance},
+    behavior::{Revisions, tolerance},
     calculate::{Calculator, Replicas},
     proposal::{Failure, Proposal, error_prefix, propose},
     report::{ABLE_TO_SCALE, Report, SCALING_ACTIVE, SCALING_LIMITED},
@@ -65,7 +65,7 @@ pub(super) fn check_bounds(spec: &HorizontalPodAutoscalerSpec, current: i32, rep
 /// Decides from the metrics; `None` if the target stays as it is.
 pub(super) fn plan(
     snapshot: Snapshot<'_>,
-    history: &mut History,
+    history: &mut Revisions,
     report: &mut Report,
     now: Timestamp,
 ) -> Option<Rescale> {
@@ -161,7 +161,7 @@ mod tests {
         let mut report = Report::new(autoscaler, at(second));
         assert_eq!(check_bounds(spec, 4, &mut report), Bounds::Within);
         let snapshot = Snapshot { spec, replicas, pods: &[], measured: measured.into() };
-        (plan(snapshot, &mut History::default(), &mut report, at(second)), report)
+        (plan(snapshot, &mut Revisions::default(), &mut report, at(second)), report)
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api::Registry;
+use api::ResourceSet;
 use api::json::{Value, json};
 use api::kinds::api_objects::custom_resource_definition::FINALIZER;
 
@@ -12,7 +12,7 @@ use crate::storage::View;
 use crate::write::Write;
 
 pub(crate) fn complete(
-    registry: &Registry,
+    resource_set: &ResourceSet,
     write: &Write<'_>,
     view: &View,
     definition: &mut Value,
@@ -25,7 +25,7 @@ pub(crate) fn complete(
     let decided = decide(
         &completed(&definition["spec"]["names"]),
         &status["acceptedNames"],
-        &ReservedNames::collect(registry, view, definition),
+        &ReservedNames::collect(resource_set, view, definition),
     );
     match &decided.problem {
         None => {
@@ -93,11 +93,11 @@ struct ReservedNames {
 }
 
 impl ReservedNames {
-    fn collect(registry: &Registry, view: &View, definition: &Value) -> Self {
+    fn collect(resource_set: &ResourceSet, view: &View, definition: &Value) -> Self {
         let mut taken = ReservedNames { resources: BTreeSet::new(), kinds: BTreeSet::new() };
         let own = definition["metadata"]["name"].as_str().unwrap_or_default();
         let group = definition["spec"]["group"].as_str().unwrap_or_default();
-        for builtin in registry.iter().filter(|r| r.custom.is_none() && r.group == group) {
+        for builtin in resource_set.iter().filter(|r| r.custom.is_none() && r.group == group) {
             taken.resources.extend([&builtin.plural, &builtin.singular].into_iter().cloned());
             taken.resources.extend(builtin.short_names.iter().cloned());
             taken.kinds.extend([&builtin.kind, &builtin.list_kind].into_iter().cloned());

@@ -1,14 +1,14 @@
-//! NamespaceLifecycle: rejects creates in namespaces that do not exist or are being terminated. A guard on the
+//! NamespaceLifecycle: rejects creates in namespaces that do not exist or are being terminated. A precondition on the
 //! namespace's revision makes this safe against a concurrent deletion. A new namespace is created together with its
 //! `default` service account.
 
 use api::json::{Value, json};
 use api::status::Cause;
 use api::writes::steps::{default, prepare_create};
-use api::{Ctx, Registry, Status};
+use api::{Ctx, ResourceSet, Status};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use store::{Guard, Op, Put};
+use store::{Op, Precondition, Put};
 
 use crate::admission::Attributes;
 use crate::storage::{Object, View};
@@ -76,7 +76,7 @@ pub(crate) fn check_create(
     let namespace = require_active(write, attributes.view, object)?;
     let key = namespace.key.to_string();
     let revision = namespace.revision;
-    additions.guards.push(Guard::AtRevision { key, revision });
+    additions.preconditions.push(Precondition::AtRevision { key, revision });
     Ok(())
 }
 
@@ -86,9 +86,10 @@ pub(crate) fn with_default_account(
     additions: &mut TxnAdditions,
 ) -> Result<(), Status> {
     let namespace = object["metadata"]["name"].as_str().unwrap_or_default();
-    let account = default_account(&attributes.handles.served.get().registry, attributes.write, namespace)?;
+    let account =
+        default_account(&attributes.handles.served.get().resource_set, attributes.write, namespace)?;
     if let Some(account) = account.filter(|account| attributes.view.get(&account.key).is_none()) {
-        additions.guards.push(Guard::Absent { key: account.key.clone() });
+        additions.preconditions.push(Precondition::Absent { key: account.key.clone() });
         additions.ops.push(Op::Put(account));
     }
     Ok(())
@@ -96,11 +97,11 @@ pub(crate) fn with_default_account(
 
 /// Returns the `default` service account of a new namespace; `None` if service accounts are not served.
 pub(crate) fn default_account(
-    registry: &Registry,
+    resource_set: &ResourceSet,
     write: &Write<'_>,
     namespace: &str,
 ) -> Result<Option<Put>, Status> {
-    let Some(accounts) = registry.get("", "v1", "serviceaccounts") else { return Ok(None) };
+    let Some(accounts) = resource_set.get("", "v1", "serviceaccounts") else { return Ok(None) };
     let mut account = json!({
         "apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": {"name": "default", "namespace": namespace},

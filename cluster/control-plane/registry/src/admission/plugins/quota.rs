@@ -50,7 +50,7 @@ pub(crate) fn check(
             let mut next = quota.value.clone();
             next["status"]["used"] = written(&used);
             additions.ops.push(charged(attributes, &quota, next)?);
-            additions.guards.push(quota.guard());
+            additions.preconditions.push(quota.precondition());
         }
     }
     Ok(())
@@ -84,7 +84,7 @@ fn extended_usage(attributes: &Attributes<'_>, claim: &Value) -> Result<Amounts,
 fn charged(attributes: &Attributes<'_>, quota: &Stored, mut next: Value) -> Result<Op, Status> {
     let served = attributes.handles.served.get();
     let quotas = served
-        .registry
+        .resource_set
         .get("", "v1", "resourcequotas")
         .ok_or_else(|| Status::internal("resource quotas are not served"))?;
     track_update(quotas, Some("status"), Some(&quota.value), &mut next, MANAGER, jiff::Timestamp::now());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use store::{Guard, Revision};
+use store::{Precondition, Revision};
 
 use super::marked::{LEASES, Marked, with_renew_time};
 use super::schedule::INTERVAL;
@@ -52,12 +52,12 @@ impl Record {
         Self { revision, ..parsed.unwrap_or_default() }
     }
 
-    /// Returns the guard that this is the newest record.
-    pub(super) fn guard(&self) -> Guard {
+    /// Returns the precondition that this is the newest record.
+    pub(super) fn precondition(&self) -> Precondition {
         let key = RECORD_KEY.to_owned();
         match self.revision {
-            0 => Guard::Absent { key },
-            revision => Guard::AtRevision { key, revision },
+            0 => Precondition::Absent { key },
+            revision => Precondition::AtRevision { key, revision },
         }
     }
 
@@ -66,7 +66,7 @@ impl Record {
         if Marked::of(&stored).is_none() {
             return stored;
         }
-        let origin = Origin { revision: stored.revision, record: self.guard() };
+        let origin = Origin { revision: stored.revision, record: self.precondition() };
         let renewed = self.renewal(&stored).and_then(|(time, revision)| renew(&stored, time, revision));
         renewed.unwrap_or(stored).with_origin(origin)
     }

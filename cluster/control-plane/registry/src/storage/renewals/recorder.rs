@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use store::{Consistency, Guard, Op, Priority, Put, Revision, Txn, View};
+use store::{Consistency, Op, Precondition, Priority, Put, Revision, Txn, View};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -182,7 +182,7 @@ impl Renewals {
             tokio::spawn(async move {
                 let _done = done.drop_guard();
                 if let Some(next) = this.plan(view, &record, since)
-                    && let Some(revision) = this.put(RECORD_KEY, next, vec![record.guard()]).await
+                    && let Some(revision) = this.put(RECORD_KEY, next, vec![record.precondition()]).await
                 {
                     this.observe(revision);
                     this.schedule.lock().written = revision;
@@ -208,9 +208,9 @@ impl Renewals {
     }
 
     /// Returns the revision of the write, unless it failed. Keys below `/trireme/` are never encrypted.
-    async fn put(&self, key: &str, value: Bytes, guards: Vec<Guard>) -> Option<Revision> {
+    async fn put(&self, key: &str, value: Bytes, preconditions: Vec<Precondition>) -> Option<Revision> {
         let ops = vec![Op::Put(Put { key: key.to_owned(), value, ..Put::default() })];
-        match self.raw.propose_with(Txn { guards, ops }, Priority::High).await {
+        match self.raw.propose_with(Txn { preconditions, ops }, Priority::High).await {
             Ok(applied) => Some(applied.revision),
             // Another server has written the record.
             Err(store::WriteError::Rejected(store::Rejection::Conflict { .. })) => None,

@@ -40,7 +40,7 @@ impl Member {
     fn apply(&mut self, ops: Vec<Op>) {
         let seq = self.state.root.applied_index() + 1;
         let ticket = Ticket { member: 1, boot: 1, seq, floor: seq };
-        let txn = Txn { guards: vec![], ops };
+        let txn = Txn { preconditions: vec![], ops };
         self.state.apply(seq, &Proposal { ticket, body: Body::Txn(TxnRef::of(&txn)) });
         self.state.root.applied = Some(LogId::new(LeaderId::new(1, 1), seq));
         self.state.trim_history(&HistoryLimits {

@@ -94,7 +94,7 @@ impl Sim {
     async fn apply(&mut self, op: Op) {
         self.seq += 1;
         self.now_ms += 10;
-        let txn = Txn { guards: Vec::new(), ops: vec![op] };
+        let txn = Txn { preconditions: Vec::new(), ops: vec![op] };
         let ticket = Ticket { member: 1, boot: 1, seq: self.seq, floor: self.seq };
         let proposal = Proposal { ticket, body: Body::Txn(TxnRef::of(&txn)) };
         for state in [&mut self.state, &mut self.model] {

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::common::codec;
 use crate::common::member::MemberId;
 use crate::leadership::Leadership;
-use crate::object::{Guard, Op, Put, Txn};
+use crate::object::{Op, Precondition, Put, Txn};
 use crate::peer::Peers;
 use crate::raft::{Body, TxnRef};
 use crate::sabotage::{self, Sabotage};
@@ -77,11 +77,11 @@ impl ClusterVersionRaiser {
 /// Returns the encoded proposal that raises the version of this state.
 fn raise(root: &Root, version: Version) -> Vec<u8> {
     let key = CLUSTER_VERSION_KEY.to_owned();
-    let guard = match root.objects.get(CLUSTER_VERSION_KEY) {
-        Some(object) => Guard::AtRevision { key: key.clone(), revision: object.revision },
-        None => Guard::Absent { key: key.clone() },
+    let precondition = match root.objects.get(CLUSTER_VERSION_KEY) {
+        Some(object) => Precondition::AtRevision { key: key.clone(), revision: object.revision },
+        None => Precondition::Absent { key: key.clone() },
     };
     let value = version.to_string().into();
     let put = Put { key, value, splice_at: None, labels: Vec::new(), fields: Vec::new(), ttl: None };
-    codec::encode(&Body::Txn(TxnRef::of(&Txn { guards: vec![guard], ops: vec![Op::Put(put)] })))
+    codec::encode(&Body::Txn(TxnRef::of(&Txn { preconditions: vec![precondition], ops: vec![Op::Put(put)] })))
 }

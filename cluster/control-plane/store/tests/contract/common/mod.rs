@@ -14,7 +14,7 @@ use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::PrivateKeyDer;
 use store::{
-    Applied, BlockingExecutor, Consistency, Environment, Guard, Limits, MemberId, Op, Put, Store,
+    Applied, BlockingExecutor, Consistency, Environment, Limits, MemberId, Op, Precondition, Put, Store,
     StoreConfig, Timings, Txn, View, WriteError,
 };
 use tempfile::TempDir;
@@ -248,15 +248,18 @@ pub fn put(key: &str, data: &str) -> Put {
 }
 
 pub fn write(put: Put) -> Txn {
-    Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }
+    Txn { preconditions: Vec::new(), ops: vec![Op::Put(put)] }
 }
 
 pub fn create(key: &str, data: &str) -> Txn {
-    Txn { guards: vec![Guard::Absent { key: key.to_owned() }], ops: vec![Op::Put(put(key, data))] }
+    Txn {
+        preconditions: vec![Precondition::Absent { key: key.to_owned() }],
+        ops: vec![Op::Put(put(key, data))],
+    }
 }
 
 pub fn delete(key: &str) -> Txn {
-    Txn { guards: Vec::new(), ops: vec![Op::Delete { key: key.to_owned() }] }
+    Txn { preconditions: Vec::new(), ops: vec![Op::Delete { key: key.to_owned() }] }
 }
 
 pub async fn apply(store: &Store, txn: Txn) -> Result<Applied, WriteError> {

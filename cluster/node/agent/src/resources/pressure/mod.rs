@@ -27,7 +27,7 @@ use crate::common::events::EventRecorder;
 use crate::common::metrics::Metrics;
 use crate::containers::disk_usage::DiskUsageProvider;
 use crate::images::{ImageManager, gc};
-use crate::logs::LogHistory;
+use crate::logs::RetainedLogs;
 use crate::pod::input::Input;
 use crate::pod::spec::Role;
 use crate::pod::state::{FailureCause, PodFailure};
@@ -35,7 +35,7 @@ use crate::pod::workers::{PodView, PodWorkers, WorkerHandle};
 use crate::pod::{qos, spec, total};
 use crate::volumes::{DiskReserve, KeptVolumes};
 use observe::MemoryStalls;
-use plan::{History, Observations, Relief};
+use plan::{Observations, PastPressure, Relief};
 use rank::{Amounts, ContainerUsage, Usage};
 pub use threshold::{Amount, Eviction, EvictionOptions, Signal, Threshold};
 
@@ -100,7 +100,7 @@ pub struct EvictionManager {
     /// Data directory of the agent.
     pub data_dir: PathBuf,
     pub kept_volumes: KeptVolumes,
-    pub log_history: LogHistory,
+    pub retained_logs: RetainedLogs,
     pub events: EventRecorder,
     pub metrics: Metrics,
     pub pressures: watch::Sender<Pressures>,
@@ -110,7 +110,7 @@ impl EvictionManager {
     /// Monitors the node's resources. Never returns.
     pub async fn run(mut self) {
         self.settings.enforce_allocatable();
-        let mut history = History::default();
+        let mut past = PastPressure::default();
         // Uses a monotonic clock, so that setting the machine's clock does not change any interval.
         let started = Timestamp::now();
         let running = Instant::now();
@@ -130,7 +130,7 @@ impl EvictionManager {
                 self.events.node(true, "SystemOOM", message);
             }
             let observed = self.observe_without_kept_data().await;
-            let plan = plan::plan(&self.settings, &mut history, &observed, now());
+            let plan = plan::plan(&self.settings, &mut past, &observed, now());
             self.pressures.send_if_modified(|p| std::mem::replace(p, plan.pressures) != plan.pressures);
             let mut relief = None;
             if !self.enforce_limits().await
@@ -220,7 +220,7 @@ impl EvictionManager {
                 return Relief::Reclaimed;
             }
             let removed =
-                reclaim::remove_unused(&self.runtime, &self.workers, &self.images, &self.log_history).await;
+                reclaim::remove_unused(&self.runtime, &self.workers, &self.images, &self.retained_logs).await;
             if removed || plan::is_relieved(&self.settings, &self.observe()) {
                 return Relief::Reclaimed;
             }

@@ -26,7 +26,7 @@ pub type Observations = BTreeMap<Signal, Observed>;
 
 /// State kept between two checks. Thresholds are identified by their index in the settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct History {
+pub struct PastPressure {
     /// Time since which each threshold is met.
     met_since: BTreeMap<usize, Timestamp>,
     /// Thresholds for which resources are being reclaimed. They end only when the minimum reclaim is available, too.
@@ -61,35 +61,35 @@ pub struct Plan {
 }
 
 /// Decides what to do at `now`.
-pub fn plan(settings: &Eviction, history: &mut History, observed: &Observations, now: Timestamp) -> Plan {
+pub fn plan(settings: &Eviction, past: &mut PastPressure, observed: &Observations, now: Timestamp) -> Plan {
     let thresholds = || settings.thresholds.iter().enumerate();
     let met: BTreeSet<usize> = thresholds()
-        .filter(|(i, t)| is_met(t, observed, history.reclaiming.contains(i)))
+        .filter(|(i, t)| is_met(t, observed, past.reclaiming.contains(i)))
         .map(|(i, _)| i)
         .collect();
-    history.met_since.retain(|i, _| met.contains(i));
+    past.met_since.retain(|i, _| met.contains(i));
     for i in &met {
-        history.met_since.entry(*i).or_insert(now);
-        history.pressures.insert(Condition::of(settings.thresholds[*i].signal), now);
+        past.met_since.entry(*i).or_insert(now);
+        past.pressures.insert(Condition::of(settings.thresholds[*i].signal), now);
     }
     let is_recent = |at: &Timestamp| later(*at, settings.transition) > now;
-    history.pressures.retain(|_, at| is_recent(at));
+    past.pressures.retain(|_, at| is_recent(at));
     let grace_end = |(i, since): (&usize, &Timestamp)| (*i, later(*since, settings.thresholds[*i].grace));
-    history.reclaiming =
-        history.met_since.iter().map(grace_end).filter(|(_, at)| *at <= now).map(|(i, _)| i).collect();
-    let relieve = history
+    past.reclaiming =
+        past.met_since.iter().map(grace_end).filter(|(_, at)| *at <= now).map(|(i, _)| i).collect();
+    let relieve = past
         .reclaiming
         .iter()
         .map(|i| settings.thresholds[*i])
         .min_by_key(|t| (Condition::of(t.signal), t.grace, t.signal));
-    let grace_ends = history.met_since.iter().map(grace_end).map(|(_, at)| at).filter(|at| *at > now);
-    let ends = history.pressures.values().map(|at| later(*at, settings.transition));
+    let grace_ends = past.met_since.iter().map(grace_end).map(|(_, at)| at).filter(|at| *at > now);
+    let ends = past.pressures.values().map(|at| later(*at, settings.transition));
     let next = later(now, safe_interval(settings, observed));
     Plan {
         pressures: Pressures {
-            memory: history.pressures.contains_key(&Condition::Memory),
-            disk: history.pressures.contains_key(&Condition::Disk),
-            pid: history.pressures.contains_key(&Condition::Pid),
+            memory: past.pressures.contains_key(&Condition::Memory),
+            disk: past.pressures.contains_key(&Condition::Disk),
+            pid: past.pressures.contains_key(&Condition::Pid),
         },
         relieve,
         check_at: grace_ends.chain(ends).chain([next]).min().unwrap_or(next),
@@ -198,9 +198,9 @@ mod tests {
             (402, Disk, 15 * GIB, "DiskPressure", None, 10),
             (403, Disk, 12 * GIB, "DiskPressure", None, 10),
         ];
-        let mut history = History::default();
+        let mut past = PastPressure::default();
         for (t, signal, available, names, relieve, wait) in steps {
-            let plan = plan(&settings, &mut history, &seen(signal, available), at(t));
+            let plan = plan(&settings, &mut past, &seen(signal, available), at(t));
             let found = (plan.pressures.names().join(" "), plan.relieve.map(|t| t.grace));
             assert_eq!(found, (names.to_owned(), relieve), "at {t}");
             assert_eq!(plan.check_at, at(t + wait), "at {t}");
@@ -212,10 +212,10 @@ mod tests {
         let settings = Eviction::default();
         let mut short = seen(Signal::ImageFsInodesFree, 0);
         short.insert(Signal::MemoryAvailable, Observed { available: 0, capacity: GIB });
-        let first = plan(&settings, &mut History::default(), &short, at(0));
+        let first = plan(&settings, &mut PastPressure::default(), &short, at(0));
         assert_eq!(first.relieve.map(|t| t.signal), Some(Signal::MemoryAvailable));
         assert_eq!(first.pressures.names(), ["MemoryPressure", "DiskPressure"]);
-        let nothing = plan(&settings, &mut History::default(), &Observations::new(), at(0));
+        let nothing = plan(&settings, &mut PastPressure::default(), &Observations::new(), at(0));
         assert_eq!((nothing.relieve, nothing.pressures.is_none()), (None, true));
         let minimum = Amount::Units(GIB);
         let of = |signal| Threshold { signal, minimum, grace: Duration::ZERO, reclaim: minimum };
@@ -231,7 +231,7 @@ mod tests {
         let settings = Eviction::default();
         let mut short = seen(Signal::MemoryAvailable, 0);
         short.insert(Signal::MemoryAvailable, Observed { available: 0, capacity: GIB });
-        let plan = plan(&settings, &mut History::default(), &short, at(0));
+        let plan = plan(&settings, &mut PastPressure::default(), &short, at(0));
         // Freeing resources took longer than the planned time to the next check.
         let pauses = [None, Some(Relief::Reclaimed), Some(Relief::Evicted), Some(Relief::Nothing)]
             .map(|relief| pause(&settings, &plan, relief, at(5)).as_secs());
@@ -243,8 +243,8 @@ mod tests {
         let mut settings = Eviction::default();
         settings.enforce_allocatable();
         let signal = Signal::AllocatableMemoryAvailable;
-        let [near, full] =
-            [GIB, 99 << 20].map(|left| plan(&settings, &mut History::default(), &seen(signal, left), at(0)));
+        let [near, full] = [GIB, 99 << 20]
+            .map(|left| plan(&settings, &mut PastPressure::default(), &seen(signal, left), at(0)));
         assert_eq!((near.relieve, near.check_at), (None, at(1)));
         assert_eq!(full.relieve.map(|t| t.signal), Some(signal));
         assert!(full.pressures.is_only_memory());

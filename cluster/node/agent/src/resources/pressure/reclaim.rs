@@ -8,7 +8,7 @@ use runtime::Runtime;
 use crate::containers::container_spec;
 use crate::images::{self, ImageManager};
 use crate::logs;
-use crate::logs::LogHistory;
+use crate::logs::RetainedLogs;
 use crate::pod::spec;
 use crate::pod::state::Stage;
 use crate::pod::workers::{PodView, PodWorkers};
@@ -19,14 +19,14 @@ pub async fn remove_unused(
     runtime: &Runtime,
     workers: &PodWorkers,
     images: &ImageManager,
-    history: &LogHistory,
+    logs: &RetainedLogs,
 ) -> bool {
     // Retained logs do not count as removed data: on a busy node there are new ones at each check, and no pod would be evicted.
-    history.trim(Retention::NONE).await;
+    logs.trim(Retention::NONE).await;
     let count = || (runtime.containers().len(), runtime.images().len());
     let before = count();
     for view in workers.views().iter().filter(|view| view.state.stage == Stage::Finished) {
-        remove_dead_containers(runtime, &history.log_dir, view).await;
+        remove_dead_containers(runtime, &logs.log_dir, view).await;
     }
     images::gc::remove_unused(images).await;
     // Data that is still being deleted would look like a reason to evict a pod.

@@ -31,7 +31,7 @@ pub use rates::CpuRates;
 pub use resource::resource;
 pub use summary::{DISK_AGE, summary};
 pub use text::Text;
-pub use usage_series::UsageHistory;
+pub use usage_series::UsageSeries;
 pub use volumes::volumes;
 
 /// Measures the resource usage of the node and its pods.
@@ -41,7 +41,7 @@ pub struct StatsProvider {
     pub disk_usage: Arc<DiskUsageProvider>,
     pub volumes: VolumeStatsProvider,
     pub cpu_rates: CpuRates,
-    pub history: UsageHistory,
+    pub series: UsageSeries,
     pub node_name: String,
     pub version: VersionInfo,
     /// Data directory of the agent.

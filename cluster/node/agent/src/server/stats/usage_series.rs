@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use observe::usage_series::{History, INTERVAL_SECONDS, Point, Reading};
+use observe::usage_series::{INTERVAL_SECONDS, Point, Reading, Series};
 use parking_lot::Mutex;
 use runtime::Runtime;
 
@@ -17,9 +17,9 @@ const INNER_LINKS: [&str; 5] = ["trp", "trireme-", "veth", "cni", "docker"];
 
 /// Histories by the uid of their pod; that of the node has an empty one. Clones share them.
 #[derive(Clone, Default)]
-pub struct UsageHistory(Arc<Mutex<HashMap<String, History>>>);
+pub struct UsageSeries(Arc<Mutex<HashMap<String, Series>>>);
 
-impl UsageHistory {
+impl UsageSeries {
     /// Takes readings. Never returns.
     pub async fn run(&self, runtime: &Runtime, workers: &PodWorkers) {
         let mut ticks = tokio::time::interval(Duration::from_secs(INTERVAL_SECONDS.into()));
@@ -55,6 +55,6 @@ impl UsageHistory {
     }
 
     pub fn points(&self, uid: &str) -> Vec<Point> {
-        self.0.lock().get(uid).map(History::points).unwrap_or_default()
+        self.0.lock().get(uid).map(Series::points).unwrap_or_default()
     }
 }

@@ -1,6 +1,6 @@
 //! Notices when other programs change the node's network in the kernel, for example with `nft flush ruleset`.
 //!
-//! Each part of the network has a [`Guard`], and repairs its own state in its own control loop. The node's health checks fail
+//! Each part of the network has a [`DriftWatch`], and repairs its own state in its own control loop. The node's health checks fail
 //! from the discovery of a change until its repair.
 //!
 //! Events of nftables name the table and the sender: the owner of the table writes it again. Events of links, addresses,
@@ -74,14 +74,14 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// Returns the guard of a part. `is_own` selects its nftables tables by their name.
-    pub fn guard(&self, part: &'static str, is_own: fn(&str) -> bool) -> Guard {
-        self.new_guard(part, self.subscribe(Some(part), is_own))
+    /// Returns the drift watch of a part. `is_own` selects its nftables tables by their name.
+    pub fn watch(&self, part: &'static str, is_own: fn(&str) -> bool) -> DriftWatch {
+        self.new_drift(part, self.subscribe(Some(part), is_own))
     }
 
-    fn new_guard(&self, part: &'static str, changed: Arc<Notify>) -> Guard {
+    fn new_drift(&self, part: &'static str, changed: Arc<Notify>) -> DriftWatch {
         self.0.repairs.with_label_values(&[part]);
-        Guard {
+        DriftWatch {
             monitor: self.clone(),
             part,
             changed,
@@ -92,9 +92,9 @@ impl Monitor {
         }
     }
 
-    /// Returns the guard of a part without nftables tables.
-    pub fn routing_guard(&self, part: &'static str) -> Guard {
-        self.new_guard(part, Arc::default())
+    /// Returns the drift watch of a part without nftables tables.
+    pub fn watch_routing(&self, part: &'static str) -> DriftWatch {
+        self.new_drift(part, Arc::default())
     }
 
     /// Returns a notification of changes that other programs make in their own tables.
@@ -171,7 +171,7 @@ pub enum Alert {
 }
 
 /// The connection of one part to the [`Monitor`].
-pub struct Guard {
+pub struct DriftWatch {
     monitor: Monitor,
     part: &'static str,
     changed: Arc<Notify>,
@@ -182,7 +182,7 @@ pub struct Guard {
     retry_at: Option<Instant>,
 }
 
-impl Guard {
+impl DriftWatch {
     /// Waits for the next alert. After [`Alert::Table`], the part is damaged. Cancel safe.
     pub async fn alert(&mut self) -> Alert {
         tokio::select! {
@@ -247,17 +247,17 @@ mod tests {
         let work = || async {
             let repairs = register_repairs(&prometheus::Registry::new()).unwrap();
             let monitor = Monitor::start(repairs.clone(), &CancellationToken::new()).unwrap();
-            let mut guard = monitor.guard("part", |table| table == "own");
+            let mut drift_watch = monitor.watch("part", |table| table == "own");
             assert!(!monitor.report_tables(Some(&["other".to_owned()].into())) && !monitor.is_damaged());
             // The table is missing after the transaction.
             monitor.without_table_events((&Socket::open().unwrap(), "own"), || Ok(())).unwrap();
-            guard.intact();
+            drift_watch.intact();
             assert!(monitor.is_damaged(), "the part has not seen the change yet");
-            guard.table_changed().await;
-            guard.finish(Err("refused"));
+            drift_watch.table_changed().await;
+            drift_watch.finish(Err("refused"));
             assert!(monitor.is_damaged());
-            assert_eq!(guard.alert().await, Alert::Compare);
-            guard.intact();
+            assert_eq!(drift_watch.alert().await, Alert::Compare);
+            drift_watch.intact();
             assert_eq!((monitor.is_damaged(), repairs.with_label_values(&["part"]).get()), (false, 1));
         };
         crate::kernel::netns::run_in_new(work).await.unwrap();

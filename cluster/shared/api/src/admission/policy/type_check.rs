@@ -8,14 +8,14 @@ use crate::cel::admission::{Composed, Environment, Returns};
 use crate::json::{Value, json};
 use crate::json::{get, has, items, text, texts};
 use crate::resource::Resource;
-use crate::resource_set::Registry;
+use crate::resource_set::ResourceSet;
 use crate::schema;
 
 /// Maximum kinds that a rule is checked against.
 const MOST_KINDS: usize = 10;
 
 /// Returns the kinds that match a policy's rules, sorted. Rules with wildcards and subresources are skipped.
-pub fn kinds(policy: &Value, registry: &Registry) -> Vec<Arc<Resource>> {
+pub fn kinds(policy: &Value, resource_set: &ResourceSet) -> Vec<Arc<Resource>> {
     let mut found: BTreeSet<(String, String, String)> = BTreeSet::new();
     'rules: for rule in items(policy, "spec.matchConstraints.resourceRules") {
         let has_wildcard = |field: &str| texts(rule, field).any(|word| word.contains('*'));
@@ -29,7 +29,7 @@ pub fn kinds(policy: &Value, registry: &Registry) -> Vec<Arc<Resource>> {
         for group in sorted("apiGroups") {
             for version in sorted("apiVersions") {
                 for resource in &resources {
-                    let Some(resource) = registry.get(group, version, resource) else { continue };
+                    let Some(resource) = resource_set.get(group, version, resource) else { continue };
                     found.insert((group.to_owned(), version.to_owned(), resource.kind.clone()));
                     count += 1;
                     if count == MOST_KINDS {
@@ -39,16 +39,16 @@ pub fn kinds(policy: &Value, registry: &Registry) -> Vec<Arc<Resource>> {
             }
         }
     }
-    found.iter().filter_map(|(g, v, k)| registry.by_kind(g, v, k).cloned()).collect()
+    found.iter().filter_map(|(g, v, k)| resource_set.by_kind(g, v, k).cloned()).collect()
 }
 
 /// Returns `status.typeChecking.expressionWarnings`.
-pub fn warnings(policy: &Value, registry: &Registry) -> Vec<Value> {
+pub fn warnings(policy: &Value, resource_set: &ResourceSet) -> Vec<Value> {
     let spec = get(policy, "spec");
-    let kinds = kinds(policy, registry);
+    let kinds = kinds(policy, resource_set);
     let mut environments: Vec<(String, Environment)> = Vec::with_capacity(kinds.len());
     for kind in &kinds {
-        environments.push((described(kind), environment(spec, kind, registry)));
+        environments.push((described(kind), environment(spec, kind, resource_set)));
     }
     let mut warnings = Vec::new();
     for (i, rule) in items(spec, "validations").iter().enumerate() {
@@ -78,9 +78,9 @@ fn described(kind: &Resource) -> String {
     format!("{}/{}, Kind={}", kind.group, kind.version, kind.kind)
 }
 
-fn environment(spec: &Value, kind: &Resource, registry: &Registry) -> Environment {
+fn environment(spec: &Value, kind: &Resource, resource_set: &ResourceSet) -> Environment {
     let object = schema::object_type(&kind.schema());
-    let params = param_kind(get(spec, "paramKind"), registry);
+    let params = param_kind(get(spec, "paramKind"), resource_set);
     let params = params.map(|kind| schema::object_type(&kind.schema()));
     let mut environment = Environment::new(has(spec, "paramKind"), true).with_types(object, params);
     for variable in items(spec, "variables") {
@@ -90,8 +90,8 @@ fn environment(spec: &Value, kind: &Resource, registry: &Registry) -> Environmen
     environment
 }
 
-fn param_kind<'r>(kind: &Value, registry: &'r Registry) -> Option<&'r Arc<Resource>> {
+fn param_kind<'r>(kind: &Value, resource_set: &'r ResourceSet) -> Option<&'r Arc<Resource>> {
     let api_version = text(kind, "apiVersion");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    registry.by_kind(group, version, text(kind, "kind"))
+    resource_set.by_kind(group, version, text(kind, "kind"))
 }

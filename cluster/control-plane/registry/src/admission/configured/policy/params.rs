@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::storage::{Object, View};
 use api::json::Value;
 use api::selector::LabelSelector;
-use api::{Registry, Resource, Status};
+use api::{Resource, ResourceSet, Status};
 
 use super::index::{Bound, ParamRef, Policies};
 use crate::admission::{Attributes, unreadable};
@@ -21,7 +21,7 @@ pub(super) fn kind(
     param_kind: Option<&(String, String)>,
 ) -> Result<Option<Arc<Resource>>, String> {
     let Some((api_version, kind)) = param_kind else { return Ok(None) };
-    match find(&attributes.handles.served.get().registry, api_version, kind) {
+    match find(&attributes.handles.served.get().resource_set, api_version, kind) {
         Some(resource) => Ok(Some(resource.clone())),
         None => {
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
@@ -30,16 +30,20 @@ pub(super) fn kind(
     }
 }
 
-fn find<'r>(registry: &'r Registry, api_version: &str, kind: &str) -> Option<&'r Arc<Resource>> {
+fn find<'r>(resource_set: &'r ResourceSet, api_version: &str, kind: &str) -> Option<&'r Arc<Resource>> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    registry.by_kind(group, version, kind).filter(|resource| resource.is_stored())
+    resource_set.by_kind(group, version, kind).filter(|resource| resource.is_stored())
 }
 
 /// Fails if this server lacks the key of an object that a binding may select as a parameter.
-pub(crate) fn check_keys(policies: &Policies, registry: &Registry, view: &View) -> Result<(), DecryptError> {
-    fn check<P>(bound: &Bound<P>, registry: &Registry, view: &View) -> Result<(), DecryptError> {
+pub(crate) fn check_keys(
+    policies: &Policies,
+    resource_set: &ResourceSet,
+    view: &View,
+) -> Result<(), DecryptError> {
+    fn check<P>(bound: &Bound<P>, resource_set: &ResourceSet, view: &View) -> Result<(), DecryptError> {
         let kind = bound.policy.param_kind.as_ref();
-        let Some(resource) = kind.and_then(|(version, kind)| find(registry, version, kind)) else {
+        let Some(resource) = kind.and_then(|(version, kind)| find(resource_set, version, kind)) else {
             return Ok(());
         };
         for param in bound.bindings.iter().filter_map(|binding| binding.param_ref.as_ref()) {
@@ -53,8 +57,8 @@ pub(crate) fn check_keys(policies: &Policies, registry: &Registry, view: &View) 
     if !view.lacks_key() {
         return Ok(());
     }
-    policies.validating.iter().try_for_each(|bound| check(bound, registry, view))?;
-    policies.mutating.iter().try_for_each(|bound| check(bound, registry, view))
+    policies.validating.iter().try_for_each(|bound| check(bound, resource_set, view))?;
+    policies.mutating.iter().try_for_each(|bound| check(bound, resource_set, view))
 }
 
 /// Refuses a request if a parameter cannot be decrypted. The failure policy does not apply: the fault is the server's.

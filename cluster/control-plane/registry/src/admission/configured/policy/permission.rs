@@ -76,7 +76,8 @@ fn resource_of(attributes: &Attributes<'_>, param_kind: &Value) -> ParamResource
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let kind = param_kind["kind"].as_str().unwrap_or_default();
     let serving = attributes.handles.served.get();
-    let plural = serving.registry.by_kind(group, version, kind).map(|resource| resource.plural.to_string());
+    let plural =
+        serving.resource_set.by_kind(group, version, kind).map(|resource| resource.plural.to_string());
     (group.to_owned(), version.to_owned(), plural.unwrap_or_else(all))
 }
 

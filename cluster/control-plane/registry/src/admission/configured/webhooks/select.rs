@@ -73,7 +73,7 @@ pub(crate) fn equivalents(served: &ServedCell, own: &Resource, subresource: &str
             && (other.version != own.version || other.group != own.group)
             && (subresource.is_empty() || other.subresource(subresource).is_some())
     };
-    served.registry.iter().filter(is_same).cloned().collect()
+    served.resource_set.iter().filter(is_same).cloned().collect()
 }
 
 /// Labels of the request's namespace, looked up when a selector first needs them.

@@ -57,7 +57,7 @@ async fn may_finalize(attributes: &Attributes<'_>, owner: &Value) -> Result<(), 
     let write = attributes.write;
     let serving = attributes.handles.served.get();
     let found = serving
-        .registry
+        .resource_set
         .iter()
         .find(|r| r.group == group && r.version == version && r.kind == text("kind"))
         .cloned();

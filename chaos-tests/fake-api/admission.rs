@@ -4,8 +4,8 @@ use api::json::{Value, json};
 use api::json::{items, set};
 use api::kinds::api_objects::custom_resource_definition::FINALIZER;
 use api::status::Cause;
+use api::well_known::UNREACHABLE_TAINT;
 use api::{Status, meta};
-use rules::fencing::UNREACHABLE;
 
 use crate::store::{Store, Target};
 
@@ -22,8 +22,9 @@ pub fn admit(store: &Store, target: &Target, object: &mut Value) -> Result<(), S
     match resource.plural.as_str() {
         "pods" => {
             let mut tolerations = items(object, "spec.tolerations").to_vec();
-            if !tolerations.iter().any(|toleration| toleration["key"] == UNREACHABLE) {
-                tolerations.push(json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute",
+            if !tolerations.iter().any(|toleration| toleration["key"] == UNREACHABLE_TAINT) {
+                tolerations
+                    .push(json!({"key": UNREACHABLE_TAINT, "operator": "Exists", "effect": "NoExecute",
                     "tolerationSeconds": store.settings.default_toleration_s}));
             }
             set(object, "spec.tolerations", tolerations);

@@ -120,13 +120,13 @@ impl Call {
             }
             Some(revision) => Start::After(revision),
         };
-        let wants_bookmark = self.header(client::EARLY_BOOKMARK_HEADER).is_some();
+        let wants_bookmark = self.header(api::well_known::EARLY_BOOKMARK_HEADER).is_some();
         Ok(Reply::Lines(watch(self.store.clone(), self.connection.clone(), selection, start, wants_bookmark)))
     }
 
     /// Refuses the writes of a deposed leader.
     fn check_epoch(&self) -> Result<(), Status> {
-        let Some(fence) = self.header(client::EPOCH_HEADER) else { return Ok(()) };
+        let Some(fence) = self.header(api::well_known::EPOCH_HEADER) else { return Ok(()) };
         let [namespace, name, epoch] = fence.split('/').collect::<Vec<_>>()[..] else {
             panic!("fence {fence}")
         };

@@ -9,6 +9,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use api::well_known::CONTROL_PLANE_LABEL;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
@@ -25,7 +26,6 @@ use terminal::requests;
 
 /// Delay before an agent that has exited is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 /// Time that the agent has to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,8 +114,9 @@ impl Supervisor {
             let nodes =
                 client::Api::<Node>::all(client::connect(server_access::admin_endpoints(&self.server_dir)?)?);
             // k3s and kubeadm give it different values.
-            if !nodes.get(&self.node_name).await?.labels().contains_key(ROLE_LABEL) {
-                let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));
+            if !nodes.get(&self.node_name).await?.labels().contains_key(CONTROL_PLANE_LABEL) {
+                let patch =
+                    Patch::Merge(serde_json::json!({"metadata": {"labels": {CONTROL_PLANE_LABEL: ""}}}));
                 nodes.patch(&self.node_name, &PatchParams::default(), &patch).await?;
             }
             Ok(())

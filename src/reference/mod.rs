@@ -1,9 +1,8 @@
 //! Generates the reference pages in `docs` from the code, and compares them with the files.
 
+mod annotations;
 mod commands;
 mod configuration;
-mod definitions;
-mod metrics;
 mod page;
 
 use std::path::Path;
@@ -17,7 +16,7 @@ fn reference_pages_match_the_code() {
     let pages = [
         ("docs/reference/commands.md", commands::page()),
         ("docs/reference/configuration.md", configuration::page()),
-        ("docs/reference/metrics.md", metrics::page(root)),
+        ("docs/reference/annotations.md", annotations::page()),
     ];
     for (name, text) in pages {
         let path = root.join(name);

@@ -1,11 +1,12 @@
 //! Objects of a run, their placement on nodes, and the actions of users.
 
+use api::annotations::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING};
 use api::json::{Value, json};
 use api::json::{items, remove, set};
 use api::meta;
+use api::well_known::UNREACHABLE_TAINT;
 use api::writes::delete::DeleteOptions;
 use fake_api::{Author, Store, condition};
-use rules::fencing::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING, UNREACHABLE};
 
 use super::plan::{Fencing, Kind, Plan};
 use super::world::node_name;
@@ -75,7 +76,7 @@ fn owner(plan: &Plan, app: &str, replicas: usize) -> Value {
 
 fn add_stateful_set(store: &Store, plan: &Plan) {
     let mut db = owner(plan, "db", MEMBERS.len());
-    let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute",
+    let toleration = json!({"key": UNREACHABLE_TAINT, "operator": "Exists", "effect": "NoExecute",
         "tolerationSeconds": plan.toleration_s});
     set(&mut db, "spec.template.spec.tolerations", vec![toleration]);
     set(&mut db, "spec.podManagementPolicy", plan.policy);

@@ -65,7 +65,7 @@ pub async fn request(target: &connect::Target) -> Result<()> {
 
 async fn request_cluster(client: client::kube::Client, id: &str) -> Result<()> {
     record::request(&client, id).await.map_err(api_error)?;
-    let maps = Api::<ConfigMap>::namespaced(client, record::NAMESPACE);
+    let maps = Api::<ConfigMap>::namespaced(client, api::well_known::SYSTEM_NAMESPACE);
     let completed = wait_for_object(maps, record::CONFIG_MAP, |map| {
         let record = Record::of(Some(map));
         // A later request replaces this one: its backup is as good.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::user::MASTERS;
 use client::{Api, wait_for_object};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -26,8 +27,6 @@ const MIN_TTL: Duration = Duration::from_secs(600);
 const MAX_TTL: Duration = Duration::from_secs(365 * 86_400);
 /// Timeout for the signature.
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Group with unlimited permissions, regardless of RBAC.
-const MASTERS: &str = "system:masters";
 
 /// Options of `trireme admin kubeconfig`.
 #[derive(clap::Args, Debug)]

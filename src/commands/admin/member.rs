@@ -1,6 +1,7 @@
 //! `trireme admin member`: lists and changes the members of a running cluster's store.
 
 use anyhow::{Context, Result, bail};
+use api::well_known::MEMBERS_PATH;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -8,8 +9,6 @@ use super::connect::Target;
 use terminal::output;
 use terminal::output::OutputFormat;
 use terminal::requests::{api_error, request};
-
-const MEMBERS: &str = "/trireme/v1/members";
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
@@ -93,17 +92,17 @@ pub fn run(action: &Action) -> Result<()> {
 
 async fn execute(action: &Action) -> Result<()> {
     match action {
-        Action::List(common) => print(common, &send(common, "GET", MEMBERS, None).await?),
+        Action::List(common) => print(common, &send(common, "GET", MEMBERS_PATH, None).await?),
         Action::Add { id, address, learner, common } => {
             let body = json!({"id": id, "addr": address, "learner": learner});
-            let list = send(common, "POST", MEMBERS, Some(&body)).await.with_context(|| {
+            let list = send(common, "POST", MEMBERS_PATH, Some(&body)).await.with_context(|| {
                 format!("add member {id}, whose server must run and be reachable at {address}")
             })?;
             print(common, &list)
         }
         Action::Remove(Selected { member, common }) => {
             let id = resolve(common, member).await?;
-            let list = send(common, "DELETE", &format!("{MEMBERS}/{id}"), None).await;
+            let list = send(common, "DELETE", &format!("{MEMBERS_PATH}/{id}"), None).await;
             print(common, &list.with_context(|| format!("remove member {id}"))?)?;
             eprintln!(
                 "\nMember {id} was removed. Delete the data directory of its server before it joins again."
@@ -112,7 +111,7 @@ async fn execute(action: &Action) -> Result<()> {
         }
         Action::Promote(Selected { member, common }) => {
             let id = resolve(common, member).await?;
-            let list = send(common, "POST", &format!("{MEMBERS}/{id}/promote"), None).await;
+            let list = send(common, "POST", &format!("{MEMBERS_PATH}/{id}/promote"), None).await;
             print(common, &list.with_context(|| format!("promote member {id}"))?)
         }
         Action::Lead { member, common } => {
@@ -120,7 +119,7 @@ async fn execute(action: &Action) -> Result<()> {
                 Some(member) => resolve(common, member).await?.to_string(),
                 None => "any".to_owned(),
             };
-            let list = send(common, "POST", &format!("{MEMBERS}/{id}/lead"), None).await;
+            let list = send(common, "POST", &format!("{MEMBERS_PATH}/{id}/lead"), None).await;
             print(common, &list.context("transfer leadership")?)
         }
     }
@@ -132,7 +131,7 @@ async fn send(common: &Common, method: &str, path: &str, body: Option<&Value>) -
 }
 
 async fn resolve(common: &Common, member: &str) -> Result<u64> {
-    let list: MemberList = serde_json::from_value(send(common, "GET", MEMBERS, None).await?)?;
+    let list: MemberList = serde_json::from_value(send(common, "GET", MEMBERS_PATH, None).await?)?;
     find(&list.members, member)
 }
 

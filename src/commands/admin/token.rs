@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::well_known::BOOTSTRAP_TOKEN_TYPE;
 use base::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +17,6 @@ use terminal::output;
 use terminal::output::OutputFormat;
 use terminal::requests::{SECRETS, api_error, create_token, request};
 
-const BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
 const SINGLE_USE_ANNOTATION: &str = "trireme.io/single-use";
 const MIN_TTL: Duration = Duration::from_secs(60);
 /// A server's token gives access to all keys of the cluster, and a longer lifetime makes a leak more likely.
@@ -98,7 +98,7 @@ async fn execute(action: &Action) -> Result<()> {
             Ok(())
         }
         Action::List { output, target } => {
-            let path = format!("{SECRETS}?fieldSelector=type%3D{}", BOOTSTRAP_TOKEN.replace('/', "%2F"));
+            let path = format!("{SECRETS}?fieldSelector=type%3D{}", BOOTSTRAP_TOKEN_TYPE.replace('/', "%2F"));
             let list: Value =
                 target.client()?.request(request("GET", &path, None)?).await.map_err(api_error)?;
             print(*output, &list)

@@ -63,7 +63,8 @@ fn line(missing: &MissingFencing, names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rules::fencing::conditions::{FENCED, REQUESTED};
+    use api::well_known::FENCED_CONDITION;
+    use rules::fencing::conditions::REQUESTED;
 
     use super::*;
 
@@ -73,7 +74,7 @@ mod tests {
             "spec": {"nodeName": "n1", "containers": []},
             "status": {"phase": phase, "conditions": [
                 {"type": REQUESTED, "status": "True"},
-                {"type": FENCED, "status": "False", "reason": "AgentStopped"},
+                {"type": FENCED_CONDITION, "status": "False", "reason": "AgentStopped"},
             ]},
         }))
         .unwrap()

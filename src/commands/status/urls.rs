@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
+use api::well_known::BUILT_IN_GATEWAY;
 use k8s_openapi::api::core::v1::Service;
 use rules::published::{self, PublishedPort};
 use serde::Serialize;
 use serde_json::Value;
 
 use terminal::output;
-
-/// Label of the Services of the built-in proxies. Their Ingresses and Gateways are listed instead.
-const PROXY_LABEL: &str = "trireme.io/gateway";
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct PublishedUrl {
@@ -83,7 +81,7 @@ fn collect(
         }
     };
     for (object, service) in items(services).iter().zip(&typed) {
-        if object["metadata"]["labels"][PROXY_LABEL].is_null() {
+        if object["metadata"]["labels"][BUILT_IN_GATEWAY].is_null() {
             let ports = published::ports(service);
             add(
                 "Service",

@@ -376,7 +376,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
     // A standalone server has no roles for the additions of Trireme's controllers.
     let group = if is_standalone { "system:masters" } else { "system:authenticated" };
     let connect = |user| client::in_process(api.in_process(user, &[group]));
-    let controller_client = connect("system:kube-controller-manager");
+    let controller_client = connect(::api::user::CONTROLLER_MANAGER);
     if is_standalone && selection.is_empty() {
         return vec![controllers::run_for_api(controller_client, registry, stop.clone())];
     }

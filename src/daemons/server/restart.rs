@@ -43,14 +43,14 @@ fn react(request: &ConfigMap, address: &str, is_earlier: bool) -> Reaction {
 
 /// Returns when the server with this `address` has accepted a request to restart.
 pub async fn requested(client: kube::Client, address: &str, check_options: OptionsCheck<'_>) {
-    let api = Api::<ConfigMap>::namespaced(client, NAMESPACE);
+    let api = Api::<ConfigMap>::namespaced(client, SYSTEM_NAMESPACE);
     let requests = client::Cache::builder(api.clone()).named(NAME).consistent().start();
     let mut changes = requests.later_changes();
     requests.synced().await;
-    let earlier = requests.get(NAMESPACE, NAME).and_then(|request| request.metadata.uid.clone());
+    let earlier = requests.get(SYSTEM_NAMESPACE, NAME).and_then(|request| request.metadata.uid.clone());
     loop {
         let mut has_failed = false;
-        if let Some(request) = requests.get(NAMESPACE, NAME) {
+        if let Some(request) = requests.get(SYSTEM_NAMESPACE, NAME) {
             let response = match react(&request, address, request.metadata.uid == earlier) {
                 Reaction::Ignore => None,
                 Reaction::Restart => return,

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use api::json::items;
+use api::well_known::FENCED_CONDITION;
 use fake_api::{Author, Change, condition};
-use rules::fencing::conditions::FENCED;
 
 use super::replicas::Replicas;
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, TOLERANCE, Tick};
@@ -145,7 +145,7 @@ impl Evictions {
         if is_outdated || (app == "web" && self.replicas.is_spare(pod)) {
             return Ok(());
         }
-        let is_declared = condition(&pod.value, FENCED) == "True";
+        let is_declared = condition(&pod.value, FENCED_CONDITION) == "True";
         if is_declared && change.new.is_none() {
             // `removals` judges a release.
             return Ok(());

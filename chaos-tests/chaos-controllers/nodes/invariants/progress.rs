@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use api::json::items;
 use api::meta;
+use api::well_known::FENCED_CONDITION;
 use fake_api::condition;
-use rules::fencing::conditions::FENCED;
 
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, Tick};
 use crate::nodes::machine::Container;
@@ -49,7 +49,7 @@ pub fn check_replacement(tick: &Tick<'_>) -> Result<(), String> {
         return Err(format!("marked in time: {name} is still ready after {grace:?}"));
     }
     for pod in store.list("pods").iter().filter(|pod| pod.text("spec.nodeName") == name) {
-        let is_declared = condition(&pod.value, FENCED) == "True";
+        let is_declared = condition(&pod.value, FENCED_CONDITION) == "True";
         let is_fenced = plan.fencing == Fencing::Declared && exclusive_identity(pod.name()).is_some();
         // The replacement may be bound to the same node while that still counts as ready.
         let has_run = is_declared || tick.machines[node].containers.contains_key(pod.text("metadata.uid"));
@@ -100,8 +100,8 @@ pub fn check_convergence(tick: &Tick<'_>) -> Result<(), String> {
             Some(Fencing::PortClosed) => "False",
             Some(Fencing::Unrequested) | None => "",
         };
-        if condition(&pod.value, FENCED) != expected {
-            return Err(format!("the condition {FENCED} of {} is not {expected:?}", pod.name()));
+        if condition(&pod.value, FENCED_CONDITION) != expected {
+            return Err(format!("the condition {FENCED_CONDITION} of {} is not {expected:?}", pod.name()));
         }
     }
     let count = |app: &str| pods.iter().filter(|pod| pod.text("metadata.labels.app") == app).count();

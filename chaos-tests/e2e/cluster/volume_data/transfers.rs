@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+use api::well_known::TRANSFER_ANNOTATION;
 use faults::api::text;
-use rules::volume_transfer::{Phase, TRANSFER, Transfer};
+use rules::volume_transfer::{Phase, Transfer};
 use serde_json::{Value, json};
 use test_support::wait;
 
@@ -34,7 +35,7 @@ impl<'a> Volume<'a> {
     pub fn await_transfer(&self, what: &str, is_wanted: impl Fn(&Transfer) -> bool) -> Transfer {
         wait::until(what, || {
             let volume = self.lab.admin.get(&self.path());
-            let record = volume["metadata"]["annotations"][TRANSFER]
+            let record = volume["metadata"]["annotations"][TRANSFER_ANNOTATION]
                 .as_str()
                 .ok_or_else(|| "no transfer".to_owned())?;
             wait::check(serde_json::from_str::<Transfer>(record).expect("a record"), &is_wanted)
@@ -67,7 +68,7 @@ impl<'a> Volume<'a> {
         let admin = &self.lab.admin;
         let [was_in_phase, is_in_phase] = ["oldObject", "object"].map(|object| {
             let all = format!("{object}.metadata.annotations");
-            format!(r#"('{TRANSFER}' in {all} && {all}['{TRANSFER}'].contains('"phase":"' + object.metadata.labels['hold']))"#)
+            format!(r#"('{TRANSFER_ANNOTATION}' in {all} && {all}['{TRANSFER_ANNOTATION}'].contains('"phase":"' + object.metadata.labels['hold']))"#)
         });
         let expression = format!(
             "!has(object.metadata.labels) || !('hold' in object.metadata.labels) || \

@@ -3,6 +3,7 @@
 //! The server that makes the backups writes it; other servers, `trireme status` and `trireme admin snapshot` read it.
 //! An annotation requests a backup.
 
+use api::well_known::{BACKUP_REQUEST_ANNOTATION, SYSTEM_NAMESPACE};
 use client::Api;
 use client::kube::api::{ObjectMeta, PostParams};
 use client::kube::{self, ResourceExt};
@@ -14,11 +15,7 @@ use crate::name::BackupName;
 
 use client::k8s_openapi;
 
-pub const NAMESPACE: &str = "kube-system";
 pub const CONFIG_MAP: &str = "trireme-backups";
-/// Annotation with a random text: each new one requests a backup. In a requested backup the request is still open, so
-/// that a cluster that is restored from it begins with a new backup.
-const REQUEST: &str = "trireme.io/backup-request";
 /// Key in the ConfigMap.
 const STATUS: &str = "status.json";
 /// Maximum number of backups in the record: older ones of former servers are forgotten.
@@ -126,7 +123,7 @@ pub fn reference() -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("ConfigMap".to_owned()),
-        namespace: Some(NAMESPACE.to_owned()),
+        namespace: Some(SYSTEM_NAMESPACE.to_owned()),
         name: Some(CONFIG_MAP.to_owned()),
         ..ObjectReference::default()
     }
@@ -135,7 +132,7 @@ pub fn reference() -> ObjectReference {
 /// Returns the requested backup: the value of the annotation.
 #[must_use]
 pub fn request_of(config_map: &ConfigMap) -> Option<&str> {
-    config_map.annotations().get(REQUEST).map(String::as_str)
+    config_map.annotations().get(BACKUP_REQUEST_ANNOTATION).map(String::as_str)
 }
 
 /// Reads the ConfigMap.
@@ -165,7 +162,10 @@ pub async fn update(client: &kube::Client, change: impl Fn(&mut Record)) -> kube
 /// The API refuses it or does not answer.
 pub async fn request(client: &kube::Client, id: &str) -> kube::Result<()> {
     let add = |map: &mut ConfigMap| {
-        map.metadata.annotations.get_or_insert_default().insert(REQUEST.to_owned(), id.to_owned());
+        map.metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(BACKUP_REQUEST_ANNOTATION.to_owned(), id.to_owned());
     };
     replace(client, add).await.map(drop)
 }
@@ -192,7 +192,7 @@ async fn replace(client: &kube::Client, change: impl Fn(&mut ConfigMap)) -> kube
 }
 
 fn api(client: &kube::Client) -> Api<ConfigMap> {
-    Api::namespaced(client.clone(), NAMESPACE)
+    Api::namespaced(client.clone(), SYSTEM_NAMESPACE)
 }
 
 #[cfg(test)]

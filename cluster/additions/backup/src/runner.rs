@@ -89,7 +89,7 @@ pub fn run(
 /// Returns the namespace `kube-system`, whose UID identifies the cluster.
 pub async fn cluster_namespace(client: &kube::Client) -> Namespace {
     loop {
-        match Api::<Namespace>::all(client.clone()).get(record::NAMESPACE).await {
+        match Api::<Namespace>::all(client.clone()).get(api::well_known::SYSTEM_NAMESPACE).await {
             Ok(namespace) => return namespace,
             Err(error) => tracing::debug!(%error, "cannot read the namespace kube-system"),
         }
@@ -116,7 +116,7 @@ struct Runner {
 
 impl Runner {
     async fn run(mut self) {
-        let maps = Api::<ConfigMap>::namespaced(self.client.clone(), record::NAMESPACE);
+        let maps = Api::<ConfigMap>::namespaced(self.client.clone(), api::well_known::SYSTEM_NAMESPACE);
         let cache = Cache::builder(maps).named(record::CONFIG_MAP).start();
         cache.synced().await;
         let cluster = cluster_namespace(&self.client).await;
@@ -124,7 +124,7 @@ impl Runner {
         let mut leadership = self.store.leadership();
         let mut leading_since: Option<Timestamp> = None;
         loop {
-            let map = cache.get(record::NAMESPACE, record::CONFIG_MAP);
+            let map = cache.get(api::well_known::SYSTEM_NAMESPACE, record::CONFIG_MAP);
             self.metrics.show(&Record::of(map.as_deref()));
             let leads = leadership.borrow_and_update().is_self;
             let now = Timestamp::now();

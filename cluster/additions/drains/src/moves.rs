@@ -11,8 +11,9 @@ use api::meta;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 
+use api::annotations::MOVE_ON_DRAIN;
 use rules::eviction::objects::{CLAIM, CLASS, NAMESPACE, NODE, Objects, VOLUME};
-use rules::volume_transfer::{MOVE_ON_DRAIN, Phase, Source, Transfer, place_of, request};
+use rules::volume_transfer::{Phase, Source, Transfer, place_of, request};
 use rules::volumes::{claim_ref, class_of_volume};
 
 /// Time for which evictions get the result of a move. `kubectl drain` asks every 5 s.
@@ -209,8 +210,8 @@ fn typed(volume: Value) -> Option<PersistentVolume> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api::well_known::TRANSFER_ANNOTATION;
     use rules::eviction::objects::Kind;
-    use rules::volume_transfer::TRANSFER;
     use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY};
     use serde_json::json;
 
@@ -232,7 +233,7 @@ mod tests {
                 (_, "c") => json!({"metadata": {"uid": "u", "annotations": {MOVE_ON_DRAIN: self.of_claim}},
                     "spec": {"volumeName": "v"}}),
                 (_, "v") => json!({"metadata": {"name": "v", "annotations":
-                    {TRANSFER: record, PROVISIONED_BY: LOCAL_PROVISIONER, "trireme.io/node": "n1"}},
+                    {TRANSFER_ANNOTATION: record, PROVISIONED_BY: LOCAL_PROVISIONER, "trireme.io/node": "n1"}},
                     "spec": {"local": {"path": "/v"}, "claimRef": {"namespace": "ns", "name": "c", "uid": "u"}}}),
                 _ => return Ok(None),
             };

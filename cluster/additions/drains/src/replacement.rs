@@ -11,6 +11,7 @@ use api::annotations::REPLACEMENT_REQUESTED;
 use api::json::Value;
 use api::json::{flag, get, has, int, items, text};
 use api::meta;
+use api::well_known::TEMPLATE_HASH_LABEL;
 use k8s_openapi::jiff::Timestamp;
 use rules::eviction::LONGEST_WAIT_S;
 
@@ -18,8 +19,6 @@ use rules::eviction::objects::{CLAIM, DEPLOYMENT, Kind, NAMESPACE, Objects, REPL
 
 /// Time limit while there is no replacement: a quota refuses it, or the controllers are of a release that ignores the mark.
 pub const CREATION_LIMIT: Duration = Duration::from_secs(30);
-/// Label that all pods of one ReplicaSet of a Deployment share.
-const HASH_LABEL: &str = "pod-template-hash";
 
 /// Decision about the eviction of a pod.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,8 +94,9 @@ fn controller<O: Objects>(objects: &O, object: &Value, kind: Kind) -> Result<Opt
 }
 
 fn replicas_of<O: Objects>(objects: &O, replica_set: &Value) -> Result<Vec<Value>, O::Error> {
-    let hash = get(replica_set, "spec.selector.matchLabels")[HASH_LABEL].as_str();
-    let mut pods = objects.pods(meta::namespace(replica_set), hash.map(|hash| (HASH_LABEL, hash)))?;
+    let hash = get(replica_set, "spec.selector.matchLabels")[TEMPLATE_HASH_LABEL].as_str();
+    let mut pods =
+        objects.pods(meta::namespace(replica_set), hash.map(|hash| (TEMPLATE_HASH_LABEL, hash)))?;
     pods.retain(|pod| is_controlled_by(pod, replica_set) && is_active(pod));
     Ok(pods)
 }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::annotations::MOVE_ON_DRAIN;
 use api::annotations::REPLACEMENT_REQUESTED;
 use api::json::{Value, has, items, text};
 use api::status::Cause;
+use api::well_known::TRANSFER_ANNOTATION;
 use api::writes::delete::before_delete;
 use apiserver::{Eviction, EvictionHandler, EvictionOutcome, StoredObjects};
 use futures::future::BoxFuture;
@@ -15,7 +17,7 @@ use registry::failure::Failure;
 use registry::storage::View;
 use registry::write::{Stored, TxnAdditions, Write, encoded};
 use rules::eviction::STOPPED_CAUSE;
-use rules::volume_transfer::{MOVE_FINALIZER, MOVE_ON_DRAIN, TRANSFER, Transfer};
+use rules::volume_transfer::{MOVE_FINALIZER, Transfer};
 use store::Op;
 
 use crate::moves::{Hold, Moves, cordon_warning, decide_moves};
@@ -134,7 +136,7 @@ fn volume_updates(eviction: &Eviction<'_>, records: &[Transfer]) -> Result<TxnAd
             serving.resource_set.get("", "v1", "persistentvolumes").ok_or_else(Status::no_such_path)?;
         let key = kind.key("", &record.volume);
         let mut stored = Stored::read(&eviction.view, &key)?.expect("the volume was found in this view");
-        stored.value["metadata"]["annotations"][TRANSFER] = record.encode().into();
+        stored.value["metadata"]["annotations"][TRANSFER_ANNOTATION] = record.encode().into();
         additions.preconditions.push(stored.precondition());
         additions.ops.push(Op::Put(encoded(kind, key, &stored.value)?));
     }

@@ -19,8 +19,6 @@ use k8s_openapi::api::{
 use kube::ResourceExt;
 use std::{io, net::IpAddr, sync::Arc};
 
-pub use crate::plan::workload::LABEL;
-
 /// The Services of a cluster with their endpoints.
 pub struct Backends(Objects);
 

@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use anyhow::{Result, bail};
+use api::well_known::SYSTEM_NAMESPACE;
 use client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -11,7 +12,6 @@ use kube::api::PostParams;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-const NAMESPACE: &str = "kube-system";
 const NAME: &str = "trireme-manifests";
 
 /// One server's copy of a file.
@@ -31,7 +31,7 @@ impl Entry {
 
 /// Returns the ConfigMap, which also has the Events about manifests. Creates it if necessary.
 pub async fn read(client: &kube::Client) -> kube::Result<ConfigMap> {
-    let api = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE);
+    let api = Api::<ConfigMap>::namespaced(client.clone(), SYSTEM_NAMESPACE);
     if let Some(map) = api.get_opt(NAME).await? {
         return Ok(map);
     }
@@ -48,7 +48,7 @@ pub async fn claim(client: &kube::Client, name: &str, own: Entry) -> Result<()> 
     let recorded = data.get(&key).and_then(|text| serde_json::from_str(text).ok());
     let Some(newest) = replacement(own, recorded)? else { return Ok(()) };
     data.insert(key, serde_json::to_string(&newest)?);
-    Api::namespaced(client.clone(), NAMESPACE).replace(NAME, &PostParams::default(), &map).await?;
+    Api::namespaced(client.clone(), SYSTEM_NAMESPACE).replace(NAME, &PostParams::default(), &map).await?;
     Ok(())
 }
 

@@ -1,14 +1,12 @@
 //! Sources that a workload follows, by its annotations and its pod template.
 
 use super::sources::{KINDS, Kind};
+use api::annotations::ROLL_ON_CHANGE;
 use controllers::common::objects::annotation;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kube::api::ObjectMeta;
 use regex::bytes::{Regex, RegexBuilder};
 use std::{collections::BTreeMap, time::Duration};
-
-/// Annotation of a workload: `true` follows all its sources, `false` none.
-const ROLL_ON_CHANGE: &str = "trireme.io/roll-on-change";
 
 /// Annotations of Stakater's Reloader. The arrays are by [`Kind`].
 const AUTO: &str = "reloader.stakater.com/auto";

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::annotations::SIMULATED;
 use api::meta::RENEWED_BY_HEARTBEATS;
 use client::{Api, Cache, ObjectKey, Queue};
 use futures::StreamExt;
@@ -14,7 +15,6 @@ use serde_json::json;
 use store::Broadcasts;
 use tokio_util::sync::CancellationToken;
 
-const ANNOTATION: &str = "trireme.io/simulated";
 /// Interval of heartbeats: several for each renewal that clients see.
 const HEARTBEAT: Duration = Duration::from_secs(4);
 const BY_NODE: &str = "node";
@@ -39,9 +39,9 @@ pub async fn run(
     stop.run_until_cancelled(async {
         for number in 1..=count {
             let nodes = Api::<Node>::all(simulation.client.clone());
-            let node = crate::status::new_node(number, ANNOTATION);
+            let node = crate::status::new_node(number, SIMULATED);
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
-            if let Err(error) = nodes.patch(name, &PatchParams::apply(ANNOTATION), &Patch::Apply(&node)).await
+            if let Err(error) = nodes.patch(name, &PatchParams::apply(SIMULATED), &Patch::Apply(&node)).await
             {
                 tracing::error!(name, %error, "cannot create a simulated node");
             }
@@ -106,7 +106,7 @@ impl Simulation {
     }
 
     fn simulated_node(&self, name: &str) -> Option<std::sync::Arc<Node>> {
-        self.nodes.get("", name).filter(|node| node.annotations().contains_key(ANNOTATION))
+        self.nodes.get("", name).filter(|node| node.annotations().contains_key(SIMULATED))
     }
 
     async fn reconcile_node(&self, key: &ObjectKey) -> kube::Result<()> {
@@ -145,7 +145,7 @@ impl Simulation {
             "metadata": {"ownerReferences": [owner], "annotations": {RENEWED_BY_HEARTBEATS: name}},
             "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": format!("{now:.6}")},
         });
-        leases.patch(&name, &PatchParams::apply(ANNOTATION).force(), &Patch::Apply(lease)).await.map(drop)
+        leases.patch(&name, &PatchParams::apply(SIMULATED).force(), &Patch::Apply(lease)).await.map(drop)
     }
 
     async fn reconcile_pod(&self, key: &ObjectKey) -> kube::Result<()> {

@@ -1,6 +1,7 @@
 //! Reserves the names of claims while `trireme undo` swaps their volumes. Otherwise a StatefulSet or a GitOps tool could
 //! create a deleted claim again before undo does. This is coordination, not authorization: clients choose their field manager.
 
+use crate::managers::RESTORE;
 use api::Status;
 use api::annotations::{RESERVED_CLAIMS, SWAP_LEASE};
 use api::json::Value;
@@ -10,14 +11,11 @@ use store::Precondition;
 use registry::admission::Attributes;
 use registry::write::{Stored, TxnAdditions};
 
-/// Prefix of the field managers with which undo creates objects.
-const RESTORE_MANAGER: &str = "trireme-restore";
-
 /// A Lease reserves nothing while its `renewTime` is further than this in the past or in the future.
 const MAX_RESERVATION_SECONDS: i64 = 600;
 
 pub fn check(attributes: &Attributes<'_>, additions: &mut TxnAdditions) -> Result<(), Status> {
-    if attributes.write.manager.starts_with(RESTORE_MANAGER) {
+    if attributes.write.manager.starts_with(RESTORE) {
         return Ok(());
     }
     let key = format!("/coordination.k8s.io/leases/{}/{SWAP_LEASE}", attributes.namespace());

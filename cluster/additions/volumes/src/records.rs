@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::well_known::SYSTEM_NAMESPACE;
 use client::{Api, Cache};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -16,8 +17,6 @@ use kube::api::{DeleteParams, ListParams, ObjectMeta, PostParams, Preconditions}
 use crate::error::VolumeError;
 use crate::kinds::{Record, VolumeRepository};
 
-/// Namespace of the ConfigMaps, and of the Secrets with passwords.
-pub const NAMESPACE: &str = "kube-system";
 const MAP_PREFIX: &str = "trireme-backups-";
 const MAP_LABEL: &str = "trireme.io/volume-backups";
 const MAP_KEY: &str = "status.json";
@@ -80,7 +79,7 @@ impl Records {
     /// Returns the records for a client that changes only existing ones. They have no cache.
     pub fn new(client: &kube::Client) -> Records {
         Records {
-            maps: Api::namespaced(client.clone(), NAMESPACE),
+            maps: Api::namespaced(client.clone(), SYSTEM_NAMESPACE),
             objects: Api::all(client.clone()),
             needs_maps: Box::new(|| false),
             cache: None,
@@ -112,7 +111,8 @@ impl Records {
     /// Returns one record of the cache, or an empty one.
     pub fn cached_one(&self, name: &str) -> Arc<Record> {
         let (maps, objects) = self.caches();
-        let in_map = maps.get(NAMESPACE, &format!("{MAP_PREFIX}{name}")).and_then(|map| from_map(&map).ok());
+        let in_map =
+            maps.get(SYSTEM_NAMESPACE, &format!("{MAP_PREFIX}{name}")).and_then(|map| from_map(&map).ok());
         in_map.map(Arc::new).or_else(|| Some(objects.get("", name)?.status.clone())).unwrap_or_default()
     }
 

@@ -17,11 +17,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::backups::{self, Caches, Membership, Relay, Site, VolumeOptions};
-use crate::choice::{PLAN, Question};
+use crate::choice::Question;
 use crate::error::VolumeError;
-use crate::kinds::{self, GROUP, VolumeJob};
+use crate::kinds;
+use crate::kinds::VolumeJob;
 use crate::protocol::RELAY;
 use crate::{objects, planner, transfers};
+use api::well_known::OWN_GROUP;
+use api::well_known::VOLUME_PLAN_PATH;
 
 /// The first release that has the kinds of this crate.
 const WITH_KINDS: Version = Version { major: 0, minor: 5 };
@@ -48,9 +51,9 @@ impl Server {
         });
         let serve_plan: Handler = Arc::new(move |_, request| server.clone().plan(request).boxed());
         extensions.objects.extend(kinds::objects());
-        extensions.node_resources.push((GROUP, VolumeJob::URL_PATH_SEGMENT));
+        extensions.node_resources.push((OWN_GROUP, VolumeJob::URL_PATH_SEGMENT));
         extensions.routes.push(Route { prefix: RELAY, handler: serve_files });
-        extensions.routes.push(Route { prefix: PLAN, handler: serve_plan });
+        extensions.routes.push(Route { prefix: VOLUME_PLAN_PATH, handler: serve_plan });
     }
 
     /// Returns the work of an active server. `client` needs the permissions of an administrator.
@@ -100,7 +103,7 @@ impl Server {
     }
 
     async fn plan(self, request: Request<ByteStream>) -> Result<Response<ByteStream>, Status> {
-        if request.method() != Method::POST || request.uri().path() != PLAN {
+        if request.method() != Method::POST || request.uri().path() != VOLUME_PLAN_PATH {
             return Err(Status::no_such_path());
         }
         let (mut body, mut text) = (request.into_body(), Vec::new());

@@ -2,25 +2,15 @@
 
 use std::time::Duration;
 
+use api::annotations::{
+    AFTER_BACKUP, BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
+    RESTORE_PARTIAL,
+};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use rules::volume_transfer::is_local;
 
-/// Annotation of a claim, a namespace or a class: `true`, `live` or `false`.
-pub const BACKUP: &str = "trireme.io/backup";
-/// Annotation of a pod: a command that runs before the backup of one of its volumes, as a JSON array or a line for `/bin/sh`.
-pub const BEFORE_HOOK: &str = "trireme.io/before-backup";
-/// Like [`BEFORE_HOOK`]. It runs when the pause is over, also after a failure.
-pub const AFTER_HOOK: &str = "trireme.io/after-backup";
-/// Annotation of a pod: the container of its hooks. The default is the first one.
-pub const HOOK_CONTAINER: &str = "trireme.io/backup-hook-container";
-/// Annotation of a pod: the time limit of each hook, such as `2m`.
-pub const HOOK_TIMEOUT: &str = "trireme.io/backup-hook-timeout";
-/// Annotation of a pod: the longest pause for a backup, such as `30s`.
-pub const MAX_PAUSE: &str = "trireme.io/backup-max-pause";
-/// Annotation of a new claim: with `true`, it gets what is readable of a damaged backup.
-pub const PARTIAL: &str = "trireme.io/restore-partial";
 /// Longest pause or hook. Other backups of the node wait meanwhile.
 pub const LONGEST: Duration = Duration::from_secs(300);
 
@@ -78,7 +68,7 @@ pub fn veto(namespace: Option<&Namespace>, class: Option<&StorageClass>) -> Opti
     Some(format!("its {kind} has {BACKUP}=false"))
 }
 
-/// Parses the value of [`MAX_PAUSE`] or [`HOOK_TIMEOUT`].
+/// Parses the value of [`BACKUP_MAX_PAUSE`] or [`BACKUP_HOOK_TIMEOUT`].
 pub fn parse_limit(text: &str) -> Option<Duration> {
     api::formats::duration::parse(text.trim()).filter(|time| !time.is_zero() && *time <= LONGEST)
 }

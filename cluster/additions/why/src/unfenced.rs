@@ -1,8 +1,9 @@
 //! Pods that ask for fencing but are not fenced: the reason and the remedy.
 
+use api::annotations::FENCING;
+use api::well_known::FENCED_CONDITION;
 use k8s_openapi::api::core::v1::Pod;
-use rules::fencing::FENCING;
-use rules::fencing::conditions::{FENCED, REQUESTED, Unfenced, declared, find};
+use rules::fencing::conditions::{REQUESTED, Unfenced, declared, find};
 
 /// The withdrawals that last, each with its reason and remedy.
 const WITHDRAWALS: [(Unfenced, &str, &str); 4] = [
@@ -51,7 +52,7 @@ pub fn missing_fencing(pod: &Pod) -> Option<MissingFencing> {
             remedy: format!("Correct or remove the annotation {FENCING}."),
         });
     }
-    let withdrawal = find(pod, FENCED).and_then(|condition| condition.reason.as_deref());
+    let withdrawal = find(pod, FENCED_CONDITION).and_then(|condition| condition.reason.as_deref());
     let (reason, remedy) = match WITHDRAWALS.iter().find(|(cause, ..)| withdrawal == Some(cause.reason())) {
         Some((_, reason, remedy)) => (*reason, *remedy),
         None => (

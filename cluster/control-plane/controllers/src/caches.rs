@@ -10,6 +10,7 @@ use crate::{
     },
     sabotage::{self, Sabotage},
 };
+use api::well_known::{NODE_LEASE_NAMESPACE, ROOT_CA_CONFIG_MAP};
 use client::newer_kinds::{
     ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, StorageVersionMigration,
 };
@@ -72,10 +73,6 @@ pub(crate) const UNBOUND: &str = "unbound";
 pub const RELOADERS: &str = "reloader";
 /// Key of claims without a class in [`UNBOUND`]: no class can have this name.
 pub(crate) const NO_CLASS: &str = "-";
-/// Namespace of the nodes' heartbeats.
-pub(crate) const NODE_LEASES: &str = "kube-node-lease";
-/// Name of the ConfigMap with the cluster's CA certificates in every namespace.
-pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 /// Signer of the certificates of the API servers.
 pub(crate) const SERVING_SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 
@@ -288,15 +285,15 @@ impl Caches {
             autoscalers: all(client),
             quotas: all(client),
             service_accounts: all(client),
-            root_ca: Cache::builder(Api::all(client.clone())).named(ROOT_CA).start(),
-            node_leases: Cache::start(Api::namespaced(client.clone(), NODE_LEASES)),
+            root_ca: Cache::builder(Api::all(client.clone())).named(ROOT_CA_CONFIG_MAP).start(),
+            node_leases: Cache::start(Api::namespaced(client.clone(), NODE_LEASE_NAMESPACE)),
             cluster_roles: all(client),
             certificate_requests: all(client),
             account_secrets: Cache::builder(Api::all(client.clone()))
                 .fields("type=kubernetes.io/service-account-token")
                 .start(),
             bootstrap_tokens: Cache::builder(Api::namespaced(client.clone(), "kube-system"))
-                .fields(&format!("type={}", bootstrap_tokens::SECRET_TYPE))
+                .fields(&format!("type={}", api::well_known::BOOTSTRAP_TOKEN_TYPE))
                 .start(),
             cluster_info: Cache::builder(Api::namespaced(client.clone(), "kube-public"))
                 .named(CLUSTER_INFO)

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::well_known::{ADDRESS_ASSIGNED_CONDITION, SERVICE_NAME_LABEL};
 use client::{Api, Cache, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -16,8 +17,6 @@ pub const SERVICES_TO_ANNOUNCE: &str = "announce";
 /// Indexes of Services by their node ports, and by their ports if they have `externalIPs`.
 pub const SERVICES_BY_NODE_PORT: &str = "node-port";
 pub const SERVICES_BY_EXTERNAL_PORT: &str = "external-port";
-const ASSIGNED_CONDITION: &str = "trireme.io/AddressAssigned";
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// Time after which Services are served without ServiceCIDRs. Earlier releases kept no copy of them on disk.
 const SERVICE_CIDRS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -84,7 +83,7 @@ pub fn affected_services(change: &client::Change<EndpointSlice>) -> Vec<ObjectKe
 fn announce_index_values(service: &Service) -> Vec<String> {
     let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions
-        .filter(|c| c.type_ == ASSIGNED_CONDITION && c.status == "True")
+        .filter(|c| c.type_ == ADDRESS_ASSIGNED_CONDITION && c.status == "True")
         .map(|_| String::new())
         .collect()
 }

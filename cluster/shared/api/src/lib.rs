@@ -72,6 +72,7 @@ pub mod schema;
 pub mod selector;
 pub mod status;
 pub mod user;
+pub mod well_known;
 pub mod writes;
 
 pub use context::Ctx;

@@ -48,7 +48,7 @@ mod resource_api;
 pub use base::lease_heartbeats::LeaseHeartbeats;
 pub use cache::changes::{Change, Changes};
 pub use cache::entry::Stored;
-pub use cache::reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
+pub use cache::reflector::WatchHandler;
 pub use cache::wait::wait_for_object;
 pub use cache::{Cache, CacheBuilder};
 pub use codec::{FromJson, ToJson, ToValue};
@@ -60,7 +60,7 @@ pub use connect::{
     ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
 };
 pub use election::elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
-pub use election::epoch_client::{EPOCH_HEADER, with_epoch};
+pub use election::epoch_client::with_epoch;
 pub use names::url_encode;
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};

@@ -1,9 +1,8 @@
 //! The files of a DNS configuration: the keys of the ConfigMaps `coredns` and `coredns-custom`, as CoreDNS of k3s sees them.
 
+use api::well_known::SYSTEM_NAMESPACE;
 use std::collections::BTreeMap;
 
-/// Namespace of the ConfigMaps.
-pub const NAMESPACE: &str = "kube-system";
 /// Names of the ConfigMaps, with the directory of their keys below `/etc/coredns/`.
 pub const CONFIG_MAPS: [(&str, &str); 2] = [("coredns", ""), ("coredns-custom", CUSTOM)];
 pub(crate) const CUSTOM: &str = "custom/";

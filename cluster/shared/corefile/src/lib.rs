@@ -20,7 +20,7 @@ mod server;
 mod syntax;
 mod template;
 
-pub use files::{CONFIG_MAPS, Files, NAMESPACE, files_of};
+pub use files::{CONFIG_MAPS, Files, files_of};
 pub use forward::{Forward, Upstream};
 pub use hosts::Hosts;
 pub use names::Domain;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use api::annotations::VOLUME_NODE;
+use api::annotations::VOLUME_SIZE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -22,8 +23,6 @@ use crate::volumes::{
 pub const VOLUME_SPACE: &str = "trireme.io/volume-space";
 /// Annotation of a node: `"true"` if it can enforce sizes. Its agent writes it.
 pub const VOLUME_QUOTAS: &str = "trireme.io/volume-quotas";
-/// Annotation of a class: its [`SizePolicy`]. A volume that was created with a quota has it, too.
-pub const VOLUME_SIZE: &str = "trireme.io/volume-size";
 /// Value of [`VOLUME_SIZE`] for [`SizePolicy::Enforced`].
 pub const ENFORCED: &str = "enforced";
 

@@ -10,7 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::annotations::MOVE_ON_DRAIN;
 use api::annotations::{DATA_RESTORED, RESTORE_DATA, VOLUME_NODE};
+use api::well_known::{HOSTNAME_LABEL, OWN_GROUP, TRANSFER_ANNOTATION};
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim,
     TypedObjectReference, VolumeNodeAffinity,
@@ -22,19 +24,13 @@ use serde::{Deserialize, Serialize};
 use crate::nodes::ready_condition;
 use crate::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY, annotate};
 
-/// Annotation of a volume: its last [`Transfer`], as JSON.
-pub const TRANSFER: &str = "trireme.io/transfer";
-/// Annotation of a claim, else its namespace, else its class: with `true`, a drain moves the volume.
-pub const MOVE_ON_DRAIN: &str = "trireme.io/move-on-drain";
 /// Finalizer that keeps an evicted pod on its node until the move of its volumes has ended.
 pub const MOVE_FINALIZER: &str = "trireme.io/volume-move";
 /// Path of the volume of a new claim until its restore commits. It cannot exist.
 pub const NO_DIRECTORY: &str = "/dev/null/restoring";
 /// Separates the name of a volume from the ID of a transfer in the name of a directory.
 const ID_SEPARATOR: &str = "--";
-const BACKUP_GROUP: &str = "trireme.io";
 const BACKUP_KIND: &str = "VolumeBackup";
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Record of a transfer. It stays after the end, until the next one replaces it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,7 +190,7 @@ impl Transfer {
 
     /// Returns the last transfer of a volume. Validation keeps the record of an open one from being removed.
     pub fn read(volume: &PersistentVolume) -> Option<Self> {
-        let transfer: Self = serde_json::from_str(volume.annotations().get(TRANSFER)?).ok()?;
+        let transfer: Self = serde_json::from_str(volume.annotations().get(TRANSFER_ANNOTATION)?).ok()?;
         (is_local(volume) && volume.metadata.name.as_ref() == Some(&transfer.volume)).then_some(transfer)
     }
 
@@ -205,7 +201,7 @@ impl Transfer {
 
     /// Records the transfer in a volume.
     pub fn write(&self, volume: &mut PersistentVolume) {
-        annotate(&mut volume.metadata, TRANSFER, &self.encode());
+        annotate(&mut volume.metadata, TRANSFER_ANNOTATION, &self.encode());
     }
 
     /// Returns the transfer at the start of a phase.
@@ -241,7 +237,7 @@ impl BackupRef {
     /// a claim, whereas it would ignore an annotation and provision an empty volume.
     pub fn data_source(&self) -> TypedObjectReference {
         TypedObjectReference {
-            api_group: Some(BACKUP_GROUP.to_owned()),
+            api_group: Some(OWN_GROUP.to_owned()),
             kind: BACKUP_KIND.to_owned(),
             name: format!("{}/{}/{}", self.server, self.repository, self.snapshot),
             namespace: None,
@@ -339,7 +335,7 @@ pub fn generation(directory: &str) -> u64 {
 pub fn asks_for_backup(claim: &PersistentVolumeClaim) -> bool {
     let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
     source.is_some_and(|own| {
-        own.api_group.as_deref() == Some(BACKUP_GROUP) && own.kind == BACKUP_KIND && own.namespace.is_none()
+        own.api_group.as_deref() == Some(OWN_GROUP) && own.kind == BACKUP_KIND && own.namespace.is_none()
     })
 }
 
@@ -356,9 +352,9 @@ pub fn is_id(text: &str) -> bool {
 /// Restricts a local volume to a node.
 pub fn set_node(volume: &mut PersistentVolume, node: &Node) {
     let here = NodeSelectorRequirement {
-        key: HOSTNAME.to_owned(),
+        key: HOSTNAME_LABEL.to_owned(),
         operator: "In".to_owned(),
-        values: Some(vec![node.labels().get(HOSTNAME).cloned().unwrap_or_else(|| node.name_any())]),
+        values: Some(vec![node.labels().get(HOSTNAME_LABEL).cloned().unwrap_or_else(|| node.name_any())]),
     };
     let term = NodeSelectorTerm { match_expressions: Some(vec![here]), match_fields: None };
     let required = Some(NodeSelector { node_selector_terms: vec![term] });

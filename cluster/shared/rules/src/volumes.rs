@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use api::formats::quantity::Quantity;
 use api::selector::LabelSelector;
+use api::well_known::STORAGE_CLASS_ANNOTATION;
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
     storage::v1::StorageClass,
@@ -29,7 +30,6 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner of local volumes.
 pub const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
-const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
@@ -38,13 +38,13 @@ fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
 /// Returns the name of the storage class that a claim requests; `""` for none.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> &str {
     let requested = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_deref());
-    annotation(&claim.metadata, CLASS).or(requested).unwrap_or("")
+    annotation(&claim.metadata, STORAGE_CLASS_ANNOTATION).or(requested).unwrap_or("")
 }
 
 /// Returns the name of a volume's storage class; `""` for none.
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     let own = volume.spec.as_ref().and_then(|s| s.storage_class_name.as_deref());
-    annotation(&volume.metadata, CLASS).or(own).unwrap_or("")
+    annotation(&volume.metadata, STORAGE_CLASS_ANNOTATION).or(own).unwrap_or("")
 }
 
 /// Returns whether the class delays binding and provisioning until a pod uses the claim.

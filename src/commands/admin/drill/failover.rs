@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use api::well_known::FENCED_CONDITION;
 use faults::Api;
 use faults::api::{is_ready, text};
 use k8s_openapi::api::core::v1::Pod;
 use rules::fencing::conditions;
-use rules::fencing::conditions::{FENCED, Unfenced};
+use rules::fencing::conditions::Unfenced;
 use serde_json::Value;
 
 /// Number of failed witnesses after which no more are asked. Each may take seconds.
@@ -33,7 +34,7 @@ pub fn obstacles(api: &Api) -> Result<Vec<String>> {
 
 fn withdrawal(pod: &Pod) -> Option<String> {
     conditions::requested(pod)?;
-    let condition = conditions::find(pod, FENCED);
+    let condition = conditions::find(pod, FENCED_CONDITION);
     let is_starting =
         condition.is_some_and(|found| found.reason.as_deref() == Some(Unfenced::Starting.reason()));
     if is_starting || conditions::declared(pod).is_some() {
@@ -79,7 +80,7 @@ mod tests {
 
     fn pod(requested: &str, fenced: &str, message: &str) -> Pod {
         let request = json!({"type": conditions::REQUESTED, "status": requested, "message": TERMS});
-        let declaration = json!({"type": FENCED, "status": fenced, "message": message});
+        let declaration = json!({"type": FENCED_CONDITION, "status": fenced, "message": message});
         let status = json!({"conditions": [request, declaration]});
         serde_json::from_value(json!({"spec": {"nodeName": "n", "containers": []}, "status": status}))
             .unwrap()

@@ -20,7 +20,9 @@ use faults::{Api, Clock, Problem, StopRequest};
 use serde_json::{Value, json};
 
 use super::connect::{Target, is_loopback};
-use crate::support::restart_request::{self as request, NAME, NAMESPACE};
+use crate::support::restart_request as request;
+use crate::support::restart_request::NAME;
+use api::well_known::SYSTEM_NAMESPACE;
 use faults::report_options::ReportOptions;
 use terminal::{confirm, duration};
 
@@ -251,11 +253,13 @@ impl Drill<'_> {
     }
 
     fn restart(&self, name: &str, address: &str) -> Result<()> {
-        let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
+        let collection = format!("/api/v1/namespaces/{SYSTEM_NAMESPACE}/configmaps");
         let object = json!({"metadata": {"name": NAME}, "data": {request::ADDRESS: address, request::STATE: request::REQUESTED}});
         let created = self.api.create(&collection, &object);
         if created.as_ref().is_err_and(|error| status_code(error) == Some(409)) {
-            bail!("another drill is running. If not, run `kubectl -n {NAMESPACE} delete configmap {NAME}`");
+            bail!(
+                "another drill is running. If not, run `kubectl -n {SYSTEM_NAMESPACE} delete configmap {NAME}`"
+            );
         }
         let path = format!("{collection}/{NAME}");
         let result = created.and_then(|()| self.wait_for_restart(name, &path));

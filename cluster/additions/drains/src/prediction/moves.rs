@@ -2,11 +2,12 @@
 
 use super::{objects::DrainObjects, owners::Owners};
 use crate::moves::{Hold, decide_moves};
+use api::well_known::TRANSFER_ANNOTATION;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use rules::{
-    volume_transfer::{Phase, TRANSFER, Transfer, set_node},
+    volume_transfer::{Phase, Transfer, set_node},
     volumes::{claim_ref, volume_name},
 };
 use scheduler::{
@@ -58,7 +59,7 @@ pub(super) fn take_along(
             let node = Transfer::read(&volume).and_then(|own| own.to_node).unwrap_or_default();
             let Some(id) = cluster.nodes.registered_id(&node) else { continue };
             set_node(&mut volume, cluster.nodes.object(id));
-            volume.annotations_mut().remove(TRANSFER);
+            volume.annotations_mut().remove(TRANSFER_ANNOTATION);
             remarks.push(format!("its eviction waits until {} has moved to {node}", describe(&volume)));
             put(cluster, objects, volume);
             if own.contains(name) {

@@ -149,7 +149,8 @@ impl Controller {
 
     /// Reads the stored tables of IngressClasses, and follows their endpoints: the first plan may take a while.
     async fn adopt_tables(&self) -> Owners {
-        let secrets = self.watches.secrets.iter().flat_map(|cache| cache.list_in(ingress::NAMESPACE));
+        let secrets =
+            self.watches.secrets.iter().flat_map(|cache| cache.list_in(api::well_known::SYSTEM_NAMESPACE));
         let secrets: Vec<_> = secrets.filter(|secret| workload::is_managed(&secret.metadata)).collect();
         let tables = spawn_blocking(move || {
             Vec::from_iter(secrets.iter().filter_map(|secret| read_table(secret, &secrets)))

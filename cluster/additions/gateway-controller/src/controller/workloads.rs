@@ -1,11 +1,10 @@
 //! Writes the objects of proxies with server-side apply, so that users can set all other fields.
 
 use super::{reports::message, secrets::put, watches::Watches};
-use crate::plan::{
-    Removal,
-    secrets::{Data, FORMAT, Files, ROUTES_KEY},
-    workload::{LABEL, RELEASE, REPLICAS, Workload, is_managed, service_type},
-};
+use crate::plan::Removal;
+use crate::plan::secrets::{Data, FORMAT, Files, ROUTES_KEY};
+use crate::plan::workload::{RELEASE, REPLICAS, Workload, is_managed, service_type};
+use api::well_known::BUILT_IN_GATEWAY;
 use client::Api;
 use gateway::config::HOST_PORTS_FILE;
 use k8s_openapi::ByteString;
@@ -122,7 +121,9 @@ impl Writer<'_> {
         Removal { namespace, name, with_service }: &Removal,
     ) -> Result<(), kube::Error> {
         let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
-        for secret in secrets.list_metadata(&ListParams::default().labels(&format!("{LABEL}={name}"))).await?
+        for secret in secrets
+            .list_metadata(&ListParams::default().labels(&format!("{BUILT_IN_GATEWAY}={name}")))
+            .await?
         {
             if is_managed(&secret.metadata) {
                 secrets.delete(&secret.name_any(), &DeleteParams::background()).await?;
@@ -178,7 +179,7 @@ mod tests {
             (Some("NodePort"), Some("ClusterIP"), json!(["NodePort", "Local"])),
         ] {
             let mut workload = Workload::new("ns", "proxy".into(), Default::default(), Default::default());
-            let key = crate::plan::workload::SERVICE_TYPE;
+            let key = api::annotations::SERVICE_TYPE;
             workload.annotations.extend(annotation.map(|name| (key.to_owned(), name.to_owned())));
             let spec = &workload.service(stored)["spec"];
             assert_eq!(json!([spec["type"], spec["externalTrafficPolicy"]]), expected);

@@ -9,6 +9,7 @@ use super::{
     references::{CA_KEY, THUMBPRINT_KEY, text},
     workload::Workload,
 };
+use api::annotations::ACME;
 use gateway::{certificates::Certificate, config::Protocol};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
@@ -16,8 +17,6 @@ use kube::api::ObjectMeta;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Annotation that requests certificates, and label of the Secrets that hold them: see [`issuer_label`].
-pub const KEY: &str = "trireme.io/acme";
 /// Namespace and name of the ConfigMap with the ACME server. Only administrators choose where servers connect to.
 pub const SETTINGS: (&str, &str) = ("kube-system", "trireme-acme");
 /// The Secret with the account of a namespace, and its keys.
@@ -40,16 +39,16 @@ pub struct Request {
 }
 
 pub fn is_requested(metadata: &ObjectMeta) -> bool {
-    annotation(metadata, KEY) == Some("true")
+    annotation(metadata, ACME) == Some("true")
 }
 
-/// Returns the value of the label [`KEY`]. Certificates are ordered again when the server changes.
+/// Returns the value of the label [`ACME`]. Certificates are ordered again when the server changes.
 pub fn issuer_label(directory: &str) -> String {
     hex::encode(&Sha256::digest(directory)[..8])
 }
 
 pub fn issuer_of(secret: &Secret) -> Option<&String> {
-    secret.metadata.labels.as_ref()?.get(KEY)
+    secret.metadata.labels.as_ref()?.get(ACME)
 }
 
 /// Makes the proxy answer the challenges for these requests, and adds their orders.
@@ -136,7 +135,7 @@ fn check(
         return Err("challenges need an HTTP listener on port 80".into());
     }
     if lookup.secret(&namespace, &request.secret).is_some_and(|secret| issuer_of(&secret).is_none()) {
-        return Err(format!("it exists without the label {KEY}. Add the label to have it replaced"));
+        return Err(format!("it exists without the label {ACME}. Add the label to have it replaced"));
     }
     for host in &request.hosts {
         if *owners.entry(host.clone()).or_insert_with(|| namespace.clone()) != namespace {

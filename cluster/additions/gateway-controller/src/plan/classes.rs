@@ -1,9 +1,10 @@
 //! GatewayClasses.
 
 use super::{
-    objects::{CONTROLLER, GROUP, Kind, Snapshot, name},
+    objects::{GROUP, Kind, Snapshot, name},
     status::{Condition, Problem, StatusUpdate, problem, render},
 };
+use api::well_known::BUILT_IN_GATEWAY;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
@@ -26,7 +27,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
 
 pub fn is_own(class: &DynamicObject) -> bool {
-    class.data["spec"]["controllerName"] == CONTROLLER
+    class.data["spec"]["controllerName"] == BUILT_IN_GATEWAY
 }
 
 /// Returns the class of a Gateway, if it exists.
@@ -47,7 +48,7 @@ pub fn missing(snapshot: &Snapshot) -> Option<Value> {
     is_needed.then(|| {
         json!({
             "apiVersion": format!("{GROUP}/v1"), "kind": "GatewayClass", "metadata": {"name": DEFAULT},
-            "spec": {"controllerName": CONTROLLER},
+            "spec": {"controllerName": BUILT_IN_GATEWAY},
         })
     })
 }

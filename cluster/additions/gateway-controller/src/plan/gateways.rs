@@ -14,8 +14,9 @@ use super::{
     routes::{self, Parent, Route},
     spec,
     status::{Condition, Problem, StatusUpdate, items, problem, render},
-    workload::{SERVICE_TYPE, SERVICE_TYPES, Workload, is_managed, name_for},
+    workload::{SERVICE_TYPES, Workload, is_managed, name_for},
 };
+use api::annotations::SERVICE_TYPE;
 use gateway::{
     config::{self, Config, Protocol, Termination},
     hosts::{self, Flavor},

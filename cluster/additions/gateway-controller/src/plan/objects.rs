@@ -1,5 +1,6 @@
 //! Input of a plan.
 
+use api::well_known::BUILT_IN_GATEWAY;
 use gateway::certificates::Certificate;
 use ipnet::IpNet;
 use jiff::Timestamp;
@@ -12,8 +13,6 @@ use k8s_openapi::api::{
 use kube::api::{DynamicObject, ObjectMeta};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Name of this controller in IngressClasses and GatewayClasses.
-pub const CONTROLLER: &str = "trireme.io/gateway";
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
 /// Kinds of Gateway API.

@@ -1,6 +1,7 @@
 //! Conditions and statuses of Gateway API.
 
-use super::objects::{CONTROLLER, Kind};
+use super::objects::Kind;
+use api::well_known::BUILT_IN_GATEWAY;
 use jiff::Timestamp;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
@@ -99,12 +100,13 @@ pub fn shared_list(
 ) -> Option<StatusUpdate> {
     let (list, key) =
         if kind == Kind::BackendTls { ("ancestors", "ancestorRef") } else { ("parents", "parentRef") };
-    let (own, others): (Vec<&Value>, Vec<&Value>) =
-        items(&object.data["status"][list]).iter().partition(|entry| entry["controllerName"] == CONTROLLER);
+    let (own, others): (Vec<&Value>, Vec<&Value>) = items(&object.data["status"][list])
+        .iter()
+        .partition(|entry| entry["controllerName"] == BUILT_IN_GATEWAY);
     let render = |(reference, conditions): &(Value, Vec<Condition>)| {
         let old =
             own.iter().find(|old| old[key] == *reference).map_or(&Value::Null, |old| &old["conditions"]);
-        json!({key: reference, "controllerName": CONTROLLER, "conditions": render(conditions, old, object, now)})
+        json!({key: reference, "controllerName": BUILT_IN_GATEWAY, "conditions": render(conditions, old, object, now)})
     };
     let new: Vec<Value> = entries.iter().map(render).collect();
     // Only the own entries count: another controller may prefer another order.

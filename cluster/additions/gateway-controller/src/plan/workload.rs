@@ -4,6 +4,8 @@ use super::{
     objects::{Lookup, Snapshot},
     status::{Problem, problem},
 };
+use api::annotations::SERVICE_TYPE;
+use api::well_known::BUILT_IN_GATEWAY;
 use gateway::config::{ADMIN_PORT, Config, DRAIN_SECONDS};
 use k8s_openapi::{
     api::{apps::v1::Deployment, core::v1::Service},
@@ -17,12 +19,8 @@ use std::{
     net::IpAddr,
 };
 
-/// Label of all objects of a proxy. Its value is their name, up to a dot.
-pub const LABEL: &str = "trireme.io/gateway";
 /// Annotation of pods with the release of the nodes. The pods are replaced when it changes.
 pub const RELEASE: &str = "trireme.io/release";
-/// Annotation of a Gateway's `infrastructure` with the type of its Service.
-pub const SERVICE_TYPE: &str = "trireme.io/service-type";
 pub const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
 /// Number of Secrets for the parts of a large table.
 pub const PART_SECRETS: usize = 80;
@@ -59,7 +57,7 @@ pub fn is_managed(metadata: &ObjectMeta) -> bool {
     metadata
         .labels
         .as_ref()
-        .and_then(|labels| labels.get(LABEL))
+        .and_then(|labels| labels.get(BUILT_IN_GATEWAY))
         .is_some_and(|proxy| metadata.name.as_ref().and_then(|name| name.split('.').next()) == Some(proxy))
 }
 
@@ -94,7 +92,7 @@ impl Workload {
     fn all_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
         labels.insert("app.kubernetes.io/managed-by".into(), "trireme".into());
-        labels.insert(LABEL.into(), self.name.clone());
+        labels.insert(BUILT_IN_GATEWAY.into(), self.name.clone());
         labels
     }
 
@@ -125,7 +123,8 @@ impl Workload {
             json!({"name": format!("{name}-{number}"), "port": number, "targetPort": number, "protocol": protocol})
         };
         let ports = Vec::from_iter(self.ports.iter().map(port));
-        let mut spec = json!({"type": service_type, "selector": {LABEL: self.name}, "ports": ports});
+        let mut spec =
+            json!({"type": service_type, "selector": {BUILT_IN_GATEWAY: self.name}, "ports": ports});
         if service_type != "ClusterIP" {
             // This preserves the addresses of clients, which logs and source ranges need.
             spec["externalTrafficPolicy"] = "Local".into();
@@ -142,7 +141,7 @@ impl Workload {
         json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": self.metadata(),
             "spec": {
-                "replicas": replicas, "revisionHistoryLimit": 2, "selector": {"matchLabels": {LABEL: self.name}},
+                "replicas": replicas, "revisionHistoryLimit": 2, "selector": {"matchLabels": {BUILT_IN_GATEWAY: self.name}},
                 "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "100%", "maxUnavailable": 0}},
                 "template": {"metadata": {"labels": self.all_labels(), "annotations": annotations}, "spec": self.pod(has_parts)},
             },
@@ -154,7 +153,7 @@ impl Workload {
         let health = json!({"path": "/healthz", "port": "metrics"});
         let prefer = |weight: u8, keys: &str| {
             json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": weight, "podAffinityTerm": {
-                "topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {LABEL: self.name}},
+                "topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {BUILT_IN_GATEWAY: self.name}},
                 keys: ["pod-template-hash"],
             }}]})
         };

@@ -18,7 +18,7 @@ const BY_CONTENT: [(Condition, &str); 9] = [
     (
         |object| {
             text(object, "kind") == "Deployment"
-                && object["metadata"]["labels"]["trireme.io/gateway"].is_string()
+                && object["metadata"]["labels"][api::well_known::BUILT_IN_GATEWAY].is_string()
         },
         "these proxies run only on Trireme's nodes. Delete them, install a controller such as Envoy Gateway or Traefik, and \
          give Ingresses and Gateways its class",
@@ -57,21 +57,21 @@ const BY_CONTENT: [(Condition, &str); 9] = [
 /// Annotations of an object or its pod template.
 const BY_ANNOTATION: [(&str, &str); 10] = [
     ("trireme.io/configuration-digests", RELOADER),
-    ("trireme.io/roll-on-change", RELOADER),
-    ("trireme.io/delete-protection", "delete protection ends. Write a ValidatingAdmissionPolicy for it"),
-    ("trireme.io/fencing", FENCING),
-    ("trireme.io/fence-by-default", FENCING),
-    ("trireme.io/fence-by-toleration", FENCING),
+    (api::annotations::ROLL_ON_CHANGE, RELOADER),
+    (api::annotations::DELETE_PROTECTION, "delete protection ends. Write a ValidatingAdmissionPolicy for it"),
+    (api::annotations::FENCING, FENCING),
+    (api::annotations::FENCE_BY_DEFAULT, FENCING),
+    (api::annotations::FENCE_BY_TOLERATION, FENCING),
     (
-        "trireme.io/replace-before-eviction",
+        api::annotations::REPLACE_BEFORE_EVICTION,
         "drains evict a pod before it is replaced. Run two replicas with a PodDisruptionBudget",
     ),
     (
-        "trireme.io/move-on-drain",
+        api::annotations::MOVE_ON_DRAIN,
         "volumes do not move with a drain. Use replicated storage, such as Longhorn",
     ),
-    ("trireme.io/backup", "backups of volumes end. Install a tool such as Velero"),
-    ("trireme.io/acme", "certificates are not renewed. Install cert-manager"),
+    (api::annotations::BACKUP, "backups of volumes end. Install a tool such as Velero"),
+    (api::annotations::ACME, "certificates are not renewed. Install cert-manager"),
 ];
 const RELOADER: &str =
     "changes of ConfigMaps and Secrets cause no roll. Install Reloader, and use its annotations";

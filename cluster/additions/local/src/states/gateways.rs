@@ -1,10 +1,11 @@
 //! Checks that the gateway pods send to the current endpoints. They start with the saved table, and are ready before that.
 
 use anyhow::{Context, Result, ensure};
+use api::well_known::BUILT_IN_GATEWAY;
 use client::Api;
 use futures::future::try_join_all;
 use gateway::config::ADMIN_PORT;
-use gateway_controller::backends::{Backends, LABEL};
+use gateway_controller::backends::Backends;
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
@@ -15,7 +16,7 @@ use terminal::requests::request;
 /// Fails unless each ready gateway pod has all endpoints of its routes.
 pub async fn check(client: &kube::Client) -> Result<()> {
     let all = ListParams::default();
-    let labelled = ListParams::default().labels(LABEL);
+    let labelled = ListParams::default().labels(BUILT_IN_GATEWAY);
     let mut pods = Api::<Pod>::all(client.clone()).list(&labelled).await?.items;
     pods.retain(is_serving);
     if pods.is_empty() {
@@ -40,7 +41,7 @@ async fn check_pod(client: &kube::Client, pod: &Pod, backends: &Backends, secret
     let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
     let own = Vec::from_iter(secrets.iter().filter(|secret| {
         secret.metadata.namespace == pod.metadata.namespace
-            && secret.labels().get(LABEL) == pod.labels().get(LABEL)
+            && secret.labels().get(BUILT_IN_GATEWAY) == pod.labels().get(BUILT_IN_GATEWAY)
     }));
     let expected = backends
         .of_proxy(&own)?

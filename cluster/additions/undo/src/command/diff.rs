@@ -3,11 +3,10 @@
 use anyhow::Result;
 use api::json::Value;
 use api::json::{get_mut, text};
+use api::well_known::LAST_APPLIED_ANNOTATION;
 
 use terminal::output::controls_layout;
 
-/// Annotation of `kubectl apply`. It repeats the object, also the data of a Secret.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Time after which a diff is finished in a simpler way, with more changed lines.
 const TIME_LIMIT: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -16,7 +15,7 @@ pub(super) fn unified(before: &Value, after: &Value, shows_secrets: bool) -> Res
     let mut sides = [before.clone(), after.clone()];
     for side in &mut sides {
         if let Some(annotations) = get_mut(side, "metadata.annotations").and_then(Value::as_object_mut) {
-            annotations.remove(LAST_APPLIED);
+            annotations.remove(LAST_APPLIED_ANNOTATION);
         }
         api::json::remove_empty(side, "metadata.annotations");
     }
@@ -55,7 +54,7 @@ mod tests {
     #[test]
     fn values_of_secrets_are_hidden_unless_requested() {
         let secret = |value: &str| {
-            let metadata = json!({ "annotations": { LAST_APPLIED: value } });
+            let metadata = json!({ "annotations": { LAST_APPLIED_ANNOTATION: value } });
             json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": { "a": value, "b": "c2FtZQ==" } })
         };
         let hidden = unified(&secret("b2xk"), &secret("bmV3"), false).unwrap();

@@ -51,7 +51,7 @@ impl<'d> Deletion<'d> {
             let root = entries::deletion_of(self.view, &namespace, text(&self.namespace, "metadata.uid"));
             return root.is_none_or(|root| root.0.index(entries::LIFETIME).is_some());
         }
-        self.write.user.name == selection::CONTROLLERS
+        self.write.user.name == api::user::CONTROLLER_MANAGER
             && match (self.key.group, self.key.resource) {
                 ("apps", "replicasets" | "controllerrevisions") => self.is_pruned(),
                 ("", "persistentvolumes") => {

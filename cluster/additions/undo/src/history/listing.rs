@@ -6,7 +6,8 @@ use api::json::text;
 
 use super::cascade::{Relations, links};
 use super::entries::{self, CLIENT, Entry, NO_DATA, UID, USER};
-use super::selection::{CONTROLLERS, RESTORE_CLIENT, ROLLBACK_CLIENT, is_derived};
+use super::selection::{RESTORE, ROLLBACK, is_derived};
+use api::user::CONTROLLER_MANAGER;
 use registry::storage::View;
 
 /// Returns the last deletion for each name, the newest first. Omits objects that are still being deleted, that undo has
@@ -25,9 +26,9 @@ pub fn deleted(view: &View, namespace: &str) -> Vec<Entry> {
     listed.retain(|&(_, entry)| {
         entry.key().verb == "delete"
             && !entry.is_terminating(view)
-            && entry.field(CLIENT) != ROLLBACK_CLIENT
+            && entry.field(CLIENT) != ROLLBACK
             && seen.insert(entry.key().object)
-            && (entry.field(USER) != CONTROLLERS || is_claim_with_data(entry))
+            && (entry.field(USER) != CONTROLLER_MANAGER || is_claim_with_data(entry))
             && !is_restored(view, entry)
     });
     let roots: HashSet<_> = listed.iter().map(|(at, _)| *at).collect();
@@ -36,7 +37,7 @@ pub fn deleted(view: &View, namespace: &str) -> Vec<Entry> {
         has_root[link.effect] |= has_root[link.cause] || roots.contains(&link.cause);
     }
     listed.retain(|&(at, entry)| {
-        is_wanted(entry.key().namespace) && (entry.field(USER) != CONTROLLERS || !has_root[at])
+        is_wanted(entry.key().namespace) && (entry.field(USER) != CONTROLLER_MANAGER || !has_root[at])
     });
     listed.into_iter().map(|(_, entry)| entry.clone()).collect()
 }
@@ -52,14 +53,14 @@ fn is_claim_with_data(entry: &Entry) -> bool {
 /// Returns whether the object that has the name now is a restore of the deleted one.
 fn is_restored(view: &View, deletion: &Entry) -> bool {
     let Some(successor) = deletion.successor(view) else { return false };
-    let client = format!("{RESTORE_CLIENT}-{}", deletion.field(UID));
+    let client = format!("{RESTORE}-{}", deletion.field(UID));
     let created = successor.create_revision;
     entries::of_object(view, &successor.key).iter().take_while(|entry| entry.revision() >= created).any(
         |entry| {
             // Release 0.3 writes no such field, and its undo names no UID.
             entry.field(CLIENT) == client
                 || (entry.revision() == created
-                    && [RESTORE_CLIENT, client.as_str()].contains(&text(&entry.contents(), "client")))
+                    && [RESTORE, client.as_str()].contains(&text(&entry.contents(), "client")))
         },
     )
 }

@@ -32,6 +32,7 @@ pub use pending::pending;
 pub use registry::encryption::history_key::HistoryKey;
 pub use selection::has_history;
 
+use crate::managers::{RESTORE, ROLLBACK};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,7 +58,7 @@ use registry::failure::write_error_status;
 use registry::served::ServedCell;
 use registry::storage::{Object, STORE_BACKOFF, Store, View, WriteError};
 use registry::write::{MAX_OBJECT_BYTES, Stored, TxnAdditions, Write};
-use selection::{RESTORE_CLIENT, ROLLBACK_CLIENT, RateLimit};
+use selection::RateLimit;
 
 /// Contents for the deletion of a dependant that cannot be recorded. The restore of its owner reports it.
 const PLACEHOLDER: &str = r#"{"verb":"delete","unreadable":"it was not recorded: the store was full, or a server had the history disabled"}"#;
@@ -244,7 +245,7 @@ impl History {
 impl WriteRecorder for History {
     fn created(&self, write: &Write<'_>, new: &Value, put: &Put) -> Option<Op> {
         // Undo reads these entries to tell a restored object from another one with its name.
-        let is_needed = put.key.starts_with("/core/namespaces/") || write.manager.starts_with(RESTORE_CLIENT);
+        let is_needed = put.key.starts_with("/core/namespaces/") || write.manager.starts_with(RESTORE);
         let is_recorded = is_by_user(write)
             && self.is_tracked(write, new)
             && self.is_recording()
@@ -368,7 +369,7 @@ fn is_by_user(write: &Write<'_>) -> bool {
 }
 
 fn client_field(write: &Write<'_>) -> Option<(String, String)> {
-    let is_undo = write.manager.starts_with(RESTORE_CLIENT) || write.manager == ROLLBACK_CLIENT;
+    let is_undo = write.manager.starts_with(RESTORE) || write.manager == ROLLBACK;
     is_undo.then(|| (entries::CLIENT.to_owned(), write.manager.to_owned()))
 }
 

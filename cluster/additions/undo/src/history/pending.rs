@@ -8,7 +8,8 @@ use api::{ResourceSet, User, meta};
 
 use super::deletion::owner_key;
 use super::entries::{Entry, UID};
-use super::selection::{CONTROLLERS, has_history, is_derived};
+use super::selection::{has_history, is_derived};
+use api::user::CONTROLLER_MANAGER;
 use registry::admission::Admission;
 use registry::storage::{Object, View};
 
@@ -44,7 +45,12 @@ pub fn pending(
             }
         }
     }
-    crate::protection::count_unprotected(admission.handles(), view, &User::new(CONTROLLERS, &[]), &keys)
+    crate::protection::count_unprotected(
+        admission.handles(),
+        view,
+        &User::new(CONTROLLER_MANAGER, &[]),
+        &keys,
+    )
 }
 
 /// Returns the group and plural of the resources with a history by their key prefix in a namespace, or in the whole cluster.

@@ -1,22 +1,15 @@
 //! Selects the objects and users whose writes are recorded, and limits their rate.
 
+use crate::managers::{RESTORE, ROLLBACK};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use api::json::Value;
 use api::json::{flag, items, members, text};
 use api::meta;
+use api::user::CONTROLLER_MANAGER;
+use api::well_known::OWN_GROUP;
 use parking_lot::Mutex;
-
-/// User of the built-in controllers.
-pub(super) const CONTROLLERS: &str = "system:kube-controller-manager";
-/// Field manager with which undo creates objects, followed by `-` and the old UID since release 0.4.
-pub(super) const RESTORE_CLIENT: &str = "trireme-restore";
-/// Field manager with which undo deletes the objects of a failed restore.
-pub(super) const ROLLBACK_CLIENT: &str = "trireme-rollback";
-
-/// The kinds of this group are reports, or requests that would run again if undo created them.
-const OWN_GROUP: &str = "trireme.io";
 
 /// Resources that report state, and that their writers create again: (group, plural).
 const REPORTS: [(&str, &str); 10] = [
@@ -95,7 +88,7 @@ fn replaceable_test(group: &str, resource: &str) -> Option<fn(&Value) -> bool> {
 
 /// Returns whether a user is a part of the cluster. Its changes follow from those of others.
 pub(super) fn is_component(user: &str) -> bool {
-    matches!(user, CONTROLLERS | "system:kube-scheduler" | "system:apiserver")
+    matches!(user, CONTROLLER_MANAGER | "system:kube-scheduler" | "system:apiserver")
         || user.starts_with("system:node:")
 }
 

@@ -12,7 +12,7 @@ const JOBS: &str = "/batch/jobs/";
 /// Kinds whose controller copies the annotations of their owner to them.
 const COPIES: [&str; 3] =
     ["/apps/replicasets/", "/apps/controllerrevisions/", "/discovery.k8s.io/endpointslices/"];
-const COMPONENTS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
+const COMPONENTS: [&str; 2] = [api::user::CONTROLLER_MANAGER, "system:kube-scheduler"];
 
 /// Returns whether an object has the annotation that asks for protection.
 pub(super) fn is_annotated(object: &Value) -> bool {

@@ -3,12 +3,11 @@
 use api::Status;
 use api::json::Value;
 use api::json::{ensure, get_mut, items_mut, set, text};
+use api::well_known::NAMESPACE_NAME_LABEL;
 
 use super::order::{Stage, stage};
 use super::prepare::{drop_addresses, drop_keys};
 use crate::object::ObjectName;
-
-const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// The place to which objects are restored.
 pub(super) struct Destination<'a> {
@@ -64,7 +63,7 @@ impl<'a> Destination<'a> {
         object: &mut Value,
     ) -> Result<Option<&'static str>, &'static str> {
         let Some(new) = self.new_name else { return Ok(None) };
-        if is_route(name) || object["metadata"]["labels"]["trireme.io/gateway"].is_string() {
+        if is_route(name) || object["metadata"]["labels"][api::well_known::BUILT_IN_GATEWAY].is_string() {
             return Err(TAKES_TRAFFIC);
         }
         set(object, "metadata.name", name.name.as_str());
@@ -137,7 +136,7 @@ fn rename_subject(subject: &mut Value, old: &str, new: &str) {
 
 /// Replaces the value of the label with a namespace's name, at any depth.
 fn rename_in_selectors(value: &mut Value, old: &str, new: &str) {
-    if text(value, "key") == NAME_LABEL {
+    if text(value, "key") == NAMESPACE_NAME_LABEL {
         items_mut(value, "values")
             .filter(|name| name.as_str() == Some(old))
             .for_each(|name| *name = new.into());
@@ -146,7 +145,7 @@ fn rename_in_selectors(value: &mut Value, old: &str, new: &str) {
         Value::Array(items) => items.iter_mut().for_each(|item| rename_in_selectors(item, old, new)),
         Value::Object(members) => {
             for (key, member) in members.iter_mut() {
-                if key == NAME_LABEL && member.as_str() == Some(old) {
+                if key == NAMESPACE_NAME_LABEL && member.as_str() == Some(old) {
                     *member = new.into();
                 }
                 rename_in_selectors(member, old, new);

@@ -7,8 +7,9 @@ use api::annotations::{
 };
 use api::json::{Value, json};
 use api::json::{set, text};
+use api::well_known::TRANSFER_ANNOTATION;
 use api::{Status, meta};
-use rules::volume_transfer::{Phase, TRANSFER, Transfer};
+use rules::volume_transfer::{Phase, Transfer};
 
 use super::from_backup::with_transfer;
 use super::step::{Step, VolumeStep};
@@ -135,7 +136,7 @@ async fn await_transfer(cluster: &Cluster, name: &ObjectName, claim: &ObjectName
     let polling = Polling::new(COPY_WAIT);
     loop {
         let volume = cluster.send("GET", &name.path("v1"), None).await?;
-        let Transfer { phase, message, .. } = serde_json::from_str(annotation(&volume, TRANSFER))
+        let Transfer { phase, message, .. } = serde_json::from_str(annotation(&volume, TRANSFER_ANNOTATION))
             .map_err(|error| Status::internal(format!("{name} has no valid transfer: {error}")))?;
         match phase {
             Phase::Done => return Ok(()),

@@ -6,8 +6,10 @@ use api::Status;
 use api::annotations::{COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::{Value, from_value, json};
 use api::json::{set, text};
+use api::well_known::TRANSFER_ANNOTATION;
+use api::well_known::VOLUME_PLAN_PATH;
 use jiff::Timestamp;
-use rules::volume_transfer::{BackupRef, NO_DIRECTORY, Source, TRANSFER, Transfer, set_node};
+use rules::volume_transfer::{BackupRef, NO_DIRECTORY, Source, Transfer, set_node};
 
 use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
@@ -16,11 +18,9 @@ use super::volume::{Problem, is_local, is_of_successor};
 use crate::cluster::Cluster;
 use crate::object::ObjectName;
 
-/// The route that chooses among the backups of a volume.
-const PLAN: &str = "/trireme/v1/volumes/plan";
 /// Annotations that are about the backups and restores of one volume.
 const OF_OLD_VOLUME: [&str; 3] =
-    ["trireme.io/backup-request", "trireme.io/backup-cancel", "trireme.io/restored-from"];
+    [api::well_known::BACKUP_REQUEST_ANNOTATION, "trireme.io/backup-cancel", "trireme.io/restored-from"];
 
 /// Has a server choose a backup of a volume whose data is lost, or cannot be copied because it is in use: the one that is closest
 /// to `saved_at`, or else the newest.
@@ -36,7 +36,7 @@ pub(super) async fn observe(
     }
     let goal = saved_at.map_or(json!("backup"), |time| json!({"closestTo": time}));
     let question = json!({"subjects": [{"volume": volume.object}], "goal": goal});
-    let advice = match cluster.send("POST", PLAN, Some(&question)).await {
+    let advice = match cluster.send("POST", VOLUME_PLAN_PATH, Some(&question)).await {
         Ok(plan) => {
             volume.verdict = plan["verdicts"][0].clone();
             "This cluster has no backup of it. `trireme volume attach` adds those of another cluster"
@@ -72,7 +72,7 @@ pub(super) fn plan(
     drop_keys(
         &mut object,
         "metadata.annotations",
-        &[COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, TRANSFER, VOLUME_NODE],
+        &[COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, TRANSFER_ANNOTATION, VOLUME_NODE],
     );
     drop_keys(&mut object, "metadata.annotations", &OF_OLD_VOLUME);
     set(&mut object, "spec.local.path", NO_DIRECTORY);

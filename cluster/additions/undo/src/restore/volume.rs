@@ -166,7 +166,7 @@ pub(super) fn recreated(name: &ObjectName, old: &Value, data: &Value) -> Value {
     let (mut volume, _) = creatable(name, old);
     if is_local(old) {
         annotate(&mut volume, RESTORE_DATA, DATA_REQUESTED);
-        drop_keys(&mut volume, "metadata.annotations", &[COPY_OF, rules::volume_transfer::TRANSFER]);
+        drop_keys(&mut volume, "metadata.annotations", &[COPY_OF, api::well_known::TRANSFER_ANNOTATION]);
     }
     // The node's data directory may have moved.
     if let Some(path) = data["path"].as_str() {

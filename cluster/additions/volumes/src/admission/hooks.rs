@@ -9,11 +9,14 @@ use api::json::get;
 use registry::admission::{Attributes, METADATA};
 use registry::authorization::{self, Target};
 
-use crate::settings::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE, parse_limit};
+use crate::settings::parse_limit;
+use api::annotations::{
+    AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
+};
 
 /// The annotations that select code to run.
-const HOOKS: [&str; 3] = [BEFORE_HOOK, AFTER_HOOK, HOOK_CONTAINER];
-const DURATIONS: [&str; 2] = [MAX_PAUSE, HOOK_TIMEOUT];
+const HOOKS: [&str; 3] = [BEFORE_BACKUP, AFTER_BACKUP, BACKUP_HOOK_CONTAINER];
+const DURATIONS: [&str; 2] = [BACKUP_MAX_PAUSE, BACKUP_HOOK_TIMEOUT];
 
 /// Adds a `Warning` header for each new duration of a pod or template that nodes refuse.
 pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {

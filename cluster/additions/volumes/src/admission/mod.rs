@@ -8,7 +8,7 @@ use std::future::ready;
 use api::json::Value;
 use registry::admission::{AdmissionExtension, Attributes, Check};
 
-use crate::kinds::GROUP;
+use api::well_known::OWN_GROUP;
 
 /// The addition's part in admission.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl AdmissionExtension for VolumeAdmission {
             }
             ("", "pods", _) if is_update => Some(Box::pin(hooks::check(attributes, object))),
             ("", "persistentvolumes", _) if is_update => check_object(),
-            (GROUP, ..) => check_object(),
+            (OWN_GROUP, ..) => check_object(),
             _ => None,
         }
     }

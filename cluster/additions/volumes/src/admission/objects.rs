@@ -3,8 +3,9 @@
 use api::Status;
 use api::json::Value;
 use api::json::{remove, text};
+use api::well_known::TRANSFER_ANNOTATION;
 use registry::admission::Attributes;
-use rules::volume_transfer::{Phase, Source, TRANSFER, Transfer};
+use rules::volume_transfer::{Phase, Source, Transfer};
 
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     let (_, resource, subresource) = attributes.target();
@@ -27,7 +28,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
 
 fn forgets_restore(old: &Value, new: &Value) -> bool {
     let record = |volume: &Value| {
-        volume["metadata"]["annotations"][TRANSFER].as_str().map(serde_json::from_str::<Transfer>)
+        volume["metadata"]["annotations"][TRANSFER_ANNOTATION].as_str().map(serde_json::from_str::<Transfer>)
     };
     let is_restore = |own: Transfer| {
         own.phase == Phase::Done && own.from.is_some() && matches!(own.source, Source::Backup(_))

@@ -13,7 +13,7 @@ use ring::hmac;
 use tokio::sync::watch;
 
 use crate::error::VolumeError;
-use crate::records::NAMESPACE;
+use api::well_known::SYSTEM_NAMESPACE;
 
 const SECRET: &str = "trireme-volume-backups";
 const FIELD: &str = "key";
@@ -33,7 +33,7 @@ fn derive(key: &[u8], purpose: &str) -> Vec<u8> {
 impl Keys {
     pub fn new(client: kube::Client, seed: &[u8], rotations: watch::Receiver<u64>) -> Keys {
         let initial = derive(seed, "trireme volume backups 1");
-        Keys { secrets: Api::namespaced(client, NAMESPACE), initial, rotations }
+        Keys { secrets: Api::namespaced(client, SYSTEM_NAMESPACE), initial, rotations }
     }
 
     pub async fn password(&self, volume: &str) -> Result<String, VolumeError> {

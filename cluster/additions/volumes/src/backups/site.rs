@@ -23,10 +23,11 @@ use super::worker::{self, Worker};
 use crate::agents::Agents;
 use crate::error::VolumeError;
 use crate::kinds::{Backup, BackupTarget, split_attached};
-use crate::records::{NAMESPACE, Records};
+use crate::records::Records;
 use crate::retention::Retention;
 use crate::sabotage::{self, Sabotage};
 use crate::settings::Mode;
+use api::well_known::SYSTEM_NAMESPACE;
 
 /// Time after which the credentials of a target are read again.
 const REOPEN: Duration = Duration::from_secs(60);
@@ -325,7 +326,7 @@ impl Site {
         };
         let problem = |problem| VolumeError::Attachment { target: target.to_owned(), problem };
         let attached = self.targets.get("", target).ok_or_else(|| problem("does not exist"))?;
-        let secrets = Api::<Secret>::namespaced(self.client.clone(), NAMESPACE);
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), SYSTEM_NAMESPACE);
         let secret = secrets.get_opt(&attached.spec.secret_name).await?;
         let password = secret.and_then(|secret| String::from_utf8(secret.data?.remove(volume)?.0).ok());
         password.ok_or_else(|| problem("has no password for this volume"))

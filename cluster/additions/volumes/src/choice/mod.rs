@@ -16,7 +16,7 @@ mod question;
 mod tests;
 
 pub use lineage::Lineage;
-pub use question::{Action, Entry, Facts, Goal, NodeReport, PLAN, Plan, Question, Subject, Verdict};
+pub use question::{Action, Entry, Facts, Goal, NodeReport, Plan, Question, Subject, Verdict};
 
 /// Decides for one subject of a question.
 pub fn choose(question: &Question, subject: &Subject, facts: &Facts) -> Verdict {

@@ -1,8 +1,9 @@
-//! The input and the output of a choice. `POST` [`PLAN`] takes a [`Question`], and returns a [`Plan`].
+//! The input and the output of a choice. `POST` [`VOLUME_PLAN_PATH`] takes a [`Question`], and returns a [`Plan`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::well_known::VOLUME_PLAN_PATH;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use rules::volume_transfer::{BackupRef, Place};
@@ -11,8 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::kinds::{Backup, Record, split_attached};
 use crate::protocol::{DataReport, DirectoryList};
-
-pub const PLAN: &str = "/trireme/v1/volumes/plan";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

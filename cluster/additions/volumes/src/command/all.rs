@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::backup::annotate;
 use super::inventory::{Inventory, list};
-use crate::kinds::REQUEST;
 use crate::records::Records;
+use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 const POLL: Duration = Duration::from_secs(1);
 /// Time to wait while no server works on any volume.
@@ -32,7 +32,7 @@ pub async fn back_up_all(
     }
     let mut pending = BTreeMap::new();
     for volume in inventory.volumes.iter().filter(|volume| volume.is_scheduled()) {
-        match annotate(client, volume, REQUEST, Some(id)).await {
+        match annotate(client, volume, BACKUP_REQUEST_ANNOTATION, Some(id)).await {
             Ok(()) => pending.extend([(volume.object.name_any(), volume.label())]),
             Err(error) => report(&volume.label(), Some(&error.to_string())),
         }
@@ -53,7 +53,7 @@ pub async fn back_up_all(
                 let failure = record.failure.as_ref().map(|failure| failure.reason.as_str());
                 report(
                     &claim,
-                    if volume.annotations().contains_key(REQUEST) {
+                    if volume.annotations().contains_key(BACKUP_REQUEST_ANNOTATION) {
                         failure
                     } else {
                         Some("it was cancelled")

@@ -16,7 +16,7 @@ use terminal::errors::api_error;
 use super::follow::{Progress, follow};
 use crate::backups::read_passwords;
 use crate::kinds::{BackupTarget, State, TargetSpec};
-use crate::records::NAMESPACE;
+use api::well_known::SYSTEM_NAMESPACE;
 
 /// Options of `trireme volume attach`.
 #[derive(clap::Args, Debug)]
@@ -116,7 +116,7 @@ async fn store(
         Some(passwords.into_iter().map(|(volume, password)| (volume, ByteString(password))).collect());
     secret.owner_references_mut().extend(target.owner_ref(&()));
     let (secrets, params) =
-        (Api::<Secret>::namespaced(client.clone(), NAMESPACE), PatchParams::apply("trireme").force());
+        (Api::<Secret>::namespaced(client.clone(), SYSTEM_NAMESPACE), PatchParams::apply("trireme").force());
     secrets.patch(&target.spec.secret_name, &params, &Patch::Apply(secret)).await.map_err(api_error)?;
     let unread = Patch::Merge(json!({"status": {"phase": State::Pending}}));
     targets.patch_status(name, &PatchParams::default(), &unread).await.map(drop).map_err(api_error)

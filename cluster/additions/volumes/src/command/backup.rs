@@ -10,9 +10,10 @@ use terminal::errors::api_error;
 
 use super::follow::{Progress, follow};
 use super::inventory::{Inventory, Volume};
-use crate::kinds::{CANCEL_REQUEST, REQUEST, Record};
+use crate::kinds::{CANCEL_REQUEST, Record};
 use crate::records::Records;
-use crate::settings::BACKUP;
+use api::annotations::BACKUP;
+use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 /// Backs up the named claim, or else all that ask for backups.
 pub(super) async fn run(client: &kube::Client, inventory: &Inventory, is_named: bool) -> Result<()> {
@@ -30,7 +31,7 @@ pub(super) async fn run(client: &kube::Client, inventory: &Inventory, is_named: 
     let id = format!("{:016x}", rand::random::<u64>());
     let mut requests = Vec::new();
     for volume in selected {
-        annotate(client, volume, REQUEST, Some(&id)).await.map_err(api_error)?;
+        annotate(client, volume, BACKUP_REQUEST_ANNOTATION, Some(&id)).await.map_err(api_error)?;
         requests.push((volume.label(), volume.object.name_any()));
     }
     follow(&requests, async |name: &String| {
@@ -61,7 +62,7 @@ pub(super) async fn cancel(client: &kube::Client, volume: &Volume) -> Result<()>
     let run = volume.record.activity.as_ref().filter(|activity| activity.node.is_some());
     match (run, volume.record.open_request(&volume.object)) {
         (Some(run), _) => annotate(client, volume, CANCEL_REQUEST, Some(&run.id)).await,
-        (None, Some(_)) => annotate(client, volume, REQUEST, None).await,
+        (None, Some(_)) => annotate(client, volume, BACKUP_REQUEST_ANNOTATION, None).await,
         (None, None) => bail!("the volume has no backup, move or restore that can be cancelled"),
     }
     .map_err(api_error)?;
@@ -82,7 +83,7 @@ pub(super) async fn cancel(client: &kube::Client, volume: &Volume) -> Result<()>
 
 /// A later request replaces ours, and its backup is as good.
 pub(super) fn progress(volume: &PersistentVolume, record: &Record) -> Progress {
-    if !volume.annotations().contains_key(REQUEST) {
+    if !volume.annotations().contains_key(BACKUP_REQUEST_ANNOTATION) {
         return Progress::Failed("the request was removed from the volume".to_owned());
     }
     if record.open_request(volume).is_some() {

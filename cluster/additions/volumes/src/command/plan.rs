@@ -9,8 +9,9 @@ use terminal::errors::api_error;
 use why::cause::printable;
 
 use super::inventory::age;
-use crate::choice::{Action, PLAN, Plan, Question, Verdict};
+use crate::choice::{Action, Plan, Question, Verdict};
 use crate::planner::plan_in_client;
+use api::well_known::VOLUME_PLAN_PATH;
 
 /// Time for which a server may be starting.
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -19,7 +20,7 @@ const RETRY: Duration = Duration::from_millis(500);
 pub(super) async fn ask(client: &kube::Client, question: &Question) -> Result<Plan> {
     let begun = Instant::now();
     loop {
-        let request = http::Request::post(PLAN).header("content-type", "application/json");
+        let request = http::Request::post(VOLUME_PLAN_PATH).header("content-type", "application/json");
         match client.request::<Plan>(request.body(serde_json::to_vec(question)?)?).await {
             Err(error) if has_status_code(&error, 503) && begun.elapsed() < START_LIMIT => {
                 tokio::time::sleep(RETRY).await

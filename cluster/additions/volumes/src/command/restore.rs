@@ -1,11 +1,12 @@
 //! `trireme volume restore CLAIM`: in the place of its data, or into a new claim.
 
 use anyhow::{Context, Result, bail, ensure};
+use api::annotations::MOVE_ON_DRAIN;
 use client::Api;
 use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
-use rules::volume_transfer::{BackupRef, MOVE_ON_DRAIN, Phase, Transfer};
+use rules::volume_transfer::{BackupRef, Phase, Transfer};
 use rules::volumes::{annotate, claims_of, is_bound};
 use terminal::confirm;
 use terminal::errors::api_error;
@@ -15,8 +16,8 @@ use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, plan, transfer};
 use crate::choice::{Action, Entry, Goal, Subject};
 use crate::records::Records;
-use crate::settings::{BACKUP, PARTIAL};
 use crate::transfers::Wish;
+use api::annotations::{BACKUP, RESTORE_PARTIAL};
 
 pub(super) async fn in_place(
     client: &kube::Client,
@@ -96,7 +97,7 @@ pub(super) async fn beside(
         None => {
             let mut claim = new_claim(name, backup, original.and_then(|volume| volume.claim.as_deref()))?;
             if options.partial {
-                annotate(&mut claim.metadata, PARTIAL, "true");
+                annotate(&mut claim.metadata, RESTORE_PARTIAL, "true");
             }
             grant(client, backup, options).await?;
             let params = PostParams { dry_run: options.dry_run, ..PostParams::default() };

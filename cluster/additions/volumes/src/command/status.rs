@@ -6,7 +6,7 @@ use terminal::errors::api_error;
 use why::cause::printable;
 
 use super::inventory::{Inventory, age};
-use crate::settings::BACKUP;
+use api::annotations::BACKUP;
 
 /// Number of volumes that one line names.
 const NAMED_VOLUMES: usize = 5;

@@ -11,8 +11,9 @@ use serde_json::{from_value, json};
 use super::follow::Progress;
 use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, backup};
-use crate::kinds::{BackupFailure, REQUEST, Record};
+use crate::kinds::{BackupFailure, Record};
 use crate::transfers::Wish;
+use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 fn volume(name: &str) -> PersistentVolume {
     let annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER, "trireme.io/node": "n1"});
@@ -74,7 +75,7 @@ fn a_repeated_request_resumes_and_a_changed_volume_is_refused() {
 fn an_earlier_result_does_not_answer_a_request_for_a_backup() {
     let Volume { mut object, record, .. } = named("db");
     let mut record = Arc::unwrap_or_clone(record);
-    annotate(&mut object.metadata, REQUEST, "2");
+    annotate(&mut object.metadata, BACKUP_REQUEST_ANNOTATION, "2");
     record.completed_request = Some("1".to_owned());
     assert!(matches!(backup::progress(&object, &record), Progress::Running(..)));
     record.completed_request = Some("2".to_owned());

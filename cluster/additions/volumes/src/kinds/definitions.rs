@@ -2,6 +2,7 @@
 
 use std::any::TypeId;
 
+use api::well_known::RBAC_GROUP;
 use k8s_openapi::{NamespaceResourceScope, Resource};
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
@@ -9,13 +10,11 @@ use serde_json::{Map, Value, json};
 
 use super::backup::VolumeBackup;
 use super::job::VolumeJob;
-use super::kind::GROUP;
 use super::repository::VolumeRepository;
 use super::target::BackupTarget;
 use super::transfer::VolumeTransfer;
 use crate::protocol::RELAY;
-
-const RBAC: &str = "rbac.authorization.k8s.io";
+use api::well_known::OWN_GROUP;
 
 /// Name, type and path of a column of `kubectl get`.
 type Column = (&'static str, &'static str, &'static str);
@@ -72,9 +71,9 @@ fn definition<K: Resource<Scope: 'static> + JsonSchema>(columns: &[Column]) -> V
         columns.iter().map(|(name, kind, path)| json!({"name": name, "type": kind, "jsonPath": path}));
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": format!("{}.{GROUP}", K::URL_PATH_SEGMENT)},
+        "metadata": {"name": format!("{}.{OWN_GROUP}", K::URL_PATH_SEGMENT)},
         "spec": {
-            "group": GROUP,
+            "group": OWN_GROUP,
             "scope": if is_namespaced { "Namespaced" } else { "Cluster" },
             "names": {"kind": K::KIND, "plural": K::URL_PATH_SEGMENT},
             "versions": [{
@@ -121,18 +120,18 @@ fn structural(schema: &Value) -> Value {
 }
 
 fn roles() -> Vec<(&'static str, Value)> {
-    let rule = |verbs: &str, resources: &[&str]| json!({"apiGroups": [GROUP], "verbs": Vec::from_iter(verbs.split(' ')), "resources": resources});
-    let role = |name: &str, rule: Value| json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": [rule]});
+    let rule = |verbs: &str, resources: &[&str]| json!({"apiGroups": [OWN_GROUP], "verbs": Vec::from_iter(verbs.split(' ')), "resources": resources});
+    let role = |name: &str, rule: Value| json!({"apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": [rule]});
     let binding = |name: &str, kind: &str, subject: &str| {
         json!({
-            "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
-            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name},
-            "subjects": [{"apiGroup": RBAC, "kind": kind, "name": subject}],
+            "apiVersion": format!("{RBAC_GROUP}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
+            "roleRef": {"apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": name},
+            "subjects": [{"apiGroup": RBAC_GROUP, "kind": kind, "name": subject}],
         })
     };
     let of_tenants = [VolumeBackup::URL_PATH_SEGMENT, VolumeTransfer::URL_PATH_SEGMENT];
     let mut viewer = role("trireme:volume-viewer", rule("get list watch", &of_tenants));
-    viewer["metadata"]["labels"] = json!({format!("{RBAC}/aggregate-to-view"): "true"});
+    viewer["metadata"]["labels"] = json!({format!("{RBAC_GROUP}/aggregate-to-view"): "true"});
     const ALL_VERBS: &str = "create delete get list patch update watch";
     const CONTROLLER: &str = "trireme:volume-controller";
     // The relay restricts each node to the repositories of its running backups and restores.
@@ -143,7 +142,7 @@ fn roles() -> Vec<(&'static str, Value)> {
         ("clusterroles", role("trireme:volume-restorer", rule(ALL_VERBS, &of_tenants))),
         ("clusterroles", role(CONTROLLER, rule(ALL_VERBS, &["*"]))),
         ("clusterroles", role(OF_NODES, relay)),
-        ("clusterrolebindings", binding(CONTROLLER, "User", "system:kube-controller-manager")),
+        ("clusterrolebindings", binding(CONTROLLER, "User", api::user::CONTROLLER_MANAGER)),
         ("clusterrolebindings", binding(OF_NODES, "Group", "system:nodes")),
     ]
 }

@@ -1,11 +1,11 @@
 //! The macro that declares a kind, and the phase and conditions that the statuses share.
 
+use api::well_known::OWN_GROUP;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub const GROUP: &str = "trireme.io";
 /// Label of the objects that only show what the servers do or have.
 const GENERATED: (&str, &str) = ("app.kubernetes.io/managed-by", "trireme");
 
@@ -23,7 +23,7 @@ macro_rules! kind {
 
         impl k8s_openapi::Resource for $kind {
             const API_VERSION: &'static str = "trireme.io/v1";
-            const GROUP: &'static str = super::kind::GROUP;
+            const GROUP: &'static str = api::well_known::OWN_GROUP;
             const KIND: &'static str = stringify!($kind);
             const VERSION: &'static str = "v1";
             const URL_PATH_SEGMENT: &'static str = $plural;

@@ -22,10 +22,10 @@ mod transfer;
 pub use backup::{BackupSpec, BackupStatus, VolumeBackup};
 pub use definitions::objects;
 pub use job::{JobSpec, VolumeJob, VolumeJobStatus};
-pub use kind::{GROUP, Progress, State, is_generated, mark_generated};
+pub use kind::{Progress, State, is_generated, mark_generated};
 pub use repository::{
-    ATTACHED, Activity, Backup, BackupFailure, CANCEL_REQUEST, CHECKING, Damage, REQUEST, Record,
-    TrialResult, VolumeRepository, split_attached,
+    ATTACHED, Activity, Backup, BackupFailure, CANCEL_REQUEST, CHECKING, Damage, Record, TrialResult,
+    VolumeRepository, split_attached,
 };
 pub use target::{BackupTarget, TargetSpec, TargetStatus};
 pub use transfer::{RestoreSpec, TransferSpec, TransferStatus, VolumeTransfer};

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::well_known::BACKUP_REQUEST_ANNOTATION;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kube::ResourceExt;
@@ -14,9 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::kind::kind;
 use crate::identity::{Origin, Owner, restored_claims};
 
-/// Annotation of a PersistentVolume: each new value requests a backup. The request has ended when
-/// [`Record::completed_request`] has the value, and [`Record::failure`] is its result.
-pub const REQUEST: &str = "trireme.io/backup-request";
 /// Annotation of a PersistentVolume: cancels the backup whose [`Activity`] has this ID.
 pub const CANCEL_REQUEST: &str = "trireme.io/backup-cancel";
 /// Begins the name `attached.TARGET.VOLUME` of a repository in an attached target.
@@ -257,7 +255,10 @@ impl Record {
 
     /// Returns the volume's request for a backup, unless it has ended.
     pub fn open_request<'v>(&self, volume: &'v PersistentVolume) -> Option<&'v String> {
-        volume.annotations().get(REQUEST).filter(|id| self.completed_request.as_ref() != Some(*id))
+        volume
+            .annotations()
+            .get(BACKUP_REQUEST_ANNOTATION)
+            .filter(|id| self.completed_request.as_ref() != Some(*id))
     }
 
     /// Returns the time of the last backup, unless that is known to be of another claim.

@@ -19,7 +19,10 @@ use runtime::{ContainerState, Runtime};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::settings::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE, parse_limit};
+use crate::settings::parse_limit;
+use api::annotations::{
+    AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
+};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_PAUSE: Duration = Duration::from_secs(10);
@@ -45,16 +48,16 @@ impl PodSettings {
         let spec = spec::spec(pod);
         let names =
             || spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|c| c.name.clone());
-        let container = annotation(pod, HOOK_CONTAINER, "the name of a container", |text| {
+        let container = annotation(pod, BACKUP_HOOK_CONTAINER, "the name of a container", |text| {
             names().find(|name| name == text)
         })?;
         Ok(PodSettings {
             pod: pod_reference(pod, None),
             container: container.or_else(|| names().next()).unwrap_or_default(),
-            before: command(BEFORE_HOOK)?,
-            after: command(AFTER_HOOK)?,
-            timeout: duration(HOOK_TIMEOUT)?.unwrap_or(DEFAULT_TIMEOUT),
-            max_pause: duration(MAX_PAUSE)?.unwrap_or(DEFAULT_PAUSE),
+            before: command(BEFORE_BACKUP)?,
+            after: command(AFTER_BACKUP)?,
+            timeout: duration(BACKUP_HOOK_TIMEOUT)?.unwrap_or(DEFAULT_TIMEOUT),
+            max_pause: duration(BACKUP_MAX_PAUSE)?.unwrap_or(DEFAULT_PAUSE),
         })
     }
 }
@@ -105,7 +108,7 @@ impl BackupHooks {
                 atomic_file::write(&record, due, FileMode::Private, Durability::BestEffort)?;
             }
             begun += 1;
-            self.run(pod, BEFORE_HOOK, pod.before.as_deref())
+            self.run(pod, BEFORE_BACKUP, pod.before.as_deref())
         });
         let outcome = before.and_then(|()| work());
         self.finish(&pods[..begun], &record).and(outcome)
@@ -128,7 +131,7 @@ impl BackupHooks {
     /// A failed after-hook is an event of its pod. The backup is still valid.
     fn finish(&self, pods: &[PodSettings], record: &Path) -> io::Result<()> {
         for pod in pods {
-            if let Err(error) = self.run(pod, AFTER_HOOK, pod.after.as_deref()) {
+            if let Err(error) = self.run(pod, AFTER_BACKUP, pod.after.as_deref()) {
                 self.events.object(&pod.pod, EventType::Warning, "FailedBackupHook", error.to_string());
             }
         }
@@ -165,18 +168,18 @@ mod tests {
     #[test]
     fn invalid_annotations_fail_the_backup() {
         for (key, value, is_valid) in [
-            (BEFORE_HOOK, "sync; sync", true),
-            (BEFORE_HOOK, r#"["sync"]"#, true),
-            (AFTER_HOOK, r#"["sync""#, false),
-            (BEFORE_HOOK, "[ ! -e /data/db ] || sync", true),
-            (BEFORE_HOOK, r#"[[ "$ROLE" = replica ]] || sync"#, true),
-            (AFTER_HOOK, "[ 'sync' ]", false),
-            (AFTER_HOOK, "[]", false),
-            (HOOK_CONTAINER, "a", true),
-            (HOOK_CONTAINER, "b", false),
-            (HOOK_TIMEOUT, "0", false),
-            (MAX_PAUSE, "5m", true),
-            (MAX_PAUSE, "6m", false),
+            (BEFORE_BACKUP, "sync; sync", true),
+            (BEFORE_BACKUP, r#"["sync"]"#, true),
+            (AFTER_BACKUP, r#"["sync""#, false),
+            (BEFORE_BACKUP, "[ ! -e /data/db ] || sync", true),
+            (BEFORE_BACKUP, r#"[[ "$ROLE" = replica ]] || sync"#, true),
+            (AFTER_BACKUP, "[ 'sync' ]", false),
+            (AFTER_BACKUP, "[]", false),
+            (BACKUP_HOOK_CONTAINER, "a", true),
+            (BACKUP_HOOK_CONTAINER, "b", false),
+            (BACKUP_HOOK_TIMEOUT, "0", false),
+            (BACKUP_MAX_PAUSE, "5m", true),
+            (BACKUP_MAX_PAUSE, "6m", false),
         ] {
             let pod = serde_json::json!({"metadata": {"annotations": {key: value}}, "spec": {"containers": [{"name": "a"}]}});
             let pod: Pod = serde_json::from_value(pod).unwrap();

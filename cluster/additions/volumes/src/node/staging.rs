@@ -17,7 +17,8 @@ use volume_data::tree::{Control, Mirrored, Pass, Progress, mirror};
 
 use super::hooks::{BackupHooks, PodSettings};
 use super::job::Job;
-use crate::settings::{BACKUP, LONGEST, MAX_PAUSE};
+use crate::settings::LONGEST;
+use api::annotations::{BACKUP, BACKUP_MAX_PAUSE};
 
 /// Passes before the pause are repeated until one is this short, or their number is reached.
 const SHORT_PASS: Duration = Duration::from_secs(1);
@@ -145,7 +146,7 @@ fn check_pause(last_pass: Duration, limit: Option<Duration>) -> io::Result<()> {
         None => Ok(()),
         Some(limit) => Err(io::Error::other(format!(
             "the pods were not paused: copying the changes takes {} s, and they permit {limit:?}. Raise the annotation \
-             {MAX_PAUSE} of the pod, use a file system with reflinks, or annotate the claim with {BACKUP}=live",
+             {BACKUP_MAX_PAUSE} of the pod, use a file system with reflinks, or annotate the claim with {BACKUP}=live",
             last_pass.as_secs()
         ))),
     }
@@ -155,7 +156,7 @@ fn pause_failed(error: io::Error) -> io::Error {
     io::Error::other(match error.kind() {
         io::ErrorKind::TimedOut => {
             format!(
-                "{error}: raise the annotation {MAX_PAUSE} of the pod, or use a file system with reflinks"
+                "{error}: raise the annotation {BACKUP_MAX_PAUSE} of the pod, or use a file system with reflinks"
             )
         }
         _ => format!("cannot keep the pods of the volume paused: {error}"),

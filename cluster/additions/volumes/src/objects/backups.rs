@@ -19,10 +19,9 @@ use crate::backups::Site;
 use crate::choice::Entry;
 use crate::error::VolumeError;
 use crate::identity::backup_source;
-use crate::kinds::{
-    BackupSpec, BackupStatus, REQUEST, Record, State, VolumeBackup, is_generated, mark_generated,
-};
+use crate::kinds::{BackupSpec, BackupStatus, Record, State, VolumeBackup, is_generated, mark_generated};
 use crate::settings::veto;
+use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 /// Shortest beginning of an ID that names a backup.
 const SHORT_ID: usize = 8;
@@ -178,12 +177,11 @@ impl Backups {
         }
         let record = self.site.records.cached_one(&volume.name_any());
         let uid = object.uid().unwrap_or_default();
-        if volume.annotations().get(REQUEST) == Some(&uid) {
+        if volume.annotations().get(BACKUP_REQUEST_ANNOTATION) == Some(&uid) {
             return Ok(progress(&record, &volume));
         }
         if record.open_request(&volume).is_none() {
-            let metadata =
-                json!({"resourceVersion": volume.resource_version(), "annotations": {REQUEST: uid}});
+            let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": {BACKUP_REQUEST_ANNOTATION: uid}});
             let volumes = Api::<PersistentVolume>::all(self.objects.client.clone());
             let patch = Patch::Merge(json!({"metadata": metadata}));
             caches

@@ -19,7 +19,7 @@ use rules::volumes::{LOCAL_PROVISIONER, claim_ref, class_of_claim, volume_name};
 
 use crate::backups::Site;
 use crate::kinds::VolumeBackup;
-use crate::settings::PARTIAL;
+use api::annotations::RESTORE_PARTIAL;
 
 /// Time until a missing backup or class is looked for again. The servers may still be making the backup, or reading their target.
 const RECHECK: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ impl Controller for Claims {
             self.recorder.event_for(&*claim, EventType::Warning, "ProvisioningFailed", message);
             return Ok(Some(RECHECK));
         };
-        let is_partial = claim.annotations().get(PARTIAL).is_some_and(|value| value == "true");
+        let is_partial = claim.annotations().get(RESTORE_PARTIAL).is_some_and(|value| value == "true");
         Transfer { is_partial, ..Transfer::new(&volume, Source::Backup(backup), Timestamp::now()) }
             .write(&mut volume);
         match Api::<PersistentVolume>::all(self.client.clone()).create(&PostParams::default(), &volume).await

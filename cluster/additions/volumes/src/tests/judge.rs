@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use api::well_known::TRANSFER_ANNOTATION;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rules::volume_transfer::{NO_DIRECTORY, Phase, Source, TRANSFER, Transfer, place_of};
+use rules::volume_transfer::{NO_DIRECTORY, Phase, Source, Transfer, place_of};
 use serde_json::Value;
 
 use super::machines::files_below;
@@ -361,7 +362,7 @@ impl Judge {
         self.world.machines.lock().directories.clear();
         self.world.api.remove(&self.world.volume_path());
         volume.metadata.name = Some(format!("copy-{}", self.world.next_number()));
-        volume.annotations_mut().remove(TRANSFER);
+        volume.annotations_mut().remove(TRANSFER_ANNOTATION);
         NO_DIRECTORY.clone_into(&mut volume.spec.as_mut().unwrap().local.as_mut().unwrap().path);
         Transfer::new(&volume, Source::Backup(entry.reference()), Timestamp::now()).write(&mut volume);
         self.world.bind(volume, false);

@@ -4,10 +4,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::Result;
+use api::annotations::FENCING;
+use api::well_known::FENCED_CONDITION;
 use fencing::{Terms, release_delay};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
-use rules::fencing::conditions::{FENCED, REQUESTED, declared};
-use rules::fencing::{FENCING, keeps_declarations, must_run_once};
+use rules::fencing::conditions::{REQUESTED, declared};
+use rules::fencing::{keeps_declarations, must_run_once};
 
 use super::answer::Answer;
 use super::claim;
@@ -76,7 +78,7 @@ pub fn first_unconfirmed(objects: &Objects, pods: &[Object]) -> Result<Option<An
 
 /// Returns the answer for a fenced pod whose failover is blocked, without reading its node.
 pub fn blocked(objects: &Objects, pod: &Object) -> Result<Option<Answer>> {
-    let Some(unready) = pod.condition(FENCED, "True").and(pod.condition("Ready", "False")) else {
+    let Some(unready) = pod.condition(FENCED_CONDITION, "True").and(pod.condition("Ready", "False")) else {
         return Ok(None);
     };
     let message = obstacle(objects, pod, text(&unready["lastTransitionTime"]))?;

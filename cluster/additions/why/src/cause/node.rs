@@ -1,8 +1,9 @@
 //! Nodes: readiness, pressure, and what keeps a drain from ending.
 
 use anyhow::Result;
+use api::well_known::FENCED_CONDITION;
 use kube::api::ListParams;
-use rules::fencing::conditions::{FENCED, REQUESTED};
+use rules::fencing::conditions::REQUESTED;
 use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR};
 
 use super::answer::Answer;
@@ -72,7 +73,7 @@ fn waiting_pod(objects: &Objects, node: &Object) -> Result<Option<Answer>> {
     }
     let Some(pods) = objects.pods_on(node)? else { return Ok(None) };
     let asking = pods.iter().filter(|pod| !pod.has_ended() && pod.condition(REQUESTED, "True").is_some());
-    match asking.min_by_key(|pod| pod.condition(FENCED, "True").is_some()) {
+    match asking.min_by_key(|pod| pod.condition(FENCED_CONDITION, "True").is_some()) {
         Some(pod) => failover::on_unreachable_node(objects, pod, node),
         None => Ok(None),
     }

@@ -73,7 +73,7 @@ fn without_address(service: &Object) -> Option<Answer> {
     if service["spec"]["type"] != "LoadBalancer" || has_address {
         return None;
     }
-    let condition = service.condition("trireme.io/AddressAssigned", "False");
+    let condition = service.condition(api::well_known::ADDRESS_ASSIGNED_CONDITION, "False");
     let reason = condition.map_or("no load balancer has handled it", |condition| text(&condition["message"]));
     let help =
         "Check loadBalancerClass and loadBalancerIP, and the pool: trireme server --load-balancer-addresses";

@@ -1,6 +1,7 @@
 //! Answers about fencing, rollouts, routes and crashes, from an API with fixed objects.
 
-use rules::fencing::conditions::{FENCED, REQUESTED};
+use api::well_known::FENCED_CONDITION;
+use rules::fencing::conditions::REQUESTED;
 use serde_json::{Value, json};
 
 const FAILED_AT: &str = "2026-03-04T06:00:00Z";
@@ -64,7 +65,7 @@ fn requested() -> Value {
 fn declared() -> Value {
     let witness = json!({"node": "b", "address": "192.0.2.2:10250"});
     let terms = json!({"stopAfterSeconds": 305, "killAfterSeconds": 336, "witnesses": [witness]});
-    json!({"type": FENCED, "status": "True", "message": terms.to_string()})
+    json!({"type": FENCED_CONDITION, "status": "True", "message": terms.to_string()})
 }
 
 fn negative(kind: &str, reason: &str) -> Value {
@@ -181,9 +182,12 @@ fn only_fencing_that_is_requested_and_missing_is_a_problem() {
     for (conditions, expected) in [
         (vec![], "Nothing holds it up"),
         (vec![requested(), declared()], "Nothing holds it up"),
-        (vec![negative(REQUESTED, "NotRequested"), negative(FENCED, "NotRequested")], "Nothing holds it up"),
+        (
+            vec![negative(REQUESTED, "NotRequested"), negative(FENCED_CONDITION, "NotRequested")],
+            "Nothing holds it up",
+        ),
         (vec![requested()], "has not declared"),
-        (vec![requested(), negative(FENCED, "WitnessesUnreachable")], "Open port 10250"),
+        (vec![requested(), negative(FENCED_CONDITION, "WitnessesUnreachable")], "Open port 10250"),
         (vec![negative(REQUESTED, "InvalidAnnotation")], "remove the annotation"),
     ] {
         check("True", &conditions, &[], expected);
@@ -204,7 +208,7 @@ fn a_fenced_pod_on_an_unreachable_node_has_a_time_or_an_obstacle() {
 fn an_unfenced_pod_on_an_unreachable_node_needs_an_administrator() {
     check(
         "Unknown",
-        &[requested(), negative(FENCED, "AgentStopped")],
+        &[requested(), negative(FENCED_CONDITION, "AgentStopped")],
         &[],
         "not fenced: the node's agent was stopped",
     );

@@ -1,7 +1,7 @@
 //! Sizes of local volumes: claims that are full, that cannot grow, or that no node has the space for.
 
 use anyhow::Result;
-use rules::volume_space::VOLUME_SIZE;
+use api::annotations::VOLUME_SIZE;
 use rules::volume_usage::{RESIZE_ERROR, USAGE};
 use rules::volumes::LOCAL_PROVISIONER;
 

@@ -14,7 +14,7 @@ use api::meta::OWNERSHIP_ONLY_HEADER;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
-const FENCE: HeaderName = HeaderName::from_static("trireme-fence");
+const FENCE: HeaderName = HeaderName::from_static(api::well_known::EPOCH_HEADER);
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1), besides those listed in `Connection`.
 const HOP_BY_HOP: [HeaderName; 9] = [

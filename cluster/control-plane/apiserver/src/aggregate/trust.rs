@@ -6,6 +6,7 @@
 use super::table::Aggregator;
 use crate::health::{Startup, Step};
 use crate::peers::key_reports::all_servers_have_same_keys;
+use api::well_known::SYSTEM_NAMESPACE;
 use pki::rotation::REPORT_PREFIX;
 use registry::pipeline::server_write;
 use registry::storage::STORE_BACKOFF;
@@ -27,7 +28,6 @@ use pki::{FRONT_PROXY, Pki};
 use registry::pipeline::Decoded;
 use registry::storage::{View, WatchItem, WatchRequest};
 
-const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "/core/configmaps/kube-system/extension-apiserver-authentication";
 /// Prefix watched: the ConfigMaps with the servers' key reports are stored there too.
@@ -44,7 +44,7 @@ pub(crate) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
     let mut backoff = STORE_BACKOFF;
     loop {
         if let Err(status) = write(&aggregator).await {
-            tracing::warn!("{NAMESPACE}/{NAME}: {status}");
+            tracing::warn!("{SYSTEM_NAMESPACE}/{NAME}: {status}");
             tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
@@ -94,11 +94,11 @@ async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
     let serving = aggregator.writer.served.get();
     let maps = serving.resource_set.get("", "v1", "configmaps").ok_or_else(Status::no_such_path)?;
     let user = User::server();
-    let write = &server_write(maps, NAMESPACE, &user);
+    let write = &server_write(maps, SYSTEM_NAMESPACE, &user);
     let view = aggregator.writer.store.fresh_view().await?;
     if view.get(KEY).is_none() {
         let object = json!({
-            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME, "namespace": NAMESPACE},
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME, "namespace": SYSTEM_NAMESPACE},
             "data": desired_data(aggregator, &view, &Map::new()),
         });
         return match aggregator.writer.create(write, object).await {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use api::formats::names;
 use api::user::MASTERS;
+use api::well_known::NODE_NAME_EXTRA;
 use api::{Status, User};
 use registry::authorization::{Attributes, Authorizer, Decision, Target};
 
@@ -12,8 +13,6 @@ use super::impersonated::{AUTHENTICATION, ImpersonatedAttribute, build_user};
 
 const NODE_PREFIX: &str = "system:node:";
 const NODES: &str = "system:nodes";
-/// Extra attribute of a service account's token that is bound to a pod: the pod's node.
-const BOUND_NODE: &str = "authentication.kubernetes.io/node-name";
 /// Replaces the extra attributes of a service account in checks of the mode for its own node.
 const ASSOCIATED_KEYS: &str = "authentication.kubernetes.io/associated-node-keys";
 
@@ -74,7 +73,7 @@ pub(super) async fn impersonate(
 /// Returns the modes that apply, in the order in which they are tried.
 fn modes(wanted: &[ImpersonatedAttribute], user: &User) -> Vec<Mode> {
     let bound = |node: &str| {
-        let extra = user.extra.get(BOUND_NODE).map(Vec::as_slice).unwrap_or_default();
+        let extra = user.extra.get(NODE_NAME_EXTRA).map(Vec::as_slice).unwrap_or_default();
         user.service_account().is_some() && matches!(extra, [only] if only == node)
     };
     match wanted {
@@ -183,7 +182,7 @@ mod tests {
     #[test]
     fn modes_depend_on_the_impersonated_user() {
         let mut agent = User::new("system:serviceaccount:kube-system:agent", &[]);
-        agent.extra.insert(BOUND_NODE.to_owned(), vec!["n1".to_owned()]);
+        agent.extra.insert(NODE_NAME_EXTRA.to_owned(), vec!["n1".to_owned()]);
         let named = |name: &str| vec![ImpersonatedAttribute::User(name.to_owned())];
         let group = || ImpersonatedAttribute::Group("a".to_owned());
         let account = ImpersonatedAttribute::ServiceAccount { namespace: "a".into(), name: "b".into() };

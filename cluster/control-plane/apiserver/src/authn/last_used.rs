@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use registry::pipeline::ObjectRef;
 
-use super::service_account::LAST_USED;
 use super::settings::Authn;
+use api::well_known::TOKEN_LAST_USED_LABEL;
 
 /// Records the day of the last use of a Secret's token.
 pub(super) async fn record_last_use(authn: Arc<Authn>, namespace: String, name: String, day: String) {
@@ -14,10 +14,10 @@ pub(super) async fn record_last_use(authn: Arc<Authn>, namespace: String, name: 
         ObjectRef { group: "", plural: "secrets", namespace: &namespace, name: &name, subresource: None };
     let updated = authn.writer.change(&secret, |secret| {
         let labels = &mut secret["metadata"]["labels"];
-        if labels[LAST_USED] == day.as_str() {
+        if labels[TOKEN_LAST_USED_LABEL] == day.as_str() {
             return false;
         }
-        labels[LAST_USED] = day.as_str().into();
+        labels[TOKEN_LAST_USED_LABEL] = day.as_str().into();
         true
     });
     if let Err(status) = updated.await {

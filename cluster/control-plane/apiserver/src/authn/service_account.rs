@@ -4,6 +4,7 @@
 
 use api::formats::byte_string;
 use api::json::Value;
+use api::well_known::{LEGACY_TOKEN_ISSUER, TOKEN_INVALID_SINCE_LABEL, TOKEN_LAST_USED_LABEL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,10 +18,6 @@ use super::token_cache::token_hash;
 use api::User;
 use registry::storage::View;
 
-/// Issuer of legacy tokens, which have no expiry.
-pub(crate) const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
-/// Label of a Secret with the day on which its token was last used.
-pub(crate) const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 /// Permitted clock skew, and how long tokens outlive the deletion timestamp of a bound object, in seconds.
 const CLOCK_SKEW_S: i64 = 60;
 
@@ -44,7 +41,7 @@ pub(super) fn check(
 ) -> Result<TokenCheck, String> {
     let own = &authn.settings.issuers;
     let Some(claims) = signed_claims(authn, token, own)? else { return Ok(TokenCheck::OtherIssuer) };
-    let legacy = claims["iss"] == LEGACY_ISSUER;
+    let legacy = claims["iss"] == LEGACY_TOKEN_ISSUER;
     let times = check_times(&claims, legacy, Timestamp::now().as_second());
     times.map_err(|why| why.to_owned())?;
     let token_audiences = match &claims["aud"] {
@@ -97,7 +94,7 @@ fn signed_claims(authn: &Authn, token: &str, own: &[String]) -> Result<Option<Ar
     // The claims are not trusted before the signature is verified: here they only select the issuer.
     let claims = unverified_claims(token).map_err(|e| e.to_string())?;
     let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
-    if issuer != LEGACY_ISSUER && !own.iter().any(|o| o == issuer) {
+    if issuer != LEGACY_TOKEN_ISSUER && !own.iter().any(|o| o == issuer) {
         return Ok(None);
     }
     authn.pki.signer().verify(token).map_err(|problem| problem.to_string())?;
@@ -217,17 +214,14 @@ fn service_account_user(namespace: &str, name: &str, uid: &str) -> User {
     User { uid: uid.to_owned(), ..User::of_service_account(namespace, name) }
 }
 
-/// Label that invalidates the token of a Secret.
-const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
-
-/// Returns the current date in the format of the label [`LAST_USED`].
+/// Returns the current date in the format of the label [`TOKEN_LAST_USED_LABEL`].
 pub(super) fn today() -> String {
     Timestamp::now().strftime("%Y-%m-%d").to_string()
 }
 
 type NamespacedName = (String, String);
 
-/// Returns the user of a legacy token, and its Secret if the label [`LAST_USED`] is not today's date.
+/// Returns the user of a legacy token, and its Secret if the label [`TOKEN_LAST_USED_LABEL`] is not today's date.
 fn legacy_token_user(
     view: &View,
     claims: &Value,
@@ -256,13 +250,13 @@ fn legacy_token_user(
     if !super::bootstrap::same_secret(&stored_token, token.as_bytes()) {
         return Err(BoundObjectError::NotFound("token does not match server's copy".to_owned()));
     }
-    if !stored["metadata"]["labels"][INVALID_SINCE].is_null() {
+    if !stored["metadata"]["labels"][TOKEN_INVALID_SINCE_LABEL].is_null() {
         return Err(BoundObjectError::Invalid(format!(
-            "the token in secret {namespace}/{secret} for service account {namespace}/{name} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{INVALID_SINCE}' label from the secret to temporarily allow use of this token"
+            "the token in secret {namespace}/{secret} for service account {namespace}/{name} has been marked invalid. Use tokens from the TokenRequest API or manually created secret-based tokens, or remove the '{TOKEN_INVALID_SINCE_LABEL}' label from the secret to temporarily allow use of this token"
         )));
     }
     check_object_exists(view, "service account", &format!("/core/serviceaccounts/{namespace}/{name}"), uid)?;
-    let marked = stored["metadata"]["labels"][LAST_USED] == today().as_str();
+    let marked = stored["metadata"]["labels"][TOKEN_LAST_USED_LABEL] == today().as_str();
     let secret = (!marked).then(|| (namespace.to_owned(), secret.to_owned()));
     Ok((service_account_user(namespace, name, uid), secret))
 }

@@ -1,12 +1,11 @@
 //! Converts the bootstrap policy to API objects.
 
 use api::json::{Value, json};
+use api::well_known::RBAC_GROUP;
 
 use super::bootstrap::{BINDINGS, ROLES};
 use super::policy_table::{Binding, Role, Rule};
 use registry::authorization::PolicyRule;
-
-const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// Returns the rules of a ClusterRole of the bootstrap policy; empty if it has no such role.
 pub(super) fn rules_of_role(name: &str) -> Vec<PolicyRule> {
@@ -51,16 +50,16 @@ fn role_object(role: &Role) -> (&'static str, Value) {
     let (plural, kind) =
         if role.namespace.is_empty() { ("clusterroles", "ClusterRole") } else { ("roles", "Role") };
     let mut object = json!({
-        "apiVersion": format!("{RBAC}/v1"),
+        "apiVersion": format!("{RBAC_GROUP}/v1"),
         "kind": kind,
         "metadata": metadata(role.namespace, role.name),
         "rules": rules_of(role),
     });
     for feed in role.aggregate_to.split_whitespace() {
-        object["metadata"]["labels"][format!("{RBAC}/aggregate-to-{feed}")] = "true".into();
+        object["metadata"]["labels"][format!("{RBAC_GROUP}/aggregate-to-{feed}")] = "true".into();
     }
     if !role.aggregates.is_empty() {
-        let label = format!("{RBAC}/aggregate-to-{}", role.aggregates);
+        let label = format!("{RBAC_GROUP}/aggregate-to-{}", role.aggregates);
         object["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {label: "true"}}]});
     }
     (plural, object)
@@ -78,16 +77,16 @@ fn binding_object(binding: &Binding) -> (&'static str, Value) {
             ("account", Some((namespace, name))) => {
                 json!({"kind": "ServiceAccount", "namespace": namespace, "name": name})
             }
-            ("group", _) => json!({"kind": "Group", "apiGroup": RBAC, "name": name}),
-            _ => json!({"kind": "User", "apiGroup": RBAC, "name": name}),
+            ("group", _) => json!({"kind": "Group", "apiGroup": RBAC_GROUP, "name": name}),
+            _ => json!({"kind": "User", "apiGroup": RBAC_GROUP, "name": name}),
         }
     };
     let subjects: Vec<Value> = binding.subjects.split_whitespace().map(subject).collect();
     let mut object = json!({
-        "apiVersion": format!("{RBAC}/v1"),
+        "apiVersion": format!("{RBAC_GROUP}/v1"),
         "kind": kind,
         "metadata": metadata(binding.namespace, binding.name),
-        "roleRef": {"apiGroup": RBAC, "kind": binding.role_kind, "name": binding.role},
+        "roleRef": {"apiGroup": RBAC_GROUP, "kind": binding.role_kind, "name": binding.role},
     });
     if !subjects.is_empty() {
         object["subjects"] = subjects.into();

@@ -59,7 +59,7 @@ fn ingress_class(is_default: bool) -> Value {
             "name": "trireme",
             "annotations": {"ingressclass.kubernetes.io/is-default-class": is_default.to_string()},
         },
-        "spec": {"controller": "trireme.io/gateway"},
+        "spec": {"controller": api::well_known::BUILT_IN_GATEWAY},
     })
 }
 

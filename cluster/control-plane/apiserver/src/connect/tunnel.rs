@@ -158,8 +158,9 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap, kept: &[HeaderName]) {
         AUTHORIZATION,
     ];
     for (name, value) in from {
-        let dropped =
-            name.as_str().starts_with("impersonate-") || name == "trireme-fence" || name == "keep-alive";
+        let dropped = name.as_str().starts_with("impersonate-")
+            || name == api::well_known::EPOCH_HEADER
+            || name == "keep-alive";
         if !dropped && (kept.contains(name) || !HOP_BY_HOP.contains(name)) {
             to.append(name, value.clone());
         }

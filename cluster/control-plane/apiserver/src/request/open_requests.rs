@@ -3,11 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use api::well_known::NODE_NAME_EXTRA;
 use api::{Status, User};
 use parking_lot::Mutex;
-
-/// Extra field of a token that is bound to a pod or node.
-const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 /// The limits of one server.
 pub(crate) struct OpenRequests {
@@ -35,11 +33,11 @@ impl OpenRequests {
     /// are counted for each node, so that a DaemonSet works in a cluster of any size.
     pub(crate) fn acquire_long_running(&self, verb: &str, user: &User) -> Result<Option<Permit>, Status> {
         let is_component =
-            ["system:kube-controller-manager", "system:kube-scheduler"].contains(&user.name.as_str());
+            [api::user::CONTROLLER_MANAGER, "system:kube-scheduler"].contains(&user.name.as_str());
         if is_component || user.is_in("system:masters") || user.node().is_some() {
             return Ok(None);
         }
-        let node = user.extra.get(NODE_NAME).and_then(|names| names.first()).map_or("", String::as_str);
+        let node = user.extra.get(NODE_NAME_EXTRA).and_then(|names| names.first()).map_or("", String::as_str);
         let limit = if verb == "watch" { &self.watches } else { &self.connections };
         limit.acquire_as(format!("{} {node}", tenant(user))).map(Some)
     }
@@ -135,7 +133,7 @@ mod tests {
     fn pods_have_a_limit_of_watches_on_each_node() {
         let open = OpenRequests::default();
         let pod = |node: &str| User {
-            extra: [(NODE_NAME.to_owned(), vec![node.to_owned()])].into(),
+            extra: [(NODE_NAME_EXTRA.to_owned(), vec![node.to_owned()])].into(),
             ..User::new("system:serviceaccount:n:x", &[])
         };
         let take_all = |user: User| {

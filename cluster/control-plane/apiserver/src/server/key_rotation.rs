@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::json::{Value, json};
+use api::well_known::SYSTEM_NAMESPACE;
 use futures::StreamExt;
 use jiff::Timestamp;
 
@@ -21,7 +22,6 @@ use registry::pipeline::{ObjectRef, Writer, server_write};
 use registry::storage::{STORE_BACKOFF, View, WatchItem, WatchRequest, WatchStream};
 use registry::write::Stored;
 
-const NAMESPACE: &str = "kube-system";
 /// Maximum interval between checks for renewed certificates to report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval of checks while work is left, for conditions that cause no event.
@@ -321,16 +321,17 @@ async fn update_config_map(
         let serving = writer.served.get();
         let kind = serving.resource_set.preferred("", "configmaps").ok_or_else(Status::no_such_path)?;
         let user = User::server();
-        let write = server_write(kind, NAMESPACE, &user);
+        let write = server_write(kind, SYSTEM_NAMESPACE, &user);
         let object = json!({
-            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": NAMESPACE}, "data": data,
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": SYSTEM_NAMESPACE}, "data": data,
         });
         match writer.create(&write, object).await {
             Err(status) if status.reason == "AlreadyExists" => {}
             made => return made.map(|_| ()),
         }
     }
-    let object = ObjectRef { group: "", plural: "configmaps", namespace: NAMESPACE, name, subresource: None };
+    let object =
+        ObjectRef { group: "", plural: "configmaps", namespace: SYSTEM_NAMESPACE, name, subresource: None };
     writer
         .change(&object, |object| {
             if !object["data"].is_object() {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::json::{Value, json};
 use api::responses::table::IncludeObject;
+use api::well_known::EPOCH_HEADER;
 use api::writes::steps::FieldValidation;
 use api::{Resource, Status};
 use bytes::Bytes;
@@ -22,9 +23,6 @@ use registry::pipeline::{Committed, Writer};
 use registry::served::{API_SERVICES, DEFINITIONS, is_outdated_definition};
 use registry::storage::{Store, View};
 use registry::write::{Operation, Write};
-
-/// Header of a leader's write with its Lease and epoch: `NAMESPACE/LEASE/EPOCH`.
-const EPOCH_HEADER: &str = "trireme-fence";
 
 /// An authorized request with its resource.
 pub(crate) struct Call {

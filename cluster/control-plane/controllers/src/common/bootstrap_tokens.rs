@@ -1,10 +1,8 @@
 //! Secrets of bootstrap tokens, with which nodes and servers join the cluster.
 
+use api::well_known::BOOTSTRAP_TOKEN_TYPE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-
-/// Type of these Secrets.
-pub(crate) const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 
 /// Returns a field of the token as text.
 pub(crate) fn field<'a>(token: &'a Secret, name: &str) -> Option<&'a str> {

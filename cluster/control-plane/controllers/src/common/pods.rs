@@ -1,16 +1,15 @@
 //! Interpretation of a pod's state by controllers that count pods.
 
 use crate::common::objects::{MAX_NAME_LEN, annotation, controller_of, creation_time, labels, remaining};
+use api::annotations::FENCING;
 use api::annotations::{EXTRA_REPLICA_FOR, REPLACEMENT_REQUESTED};
+use api::well_known::FENCED_CONDITION;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ObjectMeta;
-use rules::fencing::{
-    FENCING,
-    conditions::{FENCED, REQUESTED},
-    must_run_once,
-};
+use rules::fencing::conditions::REQUESTED;
+use rules::fencing::must_run_once;
 use std::time::Duration;
 
 pub(crate) fn phase(pod: &Pod) -> &str {
@@ -99,7 +98,7 @@ pub(crate) fn may_be_fenced(pod: &Pod) -> bool {
 
 /// Returns the node of a pod if that has declared that it fences the pod.
 pub(crate) fn fenced_by(pod: &Pod) -> Option<&str> {
-    condition(pod, FENCED).filter(|fenced| fenced.status == "True").and(node_name(pod))
+    condition(pod, FENCED_CONDITION).filter(|fenced| fenced.status == "True").and(node_name(pod))
 }
 
 /// Returns the name of the pod on a failed node for which this one is an extra replica.

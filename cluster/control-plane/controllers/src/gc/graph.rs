@@ -4,6 +4,7 @@ use crate::common::{
     discovered::{Discovered, Meta},
     objects::{name, namespace, uid},
 };
+use api::meta::{FOREGROUND, ORPHAN};
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::api::ObjectMeta;
 use std::{
@@ -12,11 +13,6 @@ use std::{
     sync::Arc,
 };
 use uuid::Uuid;
-
-/// Finalizer of an object that is deleted after its dependents.
-pub(crate) const FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer of an object whose dependents are orphaned.
-pub(crate) const ORPHAN: &str = "orphan";
 
 /// Attributes of an object that matter for garbage collection.
 #[derive(Clone, Debug, PartialEq)]

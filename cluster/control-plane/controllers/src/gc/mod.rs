@@ -218,9 +218,9 @@ impl Collector {
                 for dependent in &dependents {
                     self.remove_owners(dependent, std::slice::from_ref(&item.uid)).await?;
                 }
-                self.remove_finalizer(item, graph::ORPHAN).await?;
+                self.remove_finalizer(item, api::meta::ORPHAN).await?;
             }
-            Action::FinishForeground(_) => self.remove_finalizer(item, graph::FOREGROUND).await?,
+            Action::FinishForeground(_) => self.remove_finalizer(item, api::meta::FOREGROUND).await?,
             Action::Unblock(foreground) => {
                 self.unblock(item).await?;
                 self.delete(item, foreground).await?;

@@ -10,13 +10,14 @@ use crate::{
     caches::CLUSTER_INFO,
     common::{
         api_errors::has_status_code,
-        bootstrap_tokens::{SECRET_TYPE, expiration, field},
+        bootstrap_tokens::{expiration, field},
         objects::{api_in, name},
     },
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
     key_changes::on_key_change,
 };
+use api::well_known::BOOTSTRAP_TOKEN_TYPE;
 use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
@@ -192,7 +193,7 @@ fn signing_token(token: &Secret, now: Timestamp) -> Option<(String, String)> {
     let id = text("token-id")?;
     let secret = text("token-secret")?;
     let signs = text("usage-bootstrap-signing")? == "true";
-    let is_valid = token.type_.as_deref() == Some(SECRET_TYPE)
+    let is_valid = token.type_.as_deref() == Some(BOOTSTRAP_TOKEN_TYPE)
         && token.metadata.deletion_timestamp.is_none()
         && name(&token.metadata) == format!("{TOKEN_SECRET_PREFIX}{id}")
         && expiration(token).is_none_or(|end| end > now);

@@ -5,7 +5,7 @@
 //! clock. A larger gap between two writes does not count, because it cannot be told from an outage.
 
 use crate::{
-    caches::{Caches, ROOT_CA},
+    caches::Caches,
     common::{
         api_errors::ignore_not_found,
         objects::{annotation, api_in, name},
@@ -16,6 +16,8 @@ use crate::{
     identity::servers::members,
     key_changes::on_key_change,
 };
+use api::well_known::ROOT_CA_CONFIG_MAP;
+use api::well_known::SYSTEM_NAMESPACE;
 use client::{Api, Cache, Cacheable, ObjectKey};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -30,7 +32,6 @@ use pki::{
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-const NAMESPACE: &str = "kube-system";
 /// Interval between checks for expiring CAs.
 const CHECK_EXPIRATION: Duration = Duration::from_secs(3600);
 /// Interval between checks while a rotation waits: the removal of a member of the store causes no event.
@@ -65,15 +66,16 @@ pub(crate) async fn run(context: ControllerContext, pki: Pki) {
 }
 
 fn state_key() -> ObjectKey {
-    ObjectKey::new(NAMESPACE, STATE_CONFIG_MAP)
+    ObjectKey::new(SYSTEM_NAMESPACE, STATE_CONFIG_MAP)
 }
 
 /// Returns the key of the state for changes during a rotation, which may wait for them.
 fn while_rotating<K: Cacheable>(caches: &Caches, cache: &Cache<K>) -> Keys {
     let maps = caches.system_config_maps.clone();
     mapped_keys(cache, move |_| {
-        let state =
-            maps.get(NAMESPACE, STATE_CONFIG_MAP).and_then(|map| parsed::<State>(&map, "state").ok()?);
+        let state = maps
+            .get(SYSTEM_NAMESPACE, STATE_CONFIG_MAP)
+            .and_then(|map| parsed::<State>(&map, "state").ok()?);
         state.is_some_and(|state| state.phase != Phase::Stable).then(state_key)
     })
 }
@@ -90,7 +92,7 @@ impl Controller for CertificateAuthorityController {
     }
 
     async fn reconcile(&self, _: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let map = self.context.caches.system_config_maps.get(NAMESPACE, STATE_CONFIG_MAP);
+        let map = self.context.caches.system_config_maps.get(SYSTEM_NAMESPACE, STATE_CONFIG_MAP);
         let state: Option<State> = match &map {
             Some(map) => parsed(map, "state").map_err(kube::Error::SerdeError)?,
             None => None,
@@ -242,7 +244,7 @@ impl CertificateAuthorityController {
     }
 
     fn config_maps(&self) -> Api<ConfigMap> {
-        api_in(&self.context.client, NAMESPACE)
+        api_in(&self.context.client, SYSTEM_NAMESPACE)
     }
 }
 
@@ -269,7 +271,7 @@ fn node_report(node: &Node) -> Option<(String, NodeReport)> {
 /// Returns the namespaces whose ConfigMap for pods contains other CAs than this bundle.
 fn outdated_namespaces(caches: &Caches, ca_pem: &str) -> Vec<String> {
     let is_outdated = |name: &String| {
-        let map = caches.root_ca.get(name, ROOT_CA);
+        let map = caches.root_ca.get(name, ROOT_CA_CONFIG_MAP);
         let bundle = |map: &ConfigMap| map.data.as_ref().and_then(|data| data.get("ca.crt").cloned());
         map.is_some_and(|map| bundle(&map).as_deref() != Some(ca_pem))
     };

@@ -11,6 +11,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
 };
+use api::well_known::{TOKEN_INVALID_SINCE_LABEL, TOKEN_LAST_USED_LABEL};
 use client::{Api, ObjectKey};
 use futures::StreamExt;
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
@@ -24,8 +25,6 @@ use std::{
 
 /// ConfigMap in `kube-system` with the date `since` which the use of tokens is recorded.
 const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
-const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 const UNUSED_DAYS: i32 = 365;
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -115,7 +114,7 @@ impl LegacyTokenCleaner {
         let api: Api<Secret> = api_in(&self.context.client, namespace(meta));
         let resource_version = meta.resource_version.clone();
         if step == Step::Invalidate {
-            let labels = json!({INVALID_SINCE: today.to_string()});
+            let labels = json!({TOKEN_INVALID_SINCE_LABEL: today.to_string()});
             let patch =
                 Patch::Merge(json!({"metadata": {"resourceVersion": resource_version, "labels": labels}}));
             ignore_not_found(api.patch(name(meta), &PatchParams::default(), &patch).await)?;
@@ -140,11 +139,11 @@ fn plan(secret: &Secret, account: &ServiceAccount, tracked: Date, today: Date) -
             .is_none_or(|id| id == uid(&account.metadata));
     let is_unused = is_old(tracked)
         && is_old(date_of(creation_time(meta)))
-        && label(LAST_USED).is_none_or(|used| used.is_ok_and(is_old));
+        && label(TOKEN_LAST_USED_LABEL).is_none_or(|used| used.is_ok_and(is_old));
     if !is_generated || !is_unused || meta.deletion_timestamp.is_some() {
         return None;
     }
-    match label(INVALID_SINCE) {
+    match label(TOKEN_INVALID_SINCE_LABEL) {
         Some(Ok(since)) => is_old(since).then_some(Step::Delete),
         _ => Some(Step::Invalidate),
     }
@@ -167,12 +166,18 @@ mod tests {
         // Name, creation, start of tracking, labels.
         for (name, created, tracked, labels, expected) in [
             ("generated", old, old, json!({}), Some(Step::Invalidate)),
-            ("generated", old, old, json!({LAST_USED: old}), Some(Step::Invalidate)),
-            ("generated", old, old, json!({LAST_USED: recent}), None),
-            ("generated", old, old, json!({LAST_USED: "soon"}), None),
-            ("generated", old, old, json!({INVALID_SINCE: recent}), None),
-            ("generated", old, old, json!({INVALID_SINCE: old}), Some(Step::Delete)),
-            ("generated", old, old, json!({INVALID_SINCE: old, LAST_USED: recent}), None),
+            ("generated", old, old, json!({TOKEN_LAST_USED_LABEL: old}), Some(Step::Invalidate)),
+            ("generated", old, old, json!({TOKEN_LAST_USED_LABEL: recent}), None),
+            ("generated", old, old, json!({TOKEN_LAST_USED_LABEL: "soon"}), None),
+            ("generated", old, old, json!({TOKEN_INVALID_SINCE_LABEL: recent}), None),
+            ("generated", old, old, json!({TOKEN_INVALID_SINCE_LABEL: old}), Some(Step::Delete)),
+            (
+                "generated",
+                old,
+                old,
+                json!({TOKEN_INVALID_SINCE_LABEL: old, TOKEN_LAST_USED_LABEL: recent}),
+                None,
+            ),
             ("generated", recent, old, json!({}), None),
             ("generated", old, recent, json!({}), None),
             ("manual", old, old, json!({}), None),

@@ -2,7 +2,6 @@
 //! with which pods verify the API servers.
 
 use crate::{
-    caches::ROOT_CA,
     common::{
         api_errors::{has_status_code, is_namespace_terminating},
         objects::{annotation, api_in, name},
@@ -11,6 +10,8 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     key_changes::on_key_change,
 };
+use api::well_known::ROOT_CA_CONFIG_MAP;
+use api::well_known::SIGNING_KEY_ANNOTATION;
 use client::{Api, Cache, Cacheable, ObjectKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use kube::api::{ObjectMeta, PostParams};
@@ -24,8 +25,6 @@ const DESCRIPTION_KEY: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
     endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
     distributions of Kubernetes clusters.";
-/// Annotation in `kube-system` with the ID of the key that signs tokens. Nodes renew the tokens of their pods when it changes.
-const SIGNING_KEY: &str = "trireme.io/token-signing-key";
 
 pub(crate) async fn run_accounts(context: ControllerContext) {
     let deleted = mapped_keys(&context.caches.service_accounts, |change| {
@@ -124,12 +123,13 @@ impl Controller for RootCaPublisher {
                 .metadata
                 .annotations
                 .get_or_insert_default()
-                .extend(id.map(|id| (SIGNING_KEY.to_owned(), id)));
+                .extend(id.map(|id| (SIGNING_KEY_ANNOTATION.to_owned(), id)));
         }
         let has_key = |map: &ConfigMap| {
-            annotation(&map.metadata, SIGNING_KEY) == annotation(&desired.metadata, SIGNING_KEY)
+            annotation(&map.metadata, SIGNING_KEY_ANNOTATION)
+                == annotation(&desired.metadata, SIGNING_KEY_ANNOTATION)
         };
-        match caches.root_ca.get(&key.name, ROOT_CA) {
+        match caches.root_ca.get(&key.name, ROOT_CA_CONFIG_MAP) {
             None => {
                 let created = api.create(&PostParams::default(), &desired).await;
                 return record_creation(&caches.root_ca, created);
@@ -161,7 +161,7 @@ fn meta(name: &str, namespace: &str) -> ObjectMeta {
 }
 
 fn bundle(ca_pem: &str, namespace: &str) -> ConfigMap {
-    let mut metadata = meta(ROOT_CA, namespace);
+    let mut metadata = meta(ROOT_CA_CONFIG_MAP, namespace);
     metadata.annotations = Some(BTreeMap::from([(DESCRIPTION_KEY.to_owned(), DESCRIPTION.to_owned())]));
     ConfigMap {
         metadata,

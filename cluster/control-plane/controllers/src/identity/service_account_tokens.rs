@@ -10,6 +10,7 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     key_changes::on_key_change,
 };
+use api::well_known::LEGACY_TOKEN_ISSUER;
 use client::{Api, ObjectKey};
 use k8s_openapi::{
     ByteString,
@@ -20,8 +21,6 @@ use pki::Pki;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
 
-/// Issuer of these tokens, which do not expire, as in Kubernetes.
-const ISSUER: &str = "kubernetes/serviceaccount";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
@@ -127,7 +126,7 @@ fn claims(account: &ServiceAccount, secret: &ObjectKey) -> serde_json::Value {
     let namespace = &secret.namespace;
     let account_name = name(&account.metadata);
     json!({
-        "iss": ISSUER,
+        "iss": LEGACY_TOKEN_ISSUER,
         "sub": format!("system:serviceaccount:{namespace}:{account_name}"),
         "kubernetes.io/serviceaccount/namespace": &**namespace,
         "kubernetes.io/serviceaccount/secret.name": &*secret.name,

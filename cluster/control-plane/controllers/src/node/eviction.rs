@@ -13,13 +13,14 @@ use crate::{
     controller::{Controller, mapped_keys, pod_keys, run_controller},
     sabotage::{self, Sabotage},
 };
+use api::well_known::UNREACHABLE_TAINT;
 use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::{
-    fencing::{UNREACHABLE, keeps_declarations},
+    fencing::keeps_declarations,
     placement::{taints, toleration_limit},
 };
 use std::{collections::HashMap, time::Duration};
@@ -113,7 +114,7 @@ fn update_timers(pod: &Pod, node: &Node, earlier: &[TaintTimer], now: Instant) -
         let since = earlier.iter().find(continues).map_or(now, |old| old.since);
         TaintTimer { taint: taint.clone(), limit, since }
     };
-    no_execute(node).filter(|taint| !is_fenced || taint.key != UNREACHABLE).map(timer).collect()
+    no_execute(node).filter(|taint| !is_fenced || taint.key != UNREACHABLE_TAINT).map(timer).collect()
 }
 
 fn plan(timers: &[TaintTimer], now: Instant) -> Decision {
@@ -277,7 +278,7 @@ mod tests {
         let node = |taints: Value| -> Node {
             object(json!({ "metadata": { "name": "n1" }, "spec": { "taints": taints } }))
         };
-        let first = json!({ "key": UNREACHABLE, "effect": "NoExecute", "timeAdded": START });
+        let first = json!({ "key": UNREACHABLE_TAINT, "effect": "NoExecute", "timeAdded": START });
         let new =
             |key: &str| json!({ "key": key, "effect": "NoExecute", "timeAdded": "2040-01-01T00:00:00Z" });
         let start = Instant::now();
@@ -287,7 +288,7 @@ mod tests {
             (json!([first, new("other")]), 100),
             (json!([new("node.kubernetes.io/not-ready")]), 100),
             // The node has recovered in between.
-            (json!([new(UNREACHABLE)]), 300),
+            (json!([new(UNREACHABLE_TAINT)]), 300),
             (json!([new("other")]), 300),
         ] {
             let timers = update_timers(&pod, &node(taints.clone()), &earlier, now);

@@ -254,8 +254,9 @@ impl NodeLifecycleController {
 mod tests {
     use super::*;
     use crate::caches::{Caches, SharedCaches};
+    use api::well_known::FENCED_CONDITION;
     use fake_api::FakeApi;
-    use rules::{fencing::conditions::FENCED, nodes::LARGE_CLUSTER_NODES};
+    use rules::nodes::LARGE_CLUSTER_NODES;
     use serde_json::{Value, json};
 
     /// Returns a large cluster of agents. The node `n0` has a fenced pod, whose release is due after 12.1 s.
@@ -270,7 +271,7 @@ mod tests {
         }
         let terms = json!({ "stopAfterSeconds": 5, "killAfterSeconds": 10, "witnesses": [] });
         let pod = json!({ "spec": { "nodeName": "n0", "containers": [] }, "status": { "phase": "Running",
-            "conditions": [{ "type": FENCED, "status": "True", "message": terms.to_string() }] } });
+            "conditions": [{ "type": FENCED_CONDITION, "status": "True", "message": terms.to_string() }] } });
         api.put("/api/v1/namespaces/default/pods/fenced", pod);
         api.put("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n0", json!({ "spec": {} }));
         api

@@ -13,6 +13,7 @@ use crate::{
     node::eviction::add_disruption_target,
     sabotage::{self, Sabotage},
 };
+use api::well_known::OUT_OF_SERVICE_TAINT;
 use client::{Api, ObjectKey};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -25,8 +26,6 @@ use tokio::time::Instant;
 
 /// Time that pods of a deleted Node are kept: it may only be re-registered.
 const QUARANTINE: Duration = Duration::from_secs(40);
-/// Taint with which administrators declare that a node is shut down.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Reading all terminated pods is followed by a pause that is this many times as long.
 const PAUSE_FACTOR: u32 = 20;
@@ -94,7 +93,7 @@ fn all_terminated() -> ObjectKey {
 
 fn is_out_of_service(node: &Node) -> bool {
     let ready = crate::node::is_ready(node);
-    let is_declared = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
+    let is_declared = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE_TAINT);
     !ready && (is_declared || sabotage::is(Sabotage::UnreadyNodesOutOfService))
 }
 
@@ -234,7 +233,7 @@ mod tests {
             )
         };
         let healthy = node("True", "a");
-        let shut_down = node("Unknown", OUT_OF_SERVICE);
+        let shut_down = node("Unknown", OUT_OF_SERVICE_TAINT);
         for (has, node, expected) in [
             (json!({ "node": "n1" }), Some(&healthy), Decision::Keep),
             (json!({ "node": "n1" }), None, Decision::Orphaned),

@@ -2,11 +2,12 @@
 
 use super::zones::Eviction;
 use crate::common::objects::time;
+use api::well_known::NOT_READY_TAINT;
+use api::well_known::UNREACHABLE_TAINT;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use rules::{fencing::UNREACHABLE, placement::taints};
+use rules::placement::taints;
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Conditions that prevent the scheduling of new pods, with their taints.
 const PRESSURES: [(&str, &str); 4] = [
@@ -42,8 +43,8 @@ pub(crate) fn desired_taints(
     let found = taints(node).to_vec();
     let cause = match ready {
         "True" => None,
-        "False" => Some(NOT_READY),
-        _ => Some(UNREACHABLE),
+        "False" => Some(NOT_READY_TAINT),
+        _ => Some(UNREACHABLE_TAINT),
     };
     let evict = match eviction {
         Eviction::Suspended => false,
@@ -60,7 +61,7 @@ pub(crate) fn desired_taints(
     );
     // Unlike a taint with its own key, this one is also removed by the servers of earlier releases.
     if cause.is_none() && (is_agent_away || rules::nodes::is_stalled(node)) {
-        ours.push((NOT_READY, NO_SCHEDULE));
+        ours.push((NOT_READY_TAINT, NO_SCHEDULE));
     }
     if node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false) {
         ours.push((UNSCHEDULABLE, NO_SCHEDULE));
@@ -83,7 +84,7 @@ pub(crate) fn desired_taints(
 }
 
 pub(super) fn is_about_readiness(taint: &Taint) -> bool {
-    matches!(taint.key.as_str(), NOT_READY | UNREACHABLE)
+    matches!(taint.key.as_str(), NOT_READY_TAINT | UNREACHABLE_TAINT)
 }
 
 fn is_managed(taint: &Taint) -> bool {

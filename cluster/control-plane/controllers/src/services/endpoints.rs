@@ -13,6 +13,7 @@ use crate::{
         slices::selected_by,
     },
 };
+use api::well_known::HEADLESS_LABEL;
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
 use kube::api::{ObjectMeta, PostParams};
@@ -21,7 +22,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// Label with the controller that manages the Endpoints; with it they are not mirrored to EndpointSlices.
 const MANAGER_LABEL: &str = "endpoints.kubernetes.io/managed-by";
 const MANAGER: &str = "endpoint-controller";
-const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 /// Maximum number of addresses.
 const MAX_ADDRESSES: usize = 1000;
 /// Annotation of Endpoints that were truncated because of that limit.

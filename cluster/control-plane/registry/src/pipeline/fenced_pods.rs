@@ -3,10 +3,8 @@
 //! Such a pod would be removed at once, and replaced while it still runs on an isolated node.
 
 use api::json::Value;
+use api::well_known::FENCED_CONDITION;
 use api::writes::delete::DeleteOptions;
-
-/// Agents write this condition as `rules::fencing::conditions::FENCED`.
-const FENCED: &str = "trireme.io/Fenced";
 
 /// Returns options that leave the removal to the pod's agent or its release; `None` if `options` need no change.
 /// A client that names a grace period of 0 still forces the deletion.
@@ -14,7 +12,8 @@ pub(super) fn graceful_options(pod: &Value, options: &DeleteOptions) -> Option<D
     let is_immediate = options.grace_period_seconds.is_none()
         && pod["spec"]["terminationGracePeriodSeconds"].as_i64() == Some(0);
     let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-    let is_declaration = |condition: &Value| condition["type"] == FENCED && condition["status"] == "True";
+    let is_declaration =
+        |condition: &Value| condition["type"] == FENCED_CONDITION && condition["status"] == "True";
     (is_immediate && conditions.any(is_declaration))
         .then(|| DeleteOptions { grace_period_seconds: Some(1), ..options.clone() })
 }
@@ -32,7 +31,7 @@ mod tests {
             ("False", 0, None, None),
         ] {
             let pod = api::json::json!({"spec": {"terminationGracePeriodSeconds": in_spec},
-                "status": {"conditions": [{"type": FENCED, "status": status}]}});
+                "status": {"conditions": [{"type": FENCED_CONDITION, "status": status}]}});
             let options = DeleteOptions { grace_period_seconds: requested, ..DeleteOptions::default() };
             assert_eq!(
                 graceful_options(&pod, &options).and_then(|new| new.grace_period_seconds),

@@ -17,20 +17,22 @@ use crate::{
     },
 };
 use api::selector::{LabelSelector, Operator};
+use api::well_known::HOSTNAME_LABEL;
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 use std::sync::LazyLock;
 
-const HOSTNAME: &str = "kubernetes.io/hostname";
 const REQUIRED: &str = "DoNotSchedule";
 const SOFT: &str = "ScheduleAnyway";
 
 /// Constraints of pods that have none, unless the profile has others.
 static SYSTEM_DEFAULTS: LazyLock<[TopologySpreadConstraint; 2]> = LazyLock::new(|| {
-    [(HOSTNAME, 3), ("topology.kubernetes.io/zone", 5)].map(|(key, max_skew)| TopologySpreadConstraint {
-        topology_key: key.to_owned(),
-        max_skew,
-        when_unsatisfiable: SOFT.to_owned(),
-        ..TopologySpreadConstraint::default()
+    [(HOSTNAME_LABEL, 3), ("topology.kubernetes.io/zone", 5)].map(|(key, max_skew)| {
+        TopologySpreadConstraint {
+            topology_key: key.to_owned(),
+            max_skew,
+            when_unsatisfiable: SOFT.to_owned(),
+            ..TopologySpreadConstraint::default()
+        }
     })
 });
 
@@ -121,7 +123,7 @@ impl<'a> Spreading<'a, '_> {
         crowding: &mut [f64],
     ) {
         let topology = &constraint.topology;
-        let by_node = constraint.spec.topology_key == HOSTNAME;
+        let by_node = constraint.spec.topology_key == HOSTNAME_LABEL;
         let (counts, domains) = if by_node {
             let mut counts = vec![0; self.cluster.nodes.infos.len()];
             if let Some(query) = &constraint.query {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::well_known::ZONE_LABEL;
 use client::{Cache, Endpoints, Stream};
 use fencing::Witness;
 use futures::future::BoxFuture;
@@ -20,7 +21,6 @@ use super::transport::{MutualTls, NeighbourTransport};
 
 /// Default time without heartbeats after which the cluster considers a node unreachable.
 pub const MONITOR_GRACE: Duration = Duration::from_secs(5);
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Number of neighbours queried at once.
 const SAMPLE: usize = 8;
 /// Time for which the result of a query is reused.
@@ -187,7 +187,7 @@ impl client::Detour for Neighbours {
 fn neighbour(node: &Node, own_zone: Option<&String>) -> Option<Neighbour> {
     let address = rules::nodes::agent_address(node).filter(|_| rules::nodes::has_agent(node))?;
     let is_reachable =
-        !rules::placement::taints(node).iter().any(|taint| taint.key == rules::fencing::UNREACHABLE);
+        !rules::placement::taints(node).iter().any(|taint| taint.key == api::well_known::UNREACHABLE_TAINT);
     Some(Neighbour { address, is_reachable, shares_zone: zone(node) == own_zone })
 }
 

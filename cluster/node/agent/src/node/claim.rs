@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api::well_known::NODE_LEASE_NAMESPACE;
 use client::Api;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::pod::spec;
 
-const NAMESPACE: &str = "kube-node-lease";
 /// Annotation of the Lease: address of the machine that holds the name.
 const ADDRESS: &str = "trireme.io/address";
 /// Field manager of the Lease, as on Kubernetes.
@@ -101,7 +101,7 @@ impl NameClaim {
     }
 
     pub(super) fn leases(&self) -> Api<Lease> {
-        Api::namespaced(self.client.clone(), NAMESPACE)
+        Api::namespaced(self.client.clone(), NODE_LEASE_NAMESPACE)
     }
 
     /// Returns whether the Lease names this machine.
@@ -190,7 +190,7 @@ impl NameClaim {
         Lease {
             metadata: ObjectMeta {
                 name: Some(self.node_name.clone()),
-                namespace: Some(NAMESPACE.to_owned()),
+                namespace: Some(NODE_LEASE_NAMESPACE.to_owned()),
                 annotations: Some(BTreeMap::from([(ADDRESS.to_owned(), self.address.to_string())])),
                 ..ObjectMeta::default()
             },

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use api::well_known::ROOT_CA_CONFIG_MAP;
 use client::newer_kinds::ClusterTrustBundle;
 use client::{Api, Cache, Cacheable, ToJson, url_encode};
 use futures::stream::{BoxStream, SelectAll, StreamExt};
@@ -23,9 +24,6 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// ConfigMaps are watched this much longer than a pod needs them: the next pod of the namespace mostly refers to the
 /// same ones (each refers to the cluster's CA bundle), and need not wait for them.
 const KEEP_WATCHING: Duration = Duration::from_secs(30);
-
-/// ConfigMap that nearly every pod refers to.
-const ROOT_CA: &str = "kube-root-ca.crt";
 
 /// A server allows 1,000 requests on a connection. If watches used them all, the agent's other requests would wait for ever.
 const WATCHES_PER_CONNECTION: usize = 500;
@@ -152,7 +150,7 @@ impl Sources {
     /// new as it is.
     pub fn open(&self, namespace: &str, refs: BTreeSet<SourceRef>, is_new: bool) -> PodSources {
         let may_lag = |source: &SourceRef| {
-            let is_constant = matches!(source, SourceRef::ConfigMap(name) if name == ROOT_CA);
+            let is_constant = matches!(source, SourceRef::ConfigMap(name) if name == ROOT_CA_CONFIG_MAP);
             is_new
                 && !is_constant
                 && self.watched.lock().contains_key(&(namespace.to_owned(), source.clone()))

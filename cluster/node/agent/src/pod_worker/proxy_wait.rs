@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::well_known::PROXY_WAIT_PATH;
 use base::Backoff;
 use client::Cache;
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -17,7 +18,6 @@ use super::connections::has_clients;
 use crate::common::blocking;
 use crate::pod::spec;
 
-const PATH: &str = "/trireme/v1/proxies/wait";
 /// Limit of the API server.
 const MAX_SERVICES: usize = 32;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -83,7 +83,8 @@ impl ProxyWaiter {
                 "namespace": spec::namespace(pod), "name": spec::name(pod), "uid": spec::uid(pod),
                 "services": services, "timeoutMs": timeout.as_millis() as u64,
             });
-            let request = http::Request::post(PATH).header(http::header::CONTENT_TYPE, "application/json");
+            let request =
+                http::Request::post(PROXY_WAIT_PATH).header(http::header::CONTENT_TYPE, "application/json");
             let request = request.body(body.to_string().into_bytes()).expect("constant path and header");
             match self.client.request(request).await {
                 Ok(response) => return response,

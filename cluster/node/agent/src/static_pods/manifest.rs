@@ -4,6 +4,7 @@ use std::path::Path;
 
 use api::admission::node_restriction;
 use api::json::{Value, json};
+use api::well_known::{CONFIG_SOURCE_ANNOTATION, MIRROR_ANNOTATION};
 use api::writes::codec::FieldValidation;
 use api::writes::steps;
 use api::{Ctx, ResourceSet, Status, User};
@@ -13,9 +14,6 @@ use sha2::{Digest, Sha256};
 
 /// Annotation with the hash of the manifest. It changes with the file.
 pub const HASH: &str = "kubernetes.io/config.hash";
-/// Annotation of the mirror pod with the same hash, to detect mirrors of an older manifest.
-pub const MIRROR: &str = "kubernetes.io/config.mirror";
-const SOURCE: &str = "kubernetes.io/config.source";
 const SEEN: &str = "kubernetes.io/config.seen";
 
 /// Error of a static pod manifest.
@@ -63,7 +61,9 @@ pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Po
     object["metadata"]["name"] = json!(name);
     object["metadata"]["namespace"] = json!(namespace);
     object["spec"]["nodeName"] = json!(node);
-    for (key, value) in [(HASH, uid.clone()), (SOURCE, "file".to_owned()), (SEEN, now.to_string())] {
+    for (key, value) in
+        [(HASH, uid.clone()), (CONFIG_SOURCE_ANNOTATION, "file".to_owned()), (SEEN, now.to_string())]
+    {
         object["metadata"]["annotations"][key] = json!(value);
     }
     steps::default(resource, &mut object);
@@ -121,7 +121,7 @@ fn tolerate_no_execute(pod: &mut Pod) {
 pub fn mirror(pod: &Pod, node: &str, node_uid: &str) -> Pod {
     let mut mirror = Pod { status: None, ..pod.clone() };
     let hash = manifest_hash(pod).unwrap_or_default().to_owned();
-    mirror.metadata.annotations.get_or_insert_default().insert(MIRROR.to_owned(), hash);
+    mirror.metadata.annotations.get_or_insert_default().insert(MIRROR_ANNOTATION.to_owned(), hash);
     mirror.metadata.uid = None;
     mirror.metadata.creation_timestamp = None;
     mirror.metadata.generation = None;
@@ -139,7 +139,7 @@ pub fn manifest_hash(pod: &Pod) -> Option<&str> {
 
 /// Hash of the manifest from which a mirror pod was created; `None` if `pod` is not a mirror pod.
 pub fn mirrored_hash(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(MIRROR).map(String::as_str)
+    pod.metadata.annotations.as_ref()?.get(MIRROR_ANNOTATION).map(String::as_str)
 }
 
 #[cfg(test)]

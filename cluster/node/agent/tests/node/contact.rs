@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use agent::Timings;
 use api::meta::{HEARTBEAT_ONLY_HEADER, RENEWED_BY_HEARTBEATS};
+use api::well_known::FENCED_CONDITION;
 use axum::body::Body;
 use client::Route;
 use fake_api::FakeApi;
 use futures::StreamExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rules::fencing::conditions::{FENCED, REQUESTED};
+use rules::fencing::conditions::REQUESTED;
 use rules::heartbeats::{Answer, MEDIA_TYPE};
 use runtime::ContainerState;
 use rustix::process::{Pid, Signal, kill_process};
@@ -88,7 +89,7 @@ async fn fence(node: &Node, path: &str) -> Value {
     let limits = json!({"stopAfterSeconds": 4, "killAfterSeconds": 10});
     let request = json!({"type": REQUESTED, "status": "True", "message": limits.to_string()});
     node.api.edit(path, |pod| pod["status"]["conditions"].as_array_mut().unwrap().push(request));
-    node.api.wait(path, |pod| pod.is_some_and(|pod| is_true(pod, FENCED))).await.unwrap()
+    node.api.wait(path, |pod| pod.is_some_and(|pod| is_true(pod, FENCED_CONDITION))).await.unwrap()
 }
 
 /// Returns whether the container of this pod still runs.

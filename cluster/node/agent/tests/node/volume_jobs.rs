@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use ::volumes::settings::{AFTER_HOOK, BEFORE_HOOK, MAX_PAUSE};
+use api::annotations::{AFTER_BACKUP, BACKUP_MAX_PAUSE, BEFORE_BACKUP};
 use serde_json::{Value, json};
 use test_support::wait::{check, until_async};
 
@@ -61,9 +61,11 @@ async fn the_after_hook_runs_after_each_kind_of_failure() {
     let (mut node, dir, pod) = start("hooks").await;
     node.api.intercept(|request| request.path.starts_with(::volumes::protocol::RELAY).then(|| Ok(json!([]))));
     let backup = json!({"backup": {"repository": {"server": "s", "name": "v"}}});
-    for (key, value, reason) in [(BEFORE_HOOK, "exit 7", "exit code 7"), (MAX_PAUSE, "1ns", MAX_PAUSE)] {
+    for (key, value, reason) in
+        [(BEFORE_BACKUP, "exit 7", "exit code 7"), (BACKUP_MAX_PAUSE, "1ns", BACKUP_MAX_PAUSE)]
+    {
         node.api.edit(&pod, |pod| {
-            pod["metadata"]["annotations"] = json!({key: value, AFTER_HOOK: "echo > /v/after"})
+            pod["metadata"]["annotations"] = json!({key: value, AFTER_BACKUP: "echo > /v/after"})
         });
         until_async("the agent has the annotation", async || {
             ask(&node, "GET", "/pods", true).await.1.contains(key)

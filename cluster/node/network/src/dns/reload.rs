@@ -4,9 +4,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use api::well_known::SYSTEM_NAMESPACE;
 use base::atomic_file::{self, Durability, FileMode};
 use client::{Api, Cache};
-use corefile::{CONFIG_MAPS, Corefile, NAMESPACE};
+use corefile::{CONFIG_MAPS, Corefile};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use prometheus::IntCounter;
@@ -34,7 +35,7 @@ pub fn follow_corefile(
     });
     let (valid, receiver) = watch::channel(seen.clone());
     let caches = CONFIG_MAPS.map(|(name, _)| {
-        let builder = Cache::builder(Api::namespaced(client.clone(), NAMESPACE));
+        let builder = Cache::builder(Api::namespaced(client.clone(), SYSTEM_NAMESPACE));
         builder.named(name).consistent().start()
     });
     let reloader = Reloader { caches, path, failures, seen, valid };
@@ -60,7 +61,7 @@ impl Reloader {
         loop {
             let maps = self.caches.iter().zip(CONFIG_MAPS);
             let data: Data = maps
-                .filter_map(|(cache, (name, dir))| Some(files(dir, &*cache.get(NAMESPACE, name)?)))
+                .filter_map(|(cache, (name, dir))| Some(files(dir, &*cache.get(SYSTEM_NAMESPACE, name)?)))
                 .flatten()
                 .collect();
             if data != self.seen {

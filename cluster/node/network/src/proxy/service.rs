@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use api::well_known::HEADLESS_LABEL;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -28,8 +29,6 @@ const MAX_READ_ENDPOINTS: usize = 2 * MAX_COST;
 const FRONTEND_COST: usize = 10;
 /// Label of Services that another proxy implements.
 pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
-/// Label of EndpointSlices that are for DNS only. On a Service it has no effect.
-const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// Address, protocol and port of a Service. An unspecified address stands for all of the node in its family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use api::well_known::ZONE_LABEL;
 use client::{Cache, ObjectKey};
 use futures::{FutureExt, StreamExt};
 use ipnet::IpNet;
@@ -26,8 +27,6 @@ use crate::proxy::{
 use crate::services::health::{HealthServer, service_check};
 use crate::services::reserved::depends_on_reserved;
 use crate::services::service_routes::ServiceRoutes;
-
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Keeps the service proxy in sync with the Services.
 pub struct ProxyController {

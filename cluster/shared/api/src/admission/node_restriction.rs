@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use crate::json::{Map, Value};
 use crate::pods::references;
+use crate::well_known::MIRROR_ANNOTATION;
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
 /// Labels in Kubernetes' domains that a node may set on itself.
@@ -35,9 +35,9 @@ const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 pub fn create_pod(node: &str, uid: &str, pod: &Value) -> Result<(), String> {
     let metadata = &pod["metadata"];
     let spec = &pod["spec"];
-    if !metadata["annotations"][MIRROR].is_string() {
+    if !metadata["annotations"][MIRROR_ANNOTATION].is_string() {
         return Err(format!(
-            "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
+            "pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
     let only = |what: &str| Err(format!("node {node:?} can only create pods with {what}"));
@@ -396,7 +396,7 @@ mod tests {
     fn mirror() -> Value {
         json!({
             "metadata": {
-                "annotations": {MIRROR: "x"},
+                "annotations": {MIRROR_ANNOTATION: "x"},
                 "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u", "controller": true}],
             },
             "spec": {"nodeName": "n1", "containers": [{"name": "a"}], "volumes": [{"name": "h", "hostPath": {}}]},

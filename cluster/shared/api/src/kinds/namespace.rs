@@ -7,6 +7,7 @@ use crate::context::Ctx;
 use crate::field::FieldError;
 use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
+use crate::well_known::NAMESPACE_NAME_LABEL;
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::json::{copy, items, set, set_text, text, texts};
@@ -26,16 +27,13 @@ pub const NAMESPACE: Builtin = Builtin::new("", "v1", "Namespace", "namespaces",
 const NAMESPACE_COLUMNS: &[Col] =
     &[("Name", "string", "name", 0), ("Status", "string", "", 0), ("Age", "string", "", 0)];
 
-/// Label with the namespace's name.
-const NAME_LABEL: &str = "kubernetes.io/metadata.name";
-
 struct Namespace;
 
 impl Strategy for Namespace {
     fn default(&self, _r: &Resource, object: &mut Value) {
         let name = meta::name(object).to_owned();
         if !name.is_empty() {
-            crate::json::ensure(object, "metadata.labels").insert(NAME_LABEL.into(), name.into());
+            crate::json::ensure(object, "metadata.labels").insert(NAMESPACE_NAME_LABEL.into(), name.into());
         }
     }
 

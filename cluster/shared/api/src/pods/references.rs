@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use crate::json::Value;
-
-const MIRROR: &str = "kubernetes.io/config.mirror";
+use crate::well_known::MIRROR_ANNOTATION;
 
 /// Names of objects in the pod's namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +31,7 @@ const SECRETS: [(&str, &str); 8] = [
 
 /// Returns whether this is the mirror of a static pod. It gives its node no access to other objects.
 pub fn is_mirror(pod: &Value) -> bool {
-    pod["metadata"]["annotations"][MIRROR].is_string()
+    pod["metadata"]["annotations"][MIRROR_ANNOTATION].is_string()
 }
 
 /// Returns the references in the pod's spec, and the claims generated for it.

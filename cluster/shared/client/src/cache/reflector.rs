@@ -2,6 +2,7 @@
 
 use crate::lenient::{self, Event};
 use api::json::reader;
+use api::well_known::EARLY_BOOKMARK_HEADER;
 use base::Backoff;
 use futures::{AsyncBufReadExt, StreamExt};
 use kube::{
@@ -21,9 +22,6 @@ const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::
 const IDLE_LIMIT: Duration = WATCH_TIMEOUT.longest().saturating_add(Duration::from_secs(5));
 /// Annotation of the bookmark that ends the initial events of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
-
-/// Request header of a watch: the server sends a bookmark as soon as the watch has caught up, and not only after seconds.
-pub const EARLY_BOOKMARK_HEADER: &str = "trireme-early-bookmark";
 
 /// Part of the message with which servers refuse a revision that they have not reached.
 const TOO_LARGE: &str = "Too large resource version";

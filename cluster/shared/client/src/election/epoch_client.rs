@@ -1,13 +1,11 @@
 //! API client of a leader, whose writes carry its epoch.
 
 use crate::{Leadership, in_process};
+use api::well_known::EPOCH_HEADER;
 use http::{HeaderName, HeaderValue, Method, Request};
 use kube::client::Body;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tower::service_fn;
-
-/// Request header with the lease and the epoch of a write: `NAMESPACE/NAME/EPOCH`, the epoch percent-encoded.
-pub const EPOCH_HEADER: &str = "trireme-fence";
 
 /// Returns a client whose writes are refused once `leadership` has ended.
 pub fn with_epoch(client: &kube::Client, leadership: &Leadership) -> kube::Client {

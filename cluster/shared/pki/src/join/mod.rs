@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::well_known::MEMBERS_PATH;
 use base::Backoff;
 use serde_json::{Value, json};
 
@@ -19,7 +20,6 @@ use super::token::JoinToken;
 /// Maximum time to wait for a server that responds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(200), Duration::from_secs(3));
-const MEMBERS: &str = "/trireme/v1/members";
 /// Part of the store's error message for a member that is still catching up. The response has no other indication of
 /// it.
 const CATCHING_UP: &str = "is not caught up yet";
@@ -85,13 +85,13 @@ pub async fn join_member(
     let tls = Arc::new(pki.client_tls(&identity)?);
     let member = |learner: bool| json!({"id": id, "addr": addr, "learner": learner});
     loop {
-        match post_to_any(urls, &tls, None, MEMBERS, &member(learner)).await {
+        match post_to_any(urls, &tls, None, MEMBERS_PATH, &member(learner)).await {
             Err(error) if !learner && error.is_catching_up() => {}
             response => return response.map(drop),
         }
         // Adding a learner succeeds at once if the cluster can reach it. In that case it only needs more time to
         // catch up.
-        post_to_any(urls, &tls, None, MEMBERS, &member(true)).await?;
+        post_to_any(urls, &tls, None, MEMBERS_PATH, &member(true)).await?;
         tracing::info!("this server is still catching up with the cluster");
     }
 }

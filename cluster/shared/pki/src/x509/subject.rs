@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::User;
+use api::well_known::CREDENTIAL_ID_EXTRA;
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::der_parser::{Oid, oid};
@@ -51,8 +52,6 @@ impl Subject {
 
 /// Attribute of a subject with the user's UID, as Kubernetes defines it.
 const UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
-/// Extra attribute of a user: the credential that authenticated the request.
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 /// Returns the UID in a subject; empty if there is none.
 fn uid_of(name: &X509Name<'_>) -> Result<String, Ambiguous> {
@@ -81,7 +80,7 @@ pub fn user_of_certificate(certificate: &CertificateDer<'_>) -> Option<User> {
         .inspect_err(|why| tracing::warn!("client certificate rejected: {why}"))
         .ok()?;
     let id = format!("X509SHA256={}", hex::encode(Sha256::digest(certificate)));
-    let extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![id])]);
+    let extra = BTreeMap::from([(CREDENTIAL_ID_EXTRA.to_owned(), vec![id])]);
     let user =
         User { name: subject.common_name, uid, groups: subject.organizations, extra, controller: None };
     Some(user).filter(|user| !user.name.is_empty())

@@ -2,6 +2,7 @@
 //!
 //! They are in the status, which tenants cannot write. While a condition is true, its message is JSON. Otherwise it says why not.
 
+use api::well_known::FENCED_CONDITION;
 use fencing::{Limits, Terms};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -9,8 +10,6 @@ use serde_json::{Value, json};
 
 /// Type of the condition with which the servers ask a node to fence the pod.
 pub const REQUESTED: &str = "trireme.io/FencingRequested";
-/// Type of the condition with which a node declares that it fences the pod.
-pub const FENCED: &str = "trireme.io/Fenced";
 
 /// Why a node does not fence a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +67,7 @@ fn message_if_true<'p>(pod: &'p Pod, kind: &str) -> Option<&'p str> {
 
 /// Returns whether the pod has a declaration, or may get one from a write that is under way.
 pub fn may_be_declared(pod: &Pod) -> bool {
-    message_if_true(pod, REQUESTED).or(message_if_true(pod, FENCED)).is_some()
+    message_if_true(pod, REQUESTED).or(message_if_true(pod, FENCED_CONDITION)).is_some()
 }
 
 /// Returns the limits with which the servers ask for the pod to be fenced.
@@ -78,12 +77,12 @@ pub fn requested(pod: &Pod) -> Option<Limits> {
 
 /// Returns the terms that the pod's node has declared. An unreadable declaration releases nothing, and the node replaces it.
 pub fn declared(pod: &Pod) -> Option<Terms> {
-    serde_json::from_str(message_if_true(pod, FENCED)?).ok()
+    serde_json::from_str(message_if_true(pod, FENCED_CONDITION)?).ok()
 }
 
 /// Returns whether the pod has this declaration or withdrawal.
 pub fn shows(pod: &Pod, declaration: Result<&Terms, Unfenced>) -> bool {
-    match (declaration, find(pod, FENCED)) {
+    match (declaration, find(pod, FENCED_CONDITION)) {
         (Ok(terms), _) => declared(pod).as_ref() == Some(terms),
         (Err(cause), Some(found)) => {
             found.status == "False" && found.reason.as_deref() == Some(cause.reason())
@@ -105,7 +104,7 @@ pub fn declaration_patch(pod: &Pod, declaration: Result<&Terms, Unfenced>, now: 
         }
         Err(cause) => ("False", cause.reason(), format!("{} (revision {version}).", cause.explanation())),
     };
-    patch(pod, condition(FENCED, status, reason, message), now)
+    patch(pod, condition(FENCED_CONDITION, status, reason, message), now)
 }
 
 /// Returns a condition without a time.

@@ -4,6 +4,8 @@ pub mod conditions;
 
 use std::{sync::Arc, time::Duration};
 
+use api::annotations::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING};
+use api::well_known::UNREACHABLE_TAINT;
 use base::Version;
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint,
@@ -15,14 +17,6 @@ use crate::{
     volumes::claims_of,
 };
 
-/// Taint of a node that sends no heartbeats.
-pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Annotation of a pod or a namespace: `true` asks for fencing, `false` declines it.
-pub const FENCING: &str = "trireme.io/fencing";
-/// Annotation of the namespace `kube-system`: the default of `--fence-by-default`. Clusters from before release 0.4 lack it.
-pub const FENCE_BY_DEFAULT: &str = "trireme.io/fence-by-default";
-/// Annotation of the namespace `kube-system`: a pod's own toleration asks for fencing. Clusters from before release 0.5 lack it.
-pub const FENCE_BY_TOLERATION: &str = "trireme.io/fence-by-toleration";
 /// Time that containers get after a preStop hook or other containers have used up the grace period.
 const GRACE_EXTENSION: Duration = Duration::from_secs(2);
 /// Access modes of volumes that only one node, or one pod, may use at a time.
@@ -106,7 +100,7 @@ pub fn stop_duration(pod: &Pod) -> Duration {
 }
 
 fn unreachable_taint() -> Taint {
-    Taint { key: UNREACHABLE.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() }
+    Taint { key: UNREACHABLE_TAINT.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() }
 }
 
 /// Returns whether the spec has a toleration for an unreachable node.
@@ -236,13 +230,16 @@ mod tests {
         for (tolerations, expected) in [
             (json!([]), Some(0)),
             (json!([tolerates("node.kubernetes.io/not-ready", json!(9))]), Some(0)),
-            (json!([tolerates(UNREACHABLE, json!(5))]), Some(5)),
-            (json!([tolerates(UNREACHABLE, json!(-1))]), Some(0)),
-            (json!([tolerates(UNREACHABLE, Value::Null)]), None),
+            (json!([tolerates(UNREACHABLE_TAINT, json!(5))]), Some(5)),
+            (json!([tolerates(UNREACHABLE_TAINT, json!(-1))]), Some(0)),
+            (json!([tolerates(UNREACHABLE_TAINT, Value::Null)]), None),
             // The first one counts.
-            (json!([tolerates(UNREACHABLE, json!(3600)), tolerates(UNREACHABLE, json!(30))]), Some(3600)),
-            (json!([{ "operator": "Exists" }, tolerates(UNREACHABLE, json!(30))]), None),
-            (json!([tolerates(UNREACHABLE, json!(300)), { "operator": "Exists" }]), Some(300)),
+            (
+                json!([tolerates(UNREACHABLE_TAINT, json!(3600)), tolerates(UNREACHABLE_TAINT, json!(30))]),
+                Some(3600),
+            ),
+            (json!([{ "operator": "Exists" }, tolerates(UNREACHABLE_TAINT, json!(30))]), None),
+            (json!([tolerates(UNREACHABLE_TAINT, json!(300)), { "operator": "Exists" }]), Some(300)),
         ] {
             let pod: Pod = from_json(json!({ "spec": { "containers": [], "tolerations": tolerations } }));
             assert_eq!(unreachable_toleration(&pod).map(|d| d.as_secs()), expected, "{tolerations}");

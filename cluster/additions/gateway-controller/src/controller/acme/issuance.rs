@@ -1,10 +1,9 @@
 //! Orders one certificate, and stores it in its Secret.
 
 use super::server::Failure;
-use crate::plan::{
-    CERTIFICATE_KEY, Order, PRIVATE_KEY,
-    acme::{KEY, issuer_label, issuer_of},
-};
+use crate::plan::acme::{issuer_label, issuer_of};
+use crate::plan::{CERTIFICATE_KEY, Order, PRIVATE_KEY};
+use api::annotations::ACME;
 use client::Api;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, NewOrder, OrderStatus,
@@ -78,7 +77,7 @@ pub async fn store(order: &Order, secrets: &Api<Secret>, issued: Option<Issued>)
     let exists = stored.is_some();
     let mut secret = stored.unwrap_or_else(new);
     secret.metadata.name = Some(order.secret.clone());
-    secret.metadata.labels.get_or_insert_default().insert(KEY.into(), issuer_label(&order.directory));
+    secret.metadata.labels.get_or_insert_default().insert(ACME.into(), issuer_label(&order.directory));
     secret
         .data
         .get_or_insert_default()

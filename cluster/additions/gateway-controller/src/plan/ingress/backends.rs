@@ -8,6 +8,7 @@ use crate::plan::{
     builder::{self, Builder},
     objects::{Cluster, Lookup, annotation, name, namespace},
 };
+use api::annotations::ALLOW_EXTERNAL_NAME_FROM;
 use gateway::config::is_outside;
 use ipnet::IpNet;
 use k8s_openapi::api::{
@@ -16,9 +17,6 @@ use k8s_openapi::api::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::{cell::Cell, sync::Arc};
-
-/// Annotation of a Service: the namespaces whose Ingresses may use it through a Service of type ExternalName, or `*`.
-const ALLOWED_NAMESPACES: &str = "trireme.io/allow-external-name-from";
 
 pub struct Backends<'a> {
     pub lookup: &'a dyn Lookup,
@@ -100,14 +98,14 @@ impl Backends<'_> {
         let Some(target) = target.filter(|_| !self.allows_other_namespaces) else {
             return Ok(if self.allows_other_namespaces { &[] } else { &self.cluster.networks });
         };
-        let mut allowed = list(annotation(&target.metadata, ALLOWED_NAMESPACES).unwrap_or_default());
+        let mut allowed = list(annotation(&target.metadata, ALLOW_EXTERNAL_NAME_FROM).unwrap_or_default());
         let namespace = namespace(&target.metadata);
         let name = name(&target.metadata);
         if namespace == from || allowed.any(|allowed| allowed == "*" || allowed == from) {
             return Ok(&[]);
         }
         Err(format!(
-            "it leads to another namespace. Allow that with: kubectl -n {namespace} annotate service {name} {ALLOWED_NAMESPACES}={from}"
+            "it leads to another namespace. Allow that with: kubectl -n {namespace} annotate service {name} {ALLOW_EXTERNAL_NAME_FROM}={from}"
         ))
     }
 

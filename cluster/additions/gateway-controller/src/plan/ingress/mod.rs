@@ -26,6 +26,6 @@ mod table;
 mod unsupported;
 
 pub use annotations::{Effect, Missing, Verdict};
-pub use proxies::{NAMESPACE, class_name, has_parameters, plan, served};
+pub use proxies::{class_name, has_parameters, plan, served};
 pub use settings::read_class;
 pub use table::{Input, convert};

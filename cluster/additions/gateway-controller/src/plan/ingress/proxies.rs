@@ -6,13 +6,13 @@ use super::{
     settings::read_class,
     table::{self, Input, Outcome},
 };
-use crate::plan::{
-    acme,
-    objects::{CONTROLLER, Lookup, Snapshot, annotation, name, precedence},
-    output::{Plan, WARNINGS, Warning},
-    references::values,
-    workload::{Workload, is_managed, name_for},
-};
+use crate::plan::acme;
+use crate::plan::objects::{Lookup, Snapshot, annotation, name, precedence};
+use crate::plan::output::{Plan, WARNINGS, Warning};
+use crate::plan::references::values;
+use crate::plan::workload::{Workload, is_managed, name_for};
+use api::well_known::BUILT_IN_GATEWAY;
+use api::well_known::{INGRESS_CLASS_ANNOTATION, SYSTEM_NAMESPACE};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressTLS};
 use kube::Resource;
 use serde_json::{Value, json};
@@ -22,18 +22,15 @@ use std::{
     sync::Arc,
 };
 
-/// Namespace of the proxies.
-pub const NAMESPACE: &str = "kube-system";
 /// A Service without an address is reported when it is older than this.
 const ADDRESS_SECONDS: i64 = 5;
 /// The same for a Deployment without an available pod.
 const START_SECONDS: i64 = 30;
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 fn own_classes(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<IngressClass>> {
     snapshot.ingress_classes.iter().filter(|class| {
-        class.spec.as_ref().is_some_and(|spec| spec.controller.as_deref() == Some(CONTROLLER))
+        class.spec.as_ref().is_some_and(|spec| spec.controller.as_deref() == Some(BUILT_IN_GATEWAY))
             && class.metadata.deletion_timestamp.is_none()
     })
 }
@@ -52,7 +49,7 @@ fn of_class<'a>(snapshot: &'a Snapshot, class: &'a IngressClass) -> impl Iterato
 
 pub fn class_name(ingress: &Ingress) -> Option<&str> {
     let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    field.or(annotation(&ingress.metadata, CLASS_ANNOTATION))
+    field.or(annotation(&ingress.metadata, INGRESS_CLASS_ANNOTATION))
 }
 
 pub fn served(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Ingress>> {
@@ -67,7 +64,7 @@ pub fn has_parameters(snapshot: &Snapshot) -> bool {
 fn settings(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warning>) -> Class {
     let mut warn =
         |reason, message| warnings.push(Warning { object: class.object_ref(&()), reason, message });
-    let defaults = || read_class(&BTreeMap::new(), NAMESPACE, lookup).0;
+    let defaults = || read_class(&BTreeMap::new(), SYSTEM_NAMESPACE, lookup).0;
     let Some(given) = class.spec.as_ref().and_then(|spec| spec.parameters.as_ref()) else {
         return defaults();
     };
@@ -75,7 +72,7 @@ fn settings(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warnin
         warn("FieldIgnored", "spec.parameters has no effect: it must name a ConfigMap".into());
         return defaults();
     }
-    let namespace = given.namespace.as_deref().unwrap_or(NAMESPACE);
+    let namespace = given.namespace.as_deref().unwrap_or(SYSTEM_NAMESPACE);
     let name = &given.name;
     let map = lookup.config_map(namespace, name);
     match map.as_deref().ok_or("it does not exist".to_owned()).and_then(values) {
@@ -118,9 +115,11 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
         let mut ingresses: Vec<_> = of_class(snapshot, class).collect();
         if ingresses.is_empty() {
             // The Service stays: DNS records point to its address.
-            if lookup.deployment(NAMESPACE, &proxy).is_some_and(|deployment| is_managed(&deployment.metadata))
+            if lookup
+                .deployment(SYSTEM_NAMESPACE, &proxy)
+                .is_some_and(|deployment| is_managed(&deployment.metadata))
             {
-                plan.remove(NAMESPACE, proxy, false);
+                plan.remove(SYSTEM_NAMESPACE, proxy, false);
             }
             continue;
         }
@@ -147,13 +146,15 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
         plan.owners.insert(proxy.clone(), config.owners.clone().into());
         let outcomes = || ingresses.iter().zip(&outcomes);
         plan.warnings.extend(outcomes().flat_map(|(ingress, outcome)| warnings(ingress, outcome, &settings)));
-        let mut workload = Workload::new(NAMESPACE, proxy, class.owner_ref(&()).unwrap_or_default(), config);
+        let mut workload =
+            Workload::new(SYSTEM_NAMESPACE, proxy, class.owner_ref(&()).unwrap_or_default(), config);
         (workload.ports, workload.is_critical) = ([(80, false), (443, false)].into(), true);
         let (addresses, pending) = workload.observe(snapshot, lookup);
         let requests = outcomes().flat_map(|(ingress, outcome)| acme_requests(ingress, outcome)).collect();
         acme::plan(requests, &mut workload, pending.is_none(), (snapshot, lookup), plan);
-        let created =
-            lookup.service(NAMESPACE, &workload.name).and_then(|service| precedence(&service.metadata).0);
+        let created = lookup
+            .service(SYSTEM_NAMESPACE, &workload.name)
+            .and_then(|service| precedence(&service.metadata).0);
         let is_new = created.is_none_or(|time| snapshot.now.duration_since(time).as_secs() < ADDRESS_SECONDS);
         plan.is_provisional |= is_new && addresses.is_empty();
         let pending = pending.filter(|p| p.reason == "NoResources" || (p.reason != "Pending" && !is_new));
@@ -174,7 +175,7 @@ fn plan_statuses(
     (snapshot, lookup): (&Snapshot, &dyn Lookup),
     plan: &mut Plan,
 ) {
-    let deployment = lookup.deployment(NAMESPACE, proxy);
+    let deployment = lookup.deployment(SYSTEM_NAMESPACE, proxy);
     let available = deployment.as_ref().and_then(|deployment| deployment.status.as_ref()?.available_replicas);
     let created = deployment.and_then(|deployment| precedence(&deployment.metadata).0);
     let is_starting = created.is_none_or(|time| snapshot.now.duration_since(time).as_secs() < START_SECONDS);
@@ -186,7 +187,7 @@ fn plan_statuses(
             plan.is_provisional = true;
         } else {
             let message = format!(
-                "The Ingress has no address, because Deployment {NAMESPACE}/{proxy} has no available pod"
+                "The Ingress has no address, because Deployment {SYSTEM_NAMESPACE}/{proxy} has no available pod"
             );
             plan.warnings.push(warning(ingress, "ProxyUnavailable", message));
         }

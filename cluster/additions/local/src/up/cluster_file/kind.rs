@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use anyhow::{Context, Result, bail};
+use api::well_known::CONTROL_PLANE_LABEL;
 use base::config_file;
 use ipnet::IpNet;
 use regex::Regex;
@@ -57,7 +58,6 @@ const NODE_PATHS: [&str; 7] = [
     "/var/lib/kubelet",
     "/var/local-path-provisioner",
 ];
-const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
 struct Translation<'a> {
     file: ClusterFile,

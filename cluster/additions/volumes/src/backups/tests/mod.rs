@@ -7,12 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use api::well_known::TRANSFER_ANNOTATION;
 use backup::Schedule;
 use bytes::Bytes;
 use fake_api::FakeApi;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
-use rules::volume_transfer::{BackupRef, Phase, Source, TRANSFER, Transfer};
+use rules::volume_transfer::{BackupRef, Phase, Source, Transfer};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -23,10 +24,11 @@ use super::runs::{attempt, deletion, marks, owner};
 use super::site::{Membership, Site};
 use super::{Relay, Worker, catalog, scan, scheduler};
 use crate::error::VolumeError;
-use crate::kinds::{Backup, BackupFailure, Damage, REQUEST, Record};
+use crate::kinds::{Backup, BackupFailure, Damage, Record};
 use crate::protocol::relay_path;
-use crate::settings::BACKUP;
 use crate::testing;
+use api::annotations::BACKUP;
+use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 const VOLUME: &str = "/api/v1/persistentvolumes/v";
 
@@ -45,7 +47,7 @@ fn volume(transfer: Option<Phase>) -> Value {
             Source::Backup(BackupRef { server: "old".into(), repository: "v".into(), snapshot: id("1") });
         let transfer =
             Transfer { volume: "v".into(), source, phase, to_node: Some("n2".into()), ..Transfer::default() };
-        volume["metadata"]["annotations"][TRANSFER] = transfer.encode().into();
+        volume["metadata"]["annotations"][TRANSFER_ANNOTATION] = transfer.encode().into();
     }
     volume
 }
@@ -338,7 +340,9 @@ async fn a_request_ends_with_a_backup_or_a_failure() {
     server.create_repository().await;
     let site = &server.site;
     for (request, fails) in [("a", false), ("b", true)] {
-        server.api.edit(VOLUME, |volume| volume["metadata"]["annotations"][REQUEST] = request.into());
+        server.api.edit(VOLUME, |volume| {
+            volume["metadata"]["annotations"][BACKUP_REQUEST_ANNOTATION] = request.into()
+        });
         let volume = site.volume("v").await.unwrap().unwrap();
         let seen = site.records.read("v").await.unwrap();
         attempt::run(site, &volume, &seen).await.unwrap();

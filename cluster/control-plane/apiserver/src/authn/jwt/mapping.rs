@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use api::cel::Expression;
 use api::json::{Map, Value, json};
+use api::well_known::CREDENTIAL_ID_EXTRA;
 
 use super::compile::{AttributeSource, CompiledClaims, Rule};
 use api::User;
-
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 impl CompiledClaims {
     /// Returns the user; the error gives the missing claim or the failed validation rule.
@@ -69,7 +68,7 @@ impl CompiledClaims {
     fn extras(&self, claims: &Map, claims_value: &Value) -> Result<BTreeMap<String, Vec<String>>, String> {
         let mut extra = BTreeMap::new();
         if let Some(id) = claims.get("jti").and_then(Value::as_str).filter(|id| !id.is_empty()) {
-            extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
+            extra.insert(CREDENTIAL_ID_EXTRA.to_owned(), vec![format!("JTI={id}")]);
         }
         for (key, expression) in &self.extra {
             let values = evaluate_strings(expression, claims_value).map_err(|why| {

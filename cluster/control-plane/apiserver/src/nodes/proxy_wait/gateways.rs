@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::json::{flag, items, text};
+use api::well_known::{BUILT_IN_GATEWAY, SYSTEM_NAMESPACE};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
@@ -21,10 +22,6 @@ use super::slices::SLICES;
 use crate::nodes::{Agents, Endpoint, ProxyName, pod_target};
 use crate::reply::BoxError;
 
-/// Label of the Service of a gateway, and so of its slices.
-const GATEWAY_LABEL: &str = "trireme.io/gateway";
-/// Namespace of the gateways of IngressClasses.
-const INGRESS_NAMESPACE: &str = "kube-system";
 const REFERENCE_GRANTS: &str = "/gateway.networking.k8s.io/referencegrants/";
 const ADMIN_PORT: &str = "10254";
 /// Most gateway pods for one wait, and most namespaces with them.
@@ -62,7 +59,7 @@ pub(super) fn gateway_pods(view: &View, namespace: &str) -> Vec<(String, Endpoin
         let grant = grant.parse_value().unwrap_or_default();
         granted.extend(items(&grant, "spec.from").iter().map(|from| text(from, "namespace").to_owned()));
     }
-    let own = BTreeSet::from([INGRESS_NAMESPACE, namespace]);
+    let own = BTreeSet::from([SYSTEM_NAMESPACE, namespace]);
     let others = granted.iter().map(String::as_str).filter(|other| !own.contains(other));
     let namespaces = own.iter().copied().chain(others).take(MAX_NAMESPACES);
     let pods = namespaces.flat_map(|namespace| {
@@ -78,7 +75,7 @@ pub(super) fn gateway_pods(view: &View, namespace: &str) -> Vec<(String, Endpoin
 fn serving_pods(view: &View, namespace: &str) -> BTreeSet<String> {
     let mut pods = BTreeSet::new();
     for slice in view.range(&format!("{SLICES}{namespace}/"), None) {
-        if slice.selectable().is_ok_and(|labels| labels.label(GATEWAY_LABEL).is_some()) {
+        if slice.selectable().is_ok_and(|labels| labels.label(BUILT_IN_GATEWAY).is_some()) {
             let slice = slice.parse_value().unwrap_or_default();
             let serving = items(&slice, "endpoints").iter().filter(|e| flag(e, "conditions.serving"));
             pods.extend(serving.map(|endpoint| text(endpoint, "targetRef.name").to_owned()));

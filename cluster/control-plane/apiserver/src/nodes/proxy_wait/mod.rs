@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use api::json::json;
 use api::json::text;
+use api::well_known::PROXY_WAIT_PATH;
 use api::{Status, User};
 use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
@@ -42,7 +43,6 @@ use gateways::{Gateways, gateway_pods};
 use ledger::PATIENCE;
 use slices::{Backend, Listing, Withdrawal};
 
-const WAIT_PATH: &str = "/trireme/v1/proxies/wait";
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 const MAX_SERVICES: usize = 32;
 /// Interval at which a wait checks that its Service still has a ready endpoint.
@@ -83,7 +83,7 @@ pub(crate) struct ProxyWaits {
 
 /// Returns whether a request is such a wait, which takes time but no work.
 pub(crate) fn is_wait(request: &Request) -> bool {
-    request.info.path == WAIT_PATH
+    request.info.path == PROXY_WAIT_PATH
 }
 
 impl ProxyWaits {

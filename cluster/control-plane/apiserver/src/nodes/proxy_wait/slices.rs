@@ -6,14 +6,11 @@ use std::net::IpAddr;
 use api::Status;
 use api::json::Value;
 use api::json::{flag, int, items, text, texts};
+use api::well_known::{SERVICE_NAME_LABEL, SLICE_CONTROLLER, SLICE_MANAGER_LABEL};
 use futures::StreamExt;
 use registry::storage::{Object, Revision, Store, View, WatchItem, WatchRequest};
 
 pub(super) const SLICES: &str = "/discovery.k8s.io/endpointslices/";
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
-/// Manager of the slices that follow the pods.
-const MANAGER: &str = "endpointslice-controller.k8s.io";
 /// The name of such a slice begins with this many bytes of its Service's name.
 const NAME_PREFIX_BYTES: usize = 58;
 
@@ -88,7 +85,8 @@ impl Backend<'_> {
 
     fn owns(&self, slice: &Object) -> bool {
         slice.selectable().is_ok_and(|labels| {
-            (labels.label(SERVICE_LABEL), labels.label(MANAGER_LABEL)) == (Some(self.service), Some(MANAGER))
+            (labels.label(SERVICE_NAME_LABEL), labels.label(SLICE_MANAGER_LABEL))
+                == (Some(self.service), Some(SLICE_CONTROLLER))
         })
     }
 }

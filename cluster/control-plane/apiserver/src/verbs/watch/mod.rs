@@ -8,6 +8,7 @@ mod pace;
 pub(crate) mod pod_identities;
 mod start;
 
+use api::well_known::EARLY_BOOKMARK_HEADER;
 use registry::pipeline::Writer;
 use registry::served::{ServedCell, is_outdated_definition};
 use registry::storage::read_error_status;
@@ -44,8 +45,6 @@ use start::{Start, resolve_start};
 /// Events that are available together are sent together, up to this size in bytes. All events of one revision are sent
 /// together, whatever their size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
-/// Request header: the first bookmark is sent as soon as the watch has caught up.
-const EARLY_BOOKMARK_HEADER: &str = "trireme-early-bookmark";
 /// A watch without timeoutSeconds ends after 30 to 60 minutes (Kubernetes' --min-request-timeout), so that the load
 /// is distributed again after a restart.
 const MIN_TIMEOUT_SECONDS: u64 = 1800;

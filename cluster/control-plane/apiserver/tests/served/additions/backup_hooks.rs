@@ -1,7 +1,9 @@
 //! Permissions for the annotations that run commands in a pod.
 
+use api::annotations::{
+    AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
+};
 use serde_json::json;
-use volumes::settings::{AFTER_HOOK, BEFORE_HOOK, HOOK_CONTAINER, HOOK_TIMEOUT, MAX_PAUSE};
 
 use crate::support::Cluster;
 
@@ -28,12 +30,12 @@ async fn changing_a_hook_needs_the_permission_to_exec() {
     let path = format!("{SHOP}/pods/db");
     user.until_code(&path, 404).await;
     let pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db", "annotations": {BEFORE_HOOK: "sync"}},
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db", "annotations": {BEFORE_BACKUP: "sync"}},
         "spec": {"containers": [{"name": "main", "image": "i"}]},
     });
     user.post(&format!("{SHOP}/pods"), &pod).await.expect(201);
     user.merge(&path, &json!({"metadata": {"annotations": {"other": "x"}}})).await.expect(200);
-    for key in [BEFORE_HOOK, AFTER_HOOK, HOOK_CONTAINER] {
+    for key in [BEFORE_BACKUP, AFTER_BACKUP, BACKUP_HOOK_CONTAINER] {
         let metadata = json!({"name": "db", "annotations": {key: "x"}});
         let patch = json!({"metadata": metadata});
         user.merge(&path, &patch).await.expect(403);
@@ -44,7 +46,7 @@ async fn changing_a_hook_needs_the_permission_to_exec() {
         user.post(&format!("{SHOP}/bindings"), &binding).await.expect(403);
         admin.merge(&path, &patch).await.expect(200);
     }
-    for key in [MAX_PAUSE, HOOK_TIMEOUT] {
+    for key in [BACKUP_MAX_PAUSE, BACKUP_HOOK_TIMEOUT] {
         for (value, warns) in [("5m", false), ("301s", true), ("301s", false), ("0s", true), ("soon", true)] {
             let response = user.merge(&path, &json!({"metadata": {"annotations": {key: value}}})).await;
             let warning = response.headers.get("warning").map(|text| text.to_str().unwrap());

@@ -87,11 +87,12 @@ mod tests {
     use super::*;
     use crate::testing::{object, pod};
     use api::annotations::EXTRA_REPLICA_FOR;
-    use rules::fencing::{FENCING, UNREACHABLE};
+    use api::annotations::FENCING;
+    use api::well_known::UNREACHABLE_TAINT;
     use serde_json::{Value, json};
 
     fn tolerating(seconds: Value) -> Value {
-        json!([{ "key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds }])
+        json!([{ "key": UNREACHABLE_TAINT, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds }])
     }
 
     /// Returns an unready pod on `n1` with the default toleration, and these further fields in its spec.

@@ -5,7 +5,7 @@
 use crate::node::heartbeats::{Heartbeats, lease_version};
 use crate::node::taints::is_about_readiness;
 use crate::{
-    caches::{DECLARED_BY_NODE, NODE_LEASES},
+    caches::DECLARED_BY_NODE,
     common::{
         objects::{api_in, name, namespace},
         pods::{fenced_by, is_deleting, is_terminal},
@@ -13,6 +13,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, keys_of_changes, run_controller},
 };
+use api::well_known::NODE_LEASE_NAMESPACE;
 use client::{Api, EventType, ObjectKey, Recorder};
 use fencing::{Answers, Silence, Statement, Terms, may_release, release_delay};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -159,7 +160,7 @@ impl Releases {
     /// Reads the node's last promise from the quorum; `None` if its pods cannot be released.
     async fn ask_servers(&self, node: &str) -> Result<Option<Silence>, kube::Error> {
         let client = &self.context.client;
-        let lease = api_in::<Lease>(client, NODE_LEASES).get_opt(node).await?;
+        let lease = api_in::<Lease>(client, NODE_LEASE_NAMESPACE).get_opt(node).await?;
         let is_binding =
             Api::<Node>::all(client.clone()).get_opt(node).await?.as_ref().is_some_and(keeps_declarations);
         let version = lease.as_ref().and_then(lease_version).filter(|_| is_binding);
@@ -236,7 +237,7 @@ impl Releases {
         };
         let owner_references = owner.owner_ref(&()).map(|reference| vec![reference]);
         let metadata = ObjectMeta { name: Some(node.to_owned()), owner_references, ..ObjectMeta::default() };
-        let leases = api_in::<Lease>(&self.context.client, NODE_LEASES);
+        let leases = api_in::<Lease>(&self.context.client, NODE_LEASE_NAMESPACE);
         leases.create(&PostParams::default(), &Lease { metadata, spec: None }).await.map(drop)
     }
 }

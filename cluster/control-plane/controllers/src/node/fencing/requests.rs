@@ -11,6 +11,8 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, run_controller},
 };
+use api::annotations::FENCING;
+use api::well_known::SYSTEM_NAMESPACE;
 use client::{EventType, ObjectKey, Recorder};
 use fencing::Limits;
 use k8s_openapi::{
@@ -20,7 +22,6 @@ use k8s_openapi::{
 use kube::api::{Patch, PatchParams};
 use rules::{
     fencing::{
-        FENCING,
         conditions::{self as conditions, REQUESTED},
         fences_by_default, fences_by_toleration, is_node_local, must_run_once, stop_duration,
         tolerates_unreachable, unreachable_toleration,
@@ -30,7 +31,6 @@ use rules::{
 };
 use std::time::Duration;
 
-const SYSTEM_NAMESPACE: &str = "kube-system";
 /// Time in which a node begins the graceful termination, so that the pod gets its whole grace period.
 const REACTION: Duration = Duration::from_secs(1);
 /// Delay before the next check of a pod whose node, namespace or volumes are not in the caches.

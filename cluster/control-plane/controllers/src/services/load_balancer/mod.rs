@@ -16,6 +16,7 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     services::{service_cidr::is_served_in, used_addresses::used_addresses},
 };
+use api::well_known::ADDRESS_ASSIGNED_CONDITION;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -23,7 +24,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Condition,
 };
 use kube::api::{ListParams, Patch, PatchParams};
-use plan::{CONDITION, Outcome, assigned_message, condition, plan};
+use plan::{Outcome, assigned_message, condition, plan};
 use serde_json::json;
 use std::{cell::LazyCell, collections::HashMap, net::IpAddr, time::Duration};
 use tokio::sync::Mutex;
@@ -148,7 +149,10 @@ fn desired_status(service: &Service, outcome: &Outcome, now: Timestamp) -> Servi
     let (value, reason, message) = match outcome {
         Outcome::Foreign => {
             if condition(service).is_some() {
-                status.conditions.get_or_insert_default().retain(|condition| condition.type_ != CONDITION);
+                status
+                    .conditions
+                    .get_or_insert_default()
+                    .retain(|condition| condition.type_ != ADDRESS_ASSIGNED_CONDITION);
             }
             return status;
         }
@@ -167,7 +171,7 @@ fn desired_status(service: &Service, outcome: &Outcome, now: Timestamp) -> Servi
     let since =
         condition(service).filter(|old| old.status == value).map(|old| old.last_transition_time.clone());
     let new = Condition {
-        type_: CONDITION.to_owned(),
+        type_: ADDRESS_ASSIGNED_CONDITION.to_owned(),
         status: value.to_owned(),
         reason: reason.to_owned(),
         message,
@@ -175,7 +179,7 @@ fn desired_status(service: &Service, outcome: &Outcome, now: Timestamp) -> Servi
         last_transition_time: since.or_else(|| time(now)).expect("now is a time"),
     };
     let conditions = status.conditions.get_or_insert_default();
-    match conditions.iter_mut().find(|condition| condition.type_ == CONDITION) {
+    match conditions.iter_mut().find(|condition| condition.type_ == ADDRESS_ASSIGNED_CONDITION) {
         Some(old) => *old = new,
         None => conditions.push(new),
     }

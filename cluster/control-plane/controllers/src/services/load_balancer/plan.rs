@@ -1,11 +1,10 @@
 //! Decides the addresses of one LoadBalancer Service.
 
 use super::pool::AddressRange;
+use api::well_known::ADDRESS_ASSIGNED_CONDITION;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Condition};
 use std::net::IpAddr;
 
-/// Type of the condition of a Service that this controller handles. Nodes announce its address if it is true.
-pub(super) const CONDITION: &str = "trireme.io/AddressAssigned";
 /// `loadBalancerClass` of this controller. It also handles Services without a class.
 const CLASS: &str = "trireme.io/layer2";
 /// Annotations with requested addresses, separated by commas: those of MetalLB, kube-vip and Cilium.
@@ -88,7 +87,13 @@ pub(super) fn assigned_message(addresses: &[IpAddr]) -> String {
 
 /// Returns the condition of this controller.
 pub(super) fn condition(service: &Service) -> Option<&Condition> {
-    service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == CONDITION)
+    service
+        .status
+        .as_ref()?
+        .conditions
+        .as_ref()?
+        .iter()
+        .find(|condition| condition.type_ == ADDRESS_ASSIGNED_CONDITION)
 }
 
 /// Returns the addresses that a Service requests, and the field or annotation with them.
@@ -204,7 +209,7 @@ mod tests {
             let address = |last: u8| IpAddr::from([192, 0, 2, last]);
             let ingress = status.map(|last| [json!({ "ip": address(last).to_string() })]);
             let conditions = condition.map(|last| {
-                [json!({ "type": CONDITION, "status": "True", "reason": "Assigned", "lastTransitionTime": START,
+                [json!({ "type": ADDRESS_ASSIGNED_CONDITION, "status": "True", "reason": "Assigned", "lastTransitionTime": START,
                     "message": assigned_message(&[address(last)]) })]
             });
             let service = json!({ "spec": spec, "status": { "loadBalancer": { "ingress": ingress }, "conditions": conditions } });

@@ -5,7 +5,7 @@ use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
 /// Annotations with a key that Services share an address by. The others are those of MetalLB.
 const ANNOTATIONS: [&str; 3] =
-    ["trireme.io/shared-address", "metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
+    [api::annotations::SHARED_ADDRESS, "metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 
 /// Returns the addresses of other Services that `service` may have, too.
 pub(super) fn shared_addresses(service: &Service, all: impl FnOnce() -> Vec<Arc<Service>>) -> Vec<IpAddr> {
@@ -70,7 +70,7 @@ mod tests {
         let [namespace, key, port, protocol, policy] = text.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{text}")
         };
-        let assigned = json!({ "type": super::super::plan::CONDITION, "status": "True", "reason": "", "message": "", "lastTransitionTime": START });
+        let assigned = json!({ "type": api::well_known::ADDRESS_ASSIGNED_CONDITION, "status": "True", "reason": "", "message": "", "lastTransitionTime": START });
         Arc::new(object(json!({
             "metadata": { "uid": text, "namespace": namespace, "annotations": { ANNOTATIONS[0]: key } },
             "spec": { "externalTrafficPolicy": policy, "selector": { "app": "a" },

@@ -1,7 +1,7 @@
 //! EndpointSlice mirroring: creates slices for manually managed Endpoints, for Services without a selector.
 
 use super::{
-    MANAGER_LABEL, SERVICE_LABEL, apply, from_slices,
+    apply, from_slices,
     plan::{Edit, without_creations},
 };
 use crate::{
@@ -10,6 +10,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
 };
+use api::well_known::{SERVICE_NAME_LABEL, SLICE_MANAGER_LABEL};
 use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{EndpointAddress, EndpointSubset, Endpoints},
@@ -68,7 +69,7 @@ impl Controller for EndpointSliceMirroringController {
             self.recorder.event_for(endpoints, EventType::Warning, "TooManyAddressesToMirror", message);
         }
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
-        slices.retain(|slice| labels(&slice.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
+        slices.retain(|slice| labels(&slice.metadata).get(SLICE_MANAGER_LABEL).is_some_and(|m| m == MANAGER));
         apply(&self.context, &key.namespace, plan(endpoints.as_deref(), &slices)).await?;
         Ok(None)
     }
@@ -119,8 +120,8 @@ fn plan(endpoints: Option<&Endpoints>, slices: &[Arc<EndpointSlice>]) -> Vec<Edi
 
 fn mirrored_slices(endpoints: &Endpoints) -> Vec<EndpointSlice> {
     let mut labels = labels(&endpoints.metadata).clone();
-    labels.insert(SERVICE_LABEL.into(), name(&endpoints.metadata).into());
-    labels.insert(MANAGER_LABEL.into(), MANAGER.into());
+    labels.insert(SERVICE_NAME_LABEL.into(), name(&endpoints.metadata).into());
+    labels.insert(SLICE_MANAGER_LABEL.into(), MANAGER.into());
     let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|key, _| !NOT_MIRRORED.contains(&key.as_str()));
     let metadata = ObjectMeta {

@@ -18,6 +18,7 @@ use crate::{
     controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
     services::backends::selector,
 };
+use api::well_known::{SERVICE_NAME_LABEL, SLICE_CONTROLLER, SLICE_MANAGER_LABEL};
 use client::{Api, Cache, ObjectKey};
 use k8s_openapi::api::{
     core::v1::{Pod, Service},
@@ -27,18 +28,12 @@ use kube::api::PostParams;
 use plan::{Edit, plan};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// Labels of a slice: its Service, and the controller that manages it.
-pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-pub(crate) const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
-/// Value of that label for this controller.
-const MANAGER: &str = "endpointslice-controller.k8s.io";
-
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
     let sources = vec![
         changed_keys(&caches.services),
         selected_by(&context),
-        from_slices(&caches.slices, MANAGER),
+        from_slices(&caches.slices, SLICE_CONTROLLER),
         routed_by_zone(&context),
         on_added_and_deleted_nodes(&context),
     ];
@@ -90,8 +85,8 @@ fn routed_by_zone(context: &ControllerContext) -> Keys {
 fn from_slices(slices: &Cache<EndpointSlice>, manager: &'static str) -> Keys {
     mapped_keys(slices, move |change| {
         let labels = labels(&change.latest().metadata);
-        let ours = labels.get(MANAGER_LABEL).is_some_and(|m| m == manager);
-        let service = labels.get(SERVICE_LABEL).filter(|_| ours)?;
+        let ours = labels.get(SLICE_MANAGER_LABEL).is_some_and(|m| m == manager);
+        let service = labels.get(SERVICE_NAME_LABEL).filter(|_| ours)?;
         Some(ObjectKey::new(change.key.namespace.clone(), service.as_str()))
     })
 }
@@ -118,11 +113,13 @@ impl Controller for EndpointSliceController {
             pods.retain(|pod| node_name(pod).is_none_or(|node| caches.nodes.get("", node).is_some()));
         }
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
-        slices.retain(|slice| labels(&slice.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
+        slices.retain(|slice| {
+            labels(&slice.metadata).get(SLICE_MANAGER_LABEL).is_some_and(|m| m == SLICE_CONTROLLER)
+        });
         let sizes = zones::is_automatic(&service).then(|| zones::zone_sizes(&caches.nodes.list()));
         let edits = plan(&service, &pods, &slices, sizes.as_ref(), &|node| {
             let node = caches.nodes.get("", node)?;
-            labels(&node.metadata).get(zones::ZONE_LABEL).filter(|zone| !zone.is_empty()).cloned()
+            labels(&node.metadata).get(api::well_known::ZONE_LABEL).filter(|zone| !zone.is_empty()).cloned()
         });
         apply(&self.context, &key.namespace, edits).await?;
         Ok(None)

@@ -6,13 +6,13 @@ use crate::{
     node::is_ready,
 };
 use api::formats::quantity::Quantity;
+use api::well_known::ZONE_LABEL;
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::{Endpoint, EndpointHints, ForZone},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-pub(super) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Annotations with the mode. The deprecated first one takes precedence.
 const ANNOTATIONS: [&str; 2] =
     ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];

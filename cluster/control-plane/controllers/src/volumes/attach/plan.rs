@@ -8,6 +8,7 @@ use crate::common::{
     objects::{name, uid},
     pods::{is_terminal, node_name},
 };
+use api::well_known::OUT_OF_SERVICE_TAINT;
 use k8s_openapi::api::{
     core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::VolumeAttachment,
@@ -18,8 +19,6 @@ use tokio::time::Instant;
 
 /// Time that an unreachable node keeps volumes that no pod needs there; then they are detached by force.
 const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(360);
-/// Taint with which administrators declare that the node is shut down: its volumes can be detached at once.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Planned actions for a disk.
 #[derive(Debug, Default, PartialEq)]
@@ -169,7 +168,7 @@ pub(super) fn is_ready(node: &Node) -> bool {
 
 pub(super) fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
-    taints.into_iter().any(|taint| taint.key == OUT_OF_SERVICE)
+    taints.into_iter().any(|taint| taint.key == OUT_OF_SERVICE_TAINT)
 }
 
 /// Returns whether the volume may be attached to several nodes. Without access modes its driver decides.
@@ -312,7 +311,7 @@ mod tests {
             (None, 0, "again 360"),
             (None, 360, "force n1"),
             (Some(node(false, false, "")), 0, "detach n1"),
-            (Some(node(false, true, OUT_OF_SERVICE)), 0, "force n1"),
+            (Some(node(false, true, OUT_OF_SERVICE_TAINT)), 0, "force n1"),
             (Some(node(false, true, "other")), 0, "again 360"),
         ] {
             let nodes = known.into_iter().map(|node| ("n1", node)).collect();

@@ -7,6 +7,7 @@ use crate::{
         keep_data::{inherit, keeps_data},
     },
 };
+use api::annotations::VOLUME_SIZE;
 use api::annotations::{
     COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, DELETE_PROTECTION, KEEP_DATA, RESTORE_DATA,
     VOLUME_NODE,
@@ -16,7 +17,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::{Resource, api::ObjectMeta};
-use rules::volume_space::{ENFORCED, SizePolicy, VOLUME_SIZE};
+use rules::volume_space::{ENFORCED, SizePolicy};
 use rules::volume_transfer::{NO_DIRECTORY, Transfer, asks_for_backup, awaits_first_data, set_node};
 use rules::volumes::{
     PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,

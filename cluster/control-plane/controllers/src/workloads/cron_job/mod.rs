@@ -16,6 +16,7 @@ use crate::{
     controller::{Controller, changed_keys, keys_of_changes, mapped_keys, run_controller},
 };
 use api::annotations::CRON_TIME_ZONE;
+use api::well_known::SYSTEM_NAMESPACE;
 use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -31,7 +32,6 @@ use std::{sync::Arc, time::Duration};
 
 /// Time for the correction of a clock that is behind, before a schedule is restarted.
 const SETTLE: Duration = Duration::from_secs(600);
-const SYSTEM_NAMESPACE: &str = "kube-system";
 
 /// `default_zone` applies while the namespace `kube-system` names no time zone.
 pub(crate) async fn run(context: ControllerContext, default_zone: &'static str) {

@@ -14,6 +14,7 @@ use crate::{
     },
     workloads::revisions::HASH_LABEL,
 };
+use api::well_known::TEMPLATE_GENERATION_ANNOTATION;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -32,8 +33,6 @@ use std::{
     time::Duration,
 };
 
-/// Annotation of a DaemonSet that counts the changes of its template, and the label of its pods with that count.
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 const GENERATION_LABEL: &str = "pod-template-generation";
 
 /// Tolerations that all daemon pods have, in addition to their template: key, effect, and whether only for pods in
@@ -181,7 +180,7 @@ impl<'a> Rollout<'a> {
     fn is_new(&self, pod: &Pod) -> bool {
         let has = |key: &str, value: &str| labels(&pod.metadata).get(key).is_some_and(|own| own == value);
         // An older pod has the generation of another DaemonSet.
-        let generation = annotation(&self.set.metadata, TEMPLATE_GENERATION)
+        let generation = annotation(&self.set.metadata, TEMPLATE_GENERATION_ANNOTATION)
             .filter(|_| creation_time(&pod.metadata) >= creation_time(&self.set.metadata));
         has(HASH_LABEL, self.hash) || generation.is_some_and(|generation| has(GENERATION_LABEL, generation))
     }
@@ -378,7 +377,7 @@ fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> Pod {
         pods::from_template(&template, name(&set.metadata), namespace(&set.metadata), owner_reference(set));
     let own = pod.metadata.labels.get_or_insert_default();
     own.insert(HASH_LABEL.into(), hash.into());
-    if let Some(generation) = annotation(&set.metadata, TEMPLATE_GENERATION) {
+    if let Some(generation) = annotation(&set.metadata, TEMPLATE_GENERATION_ANNOTATION) {
         own.insert(GENERATION_LABEL.into(), generation.to_owned());
     }
     let mut spec = daemon_pod_spec(set);
@@ -600,7 +599,8 @@ mod tests {
         let pods = [pod("a", json!({ "owner": "ds-uid", "node": "n1", "labels": own }))];
         for (generation, created_s, replaced) in [("1", 0, 0), ("2", 0, 1), ("1", 5, 1)] {
             let mut set = set(json!({}));
-            set.metadata.annotations = Some([(TEMPLATE_GENERATION.to_owned(), generation.to_owned())].into());
+            set.metadata.annotations =
+                Some([(TEMPLATE_GENERATION_ANNOTATION.to_owned(), generation.to_owned())].into());
             set.metadata.creation_timestamp = crate::common::objects::time(at(created_s));
             let plan = decide(&set, &[node("n1", json!([]))], &pods);
             assert_eq!(plan.delete.len(), replaced, "{generation} {created_s}");

@@ -6,6 +6,7 @@ use crate::{
     },
     workloads::templates,
 };
+use api::well_known::TEMPLATE_HASH_LABEL;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec},
     core::v1::PodTemplateSpec,
@@ -18,7 +19,6 @@ pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
 pub(crate) const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(crate) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(crate) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
-pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 /// Maximum length of the annotation [`HISTORY`].
 const MAX_HISTORY_LEN: usize = 2000;
 
@@ -40,7 +40,7 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
     if let Some(meta) = &mut template.metadata
         && let Some(labels) = &mut meta.labels
     {
-        labels.remove(HASH_LABEL);
+        labels.remove(TEMPLATE_HASH_LABEL);
         if labels.is_empty() {
             meta.labels = None;
         }
@@ -163,7 +163,7 @@ pub(crate) fn new_replica_set(deployment: &Deployment, revision: i64) -> Replica
     let meta = template.metadata.get_or_insert_default();
     let with_hash = |labels: &Labels| {
         let mut labels = labels.clone();
-        labels.insert(HASH_LABEL.into(), hash.clone());
+        labels.insert(TEMPLATE_HASH_LABEL.into(), hash.clone());
         labels
     };
     meta.labels = Some(with_hash(labels(meta)));

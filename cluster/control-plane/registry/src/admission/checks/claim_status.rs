@@ -4,13 +4,11 @@
 use std::collections::BTreeSet;
 
 use api::json::Value;
+use api::well_known::NODE_NAME_EXTRA;
 use api::{FieldError, Status, User};
 
 use crate::admission::Attributes;
 use crate::authorization::{self, Target};
-
-/// Extra of a service account's token with the node of its pod.
-const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 /// Authorizes a change of the status.
 ///
@@ -86,7 +84,7 @@ fn changed_drivers<'s>(old: &'s Value, new: &'s Value) -> BTreeSet<&'s str> {
 
 /// Returns the verbs of which a driver needs one. A pod on the node of the allocation needs less.
 fn driver_verbs(user: &User, allocation: &Value, verb: &str) -> Vec<String> {
-    let is_on_node = match user.extra.get(NODE_NAME).map(Vec::as_slice) {
+    let is_on_node = match user.extra.get(NODE_NAME_EXTRA).map(Vec::as_slice) {
         Some([node]) => user.service_account().is_some() && only_node(allocation) == Some(node),
         _ => false,
     };
@@ -119,7 +117,7 @@ mod tests {
             ("ada", "In", &["n1"], false),
         ] {
             let mut user = User::new(name, &[]);
-            user.extra.insert(NODE_NAME.into(), vec!["n1".into()]);
+            user.extra.insert(NODE_NAME_EXTRA.into(), vec!["n1".into()]);
             let field = json!({"key": "metadata.name", "operator": operator, "values": nodes});
             let allocation = json!({"nodeSelector": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
             let expected = &["associated-node:patch", "arbitrary-node:patch"][usize::from(!is_associated)..];

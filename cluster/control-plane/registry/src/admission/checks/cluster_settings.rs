@@ -5,12 +5,11 @@
 
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::json::Value;
+use api::well_known::SYSTEM_NAMESPACE;
 use api::{FieldError, Status};
 use jiff::tz::TimeZone;
 
 use crate::admission::Attributes;
-
-const NAMESPACE: &str = "kube-system";
 
 struct Setting {
     key: &'static str,
@@ -21,14 +20,14 @@ struct Setting {
 
 /// The controllers have the keys of fencing in `rules::fencing`.
 const SETTINGS: &[Setting] = &[
-    Setting { key: "trireme.io/fence-by-default", of_new_cluster: "false", validate: boolean },
-    Setting { key: "trireme.io/fence-by-toleration", of_new_cluster: "false", validate: boolean },
+    Setting { key: api::annotations::FENCE_BY_DEFAULT, of_new_cluster: "false", validate: boolean },
+    Setting { key: api::annotations::FENCE_BY_TOLERATION, of_new_cluster: "false", validate: boolean },
     Setting { key: CRON_TIME_ZONE, of_new_cluster: LOCAL_TIME_ZONE, validate: time_zone },
 ];
 
 /// Adds the settings of a new cluster to its namespace `kube-system`, unless that has valid ones.
 pub fn initialize_cluster_settings(namespace: &mut Value) {
-    if api::meta::name(namespace) != NAMESPACE {
+    if api::meta::name(namespace) != SYSTEM_NAMESPACE {
         return;
     }
     for setting in SETTINGS {
@@ -40,7 +39,7 @@ pub fn initialize_cluster_settings(namespace: &mut Value) {
 
 /// Includes the subresources, which can change annotations, too.
 pub(crate) fn is_target(attributes: &Attributes<'_>) -> bool {
-    attributes.is_namespaces() && attributes.name == NAMESPACE
+    attributes.is_namespaces() && attributes.name == SYSTEM_NAMESPACE
 }
 
 /// Restores the stored values in an update that lacks them.
@@ -62,7 +61,7 @@ pub(crate) fn check(attributes: &Attributes<'_>, namespace: &Value) -> Result<()
         setting.error(setting.value(namespace).filter(|value| stored != Some(value))?)
     };
     let errors: Vec<FieldError> = SETTINGS.iter().filter_map(error).collect();
-    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Namespace", NAMESPACE, errors)) }
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Namespace", SYSTEM_NAMESPACE, errors)) }
 }
 
 impl Setting {

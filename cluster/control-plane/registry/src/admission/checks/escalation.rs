@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::Status;
 use api::json::Value;
+use api::well_known::RBAC_GROUP;
 
 use crate::admission::Attributes;
 use crate::authorization::{self, PolicyRule, RoleRef, Target, uncovered};
 use api::user::MASTERS;
-
-const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub(crate) async fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     if attributes.write.user.is_in(MASTERS) {
@@ -63,7 +62,7 @@ async fn binding(attributes: &Attributes<'_>, object: &Value) -> Result<(), Stat
         return Ok(());
     }
     let rules = attributes.handles.authorizer.rules_of(&role, write.namespace);
-    let rules = rules.ok_or_else(|| Status::not_found(GROUP, plural, &role.name))?;
+    let rules = rules.ok_or_else(|| Status::not_found(RBAC_GROUP, plural, &role.name))?;
     // See `role`.
     write.record_size(usize::MAX).await;
     holds(attributes, &rules)
@@ -71,7 +70,7 @@ async fn binding(attributes: &Attributes<'_>, object: &Value) -> Result<(), Stat
 
 async fn may(attributes: &Attributes<'_>, verb: &str, resource: &str, name: &str) -> Result<bool, Status> {
     let write = attributes.write;
-    let target = Target::resource(GROUP, resource, write.namespace, name);
+    let target = Target::resource(RBAC_GROUP, resource, write.namespace, name);
     let access = authorization::Attributes { verb, target };
     Ok(attributes.handles.authorizer.authorize(write.user, &access).await?.is_allowed())
 }

@@ -5,16 +5,15 @@ use crate::storage::View;
 use api::Status;
 use api::formats::quantity::Quantity;
 use api::json::Value;
+use api::well_known::{INGRESS_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 
 use crate::admission::Attributes;
 
 const STORAGE: &str = "/storage.k8s.io/storageclasses/";
 const STORAGE_DEFAULT: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-const CLAIM_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const INGRESS: &str = "/networking.k8s.io/ingressclasses/";
 const INGRESS_DEFAULT: [&str; 1] = ["ingressclass.kubernetes.io/is-default-class"];
-const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Returns the newest class marked as default; the first by name if several are equally new.
 fn default_class(view: &View, prefix: &str, marks: &[&str]) -> Result<Option<String>, Status> {
@@ -31,7 +30,7 @@ fn default_class(view: &View, prefix: &str, marks: &[&str]) -> Result<Option<Str
 }
 
 pub(crate) fn default_storage(view: &View, claim: &mut Value) -> Result<(), Status> {
-    let has_annotation = claim["metadata"]["annotations"][CLAIM_CLASS].is_string();
+    let has_annotation = claim["metadata"]["annotations"][STORAGE_CLASS_ANNOTATION].is_string();
     if has_annotation || claim["spec"]["storageClassName"].is_string() {
         return Ok(());
     }
@@ -42,7 +41,7 @@ pub(crate) fn default_storage(view: &View, claim: &mut Value) -> Result<(), Stat
 }
 
 pub(crate) fn default_ingress(view: &View, ingress: &mut Value) -> Result<(), Status> {
-    let has_annotation = ingress["metadata"]["annotations"][INGRESS_CLASS].is_string();
+    let has_annotation = ingress["metadata"]["annotations"][INGRESS_CLASS_ANNOTATION].is_string();
     if has_annotation || ingress["spec"]["ingressClassName"].is_string() {
         return Ok(());
     }
@@ -62,7 +61,7 @@ pub(crate) fn protect(object: &mut Value, finalizer: &str) {
 }
 
 fn class_of(claim: &Value) -> &str {
-    let annotated = claim["metadata"]["annotations"][CLAIM_CLASS].as_str();
+    let annotated = claim["metadata"]["annotations"][STORAGE_CLASS_ANNOTATION].as_str();
     annotated.or_else(|| claim["spec"]["storageClassName"].as_str()).unwrap_or_default()
 }
 

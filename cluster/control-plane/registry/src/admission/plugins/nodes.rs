@@ -4,18 +4,18 @@
 use crate::storage::View;
 use api::Status;
 use api::json::{Value, json};
+use api::well_known::NOT_READY_TAINT;
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const INHERITED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
 /// Adds the not-ready taint, which prevents scheduling until the node controller removes it.
 pub(crate) fn taint(node: &mut Value) {
-    let taint = json!({"key": NOT_READY, "effect": "NoSchedule"});
+    let taint = json!({"key": NOT_READY_TAINT, "effect": "NoSchedule"});
     let taints = &mut node["spec"]["taints"];
     match taints.as_array_mut() {
         None => *taints = json!([taint]),
         Some(list) => {
-            if !list.iter().any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule") {
+            if !list.iter().any(|t| t["key"] == NOT_READY_TAINT && t["effect"] == "NoSchedule") {
                 list.push(taint);
             }
         }
@@ -63,6 +63,6 @@ mod tests {
         let mut node = json!({"spec": {}});
         taint(&mut node);
         taint(&mut node);
-        assert_eq!(node, json!({"spec": {"taints": [{"key": NOT_READY, "effect": "NoSchedule"}]}}));
+        assert_eq!(node, json!({"spec": {"taints": [{"key": NOT_READY_TAINT, "effect": "NoSchedule"}]}}));
     }
 }

@@ -1,7 +1,8 @@
 //! Warnings about the Corefile of the cluster DNS. It is never rejected: a CoreDNS of the user may read it, too.
 
 use api::json::Value;
-use corefile::{CONFIG_MAPS, Corefile, Files, NAMESPACE, Problem};
+use api::well_known::SYSTEM_NAMESPACE;
+use corefile::{CONFIG_MAPS, Corefile, Files, Problem};
 
 use crate::admission::Attributes;
 
@@ -11,7 +12,7 @@ const MAX_WARNINGS: usize = 20;
 /// Returns whether a request is for a ConfigMap with files of the cluster DNS.
 pub(crate) fn is_target(attributes: &Attributes<'_>) -> bool {
     attributes.target() == ("", "configmaps", "")
-        && attributes.namespace() == NAMESPACE
+        && attributes.namespace() == SYSTEM_NAMESPACE
         && CONFIG_MAPS.iter().any(|(name, _)| *name == attributes.name)
 }
 
@@ -23,7 +24,9 @@ pub(crate) fn warn(attributes: &Attributes<'_>, config_map: &Value) {
     for (name, directory) in CONFIG_MAPS {
         if name == attributes.name {
             own = files(directory, config_map);
-        } else if let Some(other) = attributes.view.get(&format!("/core/configmaps/{NAMESPACE}/{name}")) {
+        } else if let Some(other) =
+            attributes.view.get(&format!("/core/configmaps/{SYSTEM_NAMESPACE}/{name}"))
+        {
             all = files(directory, &other.parse().unwrap_or_default());
         }
     }

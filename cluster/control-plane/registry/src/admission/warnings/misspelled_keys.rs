@@ -1,36 +1,13 @@
 //! Warnings about annotations and labels that resemble a setting of Trireme. A misspelled one would silently protect nothing.
 
+use api::annotations::SETTINGS;
 use api::json::Value;
 use api::json::{get, items, members};
+use api::well_known::OWN_GROUP;
 use base::config_file::closest;
 
 use crate::admission::Attributes;
 
-const DOMAIN: &str = "trireme.io";
-/// Keys that users set, without the domain.
-const SETTINGS: &[&str] = &[
-    "acme",
-    "after-backup",
-    "allow-external-name-from",
-    "backup",
-    "backup-hook-container",
-    "backup-hook-timeout",
-    "backup-max-pause",
-    "before-backup",
-    "restore-partial",
-    "cron-time-zone",
-    "delete-protection",
-    "fence-by-default",
-    "fence-by-toleration",
-    "fencing",
-    "keep-data",
-    "move-on-drain",
-    "replace-before-eviction",
-    "roll-on-change",
-    "shared-address",
-    "volume-size",
-    "wait-for-proxies",
-];
 /// Key that nodes set, and that resembles `volume-size`.
 const VOLUME_SPACE: &str = "volume-space";
 /// Paths of the metadata of an object and of its templates.
@@ -43,13 +20,13 @@ pub const METADATA: [&str; 4] = [
 
 /// Adds a `Warning` header for each misspelled key that the object has and `old` did not.
 pub(crate) fn warn(attributes: &Attributes<'_>, object: &Value) {
-    let Some(notes) = attributes.notes().filter(|_| attributes.subresource().is_empty()) else { return };
+    let (Some(notes), "") = (attributes.notes(), attributes.subresource()) else { return };
     // The limit bounds the work for an object with very many such keys.
     for key in keys(object).filter(|key| key.starts_with("trireme")).take(64) {
         if let Some(name) = intended(key)
-            && attributes.old.is_none_or(|old| keys(old).all(|own| own != key))
+            && attributes.old.is_none_or(|old| keys(old).all(|old_key| old_key != key))
         {
-            notes.warn(format!("{key}: no effect: did you mean {DOMAIN}/{name}?"));
+            notes.warn(format!("{key}: no effect: did you mean {OWN_GROUP}/{name}?"));
         }
     }
 }
@@ -64,11 +41,11 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
 /// Returns the setting of which `key` is a misspelling.
 fn intended(key: &str) -> Option<&'static str> {
     let (domain, name) = key.split_once('/')?;
-    let settings = || SETTINGS.iter().copied();
-    if domain == DOMAIN && (settings().any(|own| own == name) || name == VOLUME_SPACE) {
+    let settings = || SETTINGS.iter().filter_map(|setting| Some(setting.key.split_once('/')?.1));
+    if domain == OWN_GROUP && (settings().any(|setting| setting == name) || name == VOLUME_SPACE) {
         return None;
     }
-    closest(domain, [DOMAIN]).and_then(|_| closest(name, settings()))
+    closest(domain, [OWN_GROUP]).and_then(|_| closest(name, settings()))
 }
 
 #[cfg(test)]
@@ -84,6 +61,8 @@ mod tests {
             ("trireme.io/keep-data", None),
             ("trireme.io/fences", None),
             ("trireme.io/volume-space", None),
+            ("trireme.io/restored-claims", None),
+            ("trireme.io/restore-grant", None),
             ("trireme.example.org/backup", None),
         ] {
             assert_eq!(intended(key), expected, "{key}");

@@ -4,6 +4,7 @@
 
 use api::annotations::other_products::{foreign_keys, foreign_kinds};
 use api::json::Value;
+use api::well_known::{BUILT_IN_GATEWAY, INGRESS_CLASS_ANNOTATION};
 
 use crate::admission::Attributes;
 
@@ -42,9 +43,6 @@ const MAX_KEYS: usize = 5;
 const DEPLOYMENTS: &str = "/apps/deployments/";
 const SERVICES: &str = "/core/services/";
 const INGRESS_CLASSES: &str = "/networking.k8s.io/ingressclasses/";
-const BUILT_IN_CONTROLLER: &str = "trireme.io/gateway";
-/// Annotation that selects the controller of an Ingress without an IngressClass.
-const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Adds a `Warning` header to the response of a create, or of an update after which the object needs a controller.
 pub(crate) fn warn(attributes: &Attributes<'_>, object: &Value) {
@@ -92,7 +90,7 @@ fn has_load_balancer(attributes: &Attributes<'_>, service: &Value) -> bool {
 /// An Ingress without a class may be handled by any controller except the built-in one, which needs a default class.
 fn has_ingress_controller(attributes: &Attributes<'_>, ingress: &Value) -> bool {
     let view = attributes.view;
-    if ingress["metadata"]["annotations"][INGRESS_CLASS].is_string() {
+    if ingress["metadata"]["annotations"][INGRESS_CLASS_ANNOTATION].is_string() {
         return true;
     }
     match ingress["spec"]["ingressClassName"].as_str() {
@@ -100,6 +98,6 @@ fn has_ingress_controller(attributes: &Attributes<'_>, ingress: &Value) -> bool 
         None => view
             .range(INGRESS_CLASSES, None)
             .filter_map(|class| class.parse_value().ok())
-            .any(|class| class["spec"]["controller"] != BUILT_IN_CONTROLLER),
+            .any(|class| class["spec"]["controller"] != BUILT_IN_GATEWAY),
     }
 }

@@ -3,7 +3,8 @@ use crate::{
     decision::Decision,
     testing::{filter_message, node, plan, pod, put_storage},
 };
-use rules::volume_space::{VOLUME_SIZE, VOLUME_SPACE};
+use api::annotations::VOLUME_SIZE;
+use rules::volume_space::VOLUME_SPACE;
 use rules::volumes::{BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, annotate, claim_ref};
 use serde_json::{Value, json};
 

@@ -5,6 +5,7 @@ use crate::{
     reason::Unbindable,
     state::storage::{StorageObjects, VolumeStep},
 };
+use api::well_known::HOSTNAME_LABEL;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm},
     storage::v1::StorageClass,
@@ -15,8 +16,6 @@ use rules::volumes::{
     NO_PROVISIONER, PROVISIONING_FAILURE, SELECTED_NODE, annotate, best_match, bind_volume, fits_node,
 };
 use std::{collections::HashMap, sync::Arc};
-
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// An unbound claim whose class waits for the first consumer.
 pub struct UnboundClaim<'a> {
@@ -101,7 +100,7 @@ impl<'a> UnboundClaim<'a> {
             !is_taken && fits_node(volume, node)
         };
         let by_host: &HashMap<Option<&str>, _> = &self.by_host;
-        let hosts = [None, node.labels().get(HOSTNAME).map(String::as_str)];
+        let hosts = [None, node.labels().get(HOSTNAME_LABEL).map(String::as_str)];
         let best = hosts.iter().filter_map(|host| by_host.get(host)?.iter().find(is_usable)).min();
         best.map(|position| self.volumes[*position])
     }
@@ -125,8 +124,11 @@ impl<'a> UnboundClaim<'a> {
 fn only_host(volume: &PersistentVolume) -> Option<&str> {
     let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
     let [term] = required.node_selector_terms.as_slice() else { return None };
-    let rule =
-        term.match_expressions.iter().flatten().find(|rule| rule.key == HOSTNAME && rule.operator == "In")?;
+    let rule = term
+        .match_expressions
+        .iter()
+        .flatten()
+        .find(|rule| rule.key == HOSTNAME_LABEL && rule.operator == "In")?;
     let [host] = rule.values.as_deref()? else { return None };
     Some(host)
 }

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::well_known::ROOT_CA_CONFIG_MAP;
 use base::{Backoff, Secret};
 use client::{Api, Cache, Changes, Endpoints};
 use futures::StreamExt;
@@ -39,7 +40,6 @@ use request::{CLIENT, SERVING, obtain};
 
 /// Annotation of the Node, and ConfigMap of the trusted CAs.
 const ANNOTATION: &str = "trireme.io/certificates";
-const ROOT_CA: &str = "kube-root-ca.crt";
 const PAUSE: Duration = Duration::from_secs(1);
 /// Delays after failed renewals.
 const BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(2), Duration::from_secs(60));
@@ -150,7 +150,7 @@ impl CertificateManager {
 
     async fn keep_up_to_date(&mut self) {
         let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "kube-system");
-        let root_ca = Cache::builder(maps).named(ROOT_CA).consistent().start();
+        let root_ca = Cache::builder(maps).named(ROOT_CA_CONFIG_MAP).consistent().start();
         let mut changes = root_ca.changes();
         let mut backoff = BACKOFF;
         let mut clock_steps = ClockSteps::from_now();

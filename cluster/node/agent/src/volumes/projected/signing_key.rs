@@ -1,5 +1,6 @@
 //! The key that signs service account tokens. Tokens of another key are renewed early: a rotation may remove it at any time.
 
+use api::well_known::SIGNING_KEY_ANNOTATION;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use client::{Api, Cache};
@@ -11,7 +12,6 @@ use tokio::sync::watch;
 
 /// Namespace and name of the ConfigMap on which the controllers publish the key's ID.
 const CONFIG_MAP: (&str, &str) = ("kube-system", "kube-root-ca.crt");
-const ANNOTATION: &str = "trireme.io/token-signing-key";
 const MIN_RETRY: SignedDuration = SignedDuration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -31,7 +31,9 @@ impl SigningKey {
         tokio::spawn(async move {
             let mut changes = maps.changes().take_until(Box::pin(sender.closed()));
             while changes.next().await.is_some() {
-                let id = maps.get(namespace, name).and_then(|map| map.annotations().get(ANNOTATION).cloned());
+                let id = maps
+                    .get(namespace, name)
+                    .and_then(|map| map.annotations().get(SIGNING_KEY_ANNOTATION).cloned());
                 if let Some(id) = id.filter(|id| sender.borrow().as_ref().is_none_or(|key| key.id != *id)) {
                     sender.send_replace(Some(SigningKey { id, since: Timestamp::now() }));
                 }

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use api::well_known::UNREACHABLE_TAINT;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 const EXCLUDING_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 
 /// Returns the addresses that the cluster's own controller has assigned to a Service, if `node` may announce them. With
 /// `externalTrafficPolicy: Local` it needs a ready endpoint, unless no node has one.

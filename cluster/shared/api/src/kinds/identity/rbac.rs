@@ -6,6 +6,7 @@ use crate::field::FieldError;
 use crate::json::Value;
 use crate::kinds::checks::{Errors, is_invalid_selector};
 use crate::resource::{Resource, Strategy};
+use crate::well_known::RBAC_GROUP;
 
 use crate::formats::names;
 use crate::json::{get, items, items_mut, set_text, text};
@@ -62,8 +63,6 @@ const ROLE_BINDING_COLUMNS: &[Col] = &[
     ("Groups", "string", "", 1),
     ("ServiceAccounts", "string", "", 1),
 ];
-
-const GROUP: &str = "rbac.authorization.k8s.io";
 
 struct Role;
 
@@ -125,10 +124,10 @@ struct Binding;
 
 impl Strategy for Binding {
     fn default(&self, _r: &Resource, object: &mut Value) {
-        set_text(object, "roleRef.apiGroup", GROUP);
+        set_text(object, "roleRef.apiGroup", RBAC_GROUP);
         for subject in items_mut(object, "subjects") {
             if matches!(text(subject, "kind"), "User" | "Group") {
-                set_text(subject, "apiGroup", GROUP);
+                set_text(subject, "apiGroup", RBAC_GROUP);
             }
         }
     }
@@ -137,8 +136,8 @@ impl Strategy for Binding {
         let mut errors = Errors::default();
         let reference = get(object, "roleRef");
         let group = text(reference, "apiGroup");
-        if group != GROUP {
-            errors.push(FieldError::not_supported("roleRef.apiGroup", group, [GROUP]));
+        if group != RBAC_GROUP {
+            errors.push(FieldError::not_supported("roleRef.apiGroup", group, [RBAC_GROUP]));
         }
         let kind = text(reference, "kind");
         let kinds: &[&str] = match r.namespaced {
@@ -206,7 +205,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut 
             }
             ""
         }
-        "User" | "Group" => GROUP,
+        "User" | "Group" => RBAC_GROUP,
         other => {
             let kinds = ["ServiceAccount", "User", "Group"];
             errors.push(FieldError::not_supported(format!("{path}.kind"), other, kinds));

@@ -26,7 +26,7 @@ pub use label_keys::merge_label_keys;
 pub use placement::{EFFECTS, node_selector, toleration};
 pub use profiles::{APP_ARMOR_OF_CONTAINER, app_armor_from_annotations, validate_agreement};
 pub use qos::qos_class;
-pub use spec::{MIRROR, validate_pod, validate_template, validate_template_value};
+pub use spec::{validate_pod, validate_template, validate_template_value};
 pub use volumes::{access_modes, validate_claim_spec};
 pub use warnings::{VOLUMES as DEPRECATED_VOLUMES, of_template, of_workload, warnings};
 

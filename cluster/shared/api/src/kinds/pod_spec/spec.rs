@@ -12,6 +12,7 @@ use crate::json::Value;
 use crate::json::{flag, get, has, int, items, text, texts};
 use crate::kinds::checks::{Errors, NameCheck};
 use crate::kinds::resources::{self, Claims};
+use crate::well_known::MIRROR_ANNOTATION;
 
 /// Validates the pod template at `path` (`spec.template`).
 pub fn validate_template(object: &Value, path: &str, errors: &mut Errors) {
@@ -34,15 +35,14 @@ pub fn validate_template_value(template: &Value, path: &str, errors: &mut Errors
     }
 }
 
-/// Annotation of the API object of a static pod.
-pub const MIRROR: &str = "kubernetes.io/config.mirror";
-
 /// Validates a pod. Some rules do not apply to templates, because admission may still change their pods.
 pub fn validate_pod(pod: &Value, errors: &mut Errors) {
     let spec = get(pod, "spec");
     annotations(pod, "metadata.annotations", errors);
     validate_spec(spec, "spec", Holder { name: crate::meta::name(pod), is_pod: true }, errors);
-    if get(pod, "metadata.annotations").get(MIRROR).is_some() && !items(spec, "resourceClaims").is_empty() {
+    if get(pod, "metadata.annotations").get(MIRROR_ANNOTATION).is_some()
+        && !items(spec, "resourceClaims").is_empty()
+    {
         errors.forbidden("[]", "static pods do not support resource claims");
     }
     for (i, volume) in items(spec, "volumes").iter().enumerate().filter(|_| !has(spec, "serviceAccountName"))
@@ -67,9 +67,9 @@ fn annotations(pod: &Value, path: &str, errors: &mut Errors) {
     const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
     const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
     let value = |key: &str| get(pod, "metadata.annotations").get(key).and_then(Value::as_str);
-    if let Some(hash) = value(MIRROR).filter(|_| text(pod, "spec.nodeName").is_empty()) {
+    if let Some(hash) = value(MIRROR_ANNOTATION).filter(|_| text(pod, "spec.nodeName").is_empty()) {
         errors.invalid(
-            format!("{path}[{MIRROR}]"),
+            format!("{path}[{MIRROR_ANNOTATION}]"),
             hash,
             "must set spec.nodeName if mirror pod annotation is set",
         );

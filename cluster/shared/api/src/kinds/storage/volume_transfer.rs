@@ -7,8 +7,8 @@ use crate::json::Value;
 use crate::json::{copy, get, text};
 use crate::kinds::checks::Errors;
 use crate::meta;
+use crate::well_known::TRANSFER_ANNOTATION;
 
-const TRANSFER: &str = "trireme.io/transfer";
 const PHASES: [&str; 8] =
     ["Placing", "Copying", "Stopping", "Finishing", "Prepared", "Committed", "Done", "Failed"];
 
@@ -32,7 +32,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) -> 
     let mut spec = get(old, "spec").clone();
     if !is_allowed {
         let detail = "a move or restore cannot be taken back or skipped: use `trireme volume cancel` or `trireme volume move`";
-        errors.forbidden(format!("metadata.annotations[{TRANSFER}]"), detail);
+        errors.forbidden(format!("metadata.annotations[{TRANSFER_ANNOTATION}]"), detail);
     } else if (from, to) == ("Prepared", "Committed") {
         copy(get(new, "spec"), &mut spec, "local.path");
         copy(get(new, "spec"), &mut spec, "nodeAffinity");
@@ -44,7 +44,8 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) -> 
 fn record(volume: &Value) -> Value {
     let annotations = get(volume, "metadata.annotations");
     let is_local = annotations["pv.kubernetes.io/provisioned-by"].as_str() == Some("trireme.io/local-path");
-    let record = annotations[TRANSFER].as_str().and_then(|json| serde_json::from_str::<Value>(json).ok());
+    let record =
+        annotations[TRANSFER_ANNOTATION].as_str().and_then(|json| serde_json::from_str::<Value>(json).ok());
     record.filter(|record| is_local && text(record, "volume") == meta::name(volume)).unwrap_or_default()
 }
 
@@ -56,7 +57,7 @@ mod tests {
     fn volume((id, phase, path): (&str, &str, &str)) -> Value {
         let record = json!({"id": id, "volume": "v", "phase": phase}).to_string();
         let annotations =
-            json!({TRANSFER: record, "pv.kubernetes.io/provisioned-by": "trireme.io/local-path"});
+            json!({TRANSFER_ANNOTATION: record, "pv.kubernetes.io/provisioned-by": "trireme.io/local-path"});
         let spec = json!({"local": {"path": path}, "nodeAffinity": {"required": path}});
         json!({"metadata": {"name": "v", "annotations": annotations}, "spec": spec}).into()
     }

@@ -8,6 +8,7 @@ use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec;
 use crate::resource::{Resource, Strategy};
+use crate::well_known::TEMPLATE_GENERATION_ANNOTATION;
 
 use super::common;
 use crate::json::{ensure, get, has, same, set, set_default, set_text, text};
@@ -117,16 +118,14 @@ impl Strategy for DaemonSet {
     }
 }
 
-/// Annotation that counts the changes of the template.
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-
 fn template_generation(object: &Value) -> i64 {
-    let text = get(object, "metadata.annotations")[TEMPLATE_GENERATION].as_str();
+    let text = get(object, "metadata.annotations")[TEMPLATE_GENERATION_ANNOTATION].as_str();
     text.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
 }
 
 fn set_template_generation(object: &mut Value, generation: i64) {
-    ensure(object, "metadata.annotations").insert(TEMPLATE_GENERATION.into(), generation.to_string().into());
+    ensure(object, "metadata.annotations")
+        .insert(TEMPLATE_GENERATION_ANNOTATION.into(), generation.to_string().into());
 }
 
 fn validate_strategy(strategy: &Value, errors: &mut Errors) {

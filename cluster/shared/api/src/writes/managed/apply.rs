@@ -11,12 +11,12 @@ use super::{ApplyError, Conflict, Writer};
 use crate::json::{MOST_PROBLEMS, brief};
 use crate::json::{Map, Value};
 use crate::schema::{self, Schema, Scope};
+use crate::well_known::LAST_APPLIED_ANNOTATION;
 
 /// Manager of the fields that existed before the first apply, if the object had no managedFields.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// Manager whose first server-side apply takes over fields from client-side apply.
 const KUBECTL: &str = "kubectl";
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Maximum total size of an object's annotations, in bytes of keys and values.
 const MAX_ANNOTATIONS: usize = 256 * 1024;
 
@@ -191,7 +191,7 @@ impl Applier<'_> {
     /// Returns the fields in the last-applied annotation that still have the applied value.
     fn applied_by_client(&self) -> Option<Set> {
         let annotations = self.live.get("metadata")?.get("annotations")?;
-        let text = annotations.get(LAST_APPLIED)?.as_str()?;
+        let text = annotations.get(LAST_APPLIED_ANNOTATION)?.as_str()?;
         let applied: Value = serde_json::from_str(text).ok()?;
         if applied.get("apiVersion")?.as_str()? != self.writer.api_version {
             return None;
@@ -232,25 +232,25 @@ fn refresh_last_applied(object: &mut Value, mut patch: Value) {
     let Some(annotations) = annotations else {
         return;
     };
-    let current = annotations.get(LAST_APPLIED).and_then(Value::as_str);
+    let current = annotations.get(LAST_APPLIED_ANNOTATION).and_then(Value::as_str);
     if current.is_none_or(str::is_empty) {
         return;
     }
     let given =
         patch.get_mut("metadata").and_then(|m| m.get_mut("annotations")).and_then(Value::as_object_mut);
     if let Some(given) = given {
-        given.remove(LAST_APPLIED);
+        given.remove(LAST_APPLIED_ANNOTATION);
         if given.is_empty()
             && let Some(metadata) = patch["metadata"].as_object_mut()
         {
             metadata.remove("annotations");
         }
     }
-    annotations.insert(LAST_APPLIED.into(), format!("{patch}\n").into());
+    annotations.insert(LAST_APPLIED_ANNOTATION.into(), format!("{patch}\n").into());
     let size: usize =
         annotations.iter().map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).sum();
     if size > MAX_ANNOTATIONS {
-        annotations.remove(LAST_APPLIED);
+        annotations.remove(LAST_APPLIED_ANNOTATION);
     }
 }
 

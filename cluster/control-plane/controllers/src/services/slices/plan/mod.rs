@@ -1,13 +1,12 @@
 //! Distribution of a Service's endpoints over slices, with as few writes as possible.
 
-use super::{
-    MANAGER, MANAGER_LABEL, SERVICE_LABEL,
-    zones::{self, ZoneSizes},
-};
+use super::zones::{self, ZoneSizes};
 use crate::{
     common::objects::{Labels, labels, name, namespace, owner_reference, uid},
     services::backends::{Backend, Port, address, backends, is_headless, node, reference},
 };
+use api::well_known::HEADLESS_LABEL;
+use api::well_known::{SERVICE_NAME_LABEL, SLICE_CONTROLLER, SLICE_MANAGER_LABEL};
 use k8s_openapi::api::{
     core::v1::{Pod, Service},
     discovery::v1::{
@@ -22,8 +21,6 @@ use std::{
 
 /// Maximum number of endpoints in one slice.
 const MAX_ENDPOINTS: usize = 100;
-/// Label of the slices of headless Services.
-const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// Write of a slice.
 #[derive(Debug, PartialEq)]
@@ -228,11 +225,11 @@ fn with_endpoints(
 
 fn slice_labels(service: &Service) -> Labels {
     let mut all = labels(&service.metadata).clone();
-    for reserved in [SERVICE_LABEL, MANAGER_LABEL, HEADLESS_LABEL] {
+    for reserved in [SERVICE_NAME_LABEL, SLICE_MANAGER_LABEL, HEADLESS_LABEL] {
         all.remove(reserved);
     }
-    all.insert(SERVICE_LABEL.into(), name(&service.metadata).into());
-    all.insert(MANAGER_LABEL.into(), MANAGER.into());
+    all.insert(SERVICE_NAME_LABEL.into(), name(&service.metadata).into());
+    all.insert(SLICE_MANAGER_LABEL.into(), SLICE_CONTROLLER.into());
     if is_headless(service) {
         all.insert(HEADLESS_LABEL.into(), String::new());
     }

@@ -18,7 +18,7 @@ use api::user::User;
 
 /// User names of the servers and their controllers.
 const SERVERS: [&str; 4] =
-    ["system:apiserver", "system:kube-controller-manager", "system:kube-scheduler", "trireme:server"];
+    ["system:apiserver", api::user::CONTROLLER_MANAGER, "system:kube-scheduler", "trireme:server"];
 
 /// Request attributes that determine the exemption.
 struct Case<'a> {

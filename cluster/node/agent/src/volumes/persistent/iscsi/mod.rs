@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::well_known::OUT_OF_SERVICE_TAINT;
 use client::Api;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use kube::api::ListParams;
@@ -43,8 +44,6 @@ pub use volume::IscsiVolume;
 
 /// Time for the Node's status to list a volume, before the pod reports an error. Then it is tried again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Taint with which administrators declare that a node is shut down.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Lock of a target. Blocking work holds it to its end, also if its caller is cancelled.
 type TargetLock = Arc<OwnedMutexGuard<()>>;
@@ -164,7 +163,7 @@ impl Iscsi {
             let name = node.metadata.name.unwrap_or_default();
             let in_use = node.status.and_then(|status| status.volumes_in_use).unwrap_or_default();
             let taints = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
-            let is_off = taints.iter().any(|taint| taint.key == OUT_OF_SERVICE);
+            let is_off = taints.iter().any(|taint| taint.key == OUT_OF_SERVICE_TAINT);
             if name != self.node_name && !is_off && in_use.contains(&entry.unique_name) {
                 return Err(IscsiError::MultiAttach(name));
             }

@@ -104,7 +104,7 @@ const SUGGESTED: &[Schema] = &[
         precedence: 100,
         distinguisher: BY_USER,
         subjects: &[
-            Subject::User("system:kube-controller-manager"),
+            Subject::User(crate::user::CONTROLLER_MANAGER),
             Subject::User("system:kube-scheduler"),
             Subject::Accounts("kube-system"),
         ],
@@ -127,7 +127,7 @@ const SUGGESTED: &[Schema] = &[
         "workload-high",
         800,
         BY_NAMESPACE,
-        &[Subject::User("system:kube-controller-manager")],
+        &[Subject::User(crate::user::CONTROLLER_MANAGER)],
     ),
     of_everything(
         "kube-scheduler",

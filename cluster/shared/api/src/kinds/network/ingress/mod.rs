@@ -8,6 +8,7 @@ use crate::field::FieldError;
 use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
+use crate::well_known::INGRESS_CLASS_ANNOTATION;
 
 use super::service::load_balancers;
 use crate::json::{get, has, items, set_default, text};
@@ -44,9 +45,6 @@ const INGRESS_COLUMNS: &[Col] = &[
     ("Age", "string", "", 0),
 ];
 
-/// Annotation that preceded the field `ingressClassName`.
-const CLASS: &str = "kubernetes.io/ingress.class";
-
 struct Ingress;
 
 impl Strategy for Ingress {
@@ -56,13 +54,14 @@ impl Strategy for Ingress {
 
     fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let annotation = get(object, "metadata.annotations").get(CLASS).and_then(Value::as_str);
+        let annotation =
+            get(object, "metadata.annotations").get(INGRESS_CLASS_ANNOTATION).and_then(Value::as_str);
         let class = get(object, "spec.ingressClassName").as_str();
         if let (Some(annotation), Some(class)) = (annotation, class)
             && annotation != class
         {
             let detail = "must match `ingressClassName` when both are specified";
-            errors.invalid(format!("annotations.{CLASS}"), annotation, detail);
+            errors.invalid(format!("annotations.{INGRESS_CLASS_ANNOTATION}"), annotation, detail);
         }
         errors.0
     }
@@ -72,10 +71,10 @@ impl Strategy for Ingress {
     }
 
     fn warnings(&self, _r: &Resource, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let annotated = get(object, "metadata.annotations").get(CLASS).is_some();
+        let annotated = get(object, "metadata.annotations").get(INGRESS_CLASS_ANNOTATION).is_some();
         match old.is_none() && annotated && !has(object, "spec.ingressClassName") {
             true => vec![format!(
-                "annotation {CLASS:?} is deprecated, please use 'spec.ingressClassName' instead"
+                "annotation {INGRESS_CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead"
             )],
             false => Vec::new(),
         }

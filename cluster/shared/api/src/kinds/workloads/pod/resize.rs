@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::json::Value;
 use crate::json::{copy, get, has, items, items_mut, members, same, text};
 use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec::{MIRROR, qos_class};
+use crate::kinds::pod_spec::qos_class;
+use crate::well_known::MIRROR_ANNOTATION;
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
@@ -33,7 +34,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     if same(spec, before) {
         return;
     }
-    let is_static = get(old, "metadata.annotations").get(MIRROR).is_some();
+    let is_static = get(old, "metadata.annotations").get(MIRROR_ANNOTATION).is_some();
     if is_static || text(before, "os.name") == "windows" {
         errors.0.clear();
         return errors.forbidden(

@@ -6,7 +6,8 @@ use crate::formats::names;
 use crate::json::Value;
 use crate::json::{copy, get, has, int, items, items_mut, members, remove_empty, same, text};
 use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec::{APP_ARMOR_OF_CONTAINER, MIRROR, REQUIRED};
+use crate::kinds::pod_spec::{APP_ARMOR_OF_CONTAINER, REQUIRED};
+use crate::well_known::MIRROR_ANNOTATION;
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
@@ -73,7 +74,7 @@ pub fn validate_annotations(new: &Value, old: &Value, errors: &mut Errors) {
     {
         if key.starts_with(APP_ARMOR_OF_CONTAINER) {
             errors.forbidden(format!("{PATH}[{key}]"), format!("may not {verb} AppArmor annotations"));
-        } else if key == MIRROR {
+        } else if key == MIRROR_ANNOTATION {
             errors.forbidden(format!("{PATH}[{key}]"), format!("may not {verb} mirror pod annotation"));
         }
     }
@@ -166,7 +167,9 @@ fn gated_affinity(new: &Value, old: &Value, errors: &mut Errors) {
 /// Validates added ephemeral containers. Existing ones are immutable.
 pub fn validate_ephemeral(new: &Value, old: &Value, errors: &mut Errors) {
     const PATH: &str = "spec.ephemeralContainers";
-    if get(old, "metadata.annotations").get(MIRROR).is_some() && !same(get(new, PATH), get(old, PATH)) {
+    if get(old, "metadata.annotations").get(MIRROR_ANNOTATION).is_some()
+        && !same(get(new, PATH), get(old, PATH))
+    {
         return errors.forbidden("[]", "static pods do not support ephemeral containers");
     }
     let now: HashMap<&str, &Value> = items(new, PATH).iter().map(|c| (text(c, "name"), c)).collect();

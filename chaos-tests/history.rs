@@ -139,7 +139,7 @@ pub enum Outcome {
         current: Option<u64>,
     },
     /// Not applied: the lease has another epoch.
-    Fenced {
+    StaleEpoch {
         key: String,
         current: Option<String>,
     },

@@ -12,7 +12,7 @@
 //! | `invariants/` | one invariant per file, and the linearizability checker |
 //! | `sim/` | simulator: real stores in one thread, on simulated time, network and disks |
 //! | `live/` | fault injection and workload for a cluster of real processes |
-//! | `cluster/`, `controllers/`, `support/`, `lint/` | crates of their own: chaos tests of whole clusters and of controllers; helpers for the tests of all crates; rules for the source tree |
+//! | `cluster-chaos/`, `chaos-controllers/`, `test-support/`, `lint/` | crates of their own: chaos tests of whole clusters and of controllers; helpers for the tests of all crates; rules for the source tree |
 //! | `e2e/` | end-to-end tests, of the root package |
 
 pub mod history;

@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         return daemons::agent::cni_plugin::run();
     }
     // SAFETY: no other thread exists yet.
-    unsafe { host::inherited::reset_signals_and_path() };
+    unsafe { host::process::inherited::reset_signals_and_path() };
     abort_on_panic();
     #[cfg(target_feature = "crt-static")]
     use_built_in_resolver();
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
 fn run() -> Result<()> {
     if let Some(program) = daemons::envtest::called_program() {
         disable_huge_pages();
-        host::inherited::raise_limits();
+        host::process::inherited::raise_limits();
         return program();
     }
     let words: Vec<_> = std::env::args_os().collect();
@@ -60,7 +60,7 @@ fn run() -> Result<()> {
     }
     arguments.log.start();
     if arguments.is_daemon() {
-        host::inherited::raise_limits();
+        host::process::inherited::raise_limits();
     }
     arguments.run()
 }

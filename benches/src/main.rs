@@ -17,8 +17,7 @@
 //! | `local.rs` | times of the commands of a local cluster |
 //! | `volume_backup.rs` | backups and restores of a volume, beside restic |
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
-//! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
-//! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
+//! | `tls.rs`, `values.rs` | certificates of the store and of etcd; generated values |
 //! | `connection/`, `program.rs`, `lab.rs` | connections to API servers; the program under test; its local clusters |
 //! | `measure.rs` | percentiles, CPU time and memory |
 

@@ -1,4 +1,4 @@
-//! The servers: conditional writes to the pod, and its release (`controllers/src/node/release.rs`).
+//! The servers: conditional writes to the pod, and its release (`controllers/src/node/fencing/release.rs`).
 
 use crate::protocol::Protocol;
 use crate::scope::Rule;

@@ -5,15 +5,16 @@
 
 mod base_parts;
 mod cycles;
+mod discouraged;
 mod docs;
 mod features;
 mod imports;
 mod links;
+mod metrics;
 mod names;
 mod release;
 mod sizes;
 mod statements;
-mod string_errors;
 mod tiers;
 mod tokens;
 mod top_level;

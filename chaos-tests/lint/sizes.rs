@@ -1,5 +1,6 @@
-//! Size limits of files and functions, in statements as `statements.rs` counts them.
+//! Size limits of directories, and of files and functions in statements as `statements.rs` counts them.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::statements::Size;
@@ -9,6 +10,8 @@ use crate::tokens::{is_test_file, without_tests};
 const FILE_STATEMENTS_MAX: usize = 270;
 /// Maximum statements of a function.
 const FUNCTION_STATEMENTS_MAX: usize = 50;
+/// Maximum entries of a directory with Rust files in or below it.
+const ENTRIES_MAX: usize = 22;
 /// Marks a file that consists of a data table. It is exempt from the limits.
 const TABLE_MARK: &str = "// A table of facts.";
 
@@ -61,6 +64,20 @@ fn long_files_are_found_unless_they_are_tables_or_tests() {
     assert_eq!(violations(Path::new("a.rs"), &text).len(), 1);
     assert!(violations(Path::new("tests/a.rs"), &text).is_empty());
     assert!(violations(Path::new("a.rs"), &format!("{TABLE_MARK}\n{text}")).is_empty());
+}
+
+#[test]
+fn directories_can_be_read_at_a_glance() {
+    let sources = super::sources();
+    let directories: BTreeSet<&Path> = sources.iter().flat_map(|path| path.ancestors().skip(1)).collect();
+    let is_crowded = |directory: &&Path| {
+        directory.starts_with(super::root()) && directory.read_dir().unwrap().count() > ENTRIES_MAX
+    };
+    let crowded: Vec<_> = directories.into_iter().filter(is_crowded).collect();
+    assert!(
+        crowded.is_empty(),
+        "a directory may have {ENTRIES_MAX} entries; group them by subject: {crowded:#?}"
+    );
 }
 
 #[test]

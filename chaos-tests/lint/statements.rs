@@ -4,6 +4,8 @@
 //! closure, and each value of `let (a, b) = (x, y)`. An arm or a closure includes the first statement of its body, because
 //! rustfmt adds and removes its braces according to the length of the line.
 //!
+//! A `let` that names a condition, such as `is_ready`, counts as nothing: the limits must not favour a dense expression.
+//!
 //! Each pair of braces is parsed alone, so that code inside of macros counts like any other.
 
 use proc_macro2::{Delimiter, Group, Spacing, TokenStream, TokenTree};
@@ -112,6 +114,7 @@ fn count_statement(statement: &Stmt) -> usize {
         Stmt::Item(Item::Use(_)) => 0,
         // The `..` of a struct pattern is parsed as a range.
         Stmt::Expr(Expr::Range(_), None) => 0,
+        Stmt::Local(local) if names_condition(&local.pat) => 0,
         Stmt::Local(local) => local.init.as_ref().map_or(1, |init| count_bindings(&local.pat, &init.expr)),
         Stmt::Expr(Expr::Assign(assignment), _) => match (&*assignment.left, &*assignment.right) {
             (Expr::Tuple(_), Expr::Tuple(values)) => values.elems.len(),
@@ -119,6 +122,13 @@ fn count_statement(statement: &Stmt) -> usize {
         },
         _ => 1,
     }
+}
+
+fn names_condition(pattern: &Pat) -> bool {
+    let Pat::Ident(binding) = pattern else { return false };
+    let name = binding.ident.to_string();
+    binding.mutability.is_none()
+        && ["is_", "has_", "may_", "was_", "needs_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the number of `let` statements that `let PATTERN = VALUE` combines.
@@ -149,6 +159,7 @@ mod tests {
             ("(a, b) = (x, y);", "a = x; b = y;", 2),
             ("all.for_each(|x| f(x));", "for x in all { f(x); }", 2),
             ("c.then(|| a).unwrap_or_else(|| b)", "if c { a } else { b }", 3),
+            ("if a && b { f() }", "let is_due = a && b; if is_due { f() }", 2),
             ("o.map_or_else(|| a, |x| x)", "match o { None => a, Some(x) => x }", 3),
             (
                 "select! { v = f() => { let (a, b) = (v, v); } }",

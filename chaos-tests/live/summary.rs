@@ -76,7 +76,7 @@ fn name(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Read { .. } => "read",
         Outcome::Applied { .. } => "applied",
-        Outcome::Conflict { .. } | Outcome::Fenced { .. } => "conflict",
+        Outcome::Conflict { .. } | Outcome::StaleEpoch { .. } => "conflict",
         Outcome::Rejected { .. } => "rejected",
         Outcome::Unknown { .. } => "unknown",
         Outcome::Failed { .. } => "failed read",

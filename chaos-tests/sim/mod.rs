@@ -15,7 +15,7 @@
 //! | `removal.rs` | interrupted removals of members |
 //! | `expect.rs` | steps that scenarios share |
 //! | `observe.rs` | records leaders, states, logs and events of every member |
-//! | `net.rs`, `connection.rs`, `socket.rs` | simulated network |
+//! | `net/` | simulated network |
 //! | `disk.rs` | simulated disk |
 //! | `world.rs` | shared by a run: time, checksum, history |
 //! | `rng.rs`, `entropy.rs` | randomness from the seed; `getrandom` for all libraries |

@@ -1,5 +1,4 @@
-//! Long-running processes: `server`, with `manifests` and `with_agent`; `agent`, `gateway` and `balancer`.
-//! `envtest` replaces etcd and kube-apiserver in tests, optionally with `simulated_nodes`.
+//! Long-running processes: `server`, also `with_agent`; `agent` and `gateway`. `envtest` replaces etcd and kube-apiserver in tests.
 //!
 //! `installation` finds the settings of the server and the agent on this machine.
 

@@ -20,7 +20,7 @@ use crate::daemons::server::restart;
 use crate::daemons::{agent, installation, server};
 use crate::support::logging::LogOptions;
 use host::process::Process;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 use host::server_access;
 use terminal::requests;
 
@@ -45,7 +45,7 @@ pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
         true => beside_agent(&settings, &program, log, run)?,
         false => run(&CancellationToken::new())?,
     };
-    if restarts { host::reexec::execute_again(&program) } else { Ok(()) }
+    if restarts { host::process::reexec::execute_again(&program) } else { Ok(()) }
 }
 
 /// Returns the arguments and the valid settings of the server's agent.

@@ -1,5 +1,6 @@
 //! The program's own log, on standard error.
 
+use super::task_warnings::TaskWarnings;
 use std::fmt;
 use std::io::{self, Write};
 use std::sync::LazyLock;
@@ -9,6 +10,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use terminal::output::controls_layout;
 
@@ -55,10 +58,17 @@ impl LogOptions {
             // When the log cannot be written (full disk), this report would go to the same place and panic.
             .log_internal_errors(false);
         match self.log_format {
-            Some(Format::Json) => log.json().flatten_event(true).init(),
+            Some(Format::Json) => {
+                log.json().flatten_event(true).with_span_list(false).finish().with(TaskWarnings).init()
+            }
             Some(Format::Text) | None => {
                 let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-                log.with_target(false).with_ansi(is_terminal).fmt_fields(EscapedFields).init();
+                log.with_target(false)
+                    .with_ansi(is_terminal)
+                    .fmt_fields(EscapedFields)
+                    .finish()
+                    .with(TaskWarnings)
+                    .init();
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Small parts that daemons and commands share: files, settings, output, signals.
+//! Small parts that daemons and commands share: configuration files, the log, help texts and the allocator.
 
 pub mod allocator;
 pub mod config;
@@ -9,4 +9,5 @@ pub mod log_archive;
 pub mod logging;
 pub mod release;
 pub mod restart_request;
+mod task_warnings;
 pub mod tips;

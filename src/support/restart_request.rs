@@ -3,8 +3,6 @@
 //! The drill creates it, and deletes it at the end. So there is one request at a time, and its sender needs no connection to
 //! that server.
 
-use api::well_known::SYSTEM_NAMESPACE;
-
 pub const NAME: &str = "trireme-restart";
 
 /// Keys: `HOST:PORT` of the server, one of the states below, and the reason for a refusal.

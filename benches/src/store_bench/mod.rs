@@ -5,6 +5,8 @@
 //! | `pairs.rs` | throughput and latency of puts and reads, compared with etcd |
 //! | `watch.rs` | delivery time of watch events |
 //! | `failover.rs` | write outage after a leader failure and during a leadership transfer |
+//! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs` | load generator for the store and etcd |
+//! | `cluster.rs`, `member.rs` | clusters of the store and of etcd |
 
 mod cluster;
 mod failover;

@@ -1,7 +1,7 @@
 //! Local clusters, started by `trireme local up`. Each file has the steps of one topic.
 //!
 //! The steps of [`STEPS`] share a cluster of three servers and two nodes. A second cluster shows what faults do to running
-//! applications (`outages/`), a third one has IPv6 (`dual_stack.rs`), and a fourth one is watched with Prometheus and the
+//! applications (`outages/`), a third one has IPv6 (`networking/dual_stack.rs`), and a fourth one is watched with Prometheus and the
 //! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`). Most tests of `undo/`, and those of `volume_data/`, have clusters of their own.
 
 mod admin;

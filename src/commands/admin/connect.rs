@@ -13,7 +13,7 @@ use crate::support::kubeconfig::Merged;
 use host::caller;
 use host::data_dir;
 use host::data_dir::{Defaults, KUBECONFIG_FILE, Kind};
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 use host::server_access::{admin_endpoints, load_pki, recorded_urls};
 use local::{context, local_cluster};
 

@@ -14,7 +14,7 @@ use super::finding::Finding;
 use crate::daemons::installation::Installation;
 use crate::daemons::{agent, server};
 use host::process::Process;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 use terminal::errors::with_causes;
 use terminal::requests::server_time;
 

@@ -13,7 +13,7 @@ use crate::daemons::installation::ConfigFiles;
 use host::data_dir;
 use host::data_dir::{Defaults, Kind};
 use host::process::Process;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 use host::services;
 use host::services::Unit;
 use host::{caller, mounts, privilege};

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use super::{Report, State, backups, row, unfenced, volume_lines, with_timeout};
 use host::data_dir::{KUBECONFIG_FILE, Kind};
 use host::process::Process;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 
 /// Returns one row, and a hint if the API does not respond.
 pub(super) fn report(dir: &Path, kind: Kind, runtime: &tokio::runtime::Runtime) -> Report {

@@ -17,7 +17,7 @@ use crate::commands::admin::connect;
 use crate::daemons::installation::Installation;
 use crate::daemons::{agent, server};
 use host::process::Process;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 use local::local_cluster;
 use terminal::requests::{api_error, request, server_time};
 

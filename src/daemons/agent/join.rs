@@ -11,7 +11,7 @@ use base::Version;
 use pki::{self, JoinToken};
 
 use super::options::Settings;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 
 /// Time for which a restarted agent waits for a server to check its CA. The deadlines of fenced pods are running meanwhile.
 const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::join;
 use super::options::Settings;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 
 /// Name that only API servers' certificates contain. It is verified instead of the address, so a server can have any
 /// address.

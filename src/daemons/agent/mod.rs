@@ -1,6 +1,6 @@
 //! `trireme agent`: runs one node with its containers, pod network, service proxy and DNS.
 //!
-//! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`;
+//! - `options`, with `add_ons`, `bgp`, `images`, `logs` and `machine`: flags and configuration file;
 //!   `registry_source`: the registry settings of each pull
 //! - `join`: credentials of the node; `member`: its connection; `registration`: checks that it can register; `dns`: the process of the cluster DNS
 //! - `prerequisites`: cgroups and file system of a new node; `resolvers`: the upstream name servers
@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
 use host::data_dir::AGENT_SOCKET;
-use host::reexec;
+use host::process::reexec;
 pub use join::node_client;
 use kubelet_dir::KUBELET_DIR;
 use member::Member;

@@ -1,6 +1,7 @@
 //! Starts the backups of the cluster and of its volumes.
 
 use anyhow::Result;
+use base::tasks::named;
 use controllers::SharedCaches;
 use futures::future::BoxFuture;
 use pki::Pki;
@@ -54,8 +55,14 @@ impl Backups {
         let client = client::in_process(api.in_process("system:apiserver", &["system:masters"]));
         let options = (self.options.clone(), self.volume_options.clone());
         [
-            backup::run(client.clone(), store.clone(), self.options.clone(), stop.clone()),
-            self.volumes.run(client, store.clone(), options, shared, stop.clone()),
+            Box::pin(named(
+                "backups",
+                backup::run(client.clone(), store.clone(), self.options.clone(), stop.clone()),
+            )),
+            Box::pin(named(
+                "volume backups",
+                self.volumes.run(client, store.clone(), options, shared, stop.clone()),
+            )),
         ]
     }
 }

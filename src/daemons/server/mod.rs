@@ -1,11 +1,11 @@
 //! `trireme server`: runs an API server with its Raft member, controllers and scheduler.
 //!
-//! - `options`, with `backup_options`, `eviction` and `history`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
-//!   `identity`, `oidc` and `switches`; `api_config` passes them to the API server, and validates them
-//! - `store_config`: opens the store; `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
+//! - `options`: flags and configuration file; `settings` resolves them; `api_config` passes them to the API server, and validates them
+//! - `additions`: registers what Trireme adds to Kubernetes, with `gateways` and `backups`
+//! - `store_config`: opens the store; `member`: identity of this server in it; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: failed servers;
-//!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
-//! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills; `backups`: their tasks
+//!   `service_range`: addresses of Services; `disk`: detection of disk errors
+//! - `virtual_ip`: the common address of the API; `restart`: drills
 //! - `scheduler_caches`: the caches that scheduler and controllers share; `address`: a new or missing address
 //! - `promotion`: repeats a refused promotion
 
@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::NodeRuntimes;
+use base::tasks::named;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use host::member_file::has_keys;
 use ipnet::IpNet;
@@ -48,8 +49,9 @@ use tokio_util::sync::CancellationToken;
 use backups::Backups;
 use host::data_dir::KUBECONFIG_FILE;
 use host::member_file::Member;
-use host::process_record::ProcessRecord;
-use host::{notify, reexec};
+use host::notify;
+use host::process::record::ProcessRecord;
+use host::process::reexec;
 use leaders::lost_leaders;
 use restart::OptionsCheck;
 use store_config::open_store;
@@ -348,9 +350,9 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
             let path = settings.data_dir.join(KUBECONFIG_FILE);
             let kubeconfig =
                 admin_kubeconfig::keep(path, settings.public_url(), (*pki).clone(), stop.clone());
-            tasks.push(kubeconfig.boxed());
+            tasks.push(named("admin kubeconfig", kubeconfig).boxed());
             if !settings.passive {
-                tasks.push(apply_manifests(serving, stop.clone()).boxed());
+                tasks.push(named("manifests", apply_manifests(serving, stop.clone())).boxed());
             } else if manifests::files::list(&settings.manifests_dir).is_ok_and(|files| !files.is_empty()) {
                 tracing::warn!(
                     dir = %settings.manifests_dir.display(),
@@ -391,7 +393,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         options.lease_heartbeats = Some(api.lease_heartbeats());
         options.quiescent = Some(store.quiescent());
         options.caches = Some(scheduler_caches::start(&shared, &client));
-        scheduler::run(client, options, stop.clone()).boxed()
+        named("scheduler", scheduler::run(client, options, stop.clone())).boxed()
     });
     let backups = (!is_standalone).then(|| serving.backups.tasks(api, store, &shared, stop));
     let options = controllers::Options {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use api::well_known::SYSTEM_NAMESPACE;
 use client::Api;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;

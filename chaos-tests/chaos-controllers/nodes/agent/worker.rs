@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use agent::pod::adopt::{Observed, ObservedState, adopt};
-use agent::pod::clock::{Clock, shift};
+use agent::pod::clock::shift;
 use agent::pod::effect::Effect;
 use agent::pod::input::{Input, StartFailure};
 use agent::pod::state::{Instance, PodState, Run, Terminated};
 use agent::pod::workers::{Inbox, Message, PodView, WorkerHandle};
 use agent::pod::{spec, state_machine};
+use base::StepDetector;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{mpsc, watch};
@@ -27,7 +28,7 @@ pub struct Worker {
     inputs: VecDeque<Input>,
     messages: mpsc::UnboundedReceiver<Message>,
     view: watch::Sender<PodView>,
-    clock: Clock,
+    clock: StepDetector,
     host: Arc<SimulatedHost>,
 }
 
@@ -53,7 +54,7 @@ impl Worker {
         let (view, viewer) =
             watch::channel(PodView { state: Arc::new(state.clone()), status: Arc::default() });
         let inputs = VecDeque::from([Input::Wake]);
-        let clock = Clock::new(Timestamp::now(), Instant::now());
+        let clock = StepDetector::new(Timestamp::now(), Instant::now(), agent::pod::clock::MIN_CHANGE);
         (
             Worker { state, must_delete: false, is_ready: false, inputs, messages, view, clock, host },
             WorkerHandle { inbox, view: viewer },

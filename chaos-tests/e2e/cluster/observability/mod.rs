@@ -3,6 +3,7 @@
 mod console;
 mod logs;
 mod prometheus;
+mod reference;
 mod traces;
 
 use libtest_mimic::Trial;
@@ -18,6 +19,8 @@ pub fn tests() -> Vec<Trial> {
         group.step("log_search", |(cluster, _)| logs::search(cluster)),
         group.step("traces", |(cluster, _)| traces::from_request_to_container(cluster)),
         group.step("prometheus", |(cluster, _)| prometheus::sees_a_healthy_cluster(cluster)),
+        group.step("metrics_page", |(cluster, _)| reference::served_metrics_are_documented(cluster)),
+        group.step("tasks", |(cluster, _)| reference::the_support_bundle_has_the_tasks(cluster)),
         group.step("console", |(cluster, dir)| console::everyday_tasks(cluster, dir.path())),
         group.step("console_operations", |(cluster, dir)| console::operations(cluster, dir.path())),
         group.end("log_archive", |(cluster, _dir)| {

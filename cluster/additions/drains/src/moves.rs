@@ -50,25 +50,31 @@ pub fn decide_moves<O: Objects>(
     pod: &Value,
     now: Timestamp,
 ) -> Result<Moves, O::Error> {
-    let mut own: Vec<PersistentVolume> = Vec::new();
+    let mut volumes: Vec<PersistentVolume> = Vec::new();
     for name in claim_names(pod) {
         let claim = objects.object(CLAIM, meta::namespace(pod), name)?.unwrap_or_default();
-        let volume = objects.object(VOLUME, "", text(&claim, "spec.volumeName"))?;
-        let volume = volume.filter(|own| text(own, "spec.claimRef.uid") == text(&claim, "metadata.uid"));
-        own.extend(volume.and_then(typed).filter(|volume| !own.contains(volume)));
+        let is_bound = |volume: &Value| text(volume, "spec.claimRef.uid") == text(&claim, "metadata.uid");
+        let volume = objects.object(VOLUME, "", text(&claim, "spec.volumeName"))?.filter(is_bound);
+        volumes.extend(volume.and_then(typed).filter(|volume| !volumes.contains(volume)));
     }
     let node = text(pod, "spec.nodeName");
     if objects.object(NODE, "", node)?.is_some_and(|node| flag(&node, "spec.unschedulable")) {
-        return Drain { objects, key, node, now }.decide(&own);
+        return Drain { objects, key, node, now }.decide(&volumes);
     }
-    let awaited =
-        |volume: &PersistentVolume| Transfer::read(volume).filter(|own| own.evictions.contains(key));
-    if !pod.is_null() && own.iter().all(|volume| awaited(volume).is_none()) {
+    let awaited = |volume: &PersistentVolume| {
+        Transfer::read(volume).filter(|transfer| transfer.evictions.contains(key))
+    };
+    let awaits_move = volumes.iter().any(|volume| awaited(volume).is_some());
+    if !pod.is_null() && !awaits_move {
         return Ok(Moves::default());
     }
-    let mut all: Vec<_> = objects.volumes(key)?.into_iter().filter_map(|own| awaited(&typed(own)?)).collect();
-    all.retain(|own| own.from.as_ref().is_some_and(|from| from.node != node));
-    all.retain(|own| own.is_open() || is_recent(own, now) || (own.phase == Phase::Failed && node.is_empty()));
+    let mut all: Vec<_> =
+        objects.volumes(key)?.into_iter().filter_map(|volume| awaited(&typed(volume)?)).collect();
+    all.retain(|transfer| {
+        let is_from_other_node = transfer.from.as_ref().is_some_and(|from| from.node != node);
+        let has_stranded_pod = transfer.phase == Phase::Failed && node.is_empty();
+        is_from_other_node && (transfer.is_open() || is_recent(transfer, now) || has_stranded_pod)
+    });
     let hold = match wait_for(&all) {
         Hold::None if !all.is_empty() => Hold::Replaced,
         hold => hold,
@@ -104,14 +110,18 @@ struct Drain<'a, O> {
 }
 
 impl<O: Objects> Drain<'_, O> {
-    fn decide(&self, own: &[PersistentVolume]) -> Result<Moves, O::Error> {
+    fn decide(&self, of_pod: &[PersistentVolume]) -> Result<Moves, O::Error> {
         let mut all: Vec<Transfer> = Vec::new();
-        for volume in own {
+        for volume in of_pod {
             all.extend(self.transfer(volume)?);
         }
-        let may_stop = !all.is_empty() && all.iter().all(|own| own.is_open() && own.phase >= Phase::Stopping);
+        let may_stop = !all.is_empty()
+            && all.iter().all(|transfer| transfer.is_open() && transfer.phase >= Phase::Stopping);
         for volume in self.objects.volumes(self.node)?.into_iter().filter_map(typed) {
-            let Some(transfer) = self.transfer(&volume)?.filter(|_| !own.contains(&volume)) else { continue };
+            if of_pod.contains(&volume) {
+                continue;
+            }
+            let Some(transfer) = self.transfer(&volume)? else { continue };
             // One eviction suffices to hold up the drain.
             if transfer.evictions.contains(self.key)
                 || (transfer.evictions.is_empty() && !self.has_pod(&volume)?)
@@ -123,8 +133,8 @@ impl<O: Objects> Drain<'_, O> {
         if matches!(hold, Hold::Failed(_)) {
             all.clear();
         }
-        all.retain_mut(|own| {
-            own.evictions.len() < MAX_EVICTIONS && own.evictions.insert(self.key.to_owned())
+        all.retain_mut(|transfer| {
+            transfer.evictions.len() < MAX_EVICTIONS && transfer.evictions.insert(self.key.to_owned())
         });
         Ok(Moves { hold, records: all })
     }
@@ -162,24 +172,28 @@ impl<O: Objects> Drain<'_, O> {
         }
         let namespace = self.objects.object(NAMESPACE, "", namespace)?.unwrap_or_default();
         let class = self.objects.object(CLASS, "", class_of_volume(volume))?.unwrap_or_default();
-        let values =
-            [&claim, &namespace, &class].map(|own| own["metadata"]["annotations"][MOVE_ON_DRAIN].as_str());
+        let values = [&claim, &namespace, &class]
+            .map(|object| object["metadata"]["annotations"][MOVE_ON_DRAIN].as_str());
         Ok(values.into_iter().flatten().next().is_some_and(|value| value != "false"))
     }
 
     fn has_pod(&self, volume: &PersistentVolume) -> Result<bool, O::Error> {
         let [namespace, name, _] = claim_of(volume);
-        let uses =
-            |pod: &Value| text(pod, "spec.nodeName") == self.node && claim_names(pod).any(|own| own == name);
+        let uses = |pod: &Value| {
+            text(pod, "spec.nodeName") == self.node && claim_names(pod).any(|claim_name| claim_name == name)
+        };
         Ok(self.objects.pods(namespace, None)?.iter().any(uses))
     }
 }
 
 fn wait_for(transfers: &[Transfer]) -> Hold {
-    if let Some(failed) = transfers.iter().find(|own| own.phase == Phase::Failed) {
+    if let Some(failed) = transfers.iter().find(|transfer| transfer.phase == Phase::Failed) {
         return Hold::Failed(format!("the volume {} was not moved: {}", failed.volume, failed.message));
     }
-    transfers.iter().find(|own| !own.has_ended()).map_or(Hold::None, |own| Hold::Wait(progress(own)))
+    transfers
+        .iter()
+        .find(|transfer| !transfer.has_ended())
+        .map_or(Hold::None, |transfer| Hold::Wait(progress(transfer)))
 }
 
 fn progress(Transfer { volume, message, bytes, .. }: &Transfer) -> String {

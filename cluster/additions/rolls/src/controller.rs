@@ -106,7 +106,7 @@ impl<K: Workload> Controller for RollController<K> {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let Some(workload) = self.workloads.get(&key.namespace, &key.name) else { return Ok(None) };
         let meta = workload.meta();
-        let Some(template) = workload.template().filter(|_| meta.deletion_timestamp.is_none()) else {
+        let (Some(template), None) = (workload.template(), &meta.deletion_timestamp) else {
             return Ok(None);
         };
         let rules = Rules::parse(meta, template);

@@ -11,7 +11,7 @@
 //! the last roll, `plan` decides, and `controller` acts. `reloader` detects Stakater's Reloader. `annotations` is the part in the API server.
 
 mod annotations;
-mod controller;
+pub mod controller;
 mod plan;
 mod progress;
 mod reloader;

@@ -82,7 +82,11 @@ impl Rules {
         let used = template.spec.as_ref().map(references).unwrap_or_default();
         for kind in KINDS {
             // Reloader reads the annotations of the pod template if the workload has none.
-            let from = template.metadata.as_ref().filter(|_| !has_reloader_rules(meta, kind)).unwrap_or(meta);
+            let from = if has_reloader_rules(meta, kind) {
+                meta
+            } else {
+                template.metadata.as_ref().unwrap_or(meta)
+            };
             let [auto, typed, search] =
                 [AUTO, TYPED_AUTO[kind as usize], SEARCH].map(|key| rules.flag(from, key) == Some(true));
             let follows_all = rules.is_native || auto || typed;

@@ -54,7 +54,8 @@ impl Workload for StatefulSet {
         let strategy = spec.update_strategy.clone().unwrap_or_default();
         let partition = strategy.rolling_update.and_then(|rolling| rolling.partition).unwrap_or(0);
         let goal = Goal::new(&spec.template, spec.replicas.unwrap_or(1) - partition, spec.min_ready_seconds);
-        goal.filter(|_| strategy.type_.as_deref() != Some("OnDelete"))
+        let waits_for_deletion = strategy.type_.as_deref() == Some("OnDelete");
+        if waits_for_deletion { None } else { goal }
     }
 }
 
@@ -67,6 +68,7 @@ impl Workload for DaemonSet {
         // A failed node counts as desired if the pods tolerate its taints, and otherwise as misscheduled.
         let pods = status.desired_number_scheduled - (failed_nodes - status.number_misscheduled).max(0);
         let goal = Goal::new(&spec.template, pods, spec.min_ready_seconds);
-        goal.filter(|_| strategy.type_.as_deref() != Some("OnDelete"))
+        let waits_for_deletion = strategy.type_.as_deref() == Some("OnDelete");
+        if waits_for_deletion { None } else { goal }
     }
 }

@@ -8,11 +8,11 @@ use api::json::{ensure, items, text};
 /// Changes existing objects, and deletes the pods of a swap.
 pub(crate) const UNDO: &str = "trireme-undo";
 /// Creates objects, with the old UID as a suffix. An object that still has this manager is unfinished.
-pub(crate) const RESTORE: &str = "trireme-restore";
+pub const RESTORE: &str = "trireme-restore";
 /// Deletes claims for a swap of volumes.
 pub(crate) const SWAP: &str = "trireme-swap";
 /// Deletes the objects of a failed restore.
-pub(crate) const ROLLBACK: &str = "trireme-rollback";
+pub const ROLLBACK: &str = "trireme-rollback";
 
 /// Returns the manager that creates the successor of the object with this UID.
 pub(crate) fn restoring(uid: &str) -> String {

@@ -116,8 +116,8 @@ async fn require_one_with_data(
     at: usize,
 ) -> Result<(), Status> {
     let has_claims = last.objects.iter().any(|one| one.name.is_claim() || one.name.is_namespace());
-    let others = Vec::from_iter(select::earlier_deletions(entries, at).filter(|_| has_claims));
-    if others.is_empty() {
+    let others = Vec::from_iter(select::earlier_deletions(entries, at));
+    if !has_claims || others.is_empty() {
         return Ok(());
     }
     let describe = |entry: &Value, kept: &[(String, String)]| {
@@ -162,7 +162,8 @@ async fn from_history(
     outcome.revision = Some(revision(&entries[at]));
     outcome.resource_version =
         current.as_ref().map(|object| text(object, "metadata.resourceVersion").to_owned());
-    let current = current.filter(|_| text(&entries[at], "verb") == "update");
+    let is_update = text(&entries[at], "verb") == "update";
+    let current = if is_update { current } else { None };
     let undone = if current.is_some() { &entries[..=at] } else { &entries[at..=at] };
     outcome.changes = undone.iter().map(Change::from_entry).collect();
     let deleted = match current {

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use api::annotations::{
-    AFTER_BACKUP, BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
-    RESTORE_PARTIAL,
-};
+use api::annotations::BACKUP;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;

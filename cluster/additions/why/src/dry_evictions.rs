@@ -63,14 +63,14 @@ async fn evict(reader: &Reader, ObjectKey { namespace, name }: &ObjectKey) -> Re
 /// Finds the stage that has refused a request. Kubernetes fixes these messages, and has no causes for them.
 fn classify(status: &Status) -> Admission {
     let message = status.message.clone();
-    let has_cause =
-        |reason: &str| status.details.iter().flat_map(|own| &own.causes).any(|own| own.reason == reason);
     match status.code {
         // The pod is gone, or goes with its namespace: `kubectl drain` accepts both.
-        code if code == 404 || has_cause("NamespaceTerminating") => Admission::Allowed,
+        code if code == 404 || client::has_cause(status, "NamespaceTerminating") => Admission::Allowed,
         _ if message.contains("denied the request") => Admission::Refused(message),
         // Budgets are checked after admission, and their answer changes during a drain.
-        _ if has_cause(BUDGET_CAUSE) || message.contains(SEVERAL_BUDGETS) => Admission::Allowed,
+        _ if client::has_cause(status, BUDGET_CAUSE) || message.contains(SEVERAL_BUDGETS) => {
+            Admission::Allowed
+        }
         403 if message.contains("cannot create resource \"pods/eviction\"") => {
             Admission::Unchecked("missing permission: create pods/eviction".to_owned())
         }

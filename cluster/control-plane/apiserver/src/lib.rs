@@ -16,21 +16,16 @@
 //! - A write's transaction is conditional on everything that its decision was based on, so a slightly old view is safe.
 //!
 //! Map, in the order in which a request passes the modules:
-//! - `config`: configuration of a server; `extension`: additions of features; `in_process`: the API without a socket
+//! - `config`: configuration of a server; `extension`: the places where additions register; `in_process`: the API without a socket
 //! - `server`: builds the parts of a server, each with the handles that it uses; start and stop, accept loop, stages of a
 //!   request, background tasks
 //! - `request`: path, query, body, content negotiation; `reply`: responses
-//! - `authn`: authentication; `fairness`: priority and fairness; `authz`: authorization; `audit`: audit policy and
-//!   backends
-//! - `routes`: finds the handler of a request
-//! - `verbs`: get, list, watch, create, update, patch, delete; `sub`: bindings, evictions, tokens, reviews; `connect`:
-//!   logs, sessions and proxies; `nodes`: connections to agents and pods
-//! - `meta`: discovery, OpenAPI, metrics, files of the console; `health`: health checks and the steps of the start
-//! - `aggregate`: API aggregation (APIServices); `resource_metrics`: `metrics.k8s.io`
-//! - `views`: search in logs, usage, causes and history; `proxy_wait`: deleted pods wait for nodes and gateways
-//! - `admin`: joining servers, members of the store, encryption at rest
-//! - `peers`: data that the servers exchange; `bootstrap`: objects that every cluster has from the start
-//! - `metrics`; `version`: version of this server
+//! - `authn`: authentication; `fairness`: priority and fairness; `authz`: authorization; `audit`: audit policy and backends
+//! - `routes`: finds the handler of a request, and has those that do not read or write an object
+//! - `verbs`: get, list, watch, create, update, patch, delete; `eviction`; `connect`: logs, sessions and proxies
+//! - `aggregate`: API aggregation (APIServices); `nodes`: connections to agents and pods; `peers`: data that the servers exchange
+//! - `proxy_wait`: deleted pods wait for nodes and gateways
+//! - `bootstrap`: objects that every cluster has from the start; `health`: health checks and the steps of the start; `metrics`
 
 #![forbid(unsafe_code)]
 
@@ -49,6 +44,7 @@ mod in_process;
 mod metrics;
 mod nodes;
 mod peers;
+pub(crate) mod proxy_wait;
 mod reply;
 mod request;
 mod routes;

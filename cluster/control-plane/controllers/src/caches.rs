@@ -3,7 +3,7 @@
 pub use crate::common::indexes::{BY_CONTROLLER, ORPHANS};
 use crate::{
     common::{
-        bootstrap_tokens, definitions,
+        definitions,
         indexes::{BY_LABEL, BY_SELECTOR, label_values, orphan_values, selector_values},
         objects::controller_uid,
         pods,

@@ -15,6 +15,7 @@ use futures::{FutureExt, StreamExt, stream::BoxStream};
 use k8s_openapi::api::core::v1::Pod;
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 /// Stream of keys to reconcile.
 pub type Keys = BoxStream<'static, ObjectKey>;
@@ -121,7 +122,7 @@ async fn run(context: ControllerContext, controller: Arc<dyn AnyController>, sou
     let queue = Queue::named(controller.queue_name(), &context.metrics);
     let mut tasks = JoinSet::new();
     for _ in 0..WORKERS {
-        tasks.spawn(run_worker(controller.clone(), queue.clone()));
+        tasks.spawn(run_worker(controller.clone(), queue.clone()).in_current_span());
     }
     let mut keys = futures::stream::select_all(sources);
     let adds = queue.clone();

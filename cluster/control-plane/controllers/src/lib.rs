@@ -10,30 +10,15 @@
 //! - No polling: every loop wakes on a change or at a time that a plan returned. Only the autoscaler polls, because
 //!   metrics cannot be watched. The wall clock is checked for steps once a minute.
 //!
-//! Map: `controller.rs` runs a controller, `context.rs` has the handles that it gets, `caches.rs` its input;
-//! `indexes.rs` finds objects by owner, label and selector;
-//! `api_errors.rs`, `batch.rs`, `objects.rs`, `pods.rs`, `templates.rs` and `discovered.rs` are helpers for failed
-//! requests, groups of requests, objects, pods, pod templates and API discovery; `builtin.rs` lists the built-in
-//! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
-//! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
-//! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates;
-//! `selection.rs` has the names for `--controllers`, `accounts.rs` those that admission sees; `wall_clock.rs` notices steps of the clock;
-//! `slow_resources.rs` limits the workers that wait for an extension of the API; `sabotage.rs` has deliberate bugs for the
-//! simulator.
-//!
 //! Controllers:
-//! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
-//!   `cron_job`; `ttl` deletes finished Jobs; `autoscaler` (HorizontalPodAutoscalers); `roll_on_change` (changes of
-//!   ConfigMaps and Secrets)
-//! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`, `load_balancer`; `used_addresses` for both
-//! - nodes and pods: `node` (health, evictions, pod CIDRs), `pod_gc`, `disruption` (PodDisruptionBudgets)
-//! - storage: `volumes`; `storage_migration` re-encrypts stored objects; `storage_version_migrator` (StorageVersionMigrations)
-//! - devices: `resource_claims`
-//! - namespaces: `namespace` (deletion), `service_account` (initial contents), `resource_quota`; `gc`: owner references
-//! - identities: `certificates` (signing requests), `certificate_authorities` (rotation), `service_account_tokens`,
-//!   `bootstrap_signer`, `token_cleaner`, `legacy_token_cleaner`, `cluster_role` (aggregation), `trust_bundle`,
-//!   `pod_certificate_cleaner`
-//! - API: `custom_resources`, `admission_policies` (type checks), `flow_control`
+//! - `workloads`: Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs, CronJobs, autoscalers and disruption budgets
+//! - `services`: endpoints, ServiceCIDRs and load balancers; `node`: health of nodes, evictions, pod CIDRs and fencing
+//! - `volumes`: storage; `resource_claims`: devices; `namespaces`: their deletion and quotas; `gc`: owner references
+//! - `identity`: certificates, service accounts, tokens and roles; `api_objects`: definitions, policies, flow control and migrations
+//!
+//! Their parts: [`controller`] runs a controller, [`context`] has the handles that it gets, [`caches`] its input, and [`common`] helpers.
+//! [`key_changes`] follows the cluster's keys, and `external` runs the controllers of additions. `selection` has the names for
+//! `--controllers`, `accounts` those that admission sees, and [`sabotage`] deliberate bugs for the simulator.
 
 mod accounts;
 mod api_objects;
@@ -56,6 +41,7 @@ mod testing;
 mod volumes;
 mod workloads;
 
+use base::tasks::named;
 use bytes::Bytes;
 use caches::Caches;
 pub use caches::SharedCaches;
@@ -345,9 +331,10 @@ async fn run_term(context: ControllerContext, held: Leadership, inputs: &Inputs)
         CONTROLLERS.iter().filter(|(name, _)| is_chosen(name) && inputs.options.selection.runs(name));
     let context_of =
         |name| accounts::account_of(name).map_or(context.clone(), |account| context.acting_as(account));
-    let mut tasks: JoinSet<()> = chosen.map(|(name, start)| start(context_of(*name), inputs)).collect();
+    let mut tasks: JoinSet<()> =
+        chosen.map(|(name, start)| named(name, start(context_of(*name), inputs))).collect();
     let external = inputs.options.external.iter().filter(|controller| is_chosen(controller.name));
-    tasks.extend(external.map(|controller| (controller.run)(context.clone())));
+    tasks.extend(external.map(|controller| named(controller.name, (controller.run)(context.clone()))));
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             tracing::error!(%error, "controller ended abnormally");

@@ -10,17 +10,13 @@
 //! Map, from the store up:
 //! - `encryption`: encryption at rest; `storage`: the only access to the store, and renewals of Leases; `keys`: keys of
 //!   the cluster for encryption at rest, and reencryption
-//! - `served`: served resources, with discovery and OpenAPI documents; `runtime_config`: disabled ones
-//! - `webhook`: webhook requests; `outbound`: services that configuration files name; `reload`: changed configuration
-//!   files
+//! - `served`: served resources, with discovery and OpenAPI documents
+//! - `webhook`: webhook requests; `outbound`: services that configuration files name; `reload`: changed configuration files
 //! - `convert`: conversion between the stored and the requested version
-//! - `write`: a write and what its stages share; `request_context`, `notes`, `latency`, `offload`: the client's request,
-//!   its warnings and annotations, the time that it has waited, and its CPU load
+//! - `write`: a write and what its stages share; `request`: the client's request, with its warnings, waiting times and CPU load
 //! - `service_ranges`: ranges of cluster IPs; `alloc`: cluster IPs and node ports; `authorization`: authorization
 //!   checks; `admission`: admission plugins, webhooks and policies
-//! - `history`: earlier versions and deleted objects; `history_key`: the keys of its entries
-//! - `pipeline`: stages of a write, from the decoded object to the transaction
-//! - `failure`: store errors as Kubernetes statuses; `stages`: durations of the stages
+//! - `pipeline`: stages of a write, from the decoded object to the transaction; `failure`: store errors as Kubernetes statuses
 
 #![forbid(unsafe_code)]
 

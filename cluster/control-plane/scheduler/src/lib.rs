@@ -19,17 +19,16 @@
 //! |---|---|
 //! | `scheduling_loop/` | the loop: applies watch events, schedules pods, executes decisions |
 //! | `config/` | KubeSchedulerConfiguration: profiles, plugins, their arguments; `plugin_set.rs` has the plugins' names |
-//! | `caches.rs` | caches of nodes, pods, volumes and other objects |
 //! | `queue/` | scheduling queue: active, backoff and unschedulable pods |
-//! | `state/` | nodes as columns, pods in counters; `resources.rs` has the amounts |
-//! | `plan/` | the decision for one pod (`decision.rs`): `filter.rs`, then `score.rs`; `preemption/` if no node fits |
+//! | `state/` | nodes as columns, pods in counters |
+//! | `plan/` | the decision for one pod (`decision.rs`): `evaluation/` filters and scores the nodes; `preemption/` if no node fits |
 //! | `plugins/` | each filter and score |
 //! | `devices/` | allocation of devices to ResourceClaims; claims for extended resources |
 //! | `gang/` | pods of a PodGroup: all or none |
 //! | `transfers/` | target nodes for moves and restores of local volumes |
 //! | `extenders/` | filters, scores and bindings over HTTP |
-//! | `reason.rs`, `diagnosis.rs`, `condition.rs` | why a node does not fit; messages and advice; conditions |
-//! | `simulator.rs` | decisions without an API server; `drain/` predicts a drain with them |
+//! | `reason.rs` | why a node does not fit |
+//! | `simulator.rs` | decisions without an API server |
 //! | `metrics.rs`, `trace.rs` | `scheduler_*` metrics; the work of one decision |
 
 pub mod config;

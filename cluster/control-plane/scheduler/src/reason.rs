@@ -97,11 +97,8 @@ impl Reason {
                         unbindable == Some(Unbindable::NoMatch),
                         "node(s) didn't find available persistent volumes to bind",
                     ),
-                    (unbindable == Some(Unbindable::Capacity), "node(s) did not have enough free storage"),
-                    (
-                        unbindable == Some(Unbindable::Quotas),
-                        "node(s) had no project quotas to enforce the volume's size",
-                    ),
+                    (unbindable == Some(Unbindable::Capacity), rules::volume_space::NO_SPACE),
+                    (unbindable == Some(Unbindable::Quotas), rules::volume_space::NO_QUOTAS),
                     (is_missing, "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
                 ];
                 return texts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect();

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::common::codec::CodecError;
 use crate::common::member::MemberId;
+use crate::common::version::Version;
 use crate::object::Revision;
-use crate::state::version::Version;
 
 /// Error of [`crate::Store::open`], with its remedy.
 #[derive(Debug, thiserror::Error)]

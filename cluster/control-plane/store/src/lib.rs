@@ -82,34 +82,17 @@
 //! -> state_machine/: apply on every member, publish the new state -> the caller -> watch/: the watchers
 //! ```
 //!
-//! # Files, in layers: each imports only those above it
-//! | file | content |
+//! # Map
+//! | path | content |
 //! |---|---|
-//! | `directory_lock.rs` | the lock of the data directory |
-//! | `blocking.rs`, `disk.rs` | blocking operations on threads or in simulated time; the disk behind a trait |
-//! | `member.rs`, `object/`, `error.rs` | members; objects and transactions; errors |
-//! | `memory.rs`, `config.rs` | memory limit for objects; configuration and limits |
-//! | `version.rs`, `leadership.rs`, `view.rs` | the cluster version; the current leader; objects at one revision |
-//! | `codec.rs`, `raft.rs` | encoding; openraft's types and log entries |
-//! | `metrics.rs`, `sabotage.rs` | metrics; fault injection for the simulator |
-//! | `locks/` | mutexes; in unit tests, a simulator of the threads that use them |
-//! | `disk_space.rs`, `member_file.rs` | free disk space; the owner of a data directory |
-//! | `state/`, `value_files/` | the state and its changes by log entries; its values on the disk |
-//! | `snapshot/`, `wal/` | snapshots; the log |
-//! | `clock.rs`, `watch/` | time in log entries; watches |
-//! | `pending.rs`, `state_machine/`, `consensus.rs` | pending proposals; openraft's state machine; the Raft handle |
-//! | `peer/`, `quiescence.rs` | connections to the other members; fewer messages on them while the cluster is idle |
-//! | `broadcast.rs` | messages to all members outside of the log |
-//! | `aligned_timer.rs`, `raft_timer.rs` | shared wake-ups of periodic tasks; heartbeats and the timer of elections |
-//! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
-//! | `membership/`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
-//! | `batch_delay.rs` | larger batches of proposals and reads under load |
-//! | `validation.rs`, `batcher.rs`, `proposer.rs` | validation, batching and forwarding of proposals |
-//! | `reads.rs`, `read_index.rs`, `shared_request.rs` | linearizable reads; their confirmation by a quorum; rounds that they share |
-//! | `peer_server/`, `tasks/` | requests of peers; background tasks |
-//! | `components.rs`, `open.rs`, `store.rs`, `status.rs` | wiring; start; public API; health |
-//! | `inspect.rs` | log access for the simulator |
-//! | `offline/` | snapshot files, and recovery from a lost quorum, while no member runs |
+//! | `store/`, `open/`, `config/` | the public interface; the start, with the background tasks; configuration and limits |
+//! | `writes/`, `reads/`, `watch/` | proposals and their batches; linearizable reads; watches |
+//! | `state_machine/`, `state/`, `raft.rs` | openraft's state machine and handle; the state and its changes; log entries |
+//! | `leadership/`, `membership/` | the leader, its health and quiescence; changes of the members |
+//! | `peer/`, `peer_server/` | connections to the other members; their requests |
+//! | `files/`, `disk/` | the log, snapshots and value files; the disk behind a trait |
+//! | `object/`, `error.rs`, `clock/`, `common/` | objects and transactions; errors; time; small shared parts |
+//! | `sabotage.rs` | fault injection for the simulator |
 
 mod clock;
 mod common;
@@ -135,6 +118,7 @@ mod writes;
 pub use clock::Clock;
 pub use clock::aligned_timer::AlignedTimer;
 pub use common::member::{Member, MemberId};
+pub use common::version::Version;
 pub use config::{DEFAULT_HISTORY, Limits, StoreConfig, Timings};
 pub use disk::blocking::{BlockingExecutor, SimulatedDelay, block_in_place, on_thread_idle};
 pub use disk::{Disk, DiskFile, DiskSpace, HostDisk, disable_fsync};
@@ -151,7 +135,6 @@ pub use open::Environment;
 pub use peer::broadcast::Broadcasts;
 pub use peer::{CertificateCheck, Incoming, Listener, Network, Socket};
 pub use sabotage::{SABOTAGES, Sabotage, choose as choose_sabotage};
-pub use state::version::Version;
 pub use state::view::{Consistency, View};
 pub use store::Store;
 pub use store::inspect::LogRecord;

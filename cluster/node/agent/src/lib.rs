@@ -16,32 +16,22 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `run`, `stop_pods` | builds and runs the parts of the agent; stops the pods of a node without an agent |
-//! | `network_only`, `cri` | the agent beside a kubelet; the read-only CRI socket |
-//! | `server`, [`spdy`] | HTTPS server: logs, exec, attach, port-forward, metrics |
-//! | `directories` | preparation and cleanup of the data and log directories |
-//! | `config`, `caches` | configuration and errors; caches of pods and Services |
-//! | [`extension`] | the handles that features in other crates get |
-//! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
+//! | `run` | builds and runs the parts of the agent, also beside a kubelet; stops the pods of a node without an agent |
+//! | `server` | HTTPS server: logs, exec, attach, port-forward, metrics; the read-only CRI socket |
+//! | `manager` | pods of this node, one worker for each; cleanup after deleted pods |
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
-//! | `node`, `admission` | the Node object, its heartbeats, graceful node shutdown; admission of new pods |
+//! | `config`, [`extension`] | configuration and errors; the handles that additions get |
+//! | `node` | the Node object, its heartbeats, trials and stalls, graceful node shutdown |
 //! | [`fencer`] | promises, deadlines and declarations of fenced pods |
-//! | `trial` | tries a container and the pod network, and decides their conditions |
-//! | `stall` | detects and reports a hung or broken disk, and a stuck pod manager or runtime |
-//! | `pressure`, `allocation`, `cgroups` | node-pressure eviction; resources for in-place resizes; cgroups of QoS classes |
-//! | `images`, `pod_cleanup`, `disk_usage` | images; removal of everything that a pod has on the node; disk usage |
-//! | `static_pods`, `status_writer`, `logs` | static pods and mirror pods; writes of pod statuses; container logs |
-//! | `volumes`, `container_spec`, `network_files` | volumes, container configuration, `/etc/hosts` and such |
-//! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
-//! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
-//! | `selinux` | SELinux settings of pods, and the node condition about them |
-//! | `rootless` | refusals, owners of files and reports of a node without root |
-//! | `env`, `env_files`, `downward_text`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
-//! | `offline` | copies on disk, for the start of pods without a server |
-//! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
-//! | `metrics`, `events`, `clock_steps` | `kubelet_*` metrics, events; steps of the wall clock |
+//! | `resources` | admission of new pods, in-place resizes, cgroups, node-pressure eviction |
+//! | `images`, `logs` | images; container logs |
+//! | `static_pods`, `status_writer` | static pods and mirror pods; writes of pod statuses |
+//! | `containers` | configuration, hooks, probes and disk usage of containers |
+//! | `volumes`, `devices` | volumes; device plugins, DRA drivers, pod resources API |
+//! | [`contact`] | connectivity to the API servers, credentials, and copies on disk for a start without a server |
+//! | `pod_settings` | environment variables, name resolution, security settings, runtime handlers |
+//! | `common` | events, metrics, locks, registration of plugins |
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
-//! | `blocking`, `inotify`, `keyed_lock` | file system work on its own threads, file change notifications, locks by name |
 
 mod common;
 mod config;

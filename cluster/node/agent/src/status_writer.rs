@@ -201,15 +201,17 @@ enum Failure {
     Retry(kube::Error),
 }
 
+/// Returns whether a patch was refused because the pod of its name has another UID.
+fn is_for_other_pod(status: &kube::core::Status) -> bool {
+    status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.field == "metadata.uid")
+}
+
 fn failure(error: kube::Error) -> Failure {
     match &error {
         kube::Error::Api(status) if status.code == 404 => Failure::Gone,
-        // The uid precondition of a delete failed, or the patch is for another pod of that name.
-        kube::Error::Api(status)
-            if matches!(status.code, 409 | 422) && status.message.to_lowercase().contains("uid") =>
-        {
-            Failure::Gone
-        }
+        // The precondition of a delete has failed. Kubernetes gives that no cause, and names are in lower case.
+        kube::Error::Api(status) if status.code == 409 && status.message.contains("UID") => Failure::Gone,
+        kube::Error::Api(status) if is_for_other_pod(status) => Failure::Gone,
         _ => Failure::Retry(error),
     }
 }

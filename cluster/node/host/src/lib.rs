@@ -1,7 +1,7 @@
 //! The machine on which a server, an agent or a command runs.
 //!
 //! - Files: [`data_dir`], [`private_files`], [`member_file`], [`server_access`], [`mounts`], [`private_run`]
-//! - Processes: [`process`], [`process_record`], [`reexec`], [`inherited`], [`signals`]; as services: [`services`], [`notify`]
+//! - Processes: [`process`], [`signals`]; as services: [`services`], [`notify`]
 //! - Permissions: [`privilege`], [`caller`], [`apparmor`], [`container`]
 //! - Network: [`address`], [`name_servers`], [`netns`], [`http_server`]
 //! - [`user_settings`]: the user's proxy, registries and logins
@@ -12,7 +12,6 @@ pub mod caller;
 pub mod container;
 pub mod data_dir;
 pub mod http_server;
-pub mod inherited;
 pub mod member_file;
 pub mod mounts;
 pub mod name_servers;
@@ -22,8 +21,6 @@ pub mod private_files;
 pub mod private_run;
 pub mod privilege;
 pub mod process;
-pub mod process_record;
-pub mod reexec;
 pub mod server_access;
 pub mod services;
 pub mod signals;

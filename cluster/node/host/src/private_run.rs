@@ -31,7 +31,7 @@ pub fn mount() -> io::Result<()> {
 
 fn expose(entry: &fs::DirEntry) -> io::Result<()> {
     let name = entry.file_name();
-    if OWN.iter().any(|own| name.to_string_lossy().starts_with(own)) {
+    if OWN.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
         return Ok(());
     }
     let target = Path::new("/run").join(name);

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use pki::Pki;
 
 use crate::data_dir::KUBECONFIG_FILE;
-use crate::process_record::ProcessRecord;
+use crate::process::record::ProcessRecord;
 
 /// Returns the URLs of the server with this data directory, and administrator credentials issued with its keys.
 pub fn admin_endpoints(data_dir: &Path) -> Result<client::Endpoints> {

@@ -6,38 +6,24 @@
 //!
 //! Invariants:
 //! - all work happens in the network namespace in which [`start`] was called; a tokio worker never enters
-//!   another one (dedicated threads do, see `netns.rs`);
+//!   another one (dedicated threads do, see `kernel/netns.rs`);
 //! - the state in the kernel is a function of the caches and the leases: it is repaired after a restart and after changes
 //!   by other programs, and running pods keep their addresses;
 //! - decisions are pure (Services to frontends, frontends to deltas, Nodes to peers, queries to answers);
 //!   only the controllers use netlink.
 //!
 //! A node has one address family or both. The first one is used between nodes and for the cluster DNS; each has its own
-//! nftables tables, which the same code writes (`family.rs`).
+//! nftables tables, which the same code writes (`addresses/family.rs`).
 //!
 //! Map:
-//! - `pod_network.rs` the interface for the agent
-//! - `node.rs` starts all parts: `built_in.rs` the pod network, or `cni/` plugins in its place (`cni_config.rs`);
-//!   `node_services.rs` the others; `node_network.rs` the settings that agents publish
-//! - `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
-//!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
-//! - `confirmations.rs` reports the applied EndpointSlices to the API server
-//! - `service_ranges.rs` address ranges of Services; `service_routes.rs` the routes to them
-//! - `ranges.rs` sets of addresses; `backoff.rs` delays of retries; `files.rs` removal of files
-//! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
-//! - `pods/` address leases and veth pairs; `overlay/` VXLAN and WireGuard between nodes
-//! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
-//! - `trace/` follows one connection through the rules of both, for `trireme why`
-//! - `announce/` ARP for the addresses of LoadBalancer Services; `bgp/` routes to them (`bgp_config.rs`)
-//! - `probe/` tries DNS, a Service and other nodes as a pod would
-//! - `health/` health checks for external load balancers
-//! - `drift/` notices changes that other programs make in the kernel
-//! - `kernel.rs` links, addresses, routes; `sysctl.rs` sysctls; `netns.rs` work in other network namespaces
-//! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall/` rules in the machine's firewall
-//! - `requirements.rs` trials of kernel features before the first start
-//! - `placeholder.rs` the address of a machine without a network
-//! - `nat.rs` rules for traffic that leaves a local cluster
-//! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses
+//! - `pod_network/` the interface for the agent, and the settings of a node
+//! - `node.rs` starts all parts: `built_in.rs` the pod network, or `cni/` plugins in its place; `services/` the others
+//! - `pods/` address leases and veth pairs; `overlay/` VXLAN and WireGuard between nodes; `policy/` NetworkPolicies in nftables
+//! - `proxy/` Services in nftables; `load_balancers/` ARP and BGP for their addresses; `dns/` the cluster DNS
+//! - `probe/` tries DNS, a Service and other nodes as a pod would; `trace/` follows one connection through the rules, for `trireme why`
+//! - `kernel/` netlink, nftables, sysctls, and changes by other programs; `host_firewall/` rules in the machine's firewall;
+//!   `requirements.rs` trials of kernel features before the first start
+//! - `caches.rs` the API objects, persisted on disk; `addresses/` families, ports and ranges; `backoff.rs`; `metrics.rs`
 
 mod addresses;
 mod backoff;

@@ -16,14 +16,13 @@
 //!   container id is never reused.
 //! - A blob is readable in the store only after its digest was verified.
 //!
-//! Map: [`spec`] specifications, [`status`] reported state, [`error`] errors, [`handle`] the agent's side,
-//! [`shim`] the shim, `wire` the protocol between both, `scm_rights` sockets that also transfer file
-//! descriptors, `container` namespaces and restrictions of a container's processes, `cgroup` resource limits
-//! and metrics, [`image`] names, store, registries, archives and the built-in images, [`sysctl`] kernel
-//! parameters, `purge` removal of everything, `trash` deferred removal of directories, `tree` removal and size
-//! of directory trees, `sys` system calls, [`handler`] external OCI runtimes, [`requirements`] kernel features,
-//! `guard_order` the deadline of a fenced pod, `cpus` the CPUs of the machine, [`selinux`] labels of containers and files,
-//! [`rootless`] nodes without root, `id_map` their users and groups.
+//! Map:
+//! - [`spec`]: specifications; [`status`]: reported state; [`error`]: errors
+//! - [`handle`]: the agent's side; [`shim`]: the shim; `wire`: the protocol between both; `guard_order`: the deadline of a fenced pod
+//! - `container`: namespaces and restrictions of a container's processes; `cgroup`: resource limits and metrics; [`selinux`]: labels
+//! - [`image`]: names, store, registries, archives and the built-in images; [`handler`]: external OCI runtimes
+//! - `purge`: removal of everything; `trash`: deferred removal of directories; `tree`: removal and size of directory trees
+//! - `sys`: system calls, sysctls, CPUs and ID maps; [`requirements`]: kernel features; [`rootless`]: nodes without root
 
 mod cgroup;
 mod container;
@@ -63,4 +62,5 @@ pub use image::{
 };
 pub use spec::*;
 pub use status::*;
+pub use sys::interrupt_thread;
 pub use tree::{remove_tree, tree_usage};

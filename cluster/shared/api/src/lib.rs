@@ -10,46 +10,26 @@
 //! - The running time of a stage grows with the size of its objects, not with its square: items are looked up in maps
 //!   and sets of their identities. Loops over client input call [`base::deadline::check`].
 //! - Objects are [`json::Value`]s. A stage never drops fields that it does not own.
-//! - The definition of a kind is in its own file under `kinds/`; only `scale.rs` and `resource/` have rules for single kinds.
+//! - The definition of a kind is in its own file under `kinds/`; only `writes/scale.rs` and `resource/` have rules for single kinds.
 //!
-//! Map of the files, in the order of request processing:
-//! - [`resource_set`], [`resource`]: the served resources, and the hooks of a kind (`Strategy`)
-//! - [`pipeline`]: the stages that the API server calls; [`context`]: their inputs besides the object
-//! - [`codec`]: decoding and encoding of objects; [`protobuf`]: protobuf encoding of the built-in kinds;
-//!   [`conversion`]: conversion of custom resources between versions; [`byte_string`], [`pem`]: base64 byte values
-//!   and PEM data; [`json_reader`]: parts of JSON text, without parsing it to values; [`json_value`]: JSON text to
-//!   values and back
-//! - [`kinds`]: one file per built-in kind or small family of kinds
-//! - [`meta`], `metadata_rules`: object metadata, and its rules in requests
-//! - `size_limits`: limits of lists in objects; [`reserved_addresses`]: addresses that Services must not use
-//! - [`delete`], [`scale`], [`replacement`]: deletion, the scale subresource, pods that are replaced before their eviction
-//! - [`schema`]: structural schemas, and the functions that prune, default and validate by them; [`pattern`]: regular
-//!   expressions of users; [`go_regex`]: their syntax in Go
-//! - [`patch`]: JSON patch, merge patch, strategic merge patch
-//! - [`managed`]: managedFields and server-side apply
-//! - [`cel`]: CEL: parser, type checker, cost estimate, interpreter; [`admission_expressions`]: variables of admission
-//!   expressions; [`policy`]: admission policies and match conditions
-//! - [`selector`], [`duration`]: label and field selectors, durations
-//! - [`quantity`], [`amounts`]: resource quantities, alone and by resource name; [`pod_resources`]: effective requests
-//!   and limits of a pod, and its QoS class; [`extended_resources`]: those that a DeviceClass provides
-//! - [`quota`], [`limit_range`], [`pod_security`]: limits of a namespace: ResourceQuota, LimitRange, Pod Security
-//!   Standards
-//! - [`node_restriction`], [`pod_references`]: write access of nodes, references from pods to other objects
-//! - [`table`], `columns`, `jsonpath`: tables, their columns and cells, JSONPath; [`discovery`], [`openapi`]: discovery
-//!   and OpenAPI documents; `release`: the version that clients see
-//! - [`status`], [`field`]: error responses, and validation errors of fields
-//! - [`user`]: identity of a request's user; [`json`]: JSON values that share their unchanged parts, on
-//!   `sorted_map`; [`value`]: access to their fields
-//! - [`annotations`]: Trireme's own annotations; [`other_products`]: kinds and annotations of k3s and MetalLB that have no effect
+//! Map, in the order of request processing:
+//! - [`resource_set`], [`resource`]: the served resources, and the hooks of a kind (`Strategy`); [`kinds`]: the built-in kinds
+//! - [`writes`]: the steps that the API server calls; [`context`]: their inputs besides the object
+//! - [`schema`]: structural schemas, and the functions that prune, default and validate by them; [`protobuf`]: that encoding
+//! - [`admission`]: decisions of plugins and policies; [`cel`]: parser, type checker, cost estimate and interpreter of CEL
+//! - [`responses`]: tables, discovery and OpenAPI; [`status`], [`field`]: error responses, and validation errors of fields
+//! - [`json`]: JSON values; [`formats`]: names, quantities and other single values; [`selector`]: label and field selectors
+//! - [`meta`]: object metadata; [`pods`]: resources and references of pods; [`user`]: identity of a request's user
+//! - [`annotations`]: Trireme's own annotations; [`well_known`]: names that several components share
 //!
-//! A new built-in kind needs a file, `kinds/NAME.rs`, and a line in each table that applies:
+//! A new built-in kind needs a file, `kinds/SUBJECT/NAME.rs`, and a line in each table that applies:
 //! - [ ] the file: a `Builtin` with group, version, names, scope, subresources, printer columns and selectable fields
 //!   (`field=path` if the path differs from the name, `field@index` if the stored version has another name for it),
 //!   and its `Strategy`: defaults, fields kept on create and update, validation, warnings
-//! - [ ] `kinds::TABLE`: the served kinds; `schema/kinds.rs`: its type in k8s-openapi
-//! - [ ] `schema/marker_table.rs`: list types and keys, merge keys and defaults, which k8s-openapi does not contain
+//! - [ ] `kinds::TABLE`: the served kinds; `schema/builtin/kinds.rs`: its type in k8s-openapi
+//! - [ ] `schema/builtin/marker_table.rs`: list types and keys, merge keys and defaults, which k8s-openapi does not contain
 //! - [ ] `protobuf/table.rs`: numbers and types of its fields
-//! - [ ] `managed/reset.rs`: fields that writes to the object and to `status` cannot own
+//! - [ ] `writes/managed/reset.rs`: fields that writes to the object and to `status` cannot own
 //! - [ ] `tests/kinds`: a row per rule, with Kubernetes' message
 //!
 //! Routes, tables, discovery, OpenAPI and watches are derived.

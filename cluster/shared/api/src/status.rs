@@ -9,6 +9,9 @@ use crate::field::{self, FieldError, FieldErrorKind};
 use crate::json::brief;
 use crate::json::{Map, Value, json};
 
+/// Cause with which a server refuses a revision that it has not reached.
+pub const REVISION_TOO_LARGE: &str = "ResourceVersionTooLarge";
+
 /// An item of `details.causes`.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Cause {
@@ -107,6 +110,15 @@ impl Status {
     pub fn with_cause(mut self, cause: Cause) -> Self {
         self.details.get_or_insert_default().causes.push(cause);
         self
+    }
+
+    pub fn has_cause(&self, reason: &str) -> bool {
+        self.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == reason)
+    }
+
+    /// Returns whether the server does not serve a path. It names the object or the namespace if one of those is missing.
+    pub fn is_unknown_path(&self) -> bool {
+        self.code == 404 && self.details.as_ref().is_none_or(|details| details.name.is_empty())
     }
 
     /// Sets `details.retryAfterSeconds`, which the server also sends as `Retry-After`.
@@ -270,21 +282,12 @@ impl Status {
         Self::failure(504, "Timeout", message)
     }
 
-    /// 500 `ServerTimeout`: the client should retry the operation.
-    pub fn server_timeout(group: &str, plural: &str, verb: &str, retry_after: u32) -> Self {
-        let message = format!(
-            "The {verb} operation against {} could not be completed at this time, please try again.",
-            qualified(plural, group)
-        );
-        Self::failure(500, "ServerTimeout", message).about(group, plural, verb).with_retry_after(retry_after)
-    }
-
     /// The requested revision is newer than this replica's.
     pub fn too_large_resource_version(wanted: u64, current: u64) -> Self {
         let message = format!("Timeout: Too large resource version: {wanted}, current: {current}");
         Self::failure(504, "Timeout", message)
             .with_cause(Cause {
-                reason: "ResourceVersionTooLarge".into(),
+                reason: REVISION_TOO_LARGE.into(),
                 message: "Too large resource version".into(),
                 field: String::new(),
             })

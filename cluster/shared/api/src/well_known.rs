@@ -56,7 +56,7 @@ pub const BUILT_IN_GATEWAY: &str = "trireme.io/gateway";
 pub const ADDRESS_ASSIGNED_CONDITION: &str = "trireme.io/AddressAssigned";
 /// Type of the condition with which a node declares that it fences the pod.
 pub const FENCED_CONDITION: &str = "trireme.io/Fenced";
-/// Annotation of a volume: its last [`Transfer`], as JSON.
+/// Annotation of a volume: its last move or restore, as JSON.
 pub const TRANSFER_ANNOTATION: &str = "trireme.io/transfer";
 /// A new value asks for a backup.
 pub const BACKUP_REQUEST_ANNOTATION: &str = "trireme.io/backup-request";

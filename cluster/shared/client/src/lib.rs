@@ -12,24 +12,12 @@
 //! - A [`Recorder`] never blocks its caller.
 //!
 //! Map
-//! - `connect.rs` the TLS client with several servers; `transport.rs` its failover and detour;
-//!   `connection.rs` one connection; `stream.rs` the stream below TLS
-//! - `cache.rs` watch-driven caches; `store.rs` the state of a running one; `contents.rs` its objects and indexes;
-//!   `entry.rs` one object, decoded or packed; `settings.rs` its settings and its start;
-//!   `reflector.rs` the watch that fills it; `changes.rs` streams of changes; `disk.rs` copies on disk, for a start
-//!   without a server; `object.rs` keys, revisions and erased type of objects
-//! - `codec.rs` JSON decoders and encoders of the kinds; `lenient.rs` decoding of objects that lack required fields
-//! - `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
+//! - `connect/` clients over TLS with failover, or in the same process; `machine_probe.rs` probes of the machines of nodes
+//! - `cache/` watch-driven caches; `object.rs` keys, revisions and erased type of objects; `queue.rs` work queues
+//! - `election/` leader election over a Lease, and the client of a leader; `recorder.rs` Events
 //! - `resource_api.rs` requests for the objects of a resource; `names.rs` names in URLs and selectors
-//! - `requests.rs` requests that use the decoders and encoders of `codec.rs`
-//! - `duplex.rs` a request that stays open in both directions
-//! - `wait.rs` waits for a state of one object
-//! - `queue.rs` work queues
-//! - `elector.rs` leader election over a Lease; `lease_rules.rs` its decisions; `lease_duration.rs` longer Leases for slow holders;
-//!   `fenced_client.rs` the client of a leader
-//! - `controller_clients.rs` clients that name a controller, or bypass an APIService
-//! - `recorder.rs` Events
-//! - `machine_probe.rs` probes of the machines of nodes
+//! - `codec.rs` JSON decoders and encoders of the kinds, and `requests.rs` requests that use them; `lenient.rs` decoding of objects
+//!   that lack required fields; `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
 
 mod cache;
 mod codec;
@@ -64,8 +52,8 @@ pub use election::epoch_client::with_epoch;
 pub use names::url_encode;
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};
-pub use recorder::{EventType, Recorder};
-pub use requests::{Requests, error_message};
+pub use recorder::{EventType, Recorder, reference_to};
+pub use requests::{Requests, error_message, has_cause};
 pub use resource_api::Api;
 
 pub use k8s_openapi;

@@ -127,10 +127,13 @@ impl Recorder {
     where
         K: Resource<DynamicType = ()>,
     {
-        let mut reference = object.object_ref(&());
-        reference.resource_version = object.meta().resource_version.clone();
-        self.event(&reference, kind, reason, message);
+        self.event(&reference_to(object), kind, reason, message);
     }
+}
+
+/// Returns the reference to an object that its Events have.
+pub fn reference_to<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
+    ObjectReference { resource_version: object.meta().resource_version.clone(), ..object.object_ref(&()) }
 }
 
 /// Fields that must be equal for two events to be counted as one.

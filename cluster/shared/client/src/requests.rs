@@ -118,6 +118,11 @@ fn decode<K: FromJson>(text: &str) -> Result<K, Error> {
     K::from_json(text).map_err(Error::SerdeError)
 }
 
+/// Returns whether an error of the API has a cause with this reason.
+pub fn has_cause(status: &kube::core::Status, reason: &str) -> bool {
+    status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == reason)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

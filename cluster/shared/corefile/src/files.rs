@@ -1,6 +1,5 @@
 //! The files of a DNS configuration: the keys of the ConfigMaps `coredns` and `coredns-custom`, as CoreDNS of k3s sees them.
 
-use api::well_known::SYSTEM_NAMESPACE;
 use std::collections::BTreeMap;
 
 /// Names of the ConfigMaps, with the directory of their keys below `/etc/coredns/`.

@@ -1,9 +1,9 @@
-//! Observability that servers and agents share: metrics about objects, search in container logs, the history of
+//! Observability that servers and agents share: metrics about objects, search in container logs, series of
 //! resource usage, and traces.
 //!
 //! - `state/` the metrics of kube-state-metrics
 //! - `logs/` search in the log files of a node, and in the archive
-//! - `history.rs` CPU, memory and network usage of the last day
+//! - `usage_series.rs` CPU, memory and network usage of the last day
 //! - `trace.rs` spans for OpenTelemetry
 
 pub mod logs;

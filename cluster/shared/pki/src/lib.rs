@@ -14,14 +14,9 @@
 //!   that an existing Node lists. The dates of all other certificates are compared with the verifier's clock.
 //!
 //! - `keys`: the keys of the cluster; `files`, `private_file`: their files; `authority`, `signer`: CAs and signing keys; `rsa`: new RSA keys
-//! - `templates`, `issue`, `request`, `subject`, `der`: certificates; `identity`: a certificate with its key; `inspect`:
-//!   certificate metadata
-//! - `renew`, `presented`, `verify`, `client_certificate`, `tls`, `front_proxy`: identities and verifiers that
-//!   follow key changes
-//! - `rotation`, `change`, `seal`: rotation of keys without downtime
-//! - `imported`: keys of a cluster of kubeadm or k3s; `exported`: keys for kubeadm; `external`: a serving certificate and client CAs of the user
-//! - `token`, `join`, `kubeconfig`: credentials of new servers, nodes and clients
-//! - `error`: errors
+//! - `x509`: formats of certificates; `issue`, `request`: new ones; `tls`: identities and verifiers that follow key changes
+//! - `rotation`: rotation of keys without downtime; `kubeadm`: keys in the layouts of kubeadm and k3s
+//! - `token`, `join`, `kubeconfig`: credentials of new servers, nodes and clients; `error`: errors
 
 #![forbid(unsafe_code)]
 

@@ -7,14 +7,13 @@
 //! - `volumes.rs` binding of claims to persistent volumes; `keep_data.rs` the data of deleted local volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `volume_space.rs` space of nodes for local volumes; `volume_usage.rs` usage of these volumes
-//! - `eviction/` disruption budgets, and replacements and moves before an eviction
+//! - `eviction/` disruption budgets in an eviction
 //! - `volume_transfer.rs` moves and restores of local volumes
 //! - `rolls.rs` annotations of rolls for changes of configuration
 //! - `published.rs` ports of Services on the host of a local cluster
 //! - `nodes.rs` which nodes run an agent, its address and its intervals; `heartbeats.rs` the format of its heartbeats
 //! - `trials.rs` results of the trials of a node, and their conditions
-//! - `fencing.rs` pods that must not run twice, and how long pods stay on an unreachable node
-//! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
+//! - `fencing/` pods that must not run twice, their times on an unreachable node, and their conditions
 
 pub mod eviction;
 pub mod fencing;

@@ -25,6 +25,9 @@ pub const VOLUME_SPACE: &str = "trireme.io/volume-space";
 pub const VOLUME_QUOTAS: &str = "trireme.io/volume-quotas";
 /// Value of [`VOLUME_SIZE`] for [`SizePolicy::Enforced`].
 pub const ENFORCED: &str = "enforced";
+/// Reasons in the scheduler's message. As in Kubernetes, its condition has no field for them.
+pub const NO_SPACE: &str = "node(s) did not have enough free storage";
+pub const NO_QUOTAS: &str = "node(s) had no project quotas to enforce the volume's size";
 
 /// Meaning of the size of a local volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::annotations::MOVE_ON_DRAIN;
 use api::annotations::{DATA_RESTORED, RESTORE_DATA, VOLUME_NODE};
 use api::well_known::{HOSTNAME_LABEL, OWN_GROUP, TRANSFER_ANNOTATION};
 use k8s_openapi::api::core::v1::{

@@ -23,6 +23,8 @@ use terminal::requests::{api_error, request};
 
 /// Timeout of each command and request.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Number of nodes that are asked for their tasks.
+const NODES_WITH_TASKS: usize = 50;
 
 /// Files of the archive, and the commands that print them.
 const COMMANDS: [(&str, &str); 9] = [
@@ -41,9 +43,10 @@ const COMMANDS: [(&str, &str); 9] = [
 ];
 
 /// Files of the archive, and their paths in the API. Secrets and ConfigMaps are never requested.
-const REQUESTS: [(&str, &str); 16] = [
+const REQUESTS: [(&str, &str); 17] = [
     ("cluster/readyz.txt", "/readyz?verbose"),
     ("cluster/metrics.txt", "/metrics"),
+    ("cluster/server-tasks.txt", "/trireme/v1/tasks"),
     ("cluster/members.json", "/trireme/v1/members"),
     ("cluster/nodes.json", "/api/v1/nodes"),
     ("cluster/namespaces.json", "/api/v1/namespaces"),
@@ -174,5 +177,24 @@ async fn cluster(target: &Target) -> Vec<Part> {
         redact::objects(&mut list);
         Ok(format!("{list:#}\n"))
     };
-    join_all(REQUESTS.map(async |(file, path)| (file, fetch(path).await))).await
+    let mut parts = join_all(REQUESTS.map(async |(file, path)| (file, fetch(path).await))).await;
+    parts.push(("cluster/node-tasks.txt", node_tasks(&client).await));
+    parts
+}
+
+/// Returns the tasks of the first agents, each below the name of its node.
+async fn node_tasks(client: &kube::Client) -> Result<String> {
+    let get = async |path: String| -> Result<String> {
+        let response =
+            tokio::time::timeout(TIMEOUT, client.request_text(request("GET", &path, None)?)).await?;
+        response.map_err(api_error)
+    };
+    let nodes: Value = serde_json::from_str(&get(format!("/api/v1/nodes?limit={NODES_WITH_TASKS}")).await?)?;
+    let names =
+        nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["metadata"]["name"].as_str());
+    let reports = names.map(async |name| {
+        let report = get(format!("/api/v1/nodes/{name}/proxy/tasks")).await;
+        format!("# {name}\n{}\n", report.unwrap_or_else(|error| with_causes(&error)))
+    });
+    Ok(join_all(reports).await.concat())
 }

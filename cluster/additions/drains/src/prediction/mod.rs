@@ -185,7 +185,7 @@ impl Drain {
     /// Applies the filters of `kubectl drain`, and records the fate of a pod that it skips.
     fn needs_eviction(&mut self, pod: &Arc<PodInfo>) -> bool {
         let is_daemon =
-            controller(pod).is_some_and(|own| own.kind == "DaemonSet" && own.api_version == "apps/v1");
+            controller(pod).is_some_and(|owner| owner.kind == "DaemonSet" && owner.api_version == "apps/v1");
         let (reason, options) = if pod.is_mirror {
             ("it is a static pod", Vec::new())
         } else if is_daemon && !has_ended(pod) {
@@ -291,8 +291,9 @@ impl Drain {
         let mut remarks = remarks::losses(pod, &self.simulator.cluster, &self.node);
         remarks.extend(preemptor.map(|key| format!("it is preempted by {key}")));
         let owner = controller(pod);
-        let foreign = owner.filter(|own| own.kind != "DaemonSet" && self.owners.of_pod(pod).is_null());
-        remarks.extend(foreign.map(|own| format!("only if {} {} creates it again", own.kind, own.name)));
+        let foreign = owner.filter(|owner| owner.kind != "DaemonSet" && self.owners.of_pod(pod).is_null());
+        remarks
+            .extend(foreign.map(|owner| format!("only if {} {} creates it again", owner.kind, owner.name)));
         let object = self.objects.delete(pod);
         self.remaining.retain(|other| other.uid() != pod.uid());
         replacement::release(&mut self.simulator.cluster, pod);

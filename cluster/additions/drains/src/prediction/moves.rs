@@ -34,7 +34,7 @@ pub(super) fn take_along(
         _ => {}
     }
     for record in &moves.records {
-        let Some(mut volume) = cluster.storage.volume(&record.volume).map(|own| (**own).clone()) else {
+        let Some(mut volume) = cluster.storage.volume(&record.volume).map(|stored| (**stored).clone()) else {
             continue;
         };
         record.write(&mut volume);
@@ -56,7 +56,7 @@ pub(super) fn take_along(
             _ => vec![PersistentVolume::clone(volume)],
         };
         for mut volume in placed {
-            let node = Transfer::read(&volume).and_then(|own| own.to_node).unwrap_or_default();
+            let node = Transfer::read(&volume).and_then(|transfer| transfer.to_node).unwrap_or_default();
             let Some(id) = cluster.nodes.registered_id(&node) else { continue };
             set_node(&mut volume, cluster.nodes.object(id));
             volume.annotations_mut().remove(TRANSFER_ANNOTATION);

@@ -30,7 +30,7 @@ impl DrainObjects {
             self.pods.insert(text(&object, "metadata.uid").to_owned(), object);
         } else if kind == "PodDisruptionBudget" {
             self.budgets.entry(meta::namespace(&object).to_owned()).or_default().push(object);
-        } else if let Some(kind) = Kind::ALL.into_iter().find(|own| own.name == kind) {
+        } else if let Some(kind) = Kind::ALL.into_iter().find(|known| known.name == kind) {
             let key = ObjectKey::new(meta::namespace(&object), meta::name(&object));
             self.named.insert((kind.name, key), object);
         }
@@ -78,8 +78,9 @@ impl DrainObjects {
             return;
         }
         for budget in self.budgets.get_mut(meta::namespace(pod)).into_iter().flatten() {
-            let has_failed =
-                items(budget, "status.conditions").iter().any(|own| own["reason"] == "SyncFailed");
+            let has_failed = items(budget, "status.conditions")
+                .iter()
+                .any(|condition| condition["reason"] == "SyncFailed");
             if selects(budget, pod) && !has_failed {
                 let [expected, healthy, desired] =
                     ["status.expectedPods", "status.currentHealthy", "status.desiredHealthy"]

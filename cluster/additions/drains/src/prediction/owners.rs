@@ -24,7 +24,7 @@ impl Owners {
 
     /// Returns the pod's controller; null unless it is of a built-in kind.
     pub fn of_pod(&self, pod: &PodInfo) -> &Value {
-        controller(pod).and_then(|own| self.controllers.get(&own.uid)).unwrap_or(&Value::Null)
+        controller(pod).and_then(|owner| self.controllers.get(&owner.uid)).unwrap_or(&Value::Null)
     }
 }
 

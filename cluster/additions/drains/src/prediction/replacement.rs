@@ -42,13 +42,15 @@ pub(super) fn release(cluster: &mut ClusterState, pod: &PodInfo) {
 pub(super) fn keep_running(cluster: &mut ClusterState, pod: &PodInfo, node: &str) -> Arc<PodInfo> {
     let uid = format!("old-{}", pod.uid());
     for name in
-        pod.spec().resource_claims.iter().flatten().filter_map(|own| own.resource_claim_name.as_deref())
+        pod.spec().resource_claims.iter().flatten().filter_map(|claim| claim.resource_claim_name.as_deref())
     {
         let Some(mut claim) = cluster.devices.claim(&ObjectKey::new(pod.namespace(), name)).cloned() else {
             continue;
         };
         let consumers = claim.status.iter_mut().flat_map(|status| status.reserved_for.iter_mut().flatten());
-        consumers.filter(|own| own.uid == pod.uid()).for_each(|own| own.uid.clone_from(&uid));
+        consumers
+            .filter(|consumer| consumer.uid == pod.uid())
+            .for_each(|consumer| consumer.uid.clone_from(&uid));
         write_claims(cluster, [claim]);
     }
     let mut copy = Pod::clone(&pod.pod);

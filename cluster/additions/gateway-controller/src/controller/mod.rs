@@ -16,7 +16,7 @@ pub use crate::plan::Cluster;
 pub use lookup::SharedCaches;
 
 use crate::plan::{
-    self, Owners, Plan, ingress,
+    self, Owners, Plan,
     secrets::{ROUTES_KEY, data},
     workload,
 };

@@ -1,6 +1,5 @@
 //! Input of a plan.
 
-use api::well_known::BUILT_IN_GATEWAY;
 use gateway::certificates::Certificate;
 use ipnet::IpNet;
 use jiff::Timestamp;

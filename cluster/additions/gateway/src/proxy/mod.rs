@@ -1,13 +1,9 @@
 //! The data plane: serves the routing table in a file. It does not use the API.
 //!
-//! - process: `state` is shared by all connections; `routing` is one loaded table; `reload` follows the file;
-//!   `ports` listens; `admin` serves health, metrics and the endpoints in use; `metrics`, `access_log`, `record` observe requests
-//! - connections: `socket`, `connection` (TLS of clients), `origin` (proxies in front), `tunnel`, `udp`
-//! - HTTP: `serve_http1` and `backend_http1` with the messages of `http1/`; `serve_http2` with `http2_targets`
-//! - requests: `request` runs the steps `matching`, `script`, `filters`, `delivery` and `compression` on an `exchange` in its `context`
-//! - `host_ports` adapts requests and redirects to the host of a local cluster
-//! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`; `replacements`
-//! - delivery: `session` pins clients; `forward` retries; `pool` has the connections; `body` and `response` stream
+//! - `state`: what all connections share, with the routing table, limits and metrics; `record` observes a request
+//! - `frontend`: the side of the clients; `upstream`: that of the backends; `socket` and `http1` serve both
+//! - `request` runs the steps `matching`, `filters` and `delivery` on an `exchange` in its `context`
+//! - `forward` retries; `body` and `response` stream
 
 mod body;
 mod context;

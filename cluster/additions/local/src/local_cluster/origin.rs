@@ -19,7 +19,7 @@ use super::setup::Setup;
 use host::data_dir;
 use host::data_dir::CLUSTER_FILE;
 use host::private_files;
-use host::process_record::ProcessRecord;
+use host::process::record::ProcessRecord;
 
 /// Options of servers and agents that name a place to which they write. Each has a default in the data directory, or is off.
 const OUTPUT_OPTIONS: [&str; 5] =

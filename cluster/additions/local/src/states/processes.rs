@@ -4,9 +4,9 @@
 //! them continue when that thread ends, for whatever reason. Unlike with SIGSTOP, their parents notice nothing.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use anyhow::{Context, Result, anyhow, bail};
 use faults::processes::Process;
@@ -79,18 +79,11 @@ fn interrupt(thread: i32) -> Result<bool> {
     if status(thread, "TracerPid:").is_none_or(|tracer| tracer != "0") {
         return Ok(false);
     }
-    let none = std::ptr::null_mut::<libc::c_void>();
-    for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
-        // SAFETY: neither request reads or writes memory.
-        if unsafe { libc::ptrace(request, thread, none, none) } != 0 {
-            let error = io::Error::last_os_error();
-            if error.raw_os_error() == Some(libc::ESRCH) || has_ended(thread) {
-                return Ok(false);
-            }
-            bail!("cannot pause process {thread} with ptrace: {error}. {ADVICE}");
-        }
+    match runtime::interrupt_thread(thread) {
+        Ok(()) => Ok(true),
+        Err(error) if error.raw_os_error() == Some(libc::ESRCH) || has_ended(thread) => Ok(false),
+        Err(error) => bail!("cannot pause process {thread} with ptrace: {error}. {ADVICE}"),
     }
-    Ok(true)
 }
 
 /// Adds the daemons, the shims, which outlive an agent, and the children of `all`. Returns whether any was new.
@@ -156,7 +149,7 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let line = io::BufReader::new(parent.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let line = std::io::BufReader::new(parent.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let child: i32 = line.parse().unwrap();
         fs::create_dir(dir.path().join("run")).unwrap();
         let record = serde_json::to_vec(&Process::of(parent.id() as i32)).unwrap();

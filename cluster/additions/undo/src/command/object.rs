@@ -45,7 +45,7 @@ impl<C: Connection> Selection<C> {
 
 /// Returns the error for a refused request.
 pub(super) fn error(status: Status) -> anyhow::Error {
-    match status.message == Status::no_such_path().message {
+    match status.is_unknown_path() && status.details.is_some() {
         true => anyhow!("the server has no history for this kind"),
         false => anyhow!("{}", super::diff::printable(&status.message)),
     }

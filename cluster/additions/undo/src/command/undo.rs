@@ -62,7 +62,7 @@ pub fn run<C: Connection>(options: &Options<C>) -> Result<()> {
     let undone = runtime()?.block_on(plan_and_execute(options));
     let Some((object, outcome)) = undone.inspect_err(|error| {
         // A declined confirmation says it itself.
-        if !error.to_string().starts_with("nothing was changed") {
+        if !error.is::<confirm::Unconfirmed>() {
             println!("Nothing was changed.");
         }
     })?

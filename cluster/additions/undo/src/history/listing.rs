@@ -6,7 +6,8 @@ use api::json::text;
 
 use super::cascade::{Relations, links};
 use super::entries::{self, CLIENT, Entry, NO_DATA, UID, USER};
-use super::selection::{RESTORE, ROLLBACK, is_derived};
+use super::selection::is_derived;
+use crate::managers::{RESTORE, ROLLBACK};
 use api::user::CONTROLLER_MANAGER;
 use registry::storage::View;
 

@@ -1,6 +1,5 @@
 //! Selects the objects and users whose writes are recorded, and limits their rate.
 
-use crate::managers::{RESTORE, ROLLBACK};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 

@@ -55,7 +55,10 @@ pub fn mark(attributes: &Attributes<'_>, object: &Value, additions: &mut TxnAddi
     let key = attributes.write.key(meta::name(object));
     let old = attributes.old.and_then(|old| Marker::for_object(&key, old));
     markers::replace(view, old, Marker::for_object(&key, object), additions);
-    let Some(notes) = attributes.notes().filter(|_| !was_annotated) else { return };
+    if was_annotated {
+        return;
+    }
+    let Some(notes) = attributes.notes() else { return };
     let namespace = meta::namespace(object);
     let is_terminating =
         read(view, &format!("/core/namespaces/{namespace}")).is_some_and(|n| meta::is_deleting(&n));

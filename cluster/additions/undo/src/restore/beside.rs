@@ -56,15 +56,15 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Changes a prepared object for its new name. Returns a note about other changes, or the reason to skip it.
+    /// Changes a prepared object for its new name. Returns a note about other changes.
     pub(super) fn adapt(
         &self,
         name: &ObjectName,
         object: &mut Value,
-    ) -> Result<Option<&'static str>, &'static str> {
+    ) -> Result<Option<&'static str>, TakesTraffic> {
         let Some(new) = self.new_name else { return Ok(None) };
         if is_route(name) || object["metadata"]["labels"][api::well_known::BUILT_IN_GATEWAY].is_string() {
-            return Err(TAKES_TRAFFIC);
+            return Err(TakesTraffic);
         }
         set(object, "metadata.name", name.name.as_str());
         if !name.namespace.is_empty() {
@@ -101,7 +101,11 @@ impl<'a> Destination<'a> {
     }
 }
 
-const TAKES_TRAFFIC: &str = "it could take the traffic of the original";
+pub(super) const TAKES_TRAFFIC: &str = "it could take the traffic of the original";
+
+/// An object that gets no copy, for the reason [`TAKES_TRAFFIC`].
+#[derive(Debug)]
+pub(super) struct TakesTraffic;
 
 /// Argo CD can track the objects of an application by a label. It would delete a copy with that label, because Git lacks it.
 fn prevent_pruning(object: &mut Value) {

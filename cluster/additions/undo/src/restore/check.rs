@@ -50,7 +50,7 @@ pub(super) async fn check(
             Err(status) if step.importance == Importance::Optional => {
                 outcome.skip(&step.label, status.message)
             }
-            Err(status) if write::is_unknown_kind(&status) => {
+            Err(status) if status.is_unknown_path() => {
                 let definition = api::status::qualified(&step.name.resource, &step.name.group);
                 let version = text(&step.object, "apiVersion");
                 outcome.block(
@@ -155,8 +155,6 @@ fn is_resolved_by_plan(status: &Status, step: &Step, plan: &[Step]) -> bool {
         || earlier.any(|other| match other.name.is_namespace() {
             // A webhook may look up the namespace itself.
             true => lacks(&other.name.name) || status.message.contains("no params found"),
-            false => {
-                lacks(&other.name.name) || (write::is_unknown_kind(status) && other.name.name == definition)
-            }
+            false => lacks(&other.name.name) || (status.is_unknown_path() && other.name.name == definition),
         })
 }

@@ -27,11 +27,6 @@ pub(super) async fn post(cluster: &Cluster, step: &Step, options: &str) -> Resul
     cluster.send("POST", &path, Some(&step.object)).await
 }
 
-/// Returns whether the server does not serve a kind. It names the object or the namespace if one of those is missing.
-pub(super) fn is_unknown_kind(status: &Status) -> bool {
-    status.code == 404 && status.details.as_ref().is_none_or(|details| details.name.is_empty())
-}
-
 pub(super) fn exceeds_quota(status: &Status) -> bool {
     status.code == 403 && status.message.contains("exceeded quota")
 }
@@ -40,8 +35,9 @@ pub(super) fn exceeds_quota(status: &Status) -> bool {
 pub(super) async fn create(cluster: &Cluster, step: &Step) -> Result<Value, Status> {
     let polling = Polling::new(SETTLE_WAIT);
     // A quota counts a swapped-out object until its controller has seen the deletion.
-    let is_early =
-        |status: &Status| is_unknown_kind(status) || (step.action != Action::Create && exceeds_quota(status));
+    let is_early = |status: &Status| {
+        status.is_unknown_path() || (step.action != Action::Create && exceeds_quota(status))
+    };
     let status = loop {
         match post(cluster, step, "").await {
             Ok(created) => return Ok(created),

@@ -36,7 +36,8 @@ pub async fn state(request: &ViewRequest<'_>) -> Result<Value, Status> {
     drop(view);
     let is_for_copy = request.query.flag("copy");
     // A deleted volume may have got its directory from a transfer.
-    let given = Some(request.query.get("directory")).filter(|own| volume_of_directory(own) == name);
+    let given =
+        Some(request.query.get("directory")).filter(|directory| volume_of_directory(directory) == name);
     let path = format!("{}?copy={is_for_copy}", kept_path(directory(&volume).or(given).unwrap_or(name)));
     let answer = match agent {
         Ok(agent) => request.agents.request_json(Method::GET, &agent, &path, TIMEOUT).await,

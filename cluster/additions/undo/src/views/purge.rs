@@ -181,7 +181,10 @@ fn claims_by_owner_name(request: &ViewRequest<'_>, view: &View, info: &RequestIn
         "Pod" if info.resource == "statefulsets" => text(owner, "name")
             .rsplit_once('-')
             .is_some_and(|(set, ordinal)| set == info.name && ordinal.parse::<u32>().is_ok()),
-        kind => text(owner, "name") == info.name && resource.as_ref().is_some_and(|own| own.kind == kind),
+        kind => {
+            text(owner, "name") == info.name
+                && resource.as_ref().is_some_and(|resource| resource.kind == kind)
+        }
     };
     let mut claims = entries::matching(view, |key| {
         key.verb == "delete"

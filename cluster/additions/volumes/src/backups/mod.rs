@@ -23,11 +23,9 @@
 //! # Files, in layers: each imports only those above it
 //! - `lock`; `keys`: passwords; `label`: identity of the target; `repository`: files in the target; `turns`: fairness; `metrics`
 //! - `operations`: work on a repository; `worker`: the process for that
-//! - `site`: options and shared state; `owner`: one cluster for each target; `catalog`: its copy in the records; `marks`: files
-//!   that may be deleted
-//! - `baseline`: rolls failed runs back; `deletion`: expired backups; `damage`: reads data back; `job`: follows a node
-//! - `attempt`: one backup; `access`: permissions of nodes; `relay`: their requests
-//! - `scheduler`: starts backups; `scan`: finds backups, and ages those of deleted volumes; `checks`: trial restores
+//! - `site`: options and shared state; `catalog`: the copy of the target's catalog in the records
+//! - `runs`: backups, checks, repairs and deletions; `access`: permissions of nodes; `relay`: their requests
+//! - `scheduler`: starts backups; `scan`: finds backups, and ages those of deleted volumes
 
 mod access;
 mod catalog;

@@ -1,6 +1,5 @@
 //! The macro that declares a kind, and the phase and conditions that the statuses share.
 
-use api::well_known::OWN_GROUP;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};
 use schemars::JsonSchema;

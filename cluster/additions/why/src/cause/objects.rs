@@ -123,11 +123,14 @@ impl Objects {
 
     /// Returns the message of the newest event of an object that `matches`.
     pub fn event(&self, object: &Object, matches: impl Fn(&Value) -> bool) -> Result<Option<String>> {
+        Ok(self.newest_event(object, matches)?.map(|event| text(&event["message"]).to_owned()))
+    }
+
+    pub fn newest_event(&self, object: &Object, matches: impl Fn(&Value) -> bool) -> Result<Option<Object>> {
         let params = ListParams::default().fields(&format!("involvedObject.uid={}", object.uid()));
         let events = self.list(EVENT, object.namespace(), &params)?;
-        let revision = |event: &&Object| text(&event["metadata"]["resourceVersion"]).parse::<u64>().ok();
-        let newest = events.iter().filter(|event| matches(event)).max_by_key(revision);
-        Ok(newest.map(|event| text(&event["message"]).to_owned()))
+        let revision = |event: &Object| text(&event["metadata"]["resourceVersion"]).parse::<u64>().ok();
+        Ok(events.into_iter().filter(|event| matches(event)).max_by_key(revision))
     }
 
     /// Returns the last lines of a container's log, shortened and without control characters.

@@ -29,12 +29,12 @@ pub fn of_bound(claim: &Object) -> Answer {
 /// Returns advice if the scheduler has refused nodes to `pod` for the size of a new local volume, such as that of `claim`.
 pub fn scheduling_advice(objects: &Objects, pod: &Object, claim: &Object) -> Result<Option<String>> {
     let message = pod.condition("PodScheduled", "False").map_or("", |condition| text(&condition["message"]));
-    let (advice, policy) = if message.contains("enough free storage") {
+    let (advice, policy) = if message.contains(rules::volume_space::NO_SPACE) {
         (
             "Other local volumes count with their sizes, not their usage. Request less, delete claims, or stop counting",
             "advisory",
         )
-    } else if message.contains("no project quotas") {
+    } else if message.contains(rules::volume_space::NO_QUOTAS) {
         (
             "Mount local-volumes/ of a node from XFS or ext4 with prjquota and restart its agent, or stop enforcing",
             "reserved",

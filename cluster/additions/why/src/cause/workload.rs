@@ -150,11 +150,13 @@ fn in_pods(objects: &Objects, owner: &Object) -> Result<Option<Answer>> {
     let is_idle_job = owner.kind == JOB && existing == 0;
     if existing < desired || is_idle_job {
         // Events outlive their cause: the newest one about the creation of pods counts.
-        let newest = objects
-            .event(owner, |event| matches!(text(&event["reason"]), "FailedCreate" | "SuccessfulCreate"))?;
+        let newest = objects.newest_event(owner, |event| {
+            matches!(text(&event["reason"]), "FailedCreate" | "SuccessfulCreate")
+        })?;
+        let failed = newest.filter(|event| event["reason"] == "FailedCreate");
         let failure =
             owner.condition("ReplicaFailure", "True").map(|condition| text(&condition["message"]).to_owned());
-        if let Some(message) = failure.or(newest.filter(|message| message.to_lowercase().contains("error"))) {
+        if let Some(message) = failure.or(failed.map(|event| text(&event["message"]).to_owned())) {
             return Ok(Some(refused(owner, &message)));
         }
     }

@@ -62,14 +62,14 @@ impl Aggregation {
     }
 
     /// Returns the background tasks.
-    pub(crate) fn tasks(&self, startup: &Startup) -> Vec<BoxFuture<'static, ()>> {
+    pub(crate) fn tasks(&self, startup: &Startup) -> Vec<(&'static str, BoxFuture<'static, ()>)> {
         let aggregator = || self.aggregator.clone();
         vec![
-            Box::pin(table::task(aggregator(), startup.clone())),
-            Box::pin(register::task(aggregator(), startup.clone())),
-            Box::pin(availability::task(aggregator())),
-            Box::pin(fetch::task(aggregator())),
-            Box::pin(trust::task(aggregator(), startup.clone())),
+            ("APIService table", Box::pin(table::task(aggregator(), startup.clone()))),
+            ("APIService registration", Box::pin(register::task(aggregator(), startup.clone()))),
+            ("APIService availability", Box::pin(availability::task(aggregator()))),
+            ("aggregated discovery", Box::pin(fetch::task(aggregator()))),
+            ("authentication of extensions", Box::pin(trust::task(aggregator(), startup.clone()))),
         ]
     }
 

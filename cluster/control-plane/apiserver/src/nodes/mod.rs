@@ -3,12 +3,12 @@
 //! - `endpoint`: an address; `target`: resolves the agent of a node, the address of a pod, an endpoint of a service;
 //!   `address`: addresses that users may reach
 //! - `dial`: connects; `get`: requests to agents; `routes`: agents through which pods are reached
+//! - `resource_metrics`: `metrics.k8s.io`
 
 mod address;
 mod dial;
 mod endpoint;
 mod get;
-pub(crate) mod proxy_wait;
 pub(crate) mod resource_metrics;
 mod routes;
 mod target;

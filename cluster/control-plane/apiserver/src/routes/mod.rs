@@ -1,6 +1,8 @@
 //! Finds the handler of an authorized request, and passes it the handles that it uses.
 //!
-//! - `resource`: verbs and subresources; `non_resource`: all other paths; `extensions`: those of features
+//! - `resource`: verbs and subresources; `non_resource`: all other paths; `extensions`: those of additions
+//! - `subresources`: bindings, evictions, tokens and reviews; `views`: views of objects that Kubernetes does not have
+//! - `meta`: discovery, OpenAPI, metrics and the files of the console; `admin`: joining servers, members and encryption at rest
 
 mod admin;
 mod extensions;

@@ -21,7 +21,7 @@ use crate::fairness;
 use crate::fairness::Fairness;
 use crate::health::Health;
 use crate::metrics::Metrics;
-use crate::nodes::proxy_wait::ProxyWaits;
+use crate::proxy_wait::ProxyWaits;
 use crate::reply::Reply;
 use crate::routes::admin::{encryption, join, members};
 use crate::routes::meta;
@@ -93,6 +93,9 @@ const ROUTES: &[(&str, &str, Handler)] = &[
     ("post", "/trireme/v1/proxies/confirm", |r, p| Box::pin(r.proxy_waits.confirm(p))),
     ("post", "/trireme/v1/proxies/wait", |r, p| Box::pin(r.proxy_waits.wait(p, &r.stop))),
     ("get", "/trireme/v1/snapshot", |r, p| Box::pin(members::snapshot(&r.writer.store, p))),
+    ("get", "/trireme/v1/tasks", |_, _| {
+        done(Ok(crate::reply::text(http::StatusCode::OK, base::tasks::report())))
+    }),
     ("get", "/trireme/v1/servers", |r, p| Box::pin(members::servers(&r.writer.store, p))),
     ("post", "/trireme/v1/storage/migrate", |r, p| Box::pin(encryption::migrate(&r.keys, &r.stop, p))),
     ("get", "/trireme/v1/encryption", |r, p| Box::pin(encryption::status(&r.keys, p))),

@@ -55,8 +55,13 @@ impl Apiserver {
 
         let writer = stages.routes.writer.clone();
         let heartbeats = Arc::new(ServerHeartbeats::new(writer.store.clone()));
-        tasks.add_for(&heartbeats, |heartbeats| async move { heartbeats.receive().await });
-        tasks.add(identity_lease::run(cfg.name.clone(), writer.clone(), heartbeats.clone(), startup.clone()));
+        tasks.add_for("heartbeats of servers", &heartbeats, |heartbeats| async move {
+            heartbeats.receive().await
+        });
+        tasks.add(
+            "identity Lease",
+            identity_lease::run(cfg.name.clone(), writer.clone(), heartbeats.clone(), startup.clone()),
+        );
         let tracker = TaskTracker::new();
         tasks.spawn(&tracker, &stop);
         // Not cancelled on shutdown: it then removes the registration of this server.

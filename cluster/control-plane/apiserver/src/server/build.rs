@@ -29,9 +29,9 @@ use crate::fairness::Fairness;
 use crate::health::{Health, Startup, Step};
 use crate::metrics::Metrics;
 use crate::nodes::Agents;
-use crate::nodes::proxy_wait::ProxyWaits;
 use crate::nodes::resource_metrics::Collector;
 use crate::peers::heartbeats::HeartbeatRelay;
+use crate::proxy_wait::ProxyWaits;
 use crate::reply::StallMonitor;
 use crate::request::OpenRequests;
 use crate::routes::subresources::TokenIssuer;
@@ -59,15 +59,12 @@ pub(super) fn server(
     let views = builder.views(&writer, &agents, &authorizers);
 
     let mut tasks = builder.tasks;
-    tasks.add_for(cfg, |cfg| async move { tls_files::reload(&cfg).await });
+    tasks.add_for("TLS files", cfg, |cfg| async move { tls_files::reload(&cfg).await });
     if !cfg.is_standalone {
-        tasks.add(key_rotation::follow(
-            cfg.name.clone(),
-            cfg.pki.clone(),
-            writer,
-            authn.clone(),
-            startup.clone(),
-        ));
+        tasks.add(
+            "key rotation",
+            key_rotation::follow(cfg.name.clone(), cfg.pki.clone(), writer, authn.clone(), startup.clone()),
+        );
     }
     let stages = RequestStages {
         console: cfg.console.clone(),
@@ -104,13 +101,15 @@ impl Builder<'_> {
             registry: &cfg.registry,
         })?;
         let store = Arc::new(Store::new(store, vault, stages.clone()));
-        self.tasks.add_for(&store, |store| async move { store.follow_renewals().await });
+        self.tasks.add_for("Lease renewals", &store, |store| async move { store.follow_renewals().await });
         Ok(store)
     }
 
     fn agents(&mut self, store: Arc<Store>) -> Result<Arc<Agents>, StartError> {
         let agents = Arc::new(Agents::new(&self.cfg.pki, self.cfg.verifies_kubelets)?);
-        self.tasks.add_for(&agents, |agents| async move { agents.follow_nodes(&store).await });
+        self.tasks.add_for("addresses of nodes", &agents, |agents| async move {
+            agents.follow_nodes(&store).await
+        });
         Ok(agents)
     }
 
@@ -119,12 +118,16 @@ impl Builder<'_> {
         let of_nodes = self.cfg.extensions.node_resources.clone();
         let chain = Arc::new(Authorizers::new(store.clone(), file, of_nodes, &self.cfg.registry)?);
         let on_load = self.startup.finisher(Step::Roles);
-        self.tasks.add_for(&chain, |chain| async move { chain.follow_roles(on_load).await });
+        self.tasks.add_for("RBAC index", &chain, |chain| async move { chain.follow_roles(on_load).await });
         let on_load = self.startup.finisher(Step::Pods);
-        self.tasks.add_for(&chain, |chain| async move { chain.follow_pods(on_load).await });
+        self.tasks.add_for("pods of nodes", &chain, |chain| async move { chain.follow_pods(on_load).await });
         let on_load = self.startup.finisher(Step::Volumes);
-        self.tasks.add_for(&chain, |chain| async move { chain.follow_volumes(on_load).await });
-        self.tasks.add_for(&chain, |chain| async move { chain.reload().await });
+        self.tasks.add_for(
+            "volumes of nodes",
+            &chain,
+            |chain| async move { chain.follow_volumes(on_load).await },
+        );
+        self.tasks.add_for("authorization file", &chain, |chain| async move { chain.reload().await });
         Ok(chain)
     }
 
@@ -158,12 +161,15 @@ impl Builder<'_> {
         let recorder = cfg.extensions.recorder.clone();
         let writer = Arc::new(Writer::new(store.clone(), served, admission, webhooks, recorder, ranges));
         let on_load = self.startup.finisher(Step::Admission);
-        self.tasks.add_for(&writer, |writer| async move { writer.admission.follow(on_load).await });
+        self.tasks.add_for("admission configuration", &writer, |writer| async move {
+            writer.admission.follow(on_load).await
+        });
         let on_load = self.startup.finisher(Step::Definitions);
-        self.tasks
-            .add_for(&writer, |writer| async move { writer.served.follow(&writer.store, on_load).await });
+        self.tasks.add_for("definitions", &writer, |writer| async move {
+            writer.served.follow(&writer.store, on_load).await
+        });
         if let Some(recorder) = cfg.extensions.recorder.clone() {
-            self.tasks.add(recorder.run(store.clone()));
+            self.tasks.add("history", recorder.run(store.clone()));
         }
         Ok(writer)
     }
@@ -172,7 +178,7 @@ impl Builder<'_> {
         let cfg = self.cfg;
         let settings = authentication_settings(cfg);
         let authn = Arc::new(Authn::new(writer.clone(), cfg.pki.clone(), settings, &cfg.registry)?);
-        self.tasks.add_for(&authn, |authn| async move { authn.reload().await });
+        self.tasks.add_for("authentication file", &authn, |authn| async move { authn.reload().await });
         Ok(authn)
     }
 
@@ -181,8 +187,16 @@ impl Builder<'_> {
         let fairness =
             Fairness::new(writer.store.clone(), writer.served.clone(), cfg.concurrency, &cfg.registry)?;
         let on_load = self.startup.finisher(Step::FlowSchemas);
-        self.tasks.add_for(&fairness, |fairness| async move { fairness.follow(on_load).await });
-        self.tasks.add_for(&fairness, |fairness| async move { fairness.adjust_periodically().await });
+        self.tasks.add_for(
+            "flow schemas",
+            &fairness,
+            |fairness| async move { fairness.follow(on_load).await },
+        );
+        self.tasks.add_for(
+            "seats",
+            &fairness,
+            |fairness| async move { fairness.adjust_periodically().await },
+        );
         Ok(fairness)
     }
 
@@ -198,14 +212,12 @@ impl Builder<'_> {
         let metrics = Arc::new(Metrics::new(&cfg.registry, self.started, &cfg.release, &cfg.advertise)?);
         let aggregation = self.aggregation(writer, agents, &metrics)?;
         let proxy_waits = Arc::new(ProxyWaits::new(writer.store.clone(), agents.clone()));
-        self.tasks.add_for(&proxy_waits, |waits| async move { waits.run().await });
+        self.tasks.add_for("proxy waits", &proxy_waits, |waits| async move { waits.run().await });
         let keys = self.keys(writer);
-        self.tasks.add(create_bootstrap_objects(
-            cfg.clone(),
-            writer.clone(),
-            keys.clone(),
-            self.startup.clone(),
-        ));
+        self.tasks.add(
+            "bootstrap objects",
+            create_bootstrap_objects(cfg.clone(), writer.clone(), keys.clone(), self.startup.clone()),
+        );
         let encodings = EncodingCache::default();
         let resource = ResourceRoutes {
             watches: self.watches(&encodings, fairness, &proxy_waits, &metrics)?,
@@ -245,8 +257,8 @@ impl Builder<'_> {
         let aggregator =
             Aggregator::new(self.cfg, identity, writer.clone(), agents.clone(), metrics.clone(), stop)?;
         let aggregation = Aggregation::new(aggregator);
-        for task in aggregation.tasks(self.startup) {
-            self.tasks.add(task);
+        for (name, task) in aggregation.tasks(self.startup) {
+            self.tasks.add(name, task);
         }
         Ok(Arc::new(aggregation))
     }
@@ -260,7 +272,7 @@ impl Builder<'_> {
             &cfg.name,
             &cfg.advertise,
         ));
-        self.tasks.add_for(&keys, |keys| async move { keys.follow().await });
+        self.tasks.add_for("encryption keys", &keys, |keys| async move { keys.follow().await });
         keys
     }
 
@@ -272,7 +284,7 @@ impl Builder<'_> {
         metrics: &Arc<Metrics>,
     ) -> Result<Watches, StartError> {
         let stall_monitor = StallMonitor::new(&self.cfg.registry)?;
-        self.tasks.add_for(&stall_monitor, |monitor| async move { monitor.run().await });
+        self.tasks.add_for("stalled responses", &stall_monitor, |monitor| async move { monitor.run().await });
         Ok(Watches {
             encodings: encodings.clone(),
             fairness: fairness.clone(),
@@ -286,7 +298,7 @@ impl Builder<'_> {
 
     fn patches(&mut self, store: Arc<Store>, authorizers: &Arc<Authorizers>) -> Patches {
         let heartbeats = Arc::new(HeartbeatRelay::default());
-        self.tasks.add_for(&heartbeats, |relay| async move { relay.run(&store).await });
+        self.tasks.add_for("heartbeat relay", &heartbeats, |relay| async move { relay.run(&store).await });
         Patches {
             authorizers: authorizers.clone(),
             unchanged_applies: Default::default(),

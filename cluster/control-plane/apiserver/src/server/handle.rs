@@ -255,7 +255,7 @@ async fn run_stages(
     stages.durations.observe("authorize", start);
     // Thousands of heartbeats a second wait for their batches, which takes no work.
     let seat = seat.filter(|_| !heartbeats::may_relay(&permitted.request, &permitted.user));
-    let seat = seat.filter(|_| !crate::nodes::proxy_wait::is_wait(&permitted.request));
+    let seat = seat.filter(|_| !crate::proxy_wait::is_wait(&permitted.request));
     let seat = seat.filter(|_| !stages.routes.is_extension(&permitted.request.info.path));
     let is_watch = permitted.request.info.verb == "watch";
     let open = count_long_running(&stages.open_requests, &permitted)?;

@@ -19,16 +19,16 @@ use crate::health::{Startup, Step};
 pub(super) struct Tasks(Vec<BoxFuture<'static, ()>>);
 
 impl Tasks {
-    pub(super) fn add(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.push(Box::pin(task));
+    pub(super) fn add(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.push(Box::pin(base::tasks::named(name, task)));
     }
 
     /// Adds a task that owns a clone of `part`.
-    pub(super) fn add_for<T, F>(&mut self, part: &Arc<T>, task: impl FnOnce(Arc<T>) -> F)
+    pub(super) fn add_for<T, F>(&mut self, name: &'static str, part: &Arc<T>, task: impl FnOnce(Arc<T>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.add(task(part.clone()));
+        self.add(name, task(part.clone()));
     }
 
     /// Runs the tasks until `stop` is cancelled.

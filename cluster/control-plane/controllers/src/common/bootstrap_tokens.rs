@@ -1,6 +1,5 @@
 //! Secrets of bootstrap tokens, with which nodes and servers join the cluster.
 
-use api::well_known::BOOTSTRAP_TOKEN_TYPE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 

@@ -6,8 +6,8 @@
 //!   `taints` (its taints), and `zones` (eviction rates), with the settings of `options`.
 //! - `late_agents`: limits the writes of `lifecycle` when many agents are late together
 //! - `failover`: extra replicas for the pods of a silent machine
-//! - `fencing_requests`: which pods are fenced; `release`: their deletion when their promises have run out
-//! - `eviction`: taint-based eviction
+//! - `fencing`: which pods are fenced, and their deletion when their promises have run out
+//! - `eviction`: taint-based eviction; `pod_gc`: pods of deleted nodes, and terminated ones
 //! - `ipam`: pod address ranges
 //! - `kubelets`: the label of nodes with a kubelet, and the time for which they may cache Secrets
 

@@ -6,6 +6,7 @@ pub(crate) mod daemon_set;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
 pub(crate) mod job;
+mod pod_creation;
 pub(crate) mod replicas;
 mod revisions;
 pub(crate) mod stateful_set;

@@ -4,14 +4,11 @@
 //! validated, validating plugins, policies and webhooks. The quota is charged last, because nothing may reject the
 //! request afterwards.
 //!
-//! - `attributes`: attributes of a request; `handles`: what the plugins use
-//! - `plugins`: the ordered table of the built-in plugins, one file each; `optional`: plugins that are disabled by
-//!   default; `enabled`, `config`: enabled plugins and their configuration
-//! - `dynamic`: calls webhooks and policies; `configured`: their current configuration; `matching`: their rules and
-//!   selectors; `webhooks`, `policy`: their implementation; `expressions`: variables of their CEL expressions
+//! - `plugins`: the built-in plugins, one file each; `order`: their ordered table; `enabled`, `config`: their configuration
+//! - `checks`: those that cannot be disabled; `warnings`: about objects that have less effect than expected
+//! - `dynamic` calls the webhooks and policies of `configured`; `extension`: the part of additions
+//! - `attributes`: attributes of a request; `handles`: what the plugins use; `metrics`
 //! - `expected_namespace`: the options `namespaceUID` and `assumedNamespace`; `unreadable`: objects that cannot be read
-//! - `extension`: checks of features in other crates
-//! - `misspelled_keys`: warnings about annotations and labels; `metrics`
 
 pub mod attributes;
 mod checks;

@@ -3,7 +3,7 @@
 //!
 //! `stages`, `commit`: the stages; `attempt`: repeats them when the basis of the decision has changed; `create`,
 //! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: preconditions of custom resources;
-//! `fenced_pods`: their shortest grace period; `endpoints`: their deletion with a Service
+//! `fenced_pods`: their shortest grace period; `endpoints`: their deletion with a Service; `recorder`: entries of an addition; `trace`: traces
 
 mod attempt;
 mod change;

@@ -28,7 +28,8 @@ pub const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/"
 /// Key prefix of APIServices.
 pub const API_SERVICES: &str = "/apiregistration.k8s.io/apiservices/";
 
-const OUTDATED_DEFINITION: &str = "the CustomResourceDefinition has changed during the request; try again";
+/// Cause of the error for a request whose definition has changed.
+const OUTDATED_DEFINITION: &str = "DefinitionChanged";
 
 /// Returns the store key of a custom resource's definition.
 pub fn definition_key(custom: &Custom) -> String {
@@ -37,7 +38,7 @@ pub fn definition_key(custom: &Custom) -> String {
 
 /// Returns whether this is the error of [`ServedCell::check_definition`].
 pub fn is_outdated_definition(status: &Status) -> bool {
-    status.message == OUTDATED_DEFINITION
+    status.has_cause(OUTDATED_DEFINITION)
 }
 
 /// Snapshot of the served resources. Documents are generated on the first request for them.
@@ -223,7 +224,15 @@ impl ServedCell {
         }
         match is_known() {
             true => Ok(()),
-            false => Err(Status::service_unavailable(OUTDATED_DEFINITION).with_retry_after(1)),
+            false => {
+                let message = "the CustomResourceDefinition has changed during the request; try again";
+                let cause = api::status::Cause {
+                    reason: OUTDATED_DEFINITION.into(),
+                    message: message.into(),
+                    field: String::new(),
+                };
+                Err(Status::service_unavailable(message).with_cause(cause).with_retry_after(1))
+            }
         }
     }
 

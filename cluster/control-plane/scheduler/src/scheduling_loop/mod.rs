@@ -9,6 +9,7 @@
 //! | `claims.rs` | writes of ResourceClaims, and their results |
 //! | `transfers.rs` | target nodes of local volumes, and room for their pods |
 //! | `requests.rs` | API requests |
+//! | `caches.rs`, `condition.rs` | the objects that decisions depend on; the conditions of pods and groups |
 
 mod attempt;
 pub(crate) mod caches;

@@ -5,3 +5,4 @@ pub(crate) mod codec;
 pub(crate) mod locks;
 pub(crate) mod member;
 pub(crate) mod metrics;
+pub(crate) mod version;

@@ -1,5 +1,7 @@
 //! Disk interface of the store: few operations with precise semantics, so that a simulator can replace the real
 //! disk.
+//!
+//! `blocking` executes its operations, `disk_space` watches its free space, and `directory_lock` locks the data directory.
 
 pub(crate) mod blocking;
 pub(crate) mod directory_lock;

@@ -1,4 +1,7 @@
 //! Current leader, as reported by this member.
+//!
+//! `leader_health` checks it, `failover` replaces it early, `raft_timer` and `quiescence` time its heartbeats, and `member_progress`
+//! follows the other members.
 
 pub(crate) mod failover;
 pub(crate) mod leader_health;

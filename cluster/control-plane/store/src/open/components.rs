@@ -285,7 +285,8 @@ impl Components {
     }
 
     /// Runs a task until the store is cancelled.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let task = base::tasks::named(name, task);
         let cancel = self.cancel.child_token();
         self.tasks.spawn(async move {
             cancel.run_until_cancelled(task).await;
@@ -297,7 +298,10 @@ impl Components {
         let raft = &self.raft;
         let quiescence = &self.quiescence;
         let timings = &self.cfg.timings;
-        self.spawn(raft_timer.run(raft.clone(), quiescence.clone(), timings.clone(), timer));
+        self.spawn(
+            "store: Raft timer",
+            raft_timer.run(raft.clone(), quiescence.clone(), timings.clone(), timer),
+        );
         let monitor = QuiescenceMonitor {
             raft: raft.clone(),
             peers: self.peers.clone(),
@@ -305,8 +309,8 @@ impl Components {
             quiescence: quiescence.clone(),
             timings: timings.clone(),
         };
-        self.spawn(monitor.run(timer));
-        self.spawn(quiescence.clone().wake_on_peer_changes());
+        self.spawn("store: quiescence", monitor.run(timer));
+        self.spawn("store: peer changes", quiescence.clone().wake_on_peer_changes());
     }
 
     /// Starts the tasks that monitor leader, peers and faults.
@@ -334,8 +338,8 @@ impl Components {
             publisher.finish();
             drop(components);
         });
-        self.spawn(server.failover.clone().run(self.cancel.child_token()));
-        self.spawn(self.leader_health.clone().run(timer, self.cancel.child_token()));
+        self.spawn("store: failover", server.failover.clone().run(self.cancel.child_token()));
+        self.spawn("store: leader health", self.leader_health.clone().run(timer, self.cancel.child_token()));
         let isolation = IsolationMonitor {
             timings: self.cfg.timings.clone(),
             leader_health: self.leader_health.clone(),
@@ -346,7 +350,7 @@ impl Components {
             published: self.published.clone(),
             wal: self.wal.clone(),
         };
-        self.spawn(isolation.run(timer));
+        self.spawn("store: isolation", isolation.run(timer));
         let faults = FaultMonitor {
             raft: self.raft.clone(),
             wal: self.wal.clone(),
@@ -358,10 +362,10 @@ impl Components {
             stop: self.stop.clone(),
             cancel: self.cancel.clone(),
         };
-        self.spawn(faults.run());
+        self.spawn("store: faults", faults.run());
         let membership = self.membership.clone();
         let advertise = self.cfg.peer_advertise.clone();
-        self.spawn(async move { membership.keep_address_current(&advertise).await });
+        self.spawn("store: own address", async move { membership.keep_address_current(&advertise).await });
     }
 
     /// Starts the tasks that transfer leadership away from a bad disk or a passive member.
@@ -374,17 +378,17 @@ impl Components {
             quiescence: self.quiescence.clone(),
             membership: self.membership.clone(),
         };
-        self.spawn(slow_disk.run(timer));
+        self.spawn("store: slow disk", slow_disk.run(timer));
         let low_disk = LowDiskMonitor {
             member: self.cfg.id,
             leadership: self.leadership.clone(),
             leader_health: self.leader_health.clone(),
             membership: self.membership.clone(),
         };
-        self.spawn(low_disk.run(timer));
+        self.spawn("store: low disk", low_disk.run(timer));
         if self.cfg.is_passive {
             let membership = self.membership.clone();
-            self.spawn(async move { membership.keep_handing_over().await });
+            self.spawn("store: handover", async move { membership.keep_handing_over().await });
         }
     }
 
@@ -398,7 +402,7 @@ impl Components {
             #[cfg(debug_assertions)]
             leadership: self.leadership.clone(),
         };
-        self.spawn(dispatcher.run());
+        self.spawn("store: watch dispatch", dispatcher.run());
         let expiry = Expiry {
             leadership: self.leadership.clone(),
             published: self.published.clone(),
@@ -406,14 +410,14 @@ impl Components {
             proposer: self.proposer.clone(),
             space_needed: self.space_needed.clone(),
         };
-        self.spawn(expiry.run());
+        self.spawn("store: expiry", expiry.run());
         let versions = ClusterVersionRaiser {
             leadership: self.leadership.clone(),
             published: self.published.clone(),
             peers: self.peers.clone(),
             proposer: self.proposer.clone(),
         };
-        self.spawn(versions.run());
+        self.spawn("store: cluster version", versions.run());
         let compaction = Compaction {
             raft: self.raft.clone(),
             wal: self.wal.clone(),
@@ -424,8 +428,11 @@ impl Components {
             snapshot_trail: self.cfg.limits.snapshot_trail,
             retained_log_bytes: self.cfg.limits.retained_log_bytes,
         };
-        self.spawn(compaction.run());
-        self.spawn(monitor_disk_space(self.disk_space.clone(), self.blocking.clone(), timer));
+        self.spawn("store: compaction", compaction.run());
+        self.spawn(
+            "store: disk space",
+            monitor_disk_space(self.disk_space.clone(), self.blocking.clone(), timer),
+        );
     }
 
     /// Starts the writer of the known peers, which writes once more when the store is cancelled.
@@ -449,6 +456,6 @@ impl Components {
             metrics: self.metrics.clone(),
             is_wrong: self.has_wrong_state.clone(),
         };
-        self.spawn(comparison.run());
+        self.spawn("store: comparison", comparison.run());
     }
 }

@@ -1,4 +1,6 @@
 //! Opens a store: reads its files, starts Raft and then the other components.
+//!
+//! `components` builds the parts, and `tasks` has their background work.
 
 pub(crate) mod components;
 pub(crate) mod tasks;
@@ -11,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::aligned_timer::AlignedTimer;
 use crate::clock::{Clock, log_clock};
 use crate::common::metrics::Metrics;
+use crate::common::version::Version;
 use crate::config::{Limits, StoreConfig};
 use crate::disk::blocking::BlockingExecutor;
 use crate::disk::directory_lock::DirectoryLock;
@@ -25,7 +28,6 @@ use crate::peer::{
     Identity, Incarnation, Introduction, KnownPeers, LogAtStart, Network, NetworkFactory, Peers, known_peers,
 };
 use crate::peer_server;
-use crate::state::version::Version;
 use crate::state::{ComparisonPoints, HistoryLimits, Published, State};
 use crate::state_machine::consensus::{Raft, raft_config};
 use crate::state_machine::pending::PendingProposals;

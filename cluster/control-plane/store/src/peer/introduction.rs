@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::version::Version;
 use crate::state::StateChecksum;
-use crate::state::version::Version;
 
 /// Introduction of a member. It is sent as JSON, so that releases can add fields: unknown ones are ignored, and missing ones
 /// have their default.

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::common::codec;
 use crate::common::member::MemberId;
 use crate::common::metrics::Metrics;
+use crate::common::version::Version;
 use crate::peer::address_book::{AddressBook, Incarnation};
 use crate::peer::connections::CertificateCheck;
 use crate::peer::frame::Kind;
@@ -21,7 +22,6 @@ use crate::peer::introduction::Introduction;
 use crate::peer::link::{CallError, Link, LinkConfig, LinkState};
 use crate::peer::net::Network;
 use crate::peer::wire::{Hello, MembershipRequest};
-use crate::state::version::Version;
 use crate::state::{Published, StateChecksum};
 
 /// Timeout for announcing to a peer that this member stops, or that quiescence has ended.

@@ -3,6 +3,7 @@
 //! `root.rs` is the immutable state that readers share; `apply.rs` applies log entries to it, deterministically;
 //! `published.rs` is the newest state that readers see; `checksum.rs` compares the objects of replicas;
 //! `changed_keys.rs` records what the next incremental snapshot writes; `deltas.rs` lets similar values share memory.
+//! `view.rs` is the state at one revision, for callers.
 
 mod apply;
 mod changed_keys;
@@ -12,7 +13,6 @@ mod published;
 mod root;
 #[cfg(test)]
 mod tests;
-pub(crate) mod version;
 pub(crate) mod view;
 
 pub(crate) use self::apply::{HistoryLimits, Outcome, Session, State};

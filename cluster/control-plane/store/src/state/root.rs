@@ -5,10 +5,10 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 
 use crate::common::member::MemberId;
+use crate::common::version::{CLUSTER_VERSION_KEY, Version};
 use crate::error::Compacted;
 use crate::object::{EventKind, Object, PREFETCH_DISTANCE, Revision};
 use crate::raft::{LogId, StoredMembership};
-use crate::state::version::{CLUSTER_VERSION_KEY, Version};
 use crate::state::view::View;
 
 /// All objects, by key.

@@ -17,6 +17,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 pub(crate) use self::kind_metrics::KindMetrics;
 use crate::common::member::MemberId;
 use crate::common::metrics::Metrics;
+use crate::common::version::Version;
 use crate::disk::blocking::BlockingExecutor;
 use crate::disk::disk_space;
 use crate::files::snapshot;
@@ -24,7 +25,6 @@ use crate::files::snapshot::{SnapshotFile, SnapshotFiles};
 use crate::files::value_files::ValueMover;
 use crate::raft::{Entry, LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Ticket, Types};
 use crate::sabotage::{self, Sabotage};
-use crate::state::version::Version;
 use crate::state::{ChangedKeys, ComparisonPoints, HistoryLimits, Outcome, Published, Root, Session, State};
 use pending::PendingProposals;
 
@@ -219,7 +219,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
                 // The log is not compacted; the member continues nevertheless. openraft ignores the older snapshot,
                 // or an empty one.
                 tracing::error!(%error, "not enough disk space for a new snapshot");
-                let _guard = self.blocking.precondition()?;
+                let _guard = self.blocking.guard()?;
                 let empty = || Ok((SnapshotMeta::default(), self.files.create_temporary()?));
                 let (meta, snapshot) = self.files.current().map_or_else(empty, io::Result::Ok)?;
                 return Ok(openraft::Snapshot { meta, snapshot });

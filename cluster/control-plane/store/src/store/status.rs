@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::common::member::{Member, MemberId};
+use crate::common::version::Version;
 use crate::leadership::member_progress;
 use crate::object::Revision;
 use crate::open::tasks::WRONG_STATE;
 use crate::peer::REMOVED;
-use crate::state::version::Version;
 use crate::store::Store;
 
 /// Status of this replica.

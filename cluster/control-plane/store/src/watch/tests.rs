@@ -39,7 +39,7 @@ impl Sim {
     fn apply(&mut self, ops: Vec<Op>) {
         self.seq += 1;
         let ticket = Ticket { member: 1, boot: 1, seq: self.seq, floor: self.seq };
-        let txn = Txn { guards: vec![], ops };
+        let txn = Txn { preconditions: vec![], ops };
         let outcome = self.state.apply(0, &Proposal { ticket, body: Body::Txn(TxnRef::of(&txn)) });
         assert!(matches!(outcome, Outcome::Done(Ok(_))), "{outcome:?}");
         self.state.checkpoint();

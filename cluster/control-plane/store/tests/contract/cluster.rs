@@ -53,7 +53,7 @@ async fn a_fenced_writer_cannot_write() {
         lease.fields = vec![("epoch".to_owned(), epoch.to_owned())];
         write(lease)
     };
-    let fenced = |epoch: &str| Txn {
+    let with_epoch = |epoch: &str| Txn {
         preconditions: vec![Precondition::Lease { key: "/leases/x".to_owned(), epoch: epoch.to_owned() }],
         ops: vec![Op::Put(put("/k", epoch))],
     };

@@ -2,20 +2,19 @@
 
 use std::time::{Duration, Instant};
 
+use base::StepDetector;
 use jiff::{SignedDuration, Timestamp};
-
-use crate::pod::clock::Clock;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Certificates and tokens tolerate smaller steps.
 const MIN_STEP: SignedDuration = SignedDuration::from_secs(60);
 
 /// Steps of the wall clock by a minute or more.
-pub struct ClockSteps(Clock);
+pub struct ClockSteps(StepDetector);
 
 impl ClockSteps {
     pub fn from_now() -> Self {
-        Self(Clock::new(Timestamp::now(), Instant::now()))
+        Self(StepDetector::new(Timestamp::now(), Instant::now(), crate::pod::clock::MIN_CHANGE))
     }
 
     /// Returns whether there was a step that was not reported yet.
@@ -39,7 +38,8 @@ mod tests {
     fn a_step_is_reported_once() {
         for hours in [-9000, 9000] {
             let before = Timestamp::now() + SignedDuration::from_hours(hours);
-            let mut steps = ClockSteps(Clock::new(before, Instant::now()));
+            let mut steps =
+                ClockSteps(StepDetector::new(before, Instant::now(), crate::pod::clock::MIN_CHANGE));
             assert_eq!([steps.take(), steps.take()], [true, false]);
         }
     }

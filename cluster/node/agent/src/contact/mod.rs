@@ -5,6 +5,8 @@
 //!
 //! - `servers`: list of API servers; `record`: acknowledged heartbeats
 //! - `neighbours`: agents of other nodes, and the relay through them; `transport`: requests to them
+//! - `credentials`: certificates and their renewal; `service_account_token`: tokens of pods
+//! - `caches`: pods and Services; `offline`: copies on disk, for the start of pods without a server
 
 pub(crate) mod caches;
 pub mod credentials;

@@ -116,22 +116,11 @@ pub fn resolve(dirs: &[PathBuf], mut names: BTreeSet<String>) -> Result<Vec<Edit
 
 fn read(path: &Path) -> Result<Value, String> {
     let text = std::fs::read(path).and_then(base::config_file::decode).map_err(|error| error.to_string())?;
-    serde_json::from_str(&text)
-        .or_else(|_| api::schema::parse_yaml(&text).map(|parsed| parsed.value.into()))
-        .map(without_null_fields)
-        .map_err(|error| error.to_string())
-}
-
-/// Removes the fields that are `null`, so that they get their defaults as in Go.
-fn without_null_fields(value: Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let set = fields.into_iter().filter(|(_, value)| !value.is_null());
-            Value::Object(set.map(|(name, value)| (name, without_null_fields(value))).collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().map(without_null_fields).collect()),
-        other => other,
-    }
+    let parsed = api::json::parse(text.as_bytes())
+        .or_else(|_| api::schema::parse_yaml(&text).map(|parsed| parsed.value));
+    let mut specification = parsed.map_err(|error| error.to_string())?;
+    api::json::remove_nulls(&mut specification);
+    Ok(specification.into())
 }
 
 impl Edits {

@@ -6,6 +6,7 @@
 //!   `heartbeat_limit`: its time limit
 //! - this file: registration, and writes of the status
 //! - `shutdown`: graceful node shutdown; `dbus`: D-Bus client that receives its announcement
+//! - `trial`: tries a container and the pod network; `stall`: detects a hung disk, pod manager or runtime
 
 mod claim;
 mod cloud;

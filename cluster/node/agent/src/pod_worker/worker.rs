@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::StepDetector;
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -20,7 +21,7 @@ use crate::common::clock_steps::ClockSteps;
 use crate::common::events::EventRecorder;
 use crate::devices::DeviceManager;
 use crate::node::stall::FailedContainers;
-use crate::pod::clock::{self, Clock};
+use crate::pod::clock;
 use crate::pod::container_id::IdPrefix;
 use crate::pod::effect::Effect;
 use crate::pod::input::{Input, ProbeKind};
@@ -94,7 +95,7 @@ impl WorkerStarter {
             tasks: JoinSet::new(),
             seen_at: Timestamp::now(),
             started: false,
-            clock: Clock::new(Timestamp::now(), Instant::now()),
+            clock: StepDetector::new(Timestamp::now(), Instant::now(), crate::pod::clock::MIN_CHANGE),
             state,
         };
         tokio::spawn(async move {
@@ -129,7 +130,7 @@ struct Worker {
     tasks: JoinSet<()>,
     seen_at: Timestamp,
     started: bool,
-    clock: Clock,
+    clock: StepDetector,
 }
 
 impl Worker {

@@ -1,4 +1,6 @@
 //! Assembles the parts of the agent and runs them.
+//!
+//! `directories` prepares its files, `network_only` is the agent beside a kubelet, and `stop_pods` stops the pods without an agent.
 
 pub(crate) mod directories;
 pub(crate) mod network_only;
@@ -6,8 +8,11 @@ pub(crate) mod stop_pods;
 
 use std::sync::Arc;
 
+use base::tasks::named;
 use client::{Cache, Recorder};
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::{Node, Service};
 use network::PodNetwork;
 use runtime::Runtime;
@@ -235,26 +240,30 @@ impl Agent {
         let archive = cfg.log_archive.as_deref();
         let archived_until = &self.metrics.archived_until;
         let manager = self.pod_manager(static_pods, fencer.clone());
+        let stall_monitor = self.stall_monitor(&manager);
+        let mut parts = FuturesUnordered::from_iter([
+            part("node status", self.node_reporter(deleted_tx).run()),
+            part("stall monitor", stall_monitor.run()),
+            part("trials", self.trial_monitor().run()),
+            part("shutdown manager", self.shutdown_manager().run()),
+            part("resize", allocation::run(self.workers.clone(), capacity, requests)),
+            part("cgroups", self.cgroup_manager().run()),
+            part("pressure", self.eviction_manager().run()),
+            part("image GC", images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes)),
+            part("kept volumes", self.kept_volumes.run()),
+            part("extensions", extensions),
+            part("static pods", static_pods::follow(static_pod_dir, node_name, static_pods_tx)),
+            part("pod manager", manager.run()),
+            part("plugin registry", plugin_registry::run(self.layout.registry(), plugins)),
+            part("devices", self.devices.run(self.workers.clone(), &cfg.node_name)),
+            part("retained logs", self.retained_logs.run(archive, &cfg.data_dir, archived_until)),
+            part("usage series", self.usage_series.run(&self.runtime, &self.workers)),
+            part("CRI socket", self.cri_server().run()),
+            part("server", serving),
+        ]);
         tokio::select! {
-            () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
-            error = self.heartbeat(is_deleted).run() => Err(error.into()),
-            () = self.stall_monitor(&manager).run() => ended(shutdown, "stall monitor"),
-            () = self.trial_monitor().run() => ended(shutdown, "trials"),
-            () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
-            () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
-            () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
-            () = self.eviction_manager().run() => ended(shutdown, "pressure"),
-            () = images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes) => ended(shutdown, "image GC"),
-            () = self.kept_volumes.run() => ended(shutdown, "kept volumes"),
-            () = extensions => ended(shutdown, "extensions"),
-            () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
-            () = manager.run() => ended(shutdown, "pod manager"),
-            () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
-            () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
-            () = self.retained_logs.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
-            () = self.usage_series.run(&self.runtime, &self.workers) => ended(shutdown, "usage history"),
-            () = self.cri_server().run() => ended(shutdown, "CRI socket"),
-            () = serving => ended(shutdown, "server"),
+            Some(name) = parts.next() => ended(shutdown, name),
+            error = named("heartbeats", self.heartbeat(is_deleted).run()) => Err(error.into()),
             () = shutdown.cancelled() => Ok(()),
         }
     }
@@ -602,6 +611,11 @@ impl Agent {
             log_dir: self.cfg.log_dir.clone(),
         }
     }
+}
+
+/// Registers a part that runs as long as the agent. Returns its name if it ends.
+fn part<'a>(name: &'static str, work: impl Future<Output = ()> + Send + 'a) -> BoxFuture<'a, &'static str> {
+    Box::pin(named(name, work).map(move |()| name))
 }
 
 /// Result when a component of the agent returns: an error unless the agent is shutting down.

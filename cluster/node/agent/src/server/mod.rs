@@ -2,8 +2,7 @@
 //!
 //! - `connections`; `routes`: paths, and `network_routes` those beside a kubelet; `tls`: validity of client certificates; `limits`: connection and session
 //!   limits; `auth`: authentication and authorization; `response`: response bodies and query parameters
-//! - `container_logs`; `log_search`; `exec`: exec and attach; `remote_command`: their data, independent of the transport; `ws` and
-//!   `spdy`: the two transports; `port_forward` and `dial`: ports of pods
+//! - `container_logs`; `log_search`; `sessions`: exec, attach and port forwarding; `dial`: ports of pods; `cri`: the read-only CRI socket
 //! - `relay`: connections of other nodes to the API servers; `promises`: this node as their witness
 //! - `local_volumes`: directories for the cluster's provisioner; `handlers`: the parts for extensions
 //! - `info`: pods and metrics of the agent; `configz`: its settings; `stats`: resource usage of pods

@@ -28,6 +28,7 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/healthz", get(healthy))
         .route("/healthz/{*check}", get(healthy))
         .route("/configz", get(async |server: Agent| json(&server.configz)))
+        .route("/tasks", get(async || base::tasks::report()))
         .route("/pods", get(async |server: Agent| info::pods(&server)))
         .route("/runningpods", get(async |server: Agent| info::running_pods(&server)))
         .route("/metrics", get(async |server: Agent| info::metrics(&server).await))

@@ -1,23 +1,12 @@
 //! Pod volumes: set up before the first container starts, updated while the pod lives, and removed with it.
 //!
-//! - `set_up`: set-up of one volume, by its type; `external`: sources that are resolved first; `needs_root`: volumes that
-//!   a node without root refuses; `mounted`: volumes that containers use (pure)
-//! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
-//!   the same time
-//! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
-//!   service account tokens; `large`: skips unchanged large ones; `nested`: mount points inside of them (pure)
-//! - `certificates`: pod certificates; `trust_bundle`: files from ClusterTrustBundles (pure); `pem`: their encoding
-//! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
-//!   volumes in use, as reported to the cluster; `single_pod`: ReadWriteOncePod
-//! - `host_path_map`: paths of the node that stand for other paths of the host (pure)
-//! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
-//!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
-//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure); `kept_age`: its age; `kept_copy`: copies of it
-//! - [`seals`]: local volumes that are being moved or restored; [`scratch`]: unfinished copies of them
-//! - `by_claim`: persistent volumes under their own names, for backup programs
-//! - `sizes`: space and usage of local volumes, for the cluster; `meter`: their measurement; `quota`: their limits
-//! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
-//!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
+//! - `set_up`: set-up of one volume, by its type; `needs_root`: volumes that a node without root refuses; `mounted`: volumes that
+//!   containers use (pure)
+//! - Types: `projected`: files from the API; `persistent`: claims and their drivers; `local_path`: the node's own provisioner;
+//!   [`empty_dir`]; `host_path`, with `host_path_map` for paths that stand for others
+//! - [`layout`]: directories and mounts; `removal`: their removal; `ownership`: `fsGroup`
+//! - `usage`: measurements and quotas; [`stats`]: usage for metrics
+//! - `record`: locations of a pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
 //!
 //! Secrets and tokens are in a tmpfs below the data directory, and only `offline` writes them to disk. After a restart,
 //! the agent finds its mounts in `/proc/self/mountinfo`, which serves as their journal.

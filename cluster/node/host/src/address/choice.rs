@@ -45,7 +45,7 @@ pub struct Observation {
 
 impl Observation {
     fn find(&self, ip: IpAddr) -> Option<&Address> {
-        self.assigned.iter().chain(&self.routed).find(|own| own.ip == ip)
+        self.assigned.iter().chain(&self.routed).find(|assigned| assigned.ip == ip)
     }
 }
 
@@ -61,7 +61,7 @@ impl Primary {
     /// Returns this address, or its successor on the same interface.
     fn current<'a>(&self, seen: &'a Observation) -> Option<&'a Address> {
         let old = &self.address;
-        let new = seen.candidates.iter().filter(|own| !self.known.contains(&own.ip));
+        let new = seen.candidates.iter().filter(|candidate| !self.known.contains(&candidate.ip));
         let fits = |own: &&Address| own.interface == old.interface && (own.has_subnet || !old.has_subnet);
         seen.find(old.ip).or_else(|| seen.routed.iter().chain(new).find(fits))
     }
@@ -86,10 +86,10 @@ impl Choice {
             Some(last) => last.current(seen).or(seen.routed.as_ref()),
             None => best,
         };
-        let known = Vec::from_iter(seen.candidates.iter().map(|own| own.ip));
+        let known = Vec::from_iter(seen.candidates.iter().map(|candidate| candidate.ip));
         Choice {
-            address: found.or(best).map_or(placeholder::address(is_ipv6), |own| own.ip),
-            primary: found.map(|own| Primary { address: own.clone(), known }).or(last),
+            address: found.or(best).map_or(placeholder::address(is_ipv6), |chosen| chosen.ip),
+            primary: found.map(|chosen| Primary { address: chosen.clone(), known }).or(last),
             pending: None,
         }
     }
@@ -108,8 +108,8 @@ impl Choice {
     pub fn step(&mut self, seen: &Observation, is_alone: bool) -> Option<IpAddr> {
         let next = Choice::new(seen, self.primary.clone(), self.address.is_ipv6());
         let works = !is_placeholder(self.address) && seen.find(self.address).is_some();
-        let leaves =
-            !self.is_fallback() && self.primary.as_ref().is_some_and(|own| own.current(seen).is_none());
+        let leaves = !self.is_fallback()
+            && self.primary.as_ref().is_some_and(|primary| primary.current(seen).is_none());
         let is_same = next.address == self.address && next.is_fallback() == self.is_fallback();
         if is_same || (works && next.is_fallback()) || (leaves && !is_alone) {
             self.confirm();

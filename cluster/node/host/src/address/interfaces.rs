@@ -58,23 +58,23 @@ pub fn observe(interfaces: Interfaces, servers: &[IpAddr], is_ipv6: bool) -> Obs
         let is_special = is_link_local || ip.is_loopback() || ip.is_unspecified() || is_placeholder(*ip);
         ip.is_ipv6() == is_ipv6
             && !is_special
-            && !all.iter().any(|own| own.address.ip == *ip && own.is_of_cluster())
+            && !all.iter().any(|assigned| assigned.address.ip == *ip && assigned.is_of_cluster())
     };
     let far = if is_ipv6 {
         IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))
     } else {
         IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))
     };
-    let describe = |ip: IpAddr| match all.iter().find(|own| own.address.ip == ip) {
+    let describe = |ip: IpAddr| match all.iter().find(|assigned| assigned.address.ip == ip) {
         Some(own) => Some(own.address.clone()),
         // The list is empty if it could not be read.
         None => all.is_empty().then(|| Address { ip, interface: String::new(), has_subnet: false }),
     };
-    let others = all.iter().filter(|own| own.is_candidate()).map(|own| own.address.ip);
+    let others = all.iter().filter(|assigned| assigned.is_candidate()).map(|assigned| assigned.address.ip);
     let candidates = servers.iter().copied().filter_map(source_for).chain(others);
     Observation {
         routed: source_for(far).filter(is_usable).and_then(describe),
-        assigned: all.iter().map(|own| own.address.clone()).collect(),
+        assigned: all.iter().map(|assigned| assigned.address.clone()).collect(),
         candidates: candidates.filter(is_usable).filter_map(describe).collect(),
         interfaces: interfaces.names,
     }
@@ -129,7 +129,7 @@ pub fn list() -> io::Result<Interfaces> {
     // A kernel without IPv6 lacks the file.
     let table = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default();
     let unstable = Vec::from_iter(table.lines().filter_map(unstable_address));
-    all.addresses.retain(|own| !unstable.contains(&own.address.ip));
+    all.addresses.retain(|assigned| !unstable.contains(&assigned.address.ip));
     Ok(all)
 }
 

@@ -58,7 +58,7 @@ fn own_directories(table: &str, groups: &str) -> BTreeMap<PathBuf, Option<PathBu
         };
         let [root, point] =
             [3, 4].map(|index| PathBuf::from(unescape(mount.split(' ').nth(index).unwrap_or_default())));
-        let below = own_cgroup(groups, options).and_then(|own| own.strip_prefix(&root).ok());
+        let below = own_cgroup(groups, options).and_then(|cgroup| cgroup.strip_prefix(&root).ok());
         let own = below.filter(|below| !below.starts_with("..")).map(|below| point.join(below));
         // A later mount covers an earlier one.
         found.insert(point, own);

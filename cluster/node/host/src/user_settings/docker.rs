@@ -102,7 +102,11 @@ fn certificates(settings: &UserSettings, host: &str) -> HostConfig {
         dirs.flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path()).collect();
     files.retain(|path| settings.read_file(path).is_some());
     let find = |ending: &str| {
-        files.iter().filter(|path| path.extension().is_some_and(|own| own == ending)).min().cloned()
+        files
+            .iter()
+            .filter(|path| path.extension().is_some_and(|extension| extension == ending))
+            .min()
+            .cloned()
     };
     let ca_file = find("crt").and_then(|file| Some(file.parent()?.to_owned()));
     HostConfig { ca_file, identity: find("cert").zip(find("key")), ..HostConfig::default() }

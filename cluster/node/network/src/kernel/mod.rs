@@ -1,5 +1,7 @@
 //! Links, addresses, neighbours and routes of the network namespace in which a [`Kernel`] was opened, over
 //! rtnetlink.
+//!
+//! Its children are the other interfaces to the kernel: netlink, nftables, sysctls and namespaces. `drift` notices changes by other programs.
 
 pub(crate) mod conntrack_limits;
 pub(crate) mod drift;

@@ -3,10 +3,8 @@
 //! Runs inside the shim and in the processes that it forks.
 //!
 //! Map: `spawn` is the parent's side, `child` the steps of the forked child until it executes the program,
-//! `parent_channel` the messages between both, `program` the search and execution of the program; `rootfs`
-//! the root file system, `volumes`, `image_volumes` and `declared_volumes` files of the machine, of other
-//! images and of the image itself, `devices` `/dev`, `hooks` programs of device drivers,
-//! `restrict` masked and read-only paths, `mount` the system calls for mounts; `identity` users,
+//! `parent_channel` the messages between both, `program` the search and execution of the program; `mounts`
+//! its file systems, `mount` the system calls for them, `hooks` programs of device drivers; `identity` users,
 //! groups and process limits, `capability` capabilities, `seccomp` and `apparmor` the profiles;
 //! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace;
 //! `single_user` the users of a node with one ID, `host_user` the user who runs a node with more;

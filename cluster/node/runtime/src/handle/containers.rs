@@ -99,11 +99,6 @@ impl Runtime {
         stopped.await.map(drop)
     }
 
-    /// Sends a signal to the container's first process.
-    pub async fn signal_container(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
-        self.sandboxes.request(id, Request::Signal { id: id.to_owned(), signal }).await.map(drop)
-    }
-
     /// Kills the container if it is running, and removes it. Its log is kept. Idempotent.
     pub async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
         let Ok((entry, status)) = self.sandboxes.container(id) else { return Ok(()) };

@@ -6,12 +6,10 @@
 //! downloads of compressed layers, which are deleted after unpacking.
 //!
 //! Map: `name` image references, `document` manifests and configurations, [`go`] Go's JSON and base64, `store` the list of
-//! images and the blobs; `tarball` (with `tar_header`) reads tar streams, `layer` (with `attributes`) unpacks them, `opaque` marks opaque directories, `implied`
-//! corrects directories that layers only imply; `archive` imports archives, `extracted` has their files, `directory` imports a
-//! directory of them; `hosts` registry endpoints and mirrors, `registry` the client (with `token`, `challenge`, `transport`,
-//! `response`, `tls`, `redirects` and `address`), `download` the download of a blob, `pull` the pull of an image; `cache` the
-//! pulled blobs that nodes share, `loaded` the images that were loaded into a local cluster; `builtin` the images included in
-//! this program, `program` the image of the program itself.
+//! images and the blobs; `tarball` reads tar streams, `layer` unpacks them; `archive` imports archives, `extracted` has their files,
+//! `directory` imports a directory of them; `registry` the client, with mirrors and tokens, `download` the download of a blob, `pull` the
+//! pull of an image; `cache` the pulled blobs that nodes share, `loaded` the images that were loaded into a local cluster; `builtin` the
+//! images included in this program, `program` the image of the program itself.
 
 mod archive;
 mod builtin;

@@ -106,17 +106,12 @@ fn stop_thread(id: i32, of_pod: &BTreeSet<i32>) -> io::Result<Thread> {
 }
 
 fn interrupt(id: i32) -> io::Result<()> {
-    let none = std::ptr::null_mut::<libc::c_void>();
-    for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
-        // SAFETY: neither request reads or writes memory.
-        if unsafe { libc::ptrace(request, id, none, none) } != 0 {
-            let error = io::Error::last_os_error();
-            if live_state(&read(id, "status")).is_some() {
-                return Err(io::Error::other(format!("ptrace of process {id} failed: {error}")));
-            }
+    match crate::sys::interrupt_thread(id) {
+        Err(error) if live_state(&read(id, "status")).is_some() => {
+            Err(io::Error::other(format!("ptrace of process {id} failed: {error}")))
         }
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns the processes of a pod without cgroups. Orphans stay below the shim, which is a subreaper.

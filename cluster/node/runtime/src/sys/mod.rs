@@ -354,6 +354,18 @@ pub fn write_control(path: &Path, value: &str) -> io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(path)?.write_all(value.as_bytes())
 }
 
+/// Traces a thread with ptrace(2), and asks it to stop.
+pub fn interrupt_thread(thread: i32) -> std::io::Result<()> {
+    let none = std::ptr::null_mut::<libc::c_void>();
+    for request in [libc::PTRACE_SEIZE, libc::PTRACE_INTERRUPT] {
+        // SAFETY: neither request reads or writes memory.
+        if unsafe { libc::ptrace(request, thread, none, none) } != 0 {
+            return Err(std::io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

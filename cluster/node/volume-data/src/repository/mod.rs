@@ -19,7 +19,7 @@
 //! - `backup`: creates snapshots; `source`, `content`: read the tree for them; `holes`, `rewrite`: sparse and shrunk files
 //! - `stored`: checked access to snapshots; `verify`: checks whole snapshots
 //! - `restore`: creates a tree; `download`: fills its files; `losses`: lists its damaged paths
-//! - `check`: finds damaged files; `repair`: takes them out of use; `indexes`: keeps indexes correct; `prune`: unused data
+//! - `maintenance`: checks, repairs and prunes; `indexes`: keeps indexes correct
 
 mod backup;
 mod cache;

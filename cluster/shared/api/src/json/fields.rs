@@ -212,6 +212,18 @@ pub(crate) fn brief(path: &str) -> Cow<'_, str> {
     }
 }
 
+/// Removes the fields that are `null`, at any depth. Go reads such a field as absent.
+pub fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(map) => {
+            map.retain(|_, value| !value.is_null());
+            map.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

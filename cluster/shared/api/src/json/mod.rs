@@ -5,7 +5,8 @@
 //! - A copy of an object shares its members with the original, until one of them changes.
 //! - An unchanged object keeps its text. It is compared and written as that text, and needs no new check ([`Map::text`]).
 //!
-//! `tree`: the types; `map`, `access`: their methods; `convert`: other types and serde; `literal`: the macro [`json!`]
+//! - `tree`: the types, on `sorted_map`; `map`, `access`: their methods; `convert`: other types and serde; `literal`: the macro [`json!`]
+//! - `fields`: access by dotted paths; `serialization`: text to values and back; [`reader`]: parts of a text, without values
 
 mod access;
 mod convert;

@@ -208,17 +208,6 @@ impl LabelSelector {
         LabelSelector { requirements: requirements.collect() }
     }
 
-    /// Converts a map of labels (Service, ReplicationController). Returns `None` for null.
-    pub fn from_map(map: &Value) -> Option<LabelSelector> {
-        let map = map.as_object()?;
-        let requirements = map.iter().map(|(key, value)| Requirement {
-            key: key.clone(),
-            operator: Operator::Equals,
-            values: vec![value.as_str().unwrap_or_default().to_owned()],
-        });
-        Some(LabelSelector { requirements: requirements.collect() })
-    }
-
     pub fn is_empty(&self) -> bool {
         self.requirements.is_empty()
     }

@@ -1,4 +1,7 @@
 //! Watch-driven caches of API resources (informers).
+//!
+//! `store`: the state of a running cache; `contents`, `entry`: its objects; `settings`: its start; `reflector`: the watch that fills it;
+//! `changes`: streams of changes; `disk`: copies on disk; `wait`: waits for a state of one object
 
 pub(crate) mod changes;
 mod contents;

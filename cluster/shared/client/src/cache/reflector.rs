@@ -1,7 +1,9 @@
 //! Reflector: the watch that keeps a cache, or another copy of a resource, current.
 
 use crate::lenient::{self, Event};
+use crate::requests::has_cause;
 use api::json::reader;
+use api::status::REVISION_TOO_LARGE;
 use api::well_known::EARLY_BOOKMARK_HEADER;
 use base::Backoff;
 use futures::{AsyncBufReadExt, StreamExt};
@@ -22,9 +24,6 @@ const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::
 const IDLE_LIMIT: Duration = WATCH_TIMEOUT.longest().saturating_add(Duration::from_secs(5));
 /// Annotation of the bookmark that ends the initial events of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
-
-/// Part of the message with which servers refuse a revision that they have not reached.
-const TOO_LARGE: &str = "Too large resource version";
 
 /// Status codes with which servers refuse a streaming list. Extension API servers may be too old for it, or have it disabled.
 const NO_STREAMING_LIST: [u16; 3] = [400, 422, 500];
@@ -231,7 +230,7 @@ impl Reflector {
 
 fn classify_error(error: kube::Error) -> WatchEnd {
     match &error {
-        kube::Error::Api(status) if status.code == 410 || status.message.contains(TOO_LARGE) => {
+        kube::Error::Api(status) if status.code == 410 || has_cause(status, REVISION_TOO_LARGE) => {
             WatchEnd::Expired
         }
         _ => WatchEnd::Failed(error),

@@ -1,4 +1,7 @@
 //! API clients: over TLS to one of several servers, or in the same process.
+//!
+//! `transport`: failover and detour; `connection`, `stream`: one connection; `duplex`: a request that stays open in both directions;
+//! `controller_clients`: clients that name a controller
 
 pub(crate) mod connection;
 pub(crate) mod controller_clients;

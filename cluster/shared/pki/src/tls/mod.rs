@@ -1,4 +1,6 @@
 //! TLS configurations. All of them use ring.
+//!
+//! Its children renew, present and verify certificates while the keys of the cluster change.
 
 pub(crate) mod certificate_token;
 pub(crate) mod client_certificate;

@@ -1,4 +1,6 @@
 //! Applies the filters of a rule to a request and to its response.
+//!
+//! `access` enforces restrictions, with `auth`. `script`, `cors`, `replacements`, `compression` and `host_ports` change requests and responses.
 
 pub(crate) mod access;
 mod auth;

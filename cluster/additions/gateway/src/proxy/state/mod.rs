@@ -1,4 +1,6 @@
 //! State that all connections of a proxy share.
+//!
+//! `routing` is one loaded table, and `reload` follows its file. `limits`, `logins`, `metrics` and `access_log` outlive a table.
 
 pub(crate) mod access_log;
 pub(crate) mod limits;

@@ -8,7 +8,7 @@ use api::json::Value;
 use api::json::{items, set, text};
 use api::{Status, meta};
 
-use super::beside::Destination;
+use super::beside::{Destination, TAKES_TRAFFIC, TakesTraffic};
 use super::compare::{content, difference};
 use super::order::{Stage, is_restriction, stages};
 use super::prepare::{controller, creatable, drop_addresses, is_automatic, reason_for_loss, reason_to_skip};
@@ -158,7 +158,10 @@ impl<'a> Planner<'a> {
         let name = self.destination.name_of(&one.name).ok_or_else(|| skipped("it gets no other name"))?;
         let mut step = self.creation(name, &one.old, stage);
         step.notes.extend(
-            self.destination.adapt(&step.name, &mut step.object).map_err(skipped)?.map(str::to_owned),
+            self.destination
+                .adapt(&step.name, &mut step.object)
+                .map_err(|TakesTraffic| skipped(TAKES_TRAFFIC))?
+                .map(str::to_owned),
         );
         step.namespace_uid = self.namespace_uid(one, &step)?;
         let current = self
@@ -249,9 +252,9 @@ impl<'a> Planner<'a> {
         if is_automatic(&step.name, current) {
             return Ok(());
         }
-        let is_optional = step.importance == Importance::Optional;
-        let fields = difference(&step.name, &step.object, current).filter(|_| !is_optional);
-        let Some(fields) = fields else {
+        let may_differ = step.importance == Importance::Optional;
+        let differences = if may_differ { None } else { difference(&step.name, &step.object, current) };
+        let Some(fields) = differences else {
             step.action = Action::Finish { uid: uid(current).to_owned() };
             return if is_unfinished(current, step) { Ok(()) } else { Err(Omission::InPlace) };
         };

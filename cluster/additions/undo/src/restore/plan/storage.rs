@@ -42,7 +42,7 @@ impl<'a> Planner<'a> {
         {
             if self
                 .volume(text(claim, "spec.volumeName"))
-                .is_ok_and(|own| text(&own.data, "state") == "missing")
+                .is_ok_and(|volume| text(&volume.data, "state") == "missing")
             {
                 self.outcome
                     .fail(step.data_label(), "its node does not have it: see trireme volume restore --all");

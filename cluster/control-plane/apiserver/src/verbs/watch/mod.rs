@@ -1,5 +1,7 @@
 //! The verb `watch`: the existing objects (if requested), then every change, in one stream. It ends at its timeout,
 //! when the server stops, or with an ERROR event.
+//!
+//! `start`: its first revision; `encode`, `pace`: its events; `network_feed`, `ownership`, `pod_identities`: reduced objects
 
 mod encode;
 mod network_feed;
@@ -32,7 +34,7 @@ use super::select::Selection;
 use crate::authz::AuthorizedRequest;
 use crate::fairness::{Fairness, WatchGuard};
 use crate::metrics::{LongRunning, Metrics};
-use crate::nodes::proxy_wait::{NodeWatch, ProxyWaits};
+use crate::proxy_wait::{NodeWatch, ProxyWaits};
 use crate::reply::socket::{self, Content};
 use crate::reply::{self, ApiBody, BoxError, Reply, StallMonitor};
 use crate::request::{MediaType, Negotiated, Query};

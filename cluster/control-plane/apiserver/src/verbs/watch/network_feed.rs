@@ -11,7 +11,7 @@ use registry::encryption::DecryptError;
 use registry::storage::{Event, Object, Revision, WatchStream};
 use store::EventKind;
 
-use crate::nodes::proxy_wait::{NodeWatch, ProxyWaits};
+use crate::proxy_wait::{NodeWatch, ProxyWaits};
 use crate::request::{MediaType, Representation};
 use crate::verbs::call::Call;
 use crate::verbs::encoding_cache::{EncodingCache, Form};

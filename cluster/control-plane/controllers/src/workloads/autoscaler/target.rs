@@ -36,8 +36,10 @@ impl Target {
             Ok(scale) => Ok(Self { api, name: reference.name.clone(), scale }),
             Err(error) => {
                 // Without the name of an object, the error is about the resource.
-                if matches!(&error, kube::Error::Api(status) if status.code == 404 && !status.message.contains('"'))
-                {
+                let names_object = |status: &kube::core::Status| {
+                    status.details.as_ref().is_some_and(|details| !details.name.is_empty())
+                };
+                if matches!(&error, kube::Error::Api(status) if status.code == 404 && !names_object(status)) {
                     kinds.expire().await;
                 }
                 Err(error_message(&error))

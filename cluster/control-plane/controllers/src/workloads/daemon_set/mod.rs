@@ -3,9 +3,10 @@
 mod memory;
 mod plan;
 
+use super::pod_creation::create_pod;
 use crate::{
     common::{
-        api_errors::{error_message, ignore_not_found, is_namespace_terminating},
+        api_errors::{error_message, ignore_not_found},
         batch::{slow_start_batch, wait_for_all},
         indexes::claimable,
         objects::{
@@ -24,7 +25,6 @@ use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{Node, Pod},
 };
-use kube::api::PostParams;
 use memory::Memory;
 use parking_lot::Mutex;
 use plan::{Plan, Snapshot, plan};
@@ -166,20 +166,9 @@ impl DaemonSetController {
     }
 
     async fn create(&self, set: &DaemonSet, pods: &Api<Pod>, pod: &Pod) -> Result<(), kube::Error> {
-        match pods.create(&PostParams::default(), pod).await {
-            Ok(created) => {
-                let message = format!("Created pod: {}", name(&created.metadata));
-                self.recorder.event_for(set, EventType::Normal, "SuccessfulCreate", message);
-                self.context.caches.pods.record_write(created);
-                Ok(())
-            }
-            Err(error) if is_namespace_terminating(&error) => Err(error),
-            Err(error) => {
-                let message = format!("Error creating: {}", error_message(&error));
-                self.recorder.event_for(set, EventType::Warning, "FailedCreate", message);
-                Err(error)
-            }
-        }
+        let created = create_pod(pods, &self.recorder, &client::reference_to(set), pod).await?;
+        self.context.caches.pods.record_write(created);
+        Ok(())
     }
 
     async fn increase_collision_count(&self, set: &DaemonSet) -> Result<Option<Duration>, kube::Error> {

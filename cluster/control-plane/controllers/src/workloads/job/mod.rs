@@ -7,10 +7,11 @@
 mod orphans;
 mod plan;
 
+use super::pod_creation::create_pod;
 use crate::{
     caches::BY_JOB,
     common::{
-        api_errors::{error_message, ignore_not_found, is_namespace_terminating},
+        api_errors::{error_message, ignore_not_found},
         batch::slow_start_batch,
         indexes::{claimable, selecting},
         objects::{
@@ -26,7 +27,7 @@ use crate::{
 use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams};
 use orphans::orphans;
 use parking_lot::Mutex;
 use plan::{Plan, RecentFailures, plan};
@@ -129,24 +130,9 @@ impl JobController {
     }
 
     async fn create(&self, job: &Job, pods: &Api<Pod>, pod: &Pod) -> Result<(), kube::Error> {
-        match pods.create(&PostParams::default(), pod).await {
-            Ok(created) => {
-                let message = format!("Created pod: {}", name(&created.metadata));
-                self.recorder.event_for(job, EventType::Normal, "SuccessfulCreate", message);
-                self.context.caches.pods.record_write(created);
-                Ok(())
-            }
-            Err(error) if is_namespace_terminating(&error) => Err(error),
-            Err(error) => {
-                self.recorder.event_for(
-                    job,
-                    EventType::Warning,
-                    "FailedCreate",
-                    format!("Error creating: {}", error_message(&error)),
-                );
-                Err(error)
-            }
-        }
+        let created = create_pod(pods, &self.recorder, &client::reference_to(job), pod).await?;
+        self.context.caches.pods.record_write(created);
+        Ok(())
     }
 
     /// Removes the finalizer of a pod that was counted, or never will be.

@@ -6,6 +6,7 @@ mod rank;
 use api::selector::LabelSelector;
 use plan::{Owner, Plan, Status, plan};
 
+use super::pod_creation::create_pod;
 use crate::{
     caches::BY_CONTROLLER,
     common::{
@@ -238,26 +239,11 @@ impl<K: ReplicaOwner> ReplicaController<K> {
         reference: &ObjectReference,
         pod: &Pod,
     ) -> Result<(), kube::Error> {
-        match api.create(&PostParams::default(), pod).await {
-            Ok(created) => {
-                let message = format!("Created pod: {}", name(&created.metadata));
-                self.recorder.event(reference, EventType::Normal, "SuccessfulCreate", message);
-                if !sabotage::is(Sabotage::OwnWritesNotRecorded) {
-                    self.context.caches.pods.record_write(created);
-                }
-                Ok(())
-            }
-            Err(error) if is_namespace_terminating(&error) => Err(error),
-            Err(error) => {
-                self.recorder.event(
-                    reference,
-                    EventType::Warning,
-                    "FailedCreate",
-                    format!("Error creating: {}", error_message(&error)),
-                );
-                Err(error)
-            }
+        let created = create_pod(api, &self.recorder, reference, pod).await?;
+        if !sabotage::is(Sabotage::OwnWritesNotRecorded) {
+            self.context.caches.pods.record_write(created);
         }
+        Ok(())
     }
 
     async fn delete(

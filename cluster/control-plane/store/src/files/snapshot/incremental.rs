@@ -9,10 +9,10 @@ use super::format::{self, Writer};
 use super::incremental_sync::IncrementalSync;
 use super::objects_file::{OBJECTS_SUFFIX, ObjectsFile, Reference};
 use crate::common::member::MemberId;
+use crate::common::version::Version;
 use crate::object::PREFETCH_DISTANCE;
 use crate::raft::SnapshotMeta;
 use crate::sabotage::{self, Sabotage};
-use crate::state::version::Version;
 use crate::state::{ChangedKeys, Root, Session, prefetched};
 
 /// First cluster version whose members read incremental snapshots.

@@ -11,11 +11,11 @@ use rand::{RngExt, SeedableRng};
 
 use super::tests::open;
 use super::{SnapshotFiles, format};
+use crate::common::version::CLUSTER_VERSION_KEY;
 use crate::disk::HostDisk;
 use crate::error::OpenError;
 use crate::object::{Op, Put, Txn};
 use crate::raft::{Body, LeaderId, LogId, Proposal, SnapshotMeta, Ticket, TxnRef};
-use crate::state::version::CLUSTER_VERSION_KEY;
 use crate::state::{ChangedKeys, HistoryLimits, State};
 
 /// A member's state and snapshots, without Raft.

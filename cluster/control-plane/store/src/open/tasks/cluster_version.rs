@@ -7,12 +7,12 @@ use tokio::sync::watch;
 
 use crate::common::codec;
 use crate::common::member::MemberId;
+use crate::common::version::{CLUSTER_VERSION_KEY, Version};
 use crate::leadership::Leadership;
 use crate::object::{Op, Precondition, Put, Txn};
 use crate::peer::Peers;
 use crate::raft::{Body, TxnRef};
 use crate::sabotage::{self, Sabotage};
-use crate::state::version::{CLUSTER_VERSION_KEY, Version};
 use crate::state::{Published, Root};
 use crate::writes::proposer::Proposer;
 
@@ -60,7 +60,7 @@ impl ClusterVersionRaiser {
     }
 
     fn required_by(&self, member: MemberId) -> Option<Version> {
-        self.peers.version_of(member).map(crate::state::version::required_by)
+        self.peers.version_of(member).map(crate::common::version::required_by)
     }
 
     /// Returns the lowest version of all members; `None` if one of them is not connected.

@@ -95,7 +95,7 @@ fn merge_field(schema: &Schema, original: &mut Object, key: String, value: Value
             }
         }
         (_, mut value) => {
-            discard_nulls(&mut value);
+            crate::json::remove_nulls(&mut value);
             without_directives(value)
         }
     };
@@ -262,18 +262,6 @@ fn apply_item_directives(
 fn unknown_directive(directive: &Value, map: &Object) -> PatchError {
     let map = lists::shown(&Value::Object(map.clone()));
     PatchError::Malformed(format!("unknown patch type: {} in map: {map}", lists::shown(directive)))
-}
-
-/// Removes nulls from a value that the patch adds: they only delete existing fields.
-fn discard_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, value| !value.is_null());
-            map.values_mut().for_each(discard_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(discard_nulls),
-        _ => {}
-    }
 }
 
 /// Removes maps with a directive from a value that the patch adds.

@@ -1,5 +1,9 @@
 //! Background processes: started in a network namespace, recorded in a file, found again and stopped.
 
+pub mod inherited;
+pub mod record;
+pub mod reexec;
+
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::process::Process;
+use super::Process;
 
 const FILE: &str = "process.json";
 

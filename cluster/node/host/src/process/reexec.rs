@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
 use tokio_util::sync::CancellationToken;
 
-use super::process::Process;
+use super::Process;
 
 /// Returns whether a server or agent that has stopped is to restart. From now on, a signal ends the process.
 pub fn is_due(terminated: &CancellationToken) -> bool {

@@ -75,7 +75,7 @@ pub enum Call {
 
 /// Precondition of a transaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "guard", rename_all = "snake_case")]
+#[serde(tag = "precondition", rename_all = "snake_case")]
 pub enum Precondition {
     Absent {
         key: String,

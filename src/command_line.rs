@@ -11,9 +11,8 @@ use crate::daemons::{agent, gateway, server, with_agent};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
 use crate::support::{help, tips};
-use local::balancer;
 use local::local_cluster::user_namespace::members;
-use local::{chaos, down, list, saved, shell, up};
+use local::{balancer, chaos, down, list, saved, shell, up};
 
 const EXAMPLES: &str = "Try:
   trireme local up      start a cluster on this machine (short: trireme up)

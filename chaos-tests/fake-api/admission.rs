@@ -1,7 +1,6 @@
 //! Admission of new objects, as far as controllers depend on it.
 
-use api::json::{Value, json};
-use api::json::{items, set};
+use api::json::{Value, items, json, set};
 use api::kinds::api_objects::custom_resource_definition::FINALIZER;
 use api::status::Cause;
 use api::well_known::UNREACHABLE_TAINT;

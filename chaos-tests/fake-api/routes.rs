@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use api::json::Value;
-use api::json::{int, items, set};
+use api::json::{Value, int, items, set};
 use api::responses::discovery;
 use api::selector::{FieldSelector, LabelSelector};
 use api::writes::delete::DeleteOptions;

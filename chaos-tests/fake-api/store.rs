@@ -6,8 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
-use api::json::Value;
-use api::json::{items, set, text};
+use api::json::{Value, items, set, text};
 use api::{Resource, ResourceSet, meta};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use serde::de::DeserializeOwned;

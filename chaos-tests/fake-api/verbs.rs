@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use api::json::Value;
 use api::writes::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
-use api::writes::steps;
-use api::writes::steps::{FieldValidation, PatchKind};
+use api::writes::steps::{self, FieldValidation, PatchKind};
 use api::{Ctx, Resource, Status, User, meta};
 
 use crate::admission::admit;

@@ -49,6 +49,9 @@ fn build(dir: &Path) -> PathBuf {
     cargo.env("CARGO_BUILD_BUILD_DIR", crate::profile_dir().join("..")).env("TRIREME_COMMIT", &COMMIT[..7]);
     // The program runs for minutes only, so optimising its store would not pay.
     cargo.args(["build", "--locked", "--config=profile.dev.package.trireme-store.opt-level=0"]);
+    // Its packages have a prefix, so the profile misses them.
+    cargo
+        .args(["api", "base"].map(|name| format!("--config=profile.dev.package.trireme-{name}.opt-level=1")));
     run(cargo.args(["--package", "trireme"]));
     dir.join("target/debug/trireme")
 }

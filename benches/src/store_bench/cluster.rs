@@ -9,8 +9,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 
 use crate::store_bench::grpc::GrpcChannel;
-use crate::store_bench::wire;
-use crate::store_bench::wire::MessageBuilder;
+use crate::store_bench::wire::{self, MessageBuilder};
 use crate::tls;
 use test_support::ports::free_address;
 

@@ -13,8 +13,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::store_bench::frames;
-use crate::store_bench::frames::{END_HEADERS, END_STREAM, Reader, SendWindow};
+use crate::store_bench::frames::{self, END_HEADERS, END_STREAM, Reader, SendWindow};
 use crate::store_bench::wire::{METHODS, PREFIX};
 
 /// Maximum number of requests in a batch.

@@ -20,11 +20,9 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::mpsc;
 
-use crate::store_bench::frames;
-use crate::store_bench::frames::{END_HEADERS, END_STREAM, Frame, Reader, SendWindow};
+use crate::store_bench::frames::{self, END_HEADERS, END_STREAM, Frame, Reader, SendWindow};
 use crate::store_bench::grpc;
-use crate::store_bench::wire;
-use crate::store_bench::wire::{MessageBuilder, PREFIX};
+use crate::store_bench::wire::{self, MessageBuilder, PREFIX};
 use crate::tls;
 
 /// Maximum number of responses queued per connection, and written in one batch.

@@ -7,8 +7,7 @@ use anyhow::Result;
 use crate::Options;
 use crate::measure::{fsyncs, median};
 use crate::store_bench::cluster::{StoreCluster, System, etcd_version};
-use crate::store_bench::load;
-use crate::store_bench::load::{LoadResult, Work};
+use crate::store_bench::load::{self, LoadResult, Work};
 
 /// A workload for both clusters.
 #[derive(Clone, Copy)]

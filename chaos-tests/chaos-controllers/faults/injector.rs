@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{has, set};
+use api::json::{Value, has, json, set};
 use async_trait::async_trait;
 use fake_api::{Author, Change, Connection, Delivery, Store};
 use http::Method;

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::json::{Value, json};
-use api::json::{get, has, int, items, set, set_default};
+use api::json::{Value, get, has, int, items, json, set, set_default};
 use api::meta;
 use api::writes::delete::DeleteOptions;
 use fake_api::{Author, Object, Store};

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use api::json::{Value, json};
-use api::json::{copy, has};
+use api::json::{Value, copy, has, json};
 use api::meta;
 use api::writes::delete::DeleteOptions;
 use api::writes::patch;

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::json::Value;
-use api::json::remove;
+use api::json::{Value, remove};
 use api::meta;
 use fake_api::{Change, Object, Store};
 

@@ -1,8 +1,7 @@
 //! Objects of a run, their placement on nodes, and the actions of users.
 
 use api::annotations::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING};
-use api::json::{Value, json};
-use api::json::{items, remove, set};
+use api::json::{Value, items, json, remove, set};
 use api::meta;
 use api::well_known::UNREACHABLE_TAINT;
 use api::writes::delete::DeleteOptions;

@@ -7,8 +7,7 @@ use std::process::{Child, Command, Stdio};
 use test_support::wait;
 
 use crate::cluster::support::local::{Cluster, PRIVATE_REGISTRY_PORT, REGISTRY_PORT, text};
-use crate::cluster::support::oci;
-use crate::cluster::support::tools;
+use crate::cluster::support::{oci, tools};
 
 /// htpasswd file with the user `captain` and the password `oar`.
 pub const PASSWORDS: &str = "captain:$2b$04$XJKFep1R9sjwos0FmZG0N.cfiHKUDERHOOdYYnyonb7mNaAKQHj86\n";

@@ -14,8 +14,7 @@ use serde_json::{Value, json};
 
 use super::connect::Target;
 use terminal::duration;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 use terminal::requests::{api_error, request};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";

@@ -11,8 +11,7 @@ use pki::Pki;
 
 use crate::support::kubeconfig::Merged;
 use host::caller;
-use host::data_dir;
-use host::data_dir::{Defaults, KUBECONFIG_FILE, Kind};
+use host::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
 use host::process::record::ProcessRecord;
 use host::server_access::{admin_endpoints, load_pki, recorded_urls};
 use local::{context, local_cluster};

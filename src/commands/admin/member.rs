@@ -6,8 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connect::Target;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 use terminal::requests::{api_error, request};
 
 #[derive(clap::Subcommand, Debug)]

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use store::files::offline;
-use store::files::offline::{Recovery, Replica, StoppedReplica};
+use store::files::offline::{self, Recovery, Replica, StoppedReplica};
 
 use super::new_cluster::now_ms;
 

@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 use terminal::plural::counted;
 
 use super::connect::Target;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 use terminal::requests::{api_error, request};
 
 const ENCRYPTION: &str = "/trireme/v1/encryption";

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::AsyncReadExt;
-use store::files::offline;
-use store::files::offline::SnapshotSummary;
+use store::files::offline::{self, SnapshotSummary};
 
 use super::backup;
 use super::connect::Target;

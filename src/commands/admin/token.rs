@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 
 use super::connect::{Target, is_loopback};
 use terminal::duration;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 use terminal::requests::{SECRETS, api_error, create_token, request};
 
 const SINGLE_USE_ANNOTATION: &str = "trireme.io/single-use";

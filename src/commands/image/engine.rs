@@ -10,8 +10,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use tokio::process::Command;
 
-use host::caller;
-use host::caller::SudoUser;
+use host::caller::{self, SudoUser};
 
 /// Time for an engine to describe an image. A client whose engine is unreachable may wait for minutes.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -13,8 +13,7 @@ use runtime::image::{LoadedImage, LoadedImages};
 
 use super::{Target, change, directory, engine, report, send_all};
 use crate::support::image_api::{Request, Response};
-use host::data_dir;
-use host::data_dir::Kind;
+use host::data_dir::{self, Kind};
 use local::local_cluster;
 use local::local_cluster::layout::Files;
 

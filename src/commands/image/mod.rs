@@ -14,8 +14,7 @@ use futures::future::join_all;
 use serde_json::json;
 
 use crate::support::image_api::{self, Image, Request, Response};
-use host::data_dir;
-use host::data_dir::{AGENT_SOCKET, Defaults};
+use host::data_dir::{self, AGENT_SOCKET, Defaults};
 use load::Destination;
 use local::{context, local_cluster};
 use terminal::errors;

@@ -14,13 +14,11 @@ use runtime::{ContainerState, ContainerStatus, DirectSandbox};
 use serde_json::json;
 
 use crate::daemons::installation::ConfigFiles;
-use host::data_dir;
-use host::data_dir::Kind;
+use host::data_dir::{self, Kind};
 use local::local_cluster::user_namespace;
 use local::shell;
 use select::Selector;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 
 /// Interval at which `logs --follow` checks whether the container has exited.
 const EXIT_CHECK: Duration = Duration::from_secs(1);

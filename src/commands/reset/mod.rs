@@ -10,15 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::daemons::installation::ConfigFiles;
-use host::data_dir;
-use host::data_dir::{Defaults, Kind};
+use host::data_dir::{self, Defaults, Kind};
 use host::process::Process;
 use host::process::record::ProcessRecord;
-use host::services;
-use host::services::Unit;
+use host::services::{self, Unit};
 use host::{caller, mounts, privilege};
-use terminal::confirm;
-use terminal::progress;
+use terminal::{confirm, progress};
 
 /// Time that a process has to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,9 +10,8 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::{Member, Report, State, backups, row, unfenced, urls, volume_lines, with_timeout};
 use host::data_dir;
-use local::local_cluster;
 use local::local_cluster::layout::{Cluster, Files, Host, Role};
-use local::local_cluster::{is_running, pressure};
+use local::local_cluster::{self, is_running, pressure};
 use local::states::restore;
 
 /// States of servers and nodes as reported by the API.

@@ -24,14 +24,11 @@ use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, has_problem};
 use serde::{Deserialize, Serialize};
 
 use ::local::context;
-use ::local::local_cluster;
-use ::local::local_cluster::pressure;
-use host::data_dir;
-use host::data_dir::{Defaults, Kind};
+use ::local::local_cluster::{self, pressure};
+use host::data_dir::{self, Defaults, Kind};
 use host::process::Process;
 use terminal::errors;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 
 /// Timeout of requests to the API.
 const API_TIMEOUT: Duration = Duration::from_secs(3);

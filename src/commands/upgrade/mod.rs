@@ -21,8 +21,7 @@ use crate::support::release::RELEASE;
 use host::privilege;
 use host::services::{Unit, has_manager};
 use service::{Service, is_same};
-use terminal::progress;
-use terminal::{duration, errors};
+use terminal::{duration, errors, progress};
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// File that is locked during an upgrade.

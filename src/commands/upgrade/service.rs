@@ -13,8 +13,7 @@ use crate::daemons::installation::{self, Installation};
 use crate::daemons::{agent, server};
 use host::process::Process;
 use host::services::Unit;
-use terminal::progress;
-use terminal::{duration, errors};
+use terminal::{duration, errors, progress};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for which a restarted service must be healthy without interruption.

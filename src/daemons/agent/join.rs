@@ -3,9 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use agent::contact::credentials;
-use agent::contact::credentials::Credentials;
-use agent::contact::credentials::{credentials_dir, expired_at};
+use agent::contact::credentials::{self, Credentials, credentials_dir, expired_at};
 use anyhow::{Context, Result, bail};
 use base::Version;
 use pki::{self, JoinToken};

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use agent::contact::credentials;
-use agent::contact::credentials::CertificateManager;
+use agent::contact::credentials::{self, CertificateManager};
 use anyhow::Result;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -29,14 +29,13 @@ use std::time::Duration;
 
 use agent::contact::credentials::has_joined;
 use anyhow::{Context, Result};
-use host::data_dir::runtime_root;
+use host::data_dir::{AGENT_SOCKET, runtime_root};
 use rustix::mount::MountPropagationFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
-use host::data_dir::AGENT_SOCKET;
 use host::process::reexec;
 pub use join::node_client;
 use kubelet_dir::KUBELET_DIR;

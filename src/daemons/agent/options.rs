@@ -17,8 +17,7 @@ use super::machine::MachineOptions;
 use crate::support::config;
 use host::address::DetectedAddress;
 use host::data_dir::Defaults;
-use terminal::families;
-use terminal::families::PerFamily;
+use terminal::families::{self, PerFamily};
 
 const CGROUP_PARENT: &str = "trireme";
 /// Directories in which log collectors expect container logs, and links to them.

@@ -10,8 +10,7 @@ use runtime::RegistryConfig;
 use runtime::image::RegistrySource;
 
 use super::images::ImageOptions;
-use host::user_settings::registries;
-use host::user_settings::{UserSettings, docker};
+use host::user_settings::{UserSettings, docker, registries};
 
 /// Returns the source for a runtime that was opened with `first`. While a file is invalid, the last valid settings stay.
 pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {

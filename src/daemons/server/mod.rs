@@ -40,7 +40,7 @@ use anyhow::{Context, Result, bail};
 use apiserver::NodeRuntimes;
 use base::tasks::named;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use host::member_file::has_keys;
+use host::member_file::{Member, has_keys};
 use ipnet::IpNet;
 use pki::{self, Pki};
 use tokio::runtime::Handle;
@@ -48,7 +48,6 @@ use tokio_util::sync::CancellationToken;
 
 use backups::Backups;
 use host::data_dir::KUBECONFIG_FILE;
-use host::member_file::Member;
 use host::notify;
 use host::process::record::ProcessRecord;
 use host::process::reexec;

@@ -11,14 +11,13 @@ use base::Secret;
 use ipnet::IpNet;
 
 use super::member_record;
-use super::options::Options;
 use super::options::backup_options::BackupSettings;
 use super::options::eviction::EvictionSettings;
 use super::options::identity::Identity;
 use super::options::observability::ObservabilityOptions;
 use super::options::set_options::set_options;
 use super::options::switches::Switches;
-use super::options::{admission, audit, load_balancer};
+use super::options::{Options, admission, audit, load_balancer};
 use crate::support::config;
 use host::address::DetectedAddress;
 use host::data_dir::Defaults;

@@ -7,8 +7,7 @@ mod options_file;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use base::Secret;
-use base::config_file;
+use base::{Secret, config_file};
 use serde::de::DeserializeOwned;
 
 pub use options_file::parse;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use api::json::{Value, json};
-use api::json::{get, set};
+use api::json::{Value, get, json, set};
 use api::meta;
 use fake_api::{Author, condition};
 use k8s_openapi::api::core::v1::Node;

@@ -4,16 +4,14 @@
 //! An annotation requests a backup.
 
 use api::well_known::{BACKUP_REQUEST_ANNOTATION, SYSTEM_NAMESPACE};
-use client::Api;
 use client::kube::api::{ObjectMeta, PostParams};
 use client::kube::{self, ResourceExt};
+use client::{Api, k8s_openapi};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use serde::{Deserialize, Serialize};
 
 use crate::name::BackupName;
-
-use client::k8s_openapi;
 
 pub const CONFIG_MAP: &str = "trireme-backups";
 /// Key in the ConfigMap.

@@ -5,8 +5,7 @@
 //!
 //! Invariant: while the node is cordoned, the eviction of that name succeeds only after the data has left, even if the pod is gone.
 
-use api::json::{Value, from_value};
-use api::json::{flag, items, text};
+use api::json::{Value, flag, from_value, items, text};
 use api::meta;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use crate::settings::{exclusion, is_enabled};
 use api::annotations::REPLACEMENT_REQUESTED;
-use api::json::Value;
-use api::json::{flag, get, has, int, items, text};
+use api::json::{Value, flag, get, has, int, items, text};
 use api::meta;
 use api::well_known::TEMPLATE_HASH_LABEL;
 use k8s_openapi::jiff::Timestamp;

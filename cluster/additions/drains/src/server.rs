@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
-use api::annotations::MOVE_ON_DRAIN;
-use api::annotations::REPLACEMENT_REQUESTED;
+use api::annotations::{MOVE_ON_DRAIN, REPLACEMENT_REQUESTED};
 use api::json::{Value, has, items, text};
 use api::status::Cause;
 use api::well_known::TRANSFER_ANNOTATION;

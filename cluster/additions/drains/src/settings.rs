@@ -1,8 +1,7 @@
 //! Selects the pods of Deployments whose eviction first starts a replacement.
 
 use api::annotations::REPLACE_BEFORE_EVICTION;
-use api::json::Value;
-use api::json::{flag, get, has, items, text, texts};
+use api::json::{Value, flag, get, has, items, text, texts};
 use api::meta;
 
 /// Returns the narrowest setting, or the problem with it. `by_default`: the setting of the cluster.

@@ -42,8 +42,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use registry::encryption::encrypt_new_cluster;
 use store::MemberId;
-use store::files::offline;
-use store::files::offline::ImportedObject;
+use store::files::offline::{self, ImportedObject};
 
 /// Reads a database of etcd or k3s. Its first bytes show which of them it is.
 ///

@@ -7,8 +7,7 @@ use api::json::{Value, json};
 use import::{Imported, OldKeys, Row, Rows};
 use jiff::Timestamp;
 use pki::ImportedKeys;
-use store::files::offline;
-use store::files::offline::ImportedObject;
+use store::files::offline::{self, ImportedObject};
 
 /// Files of the old clusters, and the objects that their API server returned.
 fn fixtures() -> tempfile::TempDir {

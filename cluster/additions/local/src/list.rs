@@ -7,8 +7,7 @@ use serde::Serialize;
 
 use crate::{context, local_cluster};
 use host::data_dir;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 
 /// Options of `trireme local list`.
 #[derive(clap::Args, Debug)]

@@ -7,11 +7,9 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::context::selection::select;
-use crate::local_cluster;
-use crate::local_cluster::user_namespace;
 use crate::local_cluster::user_namespace::members::SHELL_VARIABLE;
-use host::data_dir;
-use host::netns;
+use crate::local_cluster::{self, user_namespace};
+use host::{data_dir, netns};
 
 /// Options of `trireme local shell`.
 #[derive(clap::Args, Debug)]

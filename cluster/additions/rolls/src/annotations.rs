@@ -3,8 +3,7 @@
 
 use api::Resource;
 use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
-use api::json::Value;
-use api::json::{ensure, get};
+use api::json::{Value, ensure, get};
 
 /// Paths of maps, with the key that is kept.
 const KEPT: [(&str, &str); 3] = [

@@ -2,8 +2,7 @@
 
 use std::ops::Range;
 
-use api::json::Value;
-use api::json::{int, items, text};
+use api::json::{Value, int, items, text};
 use api::{Status, meta};
 
 use crate::cluster::Cluster;

@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{items, text, texts};
+use api::json::{Value, items, json, text, texts};
 use futures::{StreamExt, stream};
 
 use crate::object::ObjectName;

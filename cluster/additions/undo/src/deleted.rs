@@ -4,8 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use api::Status;
-use api::json::Value;
-use api::json::{flag, has, items, members, text};
+use api::json::{Value, flag, has, items, members, text};
 use api::status::qualified;
 
 use crate::claims;

@@ -2,8 +2,7 @@
 //!
 //! The history records the field manager of a request as its `client`.
 
-use api::json::{Value, json};
-use api::json::{ensure, items, text};
+use api::json::{Value, ensure, items, json, text};
 
 /// Changes existing objects, and deletes the pods of a swap.
 pub(crate) const UNDO: &str = "trireme-undo";

@@ -1,7 +1,6 @@
 //! Names and metadata of objects.
 
-use api::json::Value;
-use api::json::{ensure, text};
+use api::json::{Value, ensure, text};
 use api::status::qualified;
 
 /// The address of an object, in any version.

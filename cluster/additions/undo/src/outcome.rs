@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{remove, text};
+use api::json::{Value, json, remove, text};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 

@@ -1,8 +1,7 @@
 //! Plans and executes an undo. This is an ordinary client of the API: every write has the user's permissions, and passes admission.
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{items, text};
+use api::json::{Value, items, json, text};
 use futures::future::BoxFuture;
 
 use crate::cluster::Cluster;

@@ -1,8 +1,7 @@
 //! Chooses the entry of a history that is taken back. It never steps over a change that was not recorded.
 
 use api::Status;
-use api::json::Value;
-use api::json::{flag, items, text};
+use api::json::{Value, flag, items, text};
 
 use crate::managers::{RESTORE, ROLLBACK, SWAP, is_being_restored};
 use crate::object::{ObjectName, uid};

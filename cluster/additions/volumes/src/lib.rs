@@ -8,8 +8,8 @@
 //!
 //! | part | place in the core |
 //! |---|---|
-//! | [`Server::api_extension`]: kinds, roles and routes | `apiserver::Config::extensions` |
-//! | [`ADMISSION`] | `registry::admission::AdmissionConfig::extensions` |
+//! | [`Server::register`]: kinds, roles and routes | `apiserver::Config::extensions` |
+//! | [`VolumeAdmission`] | `registry::admission::AdmissionConfig::extensions` |
 //! | [`Server::controller`] | `controllers::Options::external` |
 //! | [`Server::run`] | a task of the server |
 //! | [`NODE_EXTENSION`] | `agent::AgentConfig::extensions` |

@@ -19,12 +19,10 @@ use tokio_util::sync::CancellationToken;
 use crate::backups::{self, Caches, Membership, Relay, Site, VolumeOptions};
 use crate::choice::Question;
 use crate::error::VolumeError;
-use crate::kinds;
-use crate::kinds::VolumeJob;
+use crate::kinds::{self, VolumeJob};
 use crate::protocol::RELAY;
 use crate::{objects, planner, transfers};
-use api::well_known::OWN_GROUP;
-use api::well_known::VOLUME_PLAN_PATH;
+use api::well_known::{OWN_GROUP, VOLUME_PLAN_PATH};
 
 /// The first release that has the kinds of this crate.
 const WITH_KINDS: Version = Version { major: 0, minor: 5 };

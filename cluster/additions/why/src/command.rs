@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::connection;
-use crate::connection::Destination;
+use crate::connection::{self, Destination};
 use crate::{cause, drain};
 use anyhow::{Context, Result};
 use terminal::connection::Connection;

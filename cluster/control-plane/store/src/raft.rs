@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::common::codec;
-use crate::common::codec::{CodecError, Raw};
+use crate::common::codec::{self, CodecError, Raw};
 use crate::common::member::MemberId;
 use crate::object::{Op, Precondition, Txn};
 

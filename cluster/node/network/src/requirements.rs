@@ -9,9 +9,8 @@ use rtnetlink::{LinkBridge, LinkVeth, LinkVxlan};
 use crate::addresses::family::Address;
 pub use crate::host_firewall::{ClosedChain, Opener, closed_chains};
 pub use crate::kernel::netlink::MissingFeature;
-use crate::kernel::netns;
 pub use crate::kernel::nft::{BaseChain, hook};
-use crate::kernel::{Kernel, KernelError, link_name};
+use crate::kernel::{Kernel, KernelError, link_name, netns};
 pub use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
 use crate::proxy::{self, RulesetConfig};
 

@@ -1,9 +1,8 @@
 //! Kernel features that containers need.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::{fs, io};
 
 use rustix::mount::{FsOpenFlags, fsopen};
 

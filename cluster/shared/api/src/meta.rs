@@ -6,8 +6,7 @@ use base::deadline;
 
 use crate::field::{self, FieldError};
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{has, int, members, set, text};
+use crate::json::{Value, has, int, members, set, text};
 
 /// Kubernetes' alphabet for generated names: without vowels and similar-looking characters.
 pub const NAME_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";

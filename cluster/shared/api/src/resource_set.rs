@@ -3,8 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::json::Value;
-use crate::json::text;
+use crate::json::{Value, text};
 use crate::kinds;
 use crate::resource::{Resource, VersionOrder, version_order};
 

@@ -6,8 +6,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use crate::field::{self, FieldError, FieldErrorKind};
-use crate::json::brief;
-use crate::json::{Map, Value, json};
+use crate::json::{Map, Value, brief, json};
 
 /// Cause with which a server refuses a revision that it has not reached.
 pub const REVISION_TOO_LARGE: &str = "ResourceVersionTooLarge";

@@ -3,8 +3,7 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use api::formats::pattern;
-use api::formats::pattern::Dialect;
+use api::formats::pattern::{self, Dialect};
 use regex::Regex;
 
 /// Maximum number of blocks around a line.

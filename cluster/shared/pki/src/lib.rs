@@ -62,6 +62,7 @@ pub use token::{
     InvalidJoinToken, JoinRole, JoinToken, SINGLE_USE, TOKEN_SECRET_PREFIX, TokenOptions, ca_hash,
     ca_key_hash, random_text,
 };
+pub use x509::der::pem;
 pub use x509::identity::IssuedCertificate;
 pub use x509::inspect::{CertificateInfo, describe, not_after};
 pub use x509::subject::{Subject, user_of_certificate};

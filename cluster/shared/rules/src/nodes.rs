@@ -56,6 +56,11 @@ pub fn agent_address(node: &Node) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port.unwrap_or(AGENT_PORT)))
 }
 
+/// Returns whether the node has the condition Ready=True.
+pub fn is_ready(node: &Node) -> bool {
+    ready_condition(node).is_some_and(|ready| ready.status == "True")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

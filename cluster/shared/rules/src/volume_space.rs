@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use api::annotations::VOLUME_NODE;
-use api::annotations::VOLUME_SIZE;
+use api::annotations::{VOLUME_NODE, VOLUME_SIZE};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;

@@ -20,7 +20,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::ready_condition;
+pub use crate::nodes::is_ready;
 use crate::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY, annotate};
 
 /// Finalizer that keeps an evicted pod on its node until the move of its volumes has ended.
@@ -336,11 +336,6 @@ pub fn asks_for_backup(claim: &PersistentVolumeClaim) -> bool {
     source.is_some_and(|own| {
         own.api_group.as_deref() == Some(OWN_GROUP) && own.kind == BACKUP_KIND && own.namespace.is_none()
     })
-}
-
-/// Returns whether a node can take part in a transfer.
-pub fn is_ready(node: &Node) -> bool {
-    ready_condition(node).is_some_and(|ready| ready.status == "True")
 }
 
 /// Returns whether a text can be the ID of a transfer.

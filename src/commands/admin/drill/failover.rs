@@ -7,8 +7,7 @@ use api::well_known::FENCED_CONDITION;
 use faults::Api;
 use faults::api::{is_ready, text};
 use k8s_openapi::api::core::v1::Pod;
-use rules::fencing::conditions;
-use rules::fencing::conditions::Unfenced;
+use rules::fencing::conditions::{self, Unfenced};
 use serde_json::Value;
 
 /// Number of failed witnesses after which no more are asked. Each may take seconds.

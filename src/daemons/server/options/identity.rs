@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use apiserver::{TokenReviewVersion, TokenWebhookConfig};
 
-use super::Options;
-use super::oidc;
+use super::{Options, oidc};
 use terminal::duration;
 
 /// As in Kubernetes: tokens are valid for at least ten minutes, and a limit below one hour is an error.

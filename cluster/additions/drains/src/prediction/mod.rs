@@ -21,8 +21,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use objects::DrainObjects;
 use owners::{Owners, controller};
-use rules::eviction::LONGEST_WAIT_S;
-use rules::eviction::{Budget, decide_budget};
+use rules::eviction::{Budget, LONGEST_WAIT_S, decide_budget};
 use scheduler::{config::Config, simulator::Simulator, state::pod_info::PodInfo};
 use serde_json::{Value, json};
 use std::{

@@ -7,8 +7,7 @@ mod replacements;
 use std::collections::BTreeSet;
 
 use api::ResourceSet;
-use api::json::Value;
-use api::json::{remove, text};
+use api::json::{Value, remove, text};
 use jiff::Timestamp;
 
 use crate::networks::Networks;

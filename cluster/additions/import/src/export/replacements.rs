@@ -1,8 +1,7 @@
 //! Objects that rely on a part of Trireme which Kubernetes lacks, and what replaces that part.
 
 use api::annotations::CRON_TIME_ZONE;
-use api::json::Value;
-use api::json::{members, text, texts};
+use api::json::{Value, members, text, texts};
 
 type Condition = fn(&Value) -> bool;
 

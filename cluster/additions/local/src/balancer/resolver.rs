@@ -18,8 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
 
 use super::outbound::HOST_NAME;
-use host::netns;
-use host::{http_server, private_files};
+use host::{http_server, netns, private_files};
 
 /// Limit of open queries over UDP, and of connections. Further ones are dropped, and clients repeat them.
 const OPEN_MAX: usize = 256;

@@ -6,8 +6,7 @@ use anyhow::{Context, Result, ensure};
 use api::json::Value;
 use faults::StopRequest;
 
-use crate::local_cluster;
-use crate::local_cluster::layout;
+use crate::local_cluster::{self, layout};
 use manifests::files;
 
 /// Seconds for which applying is repeated: an object may need a namespace or a definition from a later file.

@@ -20,8 +20,7 @@ use faults::run::{Executor, execute};
 use faults::{Clock, Injection, LocalCluster, Problem, StopRequest, inject, schedule};
 
 use crate::context::selection;
-use crate::local_cluster;
-use crate::local_cluster::{lock, user_namespace};
+use crate::local_cluster::{self, lock, user_namespace};
 use faults::report_options::ReportOptions;
 use host::data_dir;
 use terminal::duration;

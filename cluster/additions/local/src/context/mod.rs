@@ -19,10 +19,8 @@ use serde_json::Value;
 
 use crate::local_cluster::layout::Files;
 use entries::CURRENT;
-use host::caller;
-use host::caller::SudoUser;
-use host::data_dir;
-use host::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
+use host::caller::{self, SudoUser};
+use host::data_dir::{self, CLUSTER_FILE, KUBECONFIG_FILE};
 use host::private_files;
 
 /// A kubeconfig that may have the cluster's context. A later command may have another `KUBECONFIG` or caller.

@@ -12,8 +12,7 @@ use anyhow::{Result, bail};
 
 use crate::local_cluster;
 use host::caller;
-use host::data_dir;
-use host::data_dir::{DEFAULT_NAME, Selection};
+use host::data_dir::{self, DEFAULT_NAME, Selection};
 
 /// Returns the directory of the selected cluster, which need not exist.
 pub fn select(selection: &Selection) -> Result<PathBuf> {

@@ -13,10 +13,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::leftovers;
-use crate::local_cluster;
 use crate::local_cluster::layout::{Cluster, Files, NODES_MAX, SERVERS_MAX};
 use crate::local_cluster::origin::{entries, is_same};
-use crate::local_cluster::{lock, user_namespace};
+use crate::local_cluster::{self, lock, user_namespace};
 use host::process::Process;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

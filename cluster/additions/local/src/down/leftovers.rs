@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::local_cluster::layout::{Cluster, Files};
-use host::data_dir;
-use host::data_dir::Defaults;
+use host::data_dir::{self, Defaults};
 use host::mounts;
 
 /// Unmounts the mounts of the cluster's nodes.

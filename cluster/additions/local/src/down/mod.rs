@@ -15,11 +15,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::context;
-use crate::context::selection;
-use crate::local_cluster;
+use crate::context::{self, selection};
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::{earlier_egress, host_link, lock, switch, user_namespace};
+use crate::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
 use host::data_dir;
 use host::process::Process;
 use terminal::progress;

@@ -15,8 +15,7 @@ use kube::api::{DeleteParams, ListParams};
 
 use crate::local_cluster::layout::{Cluster, Files};
 use crate::local_cluster::{connect, switch};
-use host::private_files;
-use host::{mounts, netns};
+use host::{mounts, netns, private_files};
 use terminal::progress;
 
 const GRACE_PERIOD: Duration = Duration::from_secs(30);

@@ -22,8 +22,8 @@ pub mod user_namespace;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use k8s_openapi::api::core::v1::Node;
 use pki::Pki;
+pub use rules::nodes::is_ready;
 
 use host::data_dir;
 use host::process::Process;
@@ -102,10 +102,4 @@ pub fn connect(files: &Files, cluster: &Cluster) -> Result<kube::Client> {
         ..Default::default()
     };
     Ok(client::connect(endpoints)?)
-}
-
-/// Returns whether the node has the condition Ready=True.
-pub fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }

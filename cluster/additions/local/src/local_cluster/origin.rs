@@ -16,8 +16,7 @@ use super::layout::{Cluster, Files};
 use super::listen::Listen;
 use super::lock;
 use super::setup::Setup;
-use host::data_dir;
-use host::data_dir::CLUSTER_FILE;
+use host::data_dir::{self, CLUSTER_FILE};
 use host::private_files;
 use host::process::record::ProcessRecord;
 

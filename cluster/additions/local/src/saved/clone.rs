@@ -15,16 +15,13 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::reset::{self, Wait};
 use crate::context::selection;
-use crate::local_cluster;
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::{lock, origin, user_namespace};
-use crate::states::catalog;
-use crate::states::catalog::DEFAULT_STATE;
+use crate::local_cluster::{self, lock, origin, user_namespace};
+use crate::states::catalog::{self, DEFAULT_STATE};
 use crate::states::serving::Awaited;
 use crate::states::{hosts, restore};
 use crate::{down, up};
-use host::data_dir;
-use host::data_dir::Selection;
+use host::data_dir::{self, Selection};
 use host::private_files;
 use terminal::progress;
 

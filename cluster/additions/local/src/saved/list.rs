@@ -7,8 +7,7 @@ use crate::context::selection;
 use crate::local_cluster;
 use crate::states::{catalog, restore};
 use host::data_dir::Selection;
-use terminal::output;
-use terminal::output::OutputFormat;
+use terminal::output::{self, OutputFormat};
 
 /// Options of `trireme local states`.
 #[derive(clap::Args, Debug)]

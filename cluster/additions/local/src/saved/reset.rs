@@ -6,15 +6,12 @@ use anyhow::{Result, anyhow};
 
 use crate::context::selection;
 use crate::local_cluster::layout::Files;
-use crate::states::catalog;
-use crate::states::catalog::DEFAULT_STATE;
+use crate::states::catalog::{self, DEFAULT_STATE};
 use crate::states::restore;
-use crate::states::serving;
-use crate::states::serving::Awaited;
+use crate::states::serving::{self, Awaited};
 use crate::{local_cluster, up};
 use host::data_dir::Selection;
-use terminal::duration;
-use terminal::progress;
+use terminal::{duration, progress};
 
 /// Options of `trireme local reset`.
 #[derive(clap::Args, Debug)]

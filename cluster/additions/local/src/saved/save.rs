@@ -7,14 +7,11 @@ use agent::Treatment;
 use anyhow::{Context, Result};
 
 use crate::context::selection;
-use crate::local_cluster;
 use crate::local_cluster::layout::Files;
-use crate::local_cluster::{lock, origin, user_namespace};
-use crate::states::catalog;
-use crate::states::catalog::{DEFAULT_STATE, State};
+use crate::local_cluster::{self, lock, origin, user_namespace};
+use crate::states::catalog::{self, DEFAULT_STATE, State};
 use crate::states::{hosts, processes, restore};
-use host::data_dir;
-use host::data_dir::Selection;
+use host::data_dir::{self, Selection};
 use terminal::progress;
 
 /// Options of `trireme local save`.

@@ -15,9 +15,8 @@ use super::objects::{Findings, Restart};
 use super::serving::Awaited;
 use super::{hosts, processes};
 use crate::down;
-use crate::local_cluster;
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::origin;
+use crate::local_cluster::{self, origin};
 use host::{data_dir, private_files};
 use terminal::progress;
 

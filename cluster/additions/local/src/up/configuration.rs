@@ -8,12 +8,11 @@ use super::options::Options;
 use super::port::{self, free_port};
 use super::{published, start};
 use crate::down;
-use crate::local_cluster;
 use crate::local_cluster::layout::{Cluster, Files};
 use crate::local_cluster::listen::Listen;
 use crate::local_cluster::server_options::ServerOptions;
 use crate::local_cluster::setup::Setup;
-use crate::local_cluster::{host_link, user_namespace};
+use crate::local_cluster::{self, host_link, user_namespace};
 use host::data_dir;
 use terminal::families::{CLUSTER_CIDRS, SERVICE_CIDRS};
 

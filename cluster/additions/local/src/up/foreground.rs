@@ -19,12 +19,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::start::tail;
-use crate::local_cluster;
 use crate::local_cluster::layout::Files;
-use crate::local_cluster::lock;
-use host::container;
+use crate::local_cluster::{self, lock};
 use host::process::Process;
-use host::{data_dir, signals};
+use host::{container, data_dir, signals};
 
 /// Scripts and Testcontainers wait for this line.
 const READY_LINE: &str = "Trireme is ready.";

@@ -33,9 +33,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 
-use crate::local_cluster;
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::{earlier_egress, host_link, lock, switch, user_namespace};
+use crate::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
 use crate::{context, down};
 use host::data_dir;
 pub use options::Options;

@@ -3,8 +3,7 @@
 use crate::balancer::HOST_NAME;
 use crate::context;
 use crate::local_cluster::layout::{Cluster, Files, IpFamily};
-use host::caller;
-use host::data_dir;
+use host::{caller, data_dir};
 
 /// Prints the limits of the cluster, and three commands that work in the caller's shell as they are.
 pub fn print(files: &Files, cluster: &Cluster) {

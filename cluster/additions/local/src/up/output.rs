@@ -14,8 +14,7 @@ use serde_json::json;
 use crate::context;
 use crate::local_cluster::layout::{Cluster, Files};
 use crate::local_cluster::{connect, pressure};
-use host::data_dir;
-use host::data_dir::Selection;
+use host::data_dir::{self, Selection};
 use terminal::output::OutputFormat;
 use terminal::progress;
 

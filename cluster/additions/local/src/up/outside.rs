@@ -8,12 +8,9 @@ use https::{HttpsError, Url};
 
 use crate::balancer::{Outbound, SERVER_USER};
 use crate::local_cluster::layout::{Cluster, Files};
-use host::caller;
-use host::user_settings::UserSettings;
-use host::user_settings::docker;
-use host::user_settings::docker::{HUB, HUB_HOST};
-use host::user_settings::registries;
-use host::{data_dir, private_files};
+use host::user_settings::docker::{self, HUB, HUB_HOST};
+use host::user_settings::{UserSettings, registries};
+use host::{caller, data_dir, private_files};
 
 /// The longest time for which the trial can delay `up`.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,8 +8,7 @@ use anyhow::{Context, Result};
 use super::start::refuse_busy_port;
 use crate::local_cluster;
 use crate::local_cluster::layout::API_PORT;
-use host::data_dir;
-use host::data_dir::DEFAULT_NAME;
+use host::data_dir::{self, DEFAULT_NAME};
 
 /// Below the ports of outgoing connections, which could take the port of a stopped cluster.
 const PORTS: Range<u16> = 20_000..30_000;

@@ -19,10 +19,9 @@ use crate::local_cluster::layout::{
 use crate::local_cluster::load_pki;
 use agent::contact::credentials;
 use host::data_dir::Defaults;
-use host::member_file;
 use host::notify::Listener;
-use host::private_files;
 use host::process::{Process, Spawn};
+use host::{member_file, private_files};
 use terminal::families::{CLUSTER_CIDRS, PerFamily};
 use terminal::progress;
 

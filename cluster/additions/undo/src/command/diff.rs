@@ -1,8 +1,7 @@
 //! Prints the difference between two versions of an object.
 
 use anyhow::Result;
-use api::json::Value;
-use api::json::{get_mut, text};
+use api::json::{Value, get_mut, text};
 use api::well_known::LAST_APPLIED_ANNOTATION;
 
 use terminal::output::controls_layout;

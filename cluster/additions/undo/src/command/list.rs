@@ -2,8 +2,7 @@
 
 use crate::{Cluster, ObjectName, comparable};
 use anyhow::{Result, bail};
-use api::json::Value;
-use api::json::{flag, items, text};
+use api::json::{Value, flag, items, text};
 use terminal::connection::Connection;
 use terminal::plural::counted;
 

@@ -1,12 +1,9 @@
 //! The contents and fields of the entry of a deletion, and the deletions that need none.
 
 use api::annotations::KEEP_DATA;
-use api::json;
-use api::json::write_string;
-use api::json::{Map, Value, json};
-use api::json::{flag, has, items, text};
+use api::json::{Map, Value, flag, has, items, json, text, write_string};
 use api::status::qualified;
-use api::{ResourceSet, meta};
+use api::{ResourceSet, json, meta};
 use jiff::Timestamp;
 
 use super::entries::{self, Entry};

@@ -1,8 +1,7 @@
 //! The parts in which two versions of an object differ, and digests that differ in the same cases.
 
 use api::json;
-use api::json::{Map, Value};
-use api::json::{items, text};
+use api::json::{Map, Value, items, text};
 use ring::digest::SHA256;
 
 /// Metadata that the server maintains.

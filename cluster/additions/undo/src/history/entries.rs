@@ -1,7 +1,6 @@
 //! Finds entries. Only their contents are encrypted, not their keys and fields.
 
-use api::json::set;
-use api::json::{Value, json};
+use api::json::{Value, json, set};
 
 use registry::encryption::history_key::{HistoryKey, PREFIX, prefix_for};
 use registry::storage::{Object, Revision, View};

@@ -5,8 +5,7 @@
 //! its server. The digests are part of the contents, so they are encrypted like the object.
 
 use api::json;
-use api::json::Value;
-use api::json::{items, remove, set, text};
+use api::json::{Value, items, remove, set, text};
 use store::{Op, Precondition, Put};
 
 use super::difference::{changed_parts, digest};

@@ -38,9 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use api::json::to_vec;
-use api::json::{Map, Value, json};
-use api::json::{items, set, text};
+use api::json::{Map, Value, items, json, set, text, to_vec};
 use api::{Status, User, meta};
 use futures::future::BoxFuture;
 use jiff::Timestamp;

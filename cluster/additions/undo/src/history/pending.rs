@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use api::json::Value;
-use api::json::{items, text, texts};
+use api::json::{Value, items, text, texts};
 use api::{ResourceSet, User, meta};
 
 use super::deletion::owner_key;

@@ -3,8 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use api::json::Value;
-use api::json::{flag, items, members, text};
+use api::json::{Value, flag, items, members, text};
 use api::meta;
 use api::user::CONTROLLER_MANAGER;
 use api::well_known::OWN_GROUP;

@@ -6,8 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use api::ResourceSet;
-use api::json::Value;
-use api::json::{text, texts};
+use api::json::{Value, text, texts};
 use api::meta::{ORPHAN, is_deleting};
 
 use super::rules::{KeyParts, claim_key, owners, reclaiming_claim};

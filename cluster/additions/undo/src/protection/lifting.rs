@@ -1,8 +1,7 @@
 //! Updates that lift a protection: a rollback of a Deployment keeps it, and all others get a warning.
 
 use api::annotations::DELETE_PROTECTION;
-use api::json::Value;
-use api::json::{get, same};
+use api::json::{Value, get, same};
 use api::meta::is_deleting;
 
 use super::rules::is_annotated;

@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::annotations::DELETE_PROTECTION;
-use api::json::Value;
-use api::json::text;
+use api::json::{Value, text};
 use base::Backoff;
 use bytes::Bytes;
 use store::{Op, Precondition, Put, Txn};

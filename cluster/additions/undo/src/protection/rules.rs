@@ -2,8 +2,7 @@
 
 use api::User;
 use api::annotations::DELETE_PROTECTION;
-use api::json::Value;
-use api::json::{items, text};
+use api::json::{Value, items, text};
 use api::meta::is_deleting;
 
 pub(super) const VOLUMES: &str = "/core/persistentvolumes/";

@@ -1,8 +1,7 @@
 //! Restores under another name. The copy grants the original's name no access, takes none of its traffic, and repeats none of its jobs.
 
 use api::Status;
-use api::json::Value;
-use api::json::{ensure, get_mut, items_mut, set, text};
+use api::json::{Value, ensure, get_mut, items_mut, set, text};
 use api::well_known::NAMESPACE_NAME_LABEL;
 
 use super::order::{Stage, stage};

@@ -5,8 +5,7 @@ use std::time::Duration;
 use api::annotations::{
     COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA, RESTORED_CLAIMS,
 };
-use api::json::{Value, json};
-use api::json::{set, text};
+use api::json::{Value, json, set, text};
 use api::well_known::TRANSFER_ANNOTATION;
 use api::{Status, meta};
 use rules::volume_transfer::{Phase, Transfer};

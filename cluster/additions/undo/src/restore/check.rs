@@ -1,8 +1,7 @@
 //! Checks the steps of a plan with dry runs on the server.
 
 use api::Status;
-use api::json::text;
-use api::json::{Value, json};
+use api::json::{Value, json, text};
 
 use super::compare::content;
 use super::order::Stage;

@@ -1,8 +1,7 @@
 //! Compares a deleted object with the one that has its name now.
 
 use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
-use api::json::Value;
-use api::json::{get_mut, items_mut, remove_empty, same, text};
+use api::json::{Value, get_mut, items_mut, remove_empty, same, text};
 
 use super::prepare::{creatable, drop_addresses, drop_keys};
 use crate::object::ObjectName;

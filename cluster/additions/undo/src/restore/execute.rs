@@ -7,8 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use api::Status;
-use api::json::Value;
-use api::json::items;
+use api::json::{Value, items};
 
 use super::order::Stage;
 use super::step::{Action, Importance, Step};

@@ -4,10 +4,8 @@
 
 use api::Status;
 use api::annotations::{COPY_OF, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
-use api::json::{Value, from_value, json};
-use api::json::{set, text};
-use api::well_known::TRANSFER_ANNOTATION;
-use api::well_known::VOLUME_PLAN_PATH;
+use api::json::{Value, from_value, json, set, text};
+use api::well_known::{TRANSFER_ANNOTATION, VOLUME_PLAN_PATH};
 use jiff::Timestamp;
 use rules::volume_transfer::{BackupRef, NO_DIRECTORY, Source, Transfer, set_node};
 

@@ -4,8 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use api::annotations::VOLUME_NODE;
-use api::json::{Value, json};
-use api::json::{items, text};
+use api::json::{Value, items, json, text};
 use api::{Status, meta};
 
 use super::beside::Destination;

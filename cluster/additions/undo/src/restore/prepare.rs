@@ -1,7 +1,6 @@
 //! Turns a deleted object into one that can be created.
 
-use api::json::Value;
-use api::json::{flag, get_mut, items, items_mut, remove, text};
+use api::json::{Value, flag, get_mut, items, items_mut, remove, text};
 
 use crate::object::ObjectName;
 

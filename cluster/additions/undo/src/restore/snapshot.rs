@@ -3,8 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use api::Status;
-use api::json::Value;
-use api::json::{items, text};
+use api::json::{Value, items, text};
 
 use crate::managers::restoring;
 use crate::object::ObjectName;

@@ -1,7 +1,6 @@
 //! The steps of a restore. They contain no status and no resourceVersion, so a plan stays the same while controllers report.
 
-use api::json::Value;
-use api::json::text;
+use api::json::{Value, text};
 use rules::volume_transfer::BackupRef;
 use serde::Serialize;
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use api::annotations::{RESERVED_CLAIMS, SWAP_LEASE};
 use api::formats::quantity::Quantity;
-use api::json::{Value, json};
-use api::json::{get, int, members, text};
+use api::json::{Value, get, int, json, members, text};
 use api::{Status, meta};
 
 use super::snapshot::uses_claim;

@@ -1,7 +1,6 @@
 //! Tables of plans.
 
-use api::json::{Value, json};
-use api::json::{set, text};
+use api::json::{Value, json, set, text};
 
 use super::beside::Destination;
 use super::snapshot::{Namespace, Snapshot, Volume};

@@ -1,8 +1,7 @@
 //! Decides how a deleted claim gets its data back.
 
 use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
-use api::json::Value;
-use api::json::{flag, get, has, set, text};
+use api::json::{Value, flag, get, has, set, text};
 use api::meta;
 use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY, is_same_claim};
 

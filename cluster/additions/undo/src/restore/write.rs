@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{copy, members, set, text};
+use api::json::{Value, copy, json, members, set, text};
 
 use super::compare::{content, difference};
 use super::prepare::is_automatic;

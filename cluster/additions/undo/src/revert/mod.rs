@@ -6,8 +6,7 @@ mod fields;
 mod scaling;
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{flag, items, set, text};
+use api::json::{Value, flag, items, json, set, text};
 
 use crate::cluster::{Cluster, is_rejection};
 use crate::managers::{self, UNDO, has_manager};

@@ -1,7 +1,6 @@
 //! Checks the undo of a change of replicas, if a StatefulSet deletes its claims when it is scaled down.
 
-use api::json::Value;
-use api::json::{has, items, text};
+use api::json::{Value, has, items, text};
 use api::{Status, meta};
 
 use crate::claims::{self, of_replicas, ordinals};

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::annotations::{KEEP_DATA, VOLUME_NODE};
-use api::json::{Value, json};
-use api::json::{remove, set, text};
+use api::json::{Value, json, remove, set, text};
 use apiserver::{ViewRequest, own_agent_of_node};
 use http::Method;
 use registry::storage::View;

@@ -3,13 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use crate::history;
-use crate::history::History;
-use crate::history::entries;
-use crate::history::entries::Entry;
-use crate::history::{cascade, with_gaps};
-use api::json::set;
-use api::json::{Value, json};
+use crate::history::entries::{self, Entry};
+use crate::history::{self, History, cascade, with_gaps};
+use api::json::{Value, json, set};
 use api::status::qualified;
 use api::{Status, User};
 use apiserver::{PURGED, RequestInfo, ViewRequest};

@@ -6,11 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::history::History;
-use crate::history::entries;
-use crate::history::entries::Entry;
+use crate::history::entries::{self, Entry};
 use api::annotations::DELETE_PROTECTION;
-use api::json::{Value, json};
-use api::json::{flag, items, text};
+use api::json::{Value, flag, items, json, text};
 use api::{Status, meta};
 use apiserver::{RequestInfo, ViewRequest};
 use registry::request::offload;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::Status;
-use api::json::Value;
-use api::json::{flag, text};
+use api::json::{Value, flag, text};
 use apiserver::{Agents, Endpoint, own_agent_of_node};
 use futures::future::try_join_all;
 use http::Method;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::history::entries;
-use crate::history::entries::Entry;
+use crate::history::entries::{self, Entry};
 use api::Status;
 use api::json::text;
 use registry::storage::{Revision, View};

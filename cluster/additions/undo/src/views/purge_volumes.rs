@@ -5,11 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::entries;
-use crate::history::entries::Entry;
+use crate::history::entries::{self, Entry};
 use api::annotations::{COPY_OF, VOLUME_NODE};
-use api::json::Value;
-use api::json::text;
+use api::json::{Value, text};
 use api::{Status, meta};
 use registry::storage::View;
 use rules::volumes::LOCAL_PROVISIONER;

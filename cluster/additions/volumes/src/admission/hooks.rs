@@ -4,8 +4,7 @@
 //! permissions to patch a pod, to write its status and to bind it all change annotations, and do not suffice.
 
 use api::Status;
-use api::json::Value;
-use api::json::get;
+use api::json::{Value, get};
 use registry::admission::{Attributes, METADATA};
 use registry::authorization::{self, Target};
 

@@ -1,8 +1,7 @@
 //! The rules for this crate's kinds that a schema cannot express.
 
 use api::Status;
-use api::json::Value;
-use api::json::{remove, text};
+use api::json::{Value, remove, text};
 use api::well_known::TRANSFER_ANNOTATION;
 use registry::admission::Attributes;
 use rules::volume_transfer::{Phase, Source, Transfer};

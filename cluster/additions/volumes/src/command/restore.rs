@@ -1,7 +1,7 @@
 //! `trireme volume restore CLAIM`: in the place of its data, or into a new claim.
 
 use anyhow::{Context, Result, bail, ensure};
-use api::annotations::MOVE_ON_DRAIN;
+use api::annotations::{BACKUP, MOVE_ON_DRAIN, RESTORE_PARTIAL};
 use client::Api;
 use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -17,7 +17,6 @@ use super::{RestoreOptions, plan, transfer};
 use crate::choice::{Action, Entry, Goal, Subject};
 use crate::records::Records;
 use crate::transfers::Wish;
-use api::annotations::{BACKUP, RESTORE_PARTIAL};
 
 pub(super) async fn in_place(
     client: &kube::Client,

@@ -2,7 +2,7 @@
 
 use std::any::TypeId;
 
-use api::well_known::RBAC_GROUP;
+use api::well_known::{OWN_GROUP, RBAC_GROUP};
 use k8s_openapi::{NamespaceResourceScope, Resource};
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
@@ -14,7 +14,6 @@ use super::repository::VolumeRepository;
 use super::target::BackupTarget;
 use super::transfer::VolumeTransfer;
 use crate::protocol::RELAY;
-use api::well_known::OWN_GROUP;
 
 /// Name, type and path of a column of `kubectl get`.
 type Column = (&'static str, &'static str, &'static str);

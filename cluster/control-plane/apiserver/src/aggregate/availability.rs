@@ -2,12 +2,12 @@
 //! its Service, its EndpointSlices or the APIService change, and periodically.
 
 use base::Backoff;
-use registry::pipeline::server_write;
+use registry::pipeline::{Decoded, server_write};
 use registry::write::Stored;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Status;
+use api::{Status, User};
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use store::WatchEnd;
@@ -18,9 +18,7 @@ use super::condition::{Availability, belongs_to_service, unreachable_reason};
 use super::service::{ApiService, available, set_available};
 use super::table::Aggregator;
 use super::{backend_tasks, proxy};
-use api::User;
 use registry::failure::Failure;
-use registry::pipeline::Decoded;
 use registry::storage::{View, WatchItem, WatchRequest};
 
 /// Number of concurrent probes. One success is enough: some endpoints of the Service may be down.

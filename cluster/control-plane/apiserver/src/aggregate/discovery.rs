@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use api::json::{Value, json};
 use api::resource_set::Group;
-use api::responses::discovery;
-use api::responses::discovery::Place;
+use api::responses::discovery::{self, Place};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::responses::openapi;
-use api::responses::openapi::{Foreign, Served};
+use api::responses::openapi::{self, Foreign, Served};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

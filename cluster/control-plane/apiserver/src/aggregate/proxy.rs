@@ -11,7 +11,6 @@ use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 
 use super::backend::{Backend, endpoint, send};
 use super::headers;
@@ -210,22 +209,7 @@ fn join_upgraded(
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *reply.headers_mut() = headers::incoming(response.headers(), true);
     let open = (aggregator.request_metrics.long_running(&request.info), request.permit.lock().take());
-    let stop = aggregator.stop.clone();
-    let peer = request.peer.clone();
-    tokio::spawn(async move {
-        let _open = open;
-        let both = async {
-            match tokio::try_join!(client, hyper::upgrade::on(response)) {
-                Ok((client, backend)) => join(TokioIo::new(client), TokioIo::new(backend)).await,
-                Err(error) => tracing::debug!(%error, "upgrade"),
-            }
-        };
-        tokio::select! {
-            () = both => {}
-            () = stop.cancelled() => {}
-            () = peer.distrusted() => {}
-        }
-    });
+    join::spawn(client, hyper::upgrade::on(response), open, request, aggregator.stop.clone());
     Ok(reply)
 }
 

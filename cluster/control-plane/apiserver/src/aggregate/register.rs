@@ -2,26 +2,23 @@
 //! updated when a replica becomes the store's leader, and then left unchanged; those of custom resources follow their
 //! definitions. APIServices without the label `automanaged` belong to users and are not managed.
 
-use registry::pipeline::server_write;
+use registry::pipeline::{Decoded, server_write};
 use registry::storage::STORE_BACKOFF;
 use registry::write::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api::Status;
 use api::json::{Value, json};
 use api::writes::delete::DeleteOptions;
+use api::{Status, User};
 
 use super::availability::write_condition;
 use super::condition::Availability;
 use super::priorities::{CUSTOM_RESOURCE_PRIORITIES, OWN_GROUP, builtin};
 use super::service::available;
-use super::table::Aggregator;
-use super::table::PREFIX;
+use super::table::{Aggregator, PREFIX};
 use crate::health::{Startup, Step};
-use api::User;
 use registry::failure::Failure;
-use registry::pipeline::Decoded;
 
 const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 const ON_START: &str = "onstart";

@@ -8,25 +8,20 @@ use crate::health::{Startup, Step};
 use crate::peers::key_reports::all_servers_have_same_keys;
 use api::well_known::SYSTEM_NAMESPACE;
 use pki::rotation::REPORT_PREFIX;
-use registry::pipeline::server_write;
-use registry::storage::STORE_BACKOFF;
+use registry::pipeline::{Decoded, server_write};
+use registry::storage::{STORE_BACKOFF, View, WatchItem, WatchRequest};
 use registry::write::Stored;
 use std::sync::Arc;
 
-use api::Status;
 use api::json::{Map, Value, json};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use api::{Status, User};
 use futures::StreamExt;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authn::request_header;
-use api::User;
 use pki::{FRONT_PROXY, Pki};
-use registry::pipeline::Decoded;
-use registry::storage::{View, WatchItem, WatchRequest};
 
 const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "/core/configmaps/kube-system/extension-apiserver-authentication";
@@ -172,20 +167,7 @@ fn certificates(bundles: &[&str], now: i64) -> String {
             }
         }
     }
-    found.iter().map(|certificate| pem(certificate)).collect()
-}
-
-fn pem(certificate: &[u8]) -> String {
-    let text = STANDARD.encode(certificate);
-    let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
-    let mut rest = text.as_str();
-    while !rest.is_empty() {
-        let (line, after) = rest.split_at(rest.len().min(64));
-        pem.push_str(line);
-        pem.push('\n');
-        rest = after;
-    }
-    pem + "-----END CERTIFICATE-----\n"
+    found.iter().map(|certificate| pki::pem("CERTIFICATE", certificate)).collect()
 }
 
 #[cfg(test)]

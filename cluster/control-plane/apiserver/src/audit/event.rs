@@ -7,17 +7,14 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::Status;
-use api::json;
-use api::json::Value;
-use api::json::{ObjectWriter, write_array, write_object, write_string};
+use api::json::{ObjectWriter, Value, write_array, write_object, write_string};
+use api::{Status, User, json};
 use http::HeaderMap;
 use http::header::{HeaderName, USER_AGENT};
 use jiff::Timestamp;
 
 use super::policy::{Level, Stage};
 use crate::request::{ObjectIdentity, RequestInfo};
-use api::User;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");

@@ -9,17 +9,15 @@ mod reconcile;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use api::Status;
-use api::json::Value;
-use api::json::text;
+use api::json::{Value, text};
 use api::kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
+use api::{Status, User};
 use futures::future::try_join_all;
 use store::AlignedTimer;
 
 use crate::authz::bootstrap_objects;
 use crate::config::Config;
 use crate::health::{Startup, Step};
-use api::User;
 use registry::pipeline::{Writer, server_write};
 
 /// Maximum number of objects created concurrently.

@@ -8,11 +8,10 @@ use api::kinds::api_objects::flow_control::maintain::revised;
 use api::writes::delete::DeleteOptions;
 use api::writes::steps::default;
 use registry::authorization::{PolicyRule, uncovered};
-use registry::pipeline::Writer;
+use registry::pipeline::{Decoded, Writer};
 use registry::write::{Stored, Write};
 
 use registry::failure::Failure;
-use registry::pipeline::Decoded;
 
 const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 

@@ -4,7 +4,11 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use crate::request::Request;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio_util::sync::CancellationToken;
 
 /// Copies bytes in both directions. If one side shuts down or fails, its last bytes are delivered and the write half
 /// of the other side is shut down. Returns when both directions have ended or the client has disconnected.
@@ -54,6 +58,31 @@ impl<R: AsyncRead + Unpin> AsyncRead for ErrorAsEof<R> {
             Ok(())
         })
     }
+}
+
+/// Joins the connections of a client and a backend when both are upgraded. Keeps `open` until they end.
+pub(crate) fn spawn(
+    client: OnUpgrade,
+    backend: OnUpgrade,
+    open: impl Send + 'static,
+    request: &Request,
+    stop: CancellationToken,
+) {
+    let peer = request.peer.clone();
+    tokio::spawn(async move {
+        let _open = open;
+        let both = async {
+            match tokio::try_join!(client, backend) {
+                Ok((client, backend)) => join(TokioIo::new(client), TokioIo::new(backend)).await,
+                Err(error) => tracing::debug!(%error, "upgrade"),
+            }
+        };
+        tokio::select! {
+            () = both => {}
+            () = stop.cancelled() => {}
+            () = peer.distrusted() => {}
+        }
+    });
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ mod options;
 pub(crate) mod proxy;
 mod tunnel;
 
-pub(crate) use join::join;
 pub(crate) use proxy::proxy;
 pub(crate) use tunnel::Tunnels;
 

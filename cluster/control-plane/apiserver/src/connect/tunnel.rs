@@ -181,20 +181,7 @@ fn join_upgraded(
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_headers(response.headers(), reply.headers_mut(), &[CONNECTION, UPGRADE]);
     let open = (tunnels.metrics.long_running(&call.request.info), call.request.permit.lock().take());
-    let stop = tunnels.stop.clone();
-    let peer = call.request.peer.clone();
-    tokio::spawn(async move {
-        let _open = open;
-        let (client, agent) = match tokio::try_join!(client_upgrade, hyper::upgrade::on(response)) {
-            Ok(both) => both,
-            Err(error) => return tracing::debug!(%error, "upgrade"),
-        };
-        tokio::select! {
-            () = join::join(TokioIo::new(client), TokioIo::new(agent)) => {}
-            () = stop.cancelled() => {}
-            () = peer.distrusted() => {}
-        }
-    });
+    join::spawn(client_upgrade, hyper::upgrade::on(response), open, &call.request, tunnels.stop.clone());
     Ok(reply)
 }
 

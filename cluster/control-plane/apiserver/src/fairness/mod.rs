@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::Status;
+use api::{Status, User};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -60,7 +60,6 @@ use self::seat::{Counts, Seat};
 use self::share::{AllocationInput, Limits};
 pub(crate) use self::work::WorkEstimate;
 use crate::request::{Request, RequestInfo};
-use api::User;
 use registry::served::ServedCell;
 use registry::storage::{Event, Object, Store, View};
 

@@ -21,8 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::json::json;
-use api::json::text;
+use api::json::{json, text};
 use api::well_known::PROXY_WAIT_PATH;
 use api::{Status, User};
 use futures::FutureExt;

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api::Status;
-use api::json::Value;
-use api::json::{flag, int, items, text, texts};
+use api::json::{Value, flag, int, items, text, texts};
 use api::well_known::{SERVICE_NAME_LABEL, SLICE_CONTROLLER, SLICE_MANAGER_LABEL};
 use futures::StreamExt;
 use registry::storage::{Object, Revision, Store, View, WatchItem, WatchRequest};

@@ -1,7 +1,6 @@
 //! Identity of the object in a request's body, for the audit log.
 
-use api::json::Value;
-use api::json::reader;
+use api::json::{Value, reader};
 
 const FIELDS: [&str; 4] = ["namespace", "name", "uid", "resourceVersion"];
 

@@ -24,8 +24,7 @@ use registry::pipeline::Writer;
 use crate::aggregate::Aggregation;
 use crate::authz::AuthorizedRequest;
 use crate::metrics::Metrics;
-use crate::nodes::resource_metrics;
-use crate::nodes::resource_metrics::Collector;
+use crate::nodes::resource_metrics::{self, Collector};
 use crate::reply::{self, Reply};
 use crate::verbs::{self, Call};
 

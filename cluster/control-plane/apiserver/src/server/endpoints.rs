@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Status;
 use api::annotations::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use api::json::{Value, json};
+use api::{Status, User};
 use futures::StreamExt;
 use store::{AlignedTimer, Op, Txn};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,6 @@ use crate::config::Config;
 use crate::health::{Startup, Step};
 use crate::peers::running_servers::{KEY_PREFIX, key_of, running_servers};
 use crate::peers::server_heartbeats::ServerHeartbeats;
-use api::User;
 use registry::pipeline::{Writer, server_write};
 use registry::storage::{Revision, STORE_BACKOFF, Store, View, WatchItem, WatchRequest};
 

@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Status;
 use api::json::{Value, json};
 use api::well_known::SYSTEM_NAMESPACE;
+use api::{Status, User};
 use futures::StreamExt;
 use jiff::Timestamp;
+use registry::storage::wait_for_change;
 
 use crate::authn::Authn;
 use crate::health::{Startup, Step};
 use crate::peers::key_reports::{CONFIG_MAPS, reports};
-use api::User;
 use pki::rotation::{Phase, REPORT_PREFIX, Report, STATE_CONFIG_MAP, State, conforms, state_to_restore};
 use pki::{KeyUpdate, PendingKeyRequest, Pki, PkiError, describe, seal};
 use registry::pipeline::{ObjectRef, Writer, server_write};
-use registry::storage::{STORE_BACKOFF, View, WatchItem, WatchRequest, WatchStream};
+use registry::storage::{STORE_BACKOFF, View, WatchRequest};
 use registry::write::Stored;
 
 /// Maximum interval between checks for renewed certificates to report.
@@ -60,17 +60,6 @@ pub(super) async fn follow(
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
-    }
-}
-
-/// Waits for an event. Returns false when the watch has ended.
-async fn wait_for_change(events: &mut WatchStream) -> bool {
-    loop {
-        match events.next().await {
-            Some(Ok(WatchItem::Event(_))) => return true,
-            Some(Ok(WatchItem::Progress(_))) => {}
-            _ => return false,
-        }
     }
 }
 

@@ -1,8 +1,7 @@
 //! Interpretation of a pod's state by controllers that count pods.
 
 use crate::common::objects::{MAX_NAME_LEN, annotation, controller_of, creation_time, labels, remaining};
-use api::annotations::FENCING;
-use api::annotations::{EXTRA_REPLICA_FOR, REPLACEMENT_REQUESTED};
+use api::annotations::{EXTRA_REPLICA_FOR, FENCING, REPLACEMENT_REQUESTED};
 use api::well_known::FENCED_CONDITION;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};

@@ -16,8 +16,7 @@ use crate::{
     identity::servers::members,
     key_changes::on_key_change,
 };
-use api::well_known::ROOT_CA_CONFIG_MAP;
-use api::well_known::SYSTEM_NAMESPACE;
+use api::well_known::{ROOT_CA_CONFIG_MAP, SYSTEM_NAMESPACE};
 use client::{Api, Cache, Cacheable, ObjectKey};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};

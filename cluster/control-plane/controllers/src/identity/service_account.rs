@@ -10,8 +10,7 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     key_changes::on_key_change,
 };
-use api::well_known::ROOT_CA_CONFIG_MAP;
-use api::well_known::SIGNING_KEY_ANNOTATION;
+use api::well_known::{ROOT_CA_CONFIG_MAP, SIGNING_KEY_ANNOTATION};
 use client::{Api, Cache, Cacheable, ObjectKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use kube::api::{ObjectMeta, PostParams};

@@ -11,6 +11,8 @@
 //! - `ipam`: pod address ranges
 //! - `kubelets`: the label of nodes with a kubelet, and the time for which they may cache Secrets
 
+pub(crate) use rules::nodes::is_ready;
+
 pub(crate) mod eviction;
 pub(crate) mod failover;
 pub(crate) mod fencing;
@@ -25,11 +27,6 @@ pub(crate) mod options;
 pub(crate) mod pod_gc;
 mod taints;
 pub(crate) mod zones;
-
-/// Returns whether the node's Ready condition is True.
-pub(crate) fn is_ready(node: &k8s_openapi::api::core::v1::Node) -> bool {
-    taints::condition(node, "Ready") == Some("True")
-}
 
 /// Returns whether the node's Ready condition is Unknown.
 fn is_unreachable(node: &k8s_openapi::api::core::v1::Node) -> bool {

@@ -2,8 +2,7 @@
 
 use super::zones::Eviction;
 use crate::common::objects::time;
-use api::well_known::NOT_READY_TAINT;
-use api::well_known::UNREACHABLE_TAINT;
+use api::well_known::{NOT_READY_TAINT, UNREACHABLE_TAINT};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use rules::placement::taints;

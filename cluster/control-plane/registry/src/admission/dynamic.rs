@@ -7,12 +7,9 @@ use api::Status;
 use api::json::Value;
 
 use super::attributes::Attributes;
-use super::configured::Configured;
-use super::configured::policy;
-use super::configured::webhooks;
-use super::configured::webhooks::Rounds;
-use super::order;
-use super::order::PluginState;
+use super::configured::webhooks::{self, Rounds};
+use super::configured::{Configured, policy};
+use super::order::{self, PluginState};
 use super::plugins::namespace;
 use crate::write::Operation;
 

@@ -16,7 +16,8 @@ use crate::encryption::KEYRING;
 use crate::encryption::keyfile::StoredKey;
 use crate::encryption::keyring::{CLUSTER, KEY_REPORTS, KeyReport, Keyring, WrappedDek};
 use crate::encryption::vault::Vault;
-use crate::storage::{View, WatchItem, WatchRequest, WatchStream};
+use crate::storage::wait_for_change;
+use crate::storage::{View, WatchRequest};
 
 /// Key prefix of the Secrets. In a cluster that is older than encryption, some exist before the keyring.
 const SECRETS: &str = "/core/secrets/";
@@ -62,7 +63,7 @@ impl KeyManager {
                 }
                 delay = backoff.next_delay();
                 tokio::select! {
-                    item = next_event(&mut events) => if !item { break },
+                    item = wait_for_change(&mut events) => if !item { break },
                     changed = changes.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(delay), if result == StepResult::Retry => {}
                     () = tokio::time::sleep_until(next_poll), if vault.is_configured() => {
@@ -174,17 +175,6 @@ impl KeyManager {
         let there: Option<KeyReport> = there.and_then(|object| object.parse().ok());
         let members: Vec<u64> = status.members.iter().map(|member| member.id).collect();
         self.put(&report_key(&now, there.as_ref(), &members), &now, Vec::new()).await
-    }
-}
-
-/// Waits for a change. Returns false when the watch has ended.
-async fn next_event(events: &mut WatchStream) -> bool {
-    loop {
-        match events.next().await {
-            Some(Ok(WatchItem::Event(_))) => return true,
-            Some(Ok(WatchItem::Progress(_))) => {}
-            _ => return false,
-        }
     }
 }
 

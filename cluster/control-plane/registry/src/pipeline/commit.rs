@@ -11,11 +11,10 @@ use store::{Op, Precondition, Priority, Put, Rejection, Txn};
 
 use super::definition::{definition_precondition, refuse_terminating};
 use super::{Valid, WriteRecorder, Writer};
-use crate::alloc;
-use crate::convert;
 use crate::failure::{Failure, write_error_status};
 use crate::storage::{Applied, Consistency, Object, Revision, View, WriteError, read_error_status};
 use crate::write::{Stored, TxnAdditions, Write, encoded};
+use crate::{alloc, convert};
 
 /// Maximum nesting depth: many clients parse at most 128 levels, and a list adds two.
 const MAX_OBJECT_DEPTH: usize = 120;

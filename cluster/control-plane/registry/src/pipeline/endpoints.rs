@@ -1,9 +1,8 @@
 //! Deletes Endpoints in the transaction that removes their Service. They have no owner reference, and a later Service of that
 //! name must not get their addresses. As in Kubernetes, no webhook sees this deletion.
 
-use api::Status;
-use api::meta;
 use api::writes::delete::{DeleteOptions, Deletion, before_delete};
+use api::{Status, meta};
 use store::{Op, Precondition};
 
 use super::Writer;

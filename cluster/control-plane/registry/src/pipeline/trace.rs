@@ -1,7 +1,6 @@
 //! Passes the trace of a request on to the work that its write causes, from a workload down to its pods.
 
-use api::json::Value;
-use api::json::{flag, items, members, text};
+use api::json::{Value, flag, items, members, text};
 use observe::trace::ANNOTATION;
 
 use crate::storage::View;

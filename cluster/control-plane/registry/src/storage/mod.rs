@@ -437,3 +437,14 @@ impl View {
         self.raw.count_after(prefix, start_after)
     }
 }
+
+/// Waits for a change. Returns false when the watch has ended.
+pub async fn wait_for_change(events: &mut WatchStream) -> bool {
+    loop {
+        match futures::StreamExt::next(events).await {
+            Some(Ok(WatchItem::Event(_))) => return true,
+            Some(Ok(WatchItem::Progress(_))) => {}
+            _ => return false,
+        }
+    }
+}

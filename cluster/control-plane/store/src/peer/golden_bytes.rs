@@ -17,8 +17,7 @@ use super::wire::{
     AppendRef, Forward, ForwardOutcome, HealthCheckRequest, HealthCheckResponse, Hello, LeaderFailureRequest,
     LeaderFailureResponse, MembershipRequest, MembershipResponse, ReadIndexError, Welcome,
 };
-use crate::common::codec;
-use crate::common::codec::Raw;
+use crate::common::codec::{self, Raw};
 use crate::common::member::Member;
 use crate::disk::DiskSpace;
 use crate::error::MembershipError;

@@ -12,8 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::common::member::MemberId;
 use crate::disk::blocking::BlockingExecutor;
-use crate::files::snapshot;
-use crate::files::snapshot::{SnapshotFile, SnapshotFiles};
+use crate::files::snapshot::{self, SnapshotFile, SnapshotFiles};
 use crate::peer::raft_messages::SnapshotStart;
 use crate::raft::LogId;
 

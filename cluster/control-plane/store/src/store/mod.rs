@@ -22,8 +22,7 @@ use crate::error::{
     Compacted, MembershipError, OpenError, ReadError, Rejection, UnknownReason, WatchError, WriteError,
 };
 use crate::files::offline;
-use crate::files::snapshot;
-use crate::files::snapshot::SnapshotStream;
+use crate::files::snapshot::{self, SnapshotStream};
 use crate::leadership::Leadership;
 use crate::object::{Applied, Revision, Txn};
 use crate::open::components::Components;

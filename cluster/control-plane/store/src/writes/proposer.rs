@@ -14,8 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::common::batch_delay::let_batch_fill;
-use crate::common::codec;
-use crate::common::codec::Raw;
+use crate::common::codec::{self, Raw};
 use crate::common::member::MemberId;
 use crate::common::metrics::Metrics;
 use crate::error::{Rejection, UnknownReason, WriteError};

@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::{Cluster, apply, create, data, delete, linearizable, put, until, write};
 use futures::StreamExt;
-use store::files::offline;
-use store::files::offline::MIN_SKIPPED_REVISIONS;
+use store::files::offline::{self, MIN_SKIPPED_REVISIONS};
 use store::{Consistency, MemberId, OpenError, Store, StoreConfig, WatchError, WatchRequest};
 
 fn now_ms() -> u64 {

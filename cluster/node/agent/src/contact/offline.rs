@@ -7,12 +7,11 @@
 //!   removes it.
 //! - Copies never decide that a pod may run: the holds of `fencer` come before the set-up of volumes.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
 use serde::Serialize;

@@ -14,8 +14,7 @@ use tokio::task::JoinSet;
 
 use super::checkpoint::Checkpoint;
 use super::messages::{Device, DevicePluginOptions, ListAndWatchResponse, RegisterRequest};
-use crate::common::plugin_registry;
-use crate::common::plugin_registry::{PluginHandler, PluginInfo, RegistrationError};
+use crate::common::plugin_registry::{self, PluginHandler, PluginInfo, RegistrationError};
 
 const VERSION: &str = "v1beta1";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);

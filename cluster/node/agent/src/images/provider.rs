@@ -22,8 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::keyring::{self, Credential, Entry, Keyring, Source};
 use super::provider_config::{self, CacheType, ConfigError, Provider, TokenAttributes};
 use super::redact;
-use crate::contact::service_account_token;
-use crate::contact::service_account_token::TokenOptions;
+use crate::contact::service_account_token::{self, TokenOptions};
 use crate::pod::spec;
 
 /// Time limit for one run of a plugin.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use runtime::shim::log::numbered;
 use rustix::fs::inotify::WatchFlags;
 use tokio::sync::mpsc;
 
@@ -80,15 +81,6 @@ fn open(path: &Path) -> io::Result<File> {
 fn watch(path: &Path) -> io::Result<Watch> {
     let dir = path.parent().unwrap_or(Path::new("."));
     Watch::new(&[(dir, WatchFlags::CREATE | WatchFlags::MOVED_TO | WatchFlags::MODIFY)])
-}
-
-fn numbered(path: &Path, number: u32) -> PathBuf {
-    if number == 0 {
-        return path.to_owned();
-    }
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{number}"));
-    name.into()
 }
 
 /// Files of the log, newest first. During rotation, one number at a time is missing.

@@ -15,8 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::pod::{qos, spec};
 use crate::pod_settings::downward_text::lines;
-use crate::pod_settings::env_files;
-use crate::pod_settings::env_files::Files;
+use crate::pod_settings::env_files::{self, Files};
 
 /// Error of a container's environment: the message of `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{AppArmorProfile, Pod};
-use runtime::sys::sysctl;
-use runtime::sys::sysctl::Namespace;
+use runtime::sys::sysctl::{self, Namespace};
 
 use crate::pod::spec;
 

@@ -10,24 +10,20 @@ use k8s_openapi::api::core::v1::Service;
 use runtime::{LogLimits, Mount, Propagation, Runtime, RuntimeError};
 
 use super::context::PodContext;
-use super::exit;
 use super::stop::ContainerStopper;
-use super::sub_paths;
+use super::{exit, sub_paths};
 use crate::common::blocking;
 use crate::common::events::EventRecorder;
 use crate::common::metrics::Metrics;
-use crate::containers::container_spec;
-use crate::containers::container_spec::ContainerInput;
+use crate::containers::container_spec::{self, ContainerInput};
 use crate::containers::hooks;
 use crate::devices::DeviceManager;
 use crate::logs::{self, LogLinks};
 use crate::pod::input::{Input, StartFailure};
 use crate::pod::spec::{self, Role};
 use crate::pod::state::{Instance, PodState, Terminated};
-use crate::pod_settings::env;
-use crate::pod_settings::env::{EnvInput, NodeValues};
-use crate::pod_settings::env_files;
-use crate::pod_settings::env_files::Files;
+use crate::pod_settings::env::{self, EnvInput, NodeValues};
+use crate::pod_settings::env_files::{self, Files};
 use crate::pod_settings::security::SecurityConfig;
 use crate::volumes::Layout;
 

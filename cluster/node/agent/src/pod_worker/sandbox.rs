@@ -16,8 +16,7 @@ use crate::devices::DeviceManager;
 use crate::logs;
 use crate::pod::input::SandboxFailure;
 use crate::pod::spec;
-use crate::pod_settings::network_files;
-use crate::pod_settings::network_files::Names;
+use crate::pod_settings::network_files::{self, Names};
 use crate::pod_settings::runtime_class;
 use crate::volumes::Layout;
 

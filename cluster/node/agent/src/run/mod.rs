@@ -44,8 +44,7 @@ use crate::pod_worker::{
     ContainerManager, ContainerStopper, EffectExecutor, Prober, ProxyWaiter, SandboxManager, WorkerStarter,
 };
 use crate::resources::admission::AdmissionHandler;
-use crate::resources::allocation;
-use crate::resources::allocation::{AllocationRequest, Amount};
+use crate::resources::allocation::{self, AllocationRequest, Amount};
 use crate::resources::cgroups::CgroupManager;
 use crate::resources::pressure::{EvictionManager, Pressures, disk_reserve};
 use crate::server::cri::CriServer;

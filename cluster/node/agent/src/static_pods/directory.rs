@@ -1,11 +1,10 @@
 //! Directory of static pod manifests: read again whenever one of its files changes.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;

@@ -1,9 +1,8 @@
 //! `emptyDir` volumes: a directory or memory file system with the lifetime of its pod.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
+use std::{fs, io};
 
 use api::formats::quantity::Quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};

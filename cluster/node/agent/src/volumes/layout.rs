@@ -1,10 +1,9 @@
 //! Directories and mounts of pods on the node.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::Volume;
 use parking_lot::Mutex;

@@ -1,8 +1,7 @@
 //! Removal of a pod's directories, after everything in them was unmounted.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::layout::{Layout, create_private_dir, mounts_below, unmount_below};
 use super::persistent::{csi, iscsi};

@@ -11,8 +11,7 @@
 
 use std::net::IpAddr;
 
-use network::kernel::placeholder;
-use network::kernel::placeholder::is_placeholder;
+use network::kernel::placeholder::{self, is_placeholder};
 use serde::{Deserialize, Serialize};
 
 /// Consecutive observations before a move. A DHCP client sets address, routes and name servers one after the other.

@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use network::kernel::placeholder;
-use network::kernel::placeholder::is_placeholder;
+use network::kernel::placeholder::{self, is_placeholder};
 use tokio_util::sync::CancellationToken;
 
 use crate::private_files;

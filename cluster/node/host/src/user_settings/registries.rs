@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use base::Secret;
 use base::config_file::{Content, Node};
-use runtime::RegistryConfig;
-use runtime::{HostConfig, Mirror, RegistryAuth};
+use runtime::{HostConfig, Mirror, RegistryAuth, RegistryConfig};
 use serde::Deserialize;
 
 /// Default path. The file is optional.

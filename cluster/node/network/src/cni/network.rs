@@ -15,8 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::attachments::{Attachment, Attachments};
 use super::plugins::{Plugins, addresses};
-use crate::kernel::Kernel;
-use crate::kernel::netns;
+use crate::kernel::{Kernel, netns};
 use crate::pod_network::cni_config::{CniConfig, CniError, Network};
 use crate::pods::check_uid;
 use crate::{DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};

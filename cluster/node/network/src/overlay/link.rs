@@ -17,8 +17,7 @@ use super::plan::Plan;
 use super::wireguard::{self, WireGuard};
 use crate::addresses::family::{Address, Family, Stack};
 use crate::kernel::drift::{Fact, Facts, link_drift};
-use crate::kernel::placeholder;
-use crate::kernel::placeholder::is_placeholder;
+use crate::kernel::placeholder::{self, is_placeholder};
 use crate::kernel::sysctl::Sysctls;
 use crate::kernel::{self, Kernel, KernelError};
 

@@ -5,10 +5,9 @@
 //! and an invalid file is removed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
 use ipnet::IpNet;

@@ -17,9 +17,8 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use super::Lease;
 use crate::addresses::family::{Address, Family};
 use crate::kernel::drift::{Fact, Facts, link_drift};
-use crate::kernel::netns;
 use crate::kernel::sysctl::Sysctls;
-use crate::kernel::{self, Kernel, KernelError, NODE_LINK_PREFIX};
+use crate::kernel::{self, Kernel, KernelError, NODE_LINK_PREFIX, netns};
 
 /// MAC address of the node's end of every pair. It only needs to be unique within the pair.
 const NODE_MAC: [u8; 6] = [0x02, 0x74, 0x72, 0x69, 0x72, 0x65];

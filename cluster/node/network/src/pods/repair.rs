@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 
 use super::link::{self, PodLinkConfig};
 use crate::kernel::drift::{DriftWatch, Facts};
-use crate::kernel::netns;
-use crate::kernel::{self, Kernel, KernelError};
+use crate::kernel::{self, Kernel, KernelError, netns};
 
 /// The links that no call of `attach` or `detach` is changing.
 #[derive(Default)]

@@ -9,8 +9,7 @@ use super::rules::Direction;
 use super::ruleset::{self, DNS_DENIED, pod_map};
 use crate::addresses::family::{Address, Family};
 use crate::kernel::netlink::{RequestError, Socket};
-use crate::kernel::nft;
-use crate::kernel::nft::{Batch, Element, Expression as E, Value, Verdict};
+use crate::kernel::nft::{self, Batch, Element, Expression as E, Value, Verdict};
 
 /// Name of the main table, and the beginning of the names of provisional ones.
 pub const TABLE: &str = "trireme-policy";

@@ -14,8 +14,7 @@ use super::nodes::NodeIdentity;
 use super::plan::{Inputs, Plan, plan};
 use super::rules::Direction;
 use crate::addresses::family::Family;
-use crate::addresses::ports::Protocol;
-use crate::addresses::ports::Protocol::{Sctp, Tcp, Udp};
+use crate::addresses::ports::Protocol::{self, Sctp, Tcp, Udp};
 use crate::pod_network::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
 use crate::pods::Lease;
 

@@ -14,8 +14,7 @@ use tokio::task::JoinHandle;
 use super::packets;
 use crate::addresses::family::Address;
 use crate::addresses::ports::PROBE_PORT;
-use crate::kernel::netns;
-use crate::kernel::{Kernel, KernelError};
+use crate::kernel::{Kernel, KernelError, netns};
 use crate::pod_network::identity::PodAttributes;
 use crate::pods::{self, AttachedPods, Lease, NamespaceRef, PROBE_UID, PodLinkConfig};
 

@@ -10,9 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::addresses::family::Address;
 use crate::caches::Caches;
-use crate::kernel::Kernel;
-use crate::kernel::conntrack_limits;
 use crate::kernel::drift::Monitor;
+use crate::kernel::{Kernel, conntrack_limits};
 use crate::load_balancers::announce::AnnouncementController;
 use crate::load_balancers::bgp::BgpController;
 use crate::metrics::{BgpMetrics, ProxyMetrics, register_announced_addresses};

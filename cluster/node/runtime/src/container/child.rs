@@ -9,8 +9,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::identity::{self, Identity};
 use super::mount::{enter_root, stop_propagation};
-use super::mounts::rootfs;
-use super::mounts::rootfs::{DevFiles, PreparedMounts, SharedMounts};
+use super::mounts::rootfs::{self, DevFiles, PreparedMounts, SharedMounts};
 use super::mounts::{declared_volumes, devices, image_volumes, restrict};
 use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;

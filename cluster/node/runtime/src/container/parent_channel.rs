@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Failure;
 use crate::status::ContainerUser;
-use crate::sys::scm_rights;
-use crate::sys::{self, Fork, SingleThread};
+use crate::sys::{self, Fork, SingleThread, scm_rights};
 
 /// Message from the child before it executes its program. Both sides run the same program.
 #[derive(Serialize, Deserialize)]

@@ -16,8 +16,7 @@ use super::mount::{
 };
 use crate::cgroup::Group;
 use crate::sys::id_map::{IdMap, NOBODY};
-use crate::sys::scm_rights;
-use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, Fork, SingleThread};
+use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, Fork, SingleThread, scm_rights};
 
 /// A PID namespace that several containers use.
 pub struct SharedPidNamespace {

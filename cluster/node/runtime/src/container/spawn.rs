@@ -16,8 +16,7 @@ use super::{Failure, Launch, PodSandbox, Step, host_user};
 use crate::cgroup::Group;
 use crate::status::ContainerUser;
 use crate::sys::id_map::{IdMap, is_rootless_node};
-use crate::sys::scm_rights;
-use crate::sys::{self, Fork};
+use crate::sys::{self, Fork, scm_rights};
 
 /// Timeout from fork to exec: mounts of unreachable network file systems could block the child forever.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,8 +14,7 @@ use crate::selinux::ContainerLabels;
 use crate::spec::{ContainerSpec, HandlerKind, Mount, SandboxSpec, Seccomp};
 use crate::status::{ContainerState, ContainerStatus};
 use crate::sys::id_map::is_rootless_node;
-use crate::sys::sysctl;
-use crate::sys::sysctl::Namespace;
+use crate::sys::sysctl::{self, Namespace};
 
 /// Number of digits of a container's id that form its directory name: short, because the mount options
 /// contain it three times.

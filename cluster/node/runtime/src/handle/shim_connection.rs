@@ -6,8 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use crate::sys;
-use crate::sys::scm_rights;
+use crate::sys::{self, scm_rights};
 use crate::wire::{self, Reply, Request};
 
 /// Maximum number of bytes per read.

@@ -164,7 +164,8 @@ impl LogFile {
 /// is rejected.
 const POD_COMPONENTS: usize = 3;
 
-fn numbered(path: &Path, number: u32) -> PathBuf {
+/// Returns the path of a rotated log file; 0 is the current one.
+pub fn numbered(path: &Path, number: u32) -> PathBuf {
     if number == 0 {
         return path.to_path_buf();
     }

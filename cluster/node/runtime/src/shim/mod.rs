@@ -28,7 +28,7 @@ mod event_loop;
 mod guard;
 mod handler;
 mod handler_state;
-mod log;
+pub mod log;
 mod memory;
 mod pauser;
 mod requests;

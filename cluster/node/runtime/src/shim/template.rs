@@ -14,10 +14,8 @@ use std::path::{Path, PathBuf};
 
 use super::memory;
 use crate::cgroup::{Group, Layout};
-use crate::sys::cpus;
 use crate::sys::id_map::IdMap;
-use crate::sys::scm_rights;
-use crate::sys::{self, Fork, SingleThread};
+use crate::sys::{self, Fork, SingleThread, cpus, scm_rights};
 use crate::wire;
 
 /// A newly forked shim, before it is set up.

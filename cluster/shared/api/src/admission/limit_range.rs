@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::formats::amounts::{Amounts, amounts};
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{ensure, items, items_mut, text};
+use crate::json::{Value, ensure, items, items_mut, text};
 use crate::pods::resources::PodResources;
 
 /// Annotation that lists the defaults that were set.

@@ -12,8 +12,7 @@ use regex::Regex;
 use super::nesting::{MAX_NESTING, nesting};
 use super::signs::without_pairs;
 use super::stack::on_large_stack;
-use crate::formats::pattern;
-use crate::formats::pattern::{Dialect, PatternError};
+use crate::formats::pattern::{self, Dialect, PatternError};
 
 /// Tree depth up to which any thread's stack suffices.
 const SHALLOW: usize = 40;

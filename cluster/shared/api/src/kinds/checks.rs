@@ -7,8 +7,7 @@ use std::net::IpAddr;
 use crate::field::{self, FieldError};
 use crate::formats::names;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, has, int, items, same, text, texts};
+use crate::json::{Value, get, has, int, items, same, text, texts};
 use crate::meta::{self, IMMUTABLE};
 
 const NEGATIVE: &str = "must be greater than or equal to 0";

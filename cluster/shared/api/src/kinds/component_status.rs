@@ -3,8 +3,7 @@
 use jiff::Timestamp;
 
 use super::builtin::{Builtin, Col};
-use crate::json::Value;
-use crate::json::{items, text};
+use crate::json::{Value, items, text};
 use crate::resource::columns::name_cell;
 use crate::resource::{Resource, Strategy};
 

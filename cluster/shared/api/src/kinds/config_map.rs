@@ -4,12 +4,11 @@ use jiff::Timestamp;
 
 use super::checks::Errors;
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, members, same};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
 use crate::formats::names;
-use crate::json::{get, members, same};
 use crate::resource::columns::{age_cell, name_cell};
 
 pub const CONFIG_MAP: Builtin = Builtin::new("", "v1", "ConfigMap", "configmaps", "qFsyl6wFWjQ=")

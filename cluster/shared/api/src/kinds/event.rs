@@ -6,12 +6,11 @@ use jiff::Timestamp;
 
 use super::checks::Errors;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, get, has, int, json, remove, same, set_default, text, texts};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
 use crate::formats::names;
-use crate::json::{get, has, int, remove, same, set_default, text, texts};
 use crate::meta::{self, NameRule};
 use crate::resource::columns::{since, text_cell};
 use crate::writes::metadata_rules::unqualified_finalizer;

@@ -4,12 +4,11 @@ use jiff::Timestamp;
 
 use super::checks::Errors;
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, has, int, remove, text};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
 use crate::context::Ctx;
-use crate::json::{get, has, int, remove, text};
 use crate::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const LEASE: Builtin = Builtin::new("coordination.k8s.io", "v1", "Lease", "leases", "gqkMMb/YqFM=")

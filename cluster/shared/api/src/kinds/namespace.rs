@@ -5,14 +5,12 @@ use jiff::Timestamp;
 use super::checks::Errors;
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, copy, items, json, set, set_text, text, texts};
 use crate::resource::{Resource, Strategy};
 use crate::well_known::NAMESPACE_NAME_LABEL;
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::json::{copy, items, set, set_text, text, texts};
-use crate::meta;
-use crate::meta::NameRule;
+use crate::meta::{self, NameRule};
 use crate::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const NAMESPACE: Builtin = Builtin::new("", "v1", "Namespace", "namespaces", "Q3oi5N2YM8M=")

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::checks::Errors;
 use crate::field::{FieldError, FieldErrorKind};
-use crate::json::Value;
+use crate::json::{Value, flag, get, has, int, items, members, remove, set, text, texts};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
@@ -14,7 +14,6 @@ use super::pod_spec::EFFECTS;
 use super::{resources, warn};
 use crate::context::Ctx;
 use crate::formats::names;
-use crate::json::{flag, get, has, int, items, members, remove, set, text, texts};
 use crate::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const NODE: Builtin = Builtin::new("", "v1", "Node", "nodes", "XwShjMxG9Fs=")

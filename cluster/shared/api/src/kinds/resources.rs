@@ -6,8 +6,7 @@ use super::checks::Errors;
 use crate::field::{FieldError, FieldErrorKind};
 use crate::formats::names;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, has, items, members, text};
+use crate::json::{Value, get, has, items, members, text};
 use crate::pods::resources::PodResources;
 
 /// Objects whose number a quota can limit.

@@ -7,8 +7,7 @@ use regex::Regex;
 use super::checks::Errors;
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{flag, get, has, int, items, members, text};
+use crate::json::{Value, flag, get, has, int, items, members, text};
 
 /// The object that has the source.
 #[derive(Clone, Copy, PartialEq)]

@@ -6,8 +6,7 @@ use ipnet::IpNet;
 
 use crate::formats::names;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, items, text, texts};
+use crate::json::{Value, get, items, text, texts};
 
 /// Deprecated node labels.
 const NODE_LABELS: [(&str, &str); 8] = [

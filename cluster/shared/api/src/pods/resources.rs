@@ -13,8 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
 
 use crate::formats::amounts::{Amounts, add, amounts, raise};
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, items, text};
+use crate::json::{Value, get, items, text};
 
 /// Quality of service class of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,7 @@
 
 use jiff::Timestamp;
 
-use crate::json::Value;
-use crate::json::{get, int, text};
+use crate::json::{Value, get, int, text};
 use crate::meta;
 use crate::resource::jsonpath;
 

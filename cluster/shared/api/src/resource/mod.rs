@@ -8,9 +8,8 @@ mod version;
 
 use std::sync::{Arc, OnceLock};
 
-use crate::json::Value;
-use crate::json::get;
 use crate::json::reader::find_member;
+use crate::json::{Value, get};
 use crate::meta::{self, NameRule};
 use crate::schema::{self, Schema};
 use crate::selector::FieldSelector;

@@ -3,10 +3,7 @@
 use jiff::Timestamp;
 
 use crate::json;
-use crate::json::ObjectWriter;
-use crate::json::get;
-use crate::json::reader;
-use crate::json::{Value, json};
+use crate::json::{ObjectWriter, Value, get, json, reader};
 use crate::resource::Resource;
 use crate::resource::columns::Column;
 

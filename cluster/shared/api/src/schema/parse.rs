@@ -9,8 +9,7 @@ use serde_saphyr::Spanned;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::Parsed;
-use crate::json::{MOST_PROBLEMS, brief};
-use crate::json::{Map, Number, Value};
+use crate::json::{MOST_PROBLEMS, Map, Number, Value, brief};
 
 /// Maximum number of keys and values in a YAML document.
 const MAX_YAML_NODES: usize = 250_000;

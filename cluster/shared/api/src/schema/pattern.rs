@@ -2,8 +2,7 @@
 
 use regex::Regex;
 
-use crate::formats::pattern;
-use crate::formats::pattern::{Dialect, PatternError};
+use crate::formats::pattern::{self, Dialect, PatternError};
 
 /// A `pattern` of a schema.
 #[derive(Debug)]

@@ -2,8 +2,7 @@
 //! which only add restrictions (Kubernetes' documentation, "Specifying a structural schema").
 
 use crate::field::{self, FieldError, FieldErrorKind};
-use crate::formats::pattern;
-use crate::formats::pattern::Dialect;
+use crate::formats::pattern::{self, Dialect};
 use crate::json::{Map, Value, json};
 
 type Node = Map;

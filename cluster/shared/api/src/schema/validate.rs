@@ -12,8 +12,7 @@ use super::rule_evaluation::BUDGET;
 use super::scalar::type_word;
 use super::tree::{Bound, ListType, Schema, Type, ValueValidations};
 use crate::field::{self, FieldError, FieldErrorKind};
-use crate::json::brief;
-use crate::json::{Map, Value, json};
+use crate::json::{Map, Value, brief, json};
 
 pub(super) fn validate(schema: &Schema, value: &Value, old: Option<&Value>) -> Vec<FieldError> {
     validate_from(schema, value, old, "")

@@ -6,8 +6,7 @@ use super::scalar;
 use super::scope::Scope;
 use super::tree::{Default, Schema, Type};
 use crate::formats::byte_string;
-use crate::json::{MOST_PROBLEMS, brief};
-use crate::json::{Map, Value};
+use crate::json::{MOST_PROBLEMS, Map, Value, brief};
 
 pub(super) fn prune(schema: &Schema, value: &mut Value, scope: Scope) -> Vec<String> {
     let mut pruner = Pruner { scope, ..Pruner::default() };

@@ -11,8 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{has, items, members, text, texts};
+use crate::json::{Value, has, items, members, text, texts};
 use crate::status::Status;
 
 /// Maximum number of requirements in a selector of a request. Each is tested on every object and event.

@@ -6,14 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::field::FieldError;
-use crate::json;
-use crate::json::write_string;
-use crate::json::{Map, Value};
-use crate::json::{go_text, text};
-use crate::meta;
+use crate::json::{Map, Value, go_text, text, write_string};
 use crate::resource::Resource;
 use crate::schema::{self, Scope};
 use crate::status::Status;
+use crate::{json, meta};
 
 /// Supported media types of request bodies (protobuf is converted to JSON before).
 pub const BODY_TYPES: [&str; 3] = ["application/json", "application/yaml", crate::protobuf::PROTOBUF];

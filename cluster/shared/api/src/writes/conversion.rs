@@ -4,8 +4,7 @@
 //! A stored object is first pruned and defaulted by the current schema of the version it was stored in, then
 //! converted, then pruned by the schema of its new version.
 
-use crate::json::{Map, Value, json};
-use crate::json::{go_type, text};
+use crate::json::{Map, Value, go_type, json, text};
 use crate::resource::{Family, Resource, api_version};
 use crate::schema;
 

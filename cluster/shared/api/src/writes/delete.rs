@@ -4,8 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
-use crate::json::{get, has, int, items, remove, set, text, texts};
+use crate::json::{Value, get, has, int, items, json, remove, set, text, texts};
 use crate::meta::{self, FOREGROUND, ORPHAN};
 use crate::resource::Resource;
 use crate::status::Status;

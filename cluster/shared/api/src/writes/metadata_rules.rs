@@ -7,8 +7,7 @@ use base::deadline;
 use crate::context::Ctx;
 use crate::field::{self, FieldError};
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{copy, ensure, get, has, items, remove, set, set_default, text, texts};
+use crate::json::{Value, copy, ensure, get, has, items, remove, set, set_default, text, texts};
 use crate::meta::{
     FOREGROUND, IMMUTABLE, NAME_SUFFIX_LEN, ORPHAN, is_deleting, name, namespace, time, validate_annotations,
     validate_labels,

@@ -1,13 +1,11 @@
 //! The `scale` subresource.
 
 use crate::field::FieldError;
-use crate::json::{Map, Value, json};
-use crate::json::{get, has, int, set, text};
-use crate::meta;
+use crate::json::{Map, Value, get, has, int, json, set, text};
 use crate::resource::Resource;
-use crate::selector;
 use crate::status::Status;
 use crate::writes::codec::{OwnKind, check_as};
+use crate::{meta, selector};
 
 /// Kind of the subresource's body.
 pub const KIND: OwnKind<'_> = OwnKind { group: "autoscaling", version: "v1", kind: "Scale" };

@@ -5,8 +5,7 @@
 
 use crate::Resource;
 use crate::field::{FieldError, FieldErrorKind};
-use crate::json::Value;
-use crate::json::{get, items, text};
+use crate::json::{Value, get, items, text};
 use crate::pods::references;
 
 const MAX_LABELS: usize = 1000;

@@ -7,21 +7,14 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use crate::context::Ctx;
-use crate::field;
-use crate::json::Value;
-use crate::json::{copy, has, items, items_mut, remove, same, set_default};
-use crate::meta;
+use crate::json::{Value, copy, has, items, items_mut, remove, same, set_default};
 use crate::resource::Resource;
-use crate::schema;
 use crate::status::{Cause, Status};
 pub use crate::writes::codec::{Decoded, Encoded, FieldValidation, PatchKind, decode, encode};
-use crate::writes::managed;
-use crate::writes::managed::{ApplyError, Writer};
-use crate::writes::metadata_rules;
-use crate::writes::patch;
+use crate::writes::managed::{self, ApplyError, Writer};
 use crate::writes::patch::PatchError;
-use crate::writes::{ratchet, size_limits};
-use crate::{FieldError, json};
+use crate::writes::{metadata_rules, patch, ratchet, size_limits};
+use crate::{FieldError, field, json, meta, schema};
 
 /// Text of a `Warning: 299` header.
 pub type Warning = String;

@@ -19,8 +19,7 @@ mod workloads;
 use std::sync::{Arc, LazyLock};
 
 use api::json::Value;
-use api::writes::steps;
-use api::writes::steps::{FieldValidation, decode, default, prepare_create, prepare_update};
+use api::writes::steps::{self, FieldValidation, decode, default, prepare_create, prepare_update};
 use api::{Ctx, Resource, ResourceSet, Status, User};
 
 static REGISTRY: LazyLock<ResourceSet> = LazyLock::new(ResourceSet::builtin);

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use api::json::{Value, json};
 use api::schema::{self, Schema};
-use api::writes::managed;
-use api::writes::managed::{ApplyError, Writer};
+use api::writes::managed::{self, ApplyError, Writer};
 use jiff::Timestamp;
 
 use super::yaml;

@@ -1,7 +1,6 @@
 //! Parameters of a search.
 
-use api::formats::pattern;
-use api::formats::pattern::Dialect;
+use api::formats::pattern::{self, Dialect};
 use api::selector::{LabelSelector, check_requirements};
 use jiff::Timestamp;
 use regex::bytes::Regex;

@@ -1,7 +1,6 @@
 //! Metrics of namespaces, nodes, storage, quotas, Services and disruption budgets.
 
-use api::json::Value;
-use api::json::{get, items, members, text, texts};
+use api::json::{Value, get, items, members, text, texts};
 
 use super::samples::Source::{Conditions, Custom, Info, Number, OneOf, Optional};
 use super::samples::{CREATED, Kind, Samples, family, label_suffixes, number};

@@ -1,7 +1,6 @@
 //! Metrics of pods and their containers.
 
-use api::json::Value;
-use api::json::{flag, get, has, items, text};
+use api::json::{Value, flag, get, has, items, text};
 
 use super::samples::Source::{Condition, Custom, OneOf, Optional, Owners};
 use super::samples::{CREATED, Kind, Samples, family, number};

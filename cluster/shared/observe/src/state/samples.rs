@@ -3,8 +3,7 @@
 use std::fmt::Write;
 
 use api::formats::quantity::Quantity;
-use api::json::Value;
-use api::json::{get, items, members, text};
+use api::json::{Value, get, items, members, text};
 use jiff::Timestamp;
 
 /// The metrics of one resource.

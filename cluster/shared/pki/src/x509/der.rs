@@ -158,7 +158,7 @@ pub(crate) fn private_key_info(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes PEM (RFC 7468).
-pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+pub fn pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut out = format!("-----BEGIN {label}-----\n");
     let mut rest = text.as_str();

@@ -1,7 +1,6 @@
 //! The PodDisruptionBudget of an evicted pod.
 
-use api::json::Value;
-use api::json::{get, int, items, text};
+use api::json::{Value, get, int, items, text};
 use api::meta;
 use api::selector::LabelSelector;
 

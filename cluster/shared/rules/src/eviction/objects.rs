@@ -1,7 +1,6 @@
 //! Objects that the decision about an eviction reads.
 
-use api::json::Value;
-use api::json::{items, text};
+use api::json::{Value, items, text};
 use api::meta;
 use k8s_openapi::jiff::Timestamp;
 

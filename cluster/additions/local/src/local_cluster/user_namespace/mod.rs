@@ -27,8 +27,7 @@ use rustix::thread::{UnshareFlags, move_into_link_name_space, unshare_unsafe};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Cluster, Files};
-use host::{data_dir, private_files};
-use host::{private_run, privilege};
+use host::{data_dir, private_files, private_run, privilege};
 pub use outside::PendingCommand;
 
 /// Symbolic link below the root of the mount namespace. Its text is the identity of the namespaces.

@@ -4,8 +4,7 @@ mod storage;
 
 use std::collections::{HashMap, HashSet};
 
-use api::json::Value;
-use api::json::{items, set, text};
+use api::json::{Value, items, set, text};
 use api::{Status, meta};
 
 use super::beside::{Destination, TAKES_TRAFFIC, TakesTraffic};

@@ -1,8 +1,7 @@
 //! The steps for claims and volumes.
 
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
-use api::json::Value;
-use api::json::{remove, set, text};
+use api::json::{Value, remove, set, text};
 use api::meta;
 
 use super::{Omission, Planner, TERMINATING, obstacle};

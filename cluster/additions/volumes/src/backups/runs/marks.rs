@@ -4,8 +4,7 @@
 //! its deletion. So the next leader can finish an interrupted run, and a file of unknown origin is never deleted.
 
 use crate::backups::lock::Lock;
-use crate::backups::repository;
-use crate::backups::repository::file_path;
+use crate::backups::repository::{self, file_path};
 use crate::backups::site::Site;
 use crate::error::VolumeError;
 use backup::Storage;

@@ -6,8 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::backups::label;
-use crate::backups::label::Label;
+use crate::backups::label::{self, Label};
 use crate::backups::lock::Lock;
 use crate::backups::site::Site;
 use crate::error::VolumeError;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use api::well_known::TRANSFER_ANNOTATION;
+use api::well_known::{BACKUP_REQUEST_ANNOTATION, TRANSFER_ANNOTATION};
 use backup::Schedule;
 use bytes::Bytes;
 use fake_api::FakeApi;
@@ -28,7 +28,6 @@ use crate::kinds::{Backup, BackupFailure, Damage, Record};
 use crate::protocol::relay_path;
 use crate::testing;
 use api::annotations::BACKUP;
-use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 const VOLUME: &str = "/api/v1/persistentvolumes/v";
 

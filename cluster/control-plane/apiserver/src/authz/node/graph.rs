@@ -5,8 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use api::json::Value;
-use api::pods::references;
-use api::pods::references::References;
+use api::pods::references::{self, References};
 use base::CompactBytes;
 use store::EventKind;
 

@@ -2,6 +2,7 @@
 
 use api::formats::quantity::{Format, Quantity};
 use api::json::{Value, json};
+use api::meta::time;
 use api::resource::api_version;
 use api::responses::table::{IncludeObject, partial_metadata};
 use jiff::Timestamp;
@@ -134,8 +135,4 @@ fn amounts(usage: &Usage) -> Value {
 
 fn window(usage: &Usage) -> String {
     format!("{}s", usage.window_ms as f64 / 1000.0)
-}
-
-fn time(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

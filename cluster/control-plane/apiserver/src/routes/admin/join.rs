@@ -3,13 +3,12 @@
 use registry::pipeline::{Writer, server_write};
 use registry::write::Stored;
 
-use api::Status;
 use api::writes::delete::DeleteOptions;
+use api::{Status, User};
 use http::StatusCode;
 
 use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
-use api::User;
 use pki::{JoinRole, JoinToken, Pki, SINGLE_USE};
 
 fn require_server_token(user: &User) -> Result<(), Status> {

@@ -4,8 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use api::Status;
-use api::json::{Value, json};
-use api::json::{int, items, text};
+use api::json::{Value, int, items, json, text};
 use http::StatusCode;
 use registry::storage::{Store, View};
 

@@ -5,15 +5,9 @@ use std::sync::Arc;
 use api::Status;
 use api::json::{Value, json};
 
+use super::access_review::strings;
+use super::access_review::text;
 use crate::authn::{Authenticated, Authn, TokenError, authenticate_token};
-
-fn text<'v>(value: &'v Value, name: &str) -> &'v str {
-    value[name].as_str().unwrap_or_default()
-}
-
-fn strings(value: &Value) -> Vec<String> {
-    value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
-}
 
 /// Returns the status of a TokenReview.
 pub(super) async fn review_token(authn: &Arc<Authn>, review: &Value) -> Result<Value, Status> {

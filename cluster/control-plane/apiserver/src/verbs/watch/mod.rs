@@ -13,7 +13,9 @@ mod start;
 use api::well_known::EARLY_BOOKMARK_HEADER;
 use registry::pipeline::Writer;
 use registry::served::{ServedCell, is_outdated_definition};
-use registry::storage::read_error_status;
+use registry::storage::{
+    ReadError, Revision, WatchError, WatchItem, WatchRequest, WatchStream, read_error_status,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +43,6 @@ use crate::request::{MediaType, Negotiated, Query};
 use encode::{Encoder, Initial, Part, error_event};
 use pace::{BOOKMARK_INTERVAL, NodeBookmarks, Pacer};
 use registry::failure::expired;
-use registry::storage::{ReadError, Revision, WatchError, WatchItem, WatchRequest, WatchStream};
 use start::{Start, resolve_start};
 
 /// Events that are available together are sent together, up to this size in bytes. All events of one revision are sent

@@ -3,8 +3,7 @@
 //! Every node watches all of them, so the work grows with the square of the cluster's size. Two things keep it small: a change
 //! of the other fields, such as the conditions of a Node, is not sent; and the more nodes watch, the more events are sent together.
 
-use api::json::{Value, json};
-use api::json::{flag, items, items_mut, remove};
+use api::json::{Value, flag, items, items_mut, json, remove};
 use api::meta::NETWORK_ONLY_HEADER;
 use bytes::Bytes;
 use registry::encryption::DecryptError;

@@ -4,8 +4,7 @@
 //! They are not sent. No version of a resource changes this metadata, so objects need no conversion.
 
 use api::Status;
-use api::json::reader;
-use api::json::{ObjectWriter, write_object};
+use api::json::{ObjectWriter, reader, write_object};
 use api::meta::OWNERSHIP_ONLY_HEADER;
 use bytes::Bytes;
 use registry::encryption::DecryptError;

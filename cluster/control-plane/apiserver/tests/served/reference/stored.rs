@@ -1,8 +1,7 @@
 //! Invalid objects that an earlier release may have stored.
 
 use api::json::{Value, json};
-use api::writes::steps;
-use api::writes::steps::FieldValidation;
+use api::writes::steps::{self, FieldValidation};
 use api::{Ctx, Resource, ResourceSet, Status, User};
 
 use super::table;

@@ -19,7 +19,7 @@ use http_body_util::{BodyExt, Full};
 use pki::{JoinRole, JoinToken, Pki, TokenOptions};
 use serde_json::Value;
 use store::{Limits, Store, StoreConfig, Timings};
-use test_support::wait;
+use test_support::{ports, wait};
 use tokio_util::sync::DropGuard;
 use tower::Service;
 
@@ -36,7 +36,6 @@ pub fn loopback() -> SocketAddr {
 }
 
 pub use ports::free_address;
-use test_support::ports;
 
 impl Cluster {
     pub async fn start() -> Cluster {

@@ -13,6 +13,7 @@ use k8s_openapi::api::{
     core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::VolumeAttachment,
 };
+pub(super) use rules::nodes::is_ready;
 use rules::volumes::{attachment_name, driver_volume};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -159,11 +160,6 @@ pub(super) fn update_volumes_attached(
         all.push(AttachedVolume { name: id.to_owned(), device_path: String::new() });
     }
     Some(all)
-}
-
-pub(super) fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    conditions.into_iter().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 pub(super) fn is_out_of_service(node: &Node) -> bool {

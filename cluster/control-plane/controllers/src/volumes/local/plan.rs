@@ -7,10 +7,9 @@ use crate::{
         keep_data::{inherit, keeps_data},
     },
 };
-use api::annotations::VOLUME_SIZE;
 use api::annotations::{
     COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, DELETE_PROTECTION, KEEP_DATA, RESTORE_DATA,
-    VOLUME_NODE,
+    VOLUME_NODE, VOLUME_SIZE,
 };
 use k8s_openapi::api::{
     core::v1::{LocalVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec},

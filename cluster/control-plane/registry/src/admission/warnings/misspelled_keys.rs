@@ -1,8 +1,7 @@
 //! Warnings about annotations and labels that resemble a setting of Trireme. A misspelled one would silently protect nothing.
 
 use api::annotations::SETTINGS;
-use api::json::Value;
-use api::json::{get, items, members};
+use api::json::{Value, get, items, members};
 use api::well_known::OWN_GROUP;
 use base::config_file::closest;
 

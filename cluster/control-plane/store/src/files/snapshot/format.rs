@@ -18,8 +18,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::common::codec;
-use crate::common::codec::{CodecError, Raw};
+use crate::common::codec::{self, CodecError, Raw};
 use crate::common::member::MemberId;
 use crate::files::value_files::ValueMover;
 use crate::object::{self, EventKind, Object, Pairs, Revision, SpliceRange};

@@ -9,8 +9,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::common::codec;
-use crate::common::codec::CodecError;
+use crate::common::codec::{self, CodecError};
 use crate::common::member::MemberId;
 use crate::raft::{Entry, EntryRef, LogId, Vote};
 use crate::sabotage::{self, Sabotage};

@@ -16,6 +16,7 @@ use std::time::Duration;
 use base::Backoff;
 use k8s_openapi::api::core::v1::Node;
 use network::PodNetwork;
+use rules::nodes::is_ready;
 use rules::trials::{Outcome, Trial};
 use runtime::RuntimeConfig;
 use tokio::sync::watch;
@@ -148,8 +149,4 @@ impl TrialMonitor {
             tracing::warn!("{message}");
         }
     }
-}
-
-fn is_ready(node: &Node) -> bool {
-    rules::nodes::ready_condition(node).is_some_and(|ready| ready.status == "True")
 }

@@ -17,8 +17,7 @@ use crate::pod::input::Input;
 use crate::pod::spec;
 use crate::pod::state::{FailureCause, PodFailure, Stage};
 use crate::pod::workers::{PodView, PodWorkers};
-use crate::pod_settings::security;
-use crate::pod_settings::security::SecurityConfig;
+use crate::pod_settings::security::{self, SecurityConfig};
 use crate::resources::pressure::Pressures;
 
 /// Time limit for reading the Node again before a pod is rejected because of it. After that the cached Node counts.

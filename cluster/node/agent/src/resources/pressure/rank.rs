@@ -1,7 +1,6 @@
 //! Order of eviction, and the eviction message. Pure.
 
-use std::cmp::Ordering;
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 
 use api::formats::quantity::{Format, Quantity};
 

@@ -7,8 +7,7 @@ use runtime::Runtime;
 
 use crate::containers::container_spec;
 use crate::images::{self, ImageManager};
-use crate::logs;
-use crate::logs::RetainedLogs;
+use crate::logs::{self, RetainedLogs};
 use crate::pod::spec;
 use crate::pod::state::Stage;
 use crate::pod::workers::{PodView, PodWorkers};

@@ -4,11 +4,10 @@
 //! them. While a pod has its volumes, its directory contains a link to each local volume among them.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use parking_lot::MutexGuard;
 use runtime::remove_tree;

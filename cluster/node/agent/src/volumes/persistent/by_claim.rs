@@ -1,9 +1,8 @@
 //! Mounts the volumes of claims a second time, at `pods/UID/volumes/TYPE/PERSISTENT-VOLUME` as the kubelet does: backup programs
 //! such as Velero read the files there. Those of CSI drivers have that path already.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 

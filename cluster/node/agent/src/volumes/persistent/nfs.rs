@@ -1,11 +1,10 @@
 //! NFS volumes. The machine's `mount` program mounts them; it needs the helper of its package `nfs-common` or `nfs-utils`.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use rustix::process::{Pid, Signal};

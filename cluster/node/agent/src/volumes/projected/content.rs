@@ -8,8 +8,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::certificates::{CertificateError, Credential, Credentials};
 use super::trust_bundle::{TrustBundleError, trust_anchors};
-use crate::pod_settings::env;
-use crate::pod_settings::env::{EnvError, NodeValues, ReferencedObjects, SourceRef};
+use crate::pod_settings::env::{self, EnvError, NodeValues, ReferencedObjects, SourceRef};
 
 /// Files by relative path.
 pub type Payload = BTreeMap<String, File>;

@@ -12,8 +12,7 @@ use crate::container::child::reset_process_state;
 use crate::container::parent_channel::{ChildMessage, ParentChannel};
 use crate::container::spawn::SpawnedProcess;
 use crate::container::{Failure, PodSandbox, Step};
-use crate::sys::scm_rights;
-use crate::sys::{self, Fork};
+use crate::sys::{self, Fork, scm_rights};
 
 /// A running launcher. It leads a process group, which includes its commands.
 pub struct Launcher {

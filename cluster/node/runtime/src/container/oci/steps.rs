@@ -15,16 +15,14 @@ use super::config::{self, Bind, Bundle};
 use super::{Launcher, OciRuntime};
 use crate::container::identity::{self, Identity};
 use crate::container::mount::{PATH_FLAGS, attach, stop_propagation};
-use crate::container::mounts::rootfs;
-use crate::container::mounts::rootfs::SharedMounts;
+use crate::container::mounts::rootfs::{self, SharedMounts};
 use crate::container::mounts::volumes::Volume;
 use crate::container::mounts::{declared_volumes, devices, image_volumes};
 use crate::container::parent_channel::ParentChannel;
 use crate::container::{Failure, Io, Launch, PodSandbox, Step, program};
 use crate::spec::Propagation;
 use crate::status::ContainerUser;
-use crate::sys::scm_rights;
-use crate::sys::{self, SingleThread};
+use crate::sys::{self, SingleThread, scm_rights};
 
 /// Files in the working directory of a launcher.
 const CONFIG: &str = "config.json";

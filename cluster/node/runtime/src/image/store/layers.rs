@@ -11,8 +11,7 @@ use std::sync::Arc;
 use super::claims::Claim;
 use super::{Store, io_error};
 use crate::error::ImageError;
-use crate::image::layer;
-use crate::image::layer::implied;
+use crate::image::layer::{self, implied};
 
 impl Store {
     /// Unpacks a layer, unless it is present; the digest of its content must be `diff_id`.

@@ -23,10 +23,9 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::ImageInfo;
 use super::document::{Config, MAX_CONFIG};
-use super::layer;
 use super::name::{self, ImageName};
+use super::{ImageInfo, layer};
 use crate::error::ImageError;
 pub use claims::Claim;
 use claims::Claims;

@@ -4,8 +4,7 @@ use super::run::{EXHAUSTED, Run, RunError};
 use super::{Ask, CONDITIONS_BUDGET, Input};
 use crate::cel::admission::{Environment, Returns};
 use crate::cel::{Program, Val};
-use crate::json::Value;
-use crate::json::text;
+use crate::json::{Value, text};
 
 /// The compiled conditions of a webhook or policy.
 #[derive(Debug, Default)]

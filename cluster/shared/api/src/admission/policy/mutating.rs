@@ -6,11 +6,9 @@ use super::validating::variables;
 use super::{Ask, BUDGET, Input};
 use crate::cel::admission::{Environment, Returns};
 use crate::cel::{Constructed, Program, Val, to_json};
-use crate::json::{Value, json};
-use crate::json::{get, has, items, text};
+use crate::json::{Value, get, has, items, json, text};
 use crate::schema::Schema;
-use crate::writes::managed;
-use crate::writes::patch;
+use crate::writes::{managed, patch};
 
 /// A compiled policy. An expression with a compile error fails when it is evaluated.
 #[derive(Debug)]

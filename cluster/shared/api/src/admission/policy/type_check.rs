@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::cel::admission::{Composed, Environment, Returns};
-use crate::json::{Value, json};
-use crate::json::{get, has, items, text, texts};
+use crate::json::{Value, get, has, items, json, text, texts};
 use crate::resource::Resource;
 use crate::resource_set::ResourceSet;
 use crate::schema;

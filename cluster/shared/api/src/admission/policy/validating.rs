@@ -5,8 +5,7 @@ use super::run::{EXHAUSTED, Run, RunError, Variable};
 use super::{Ask, BUDGET, Input};
 use crate::cel::admission::{Composed, Environment, Returns};
 use crate::cel::{Program, Val, type_name};
-use crate::json::Value;
-use crate::json::{get, has, items, text};
+use crate::json::{Value, get, has, items, text};
 
 /// Maximum length of a message from a `messageExpression`, in bytes.
 const LONGEST_MESSAGE: usize = 5 << 10;

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{DEVICES_OF_CLASS, devices, pod};
 use crate::formats::amounts::{Amounts, add};
-use crate::json::Value;
-use crate::json::{items, text};
+use crate::json::{Value, items, text};
 use crate::pods::extended_resources::{CLAIM_ANNOTATION, CLASS_PREFIX, claim_prefix};
 
 /// `spec.extendedResourceName` by the name of the DeviceClass.

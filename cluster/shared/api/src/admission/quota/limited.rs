@@ -5,8 +5,7 @@ use serde::Deserialize;
 
 use super::{GroupResource, counts, limits, scope, usage};
 use crate::formats::amounts::amounts;
-use crate::json::Value;
-use crate::json::get;
+use crate::json::{Value, get};
 
 /// A resource whose use requires a quota.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]

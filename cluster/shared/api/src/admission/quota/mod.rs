@@ -12,8 +12,7 @@ pub use limited::{LimitedResource, uncovered};
 
 use crate::formats::amounts::{Amounts, add, amounts};
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, items, text};
+use crate::json::{Value, get, items, text};
 
 /// Resources of the core group that quotas also count under their plain name, without `count/`.
 const PLAIN_COUNTS: [&str; 7] = [

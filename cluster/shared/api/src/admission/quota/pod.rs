@@ -2,8 +2,7 @@
 
 use crate::formats::amounts::Amounts;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{has, items, text};
+use crate::json::{Value, has, items, text};
 use crate::pods::resources::{PodResources, QosClass};
 
 /// Resources that a quota may name with and without the prefix `requests.`.

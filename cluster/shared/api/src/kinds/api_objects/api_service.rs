@@ -4,12 +4,11 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, flag, get, has, int, items, json, set_default, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::formats::{byte_string, names};
-use crate::json::{flag, get, has, int, items, set_default, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta::NameRule;
 use crate::resource::columns::{age_cell, name_cell};

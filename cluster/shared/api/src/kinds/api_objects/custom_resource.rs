@@ -6,8 +6,7 @@ use std::sync::{Arc, OnceLock};
 use base64::Engine;
 use sha2::{Digest, Sha256};
 
-use crate::json::Value;
-use crate::json::{flag, get, has, int, items, text, texts};
+use crate::json::{Value, flag, get, has, int, items, text, texts};
 use crate::kinds::builtin::GET_PATCH_UPDATE;
 use crate::meta::NameRule;
 use crate::resource::columns::Column;

@@ -4,8 +4,7 @@ use jiff::Timestamp;
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, items, text};
+use crate::json::{Value, get, items, text};
 use crate::kinds::builtin::{Builtin, GET_PATCH_UPDATE};
 use crate::kinds::checks::Errors;
 use crate::resource::columns::name_cell;

@@ -3,13 +3,12 @@
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, items, items_mut, set_text, text};
 use crate::kinds::checks::{Errors, is_invalid_selector};
 use crate::resource::{Resource, Strategy};
 use crate::well_known::RBAC_GROUP;
 
 use crate::formats::names;
-use crate::json::{get, items, items_mut, set_text, text};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::meta::NameRule;
 use crate::resource::columns::{age_cell, default_row, name_cell};

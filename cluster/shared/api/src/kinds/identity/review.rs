@@ -1,8 +1,7 @@
 //! Reviews, which are answered on create but never stored: TokenReview, SubjectAccessReview and others.
 
 use crate::field::FieldError;
-use crate::json::Value;
-use crate::json::{get, has, items, text};
+use crate::json::{Value, get, has, items, text};
 use crate::kinds::builtin::Builtin;
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, ensure, get, members, remove, set_text, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
@@ -11,7 +11,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::formats::{byte_string, names};
-use crate::json::{ensure, get, members, remove, set_text, text};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::config_map::{MAX_SIZE, decoded_size, immutable_data};
 use crate::resource::columns::{age_cell, name_cell, text_cell};

@@ -3,8 +3,7 @@
 use jiff::Timestamp;
 
 use crate::context::Ctx;
-use crate::json::Value;
-use crate::json::{get, items_mut};
+use crate::json::{Value, get, items_mut};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::warn;
 use crate::resource::columns::{age_cell, name_cell};

@@ -2,8 +2,7 @@
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::members;
+use crate::json::{Value, members};
 use crate::kinds::checks::{Errors, NameCheck};
 use crate::meta::NameRule;
 

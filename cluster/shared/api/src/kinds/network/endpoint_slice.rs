@@ -6,13 +6,12 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, int, items, items_mut, remove, same, set_default, text, texts};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use super::endpoints::{endpoint_ip, listed};
 use crate::formats::names;
-use crate::json::{get, int, items, items_mut, remove, same, set_default, text, texts};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::warn;
 use crate::resource::columns::{age_cell, name_cell, text_cell};

@@ -5,12 +5,11 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, int, items, items_mut, set_text, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::formats::names;
-use crate::json::{get, int, items, items_mut, set_text, text};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::warn;
 use crate::resource::columns::{age_cell, name_cell};

@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, items, text, texts};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::formats::names;
-use crate::json::{get, items, text, texts};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta::{IMMUTABLE, NameRule};
 use crate::resource::columns::{age_cell, name_cell};

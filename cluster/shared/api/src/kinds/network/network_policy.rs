@@ -3,11 +3,10 @@
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, has, int, items, items_mut, set, set_default, text, texts};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{get, has, int, items, items_mut, set, set_default, text, texts};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::warn;
 use crate::resource::columns::{age_cell, name_cell};

@@ -1,7 +1,6 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
-use crate::json::Value;
-use crate::json::{get, has, int, text};
+use crate::json::{Value, get, has, int, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::identity::signer;
 

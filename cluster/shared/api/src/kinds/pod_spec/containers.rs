@@ -7,8 +7,7 @@ use super::security::container_security_context;
 use super::volumes::Volumes;
 use super::{environment, mounts};
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, members, text};
+use crate::json::{Value, get, has, int, items, members, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::resources::{self, Claims};
 

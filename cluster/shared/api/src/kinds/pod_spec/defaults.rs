@@ -5,9 +5,8 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::container_list::CONTAINER_LISTS;
-use crate::json::{Value, json};
 use crate::json::{
-    ensure, flag, get, get_mut, has, int, items_mut, members, set, set_default, set_text, text,
+    Value, ensure, flag, get, get_mut, has, int, items_mut, json, members, set, set_default, set_text, text,
 };
 use crate::pods::resources::PodResources;
 

@@ -2,8 +2,7 @@
 
 use super::references::{ENV_FIELDS, field_reference, resource_reference};
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, items, text};
+use crate::json::{Value, get, has, items, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::no_backsteps;
 use crate::meta::NameRule;

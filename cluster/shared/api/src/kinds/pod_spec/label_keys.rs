@@ -4,8 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{PREFERRED, REQUIRED};
 use crate::formats::names;
-use crate::json::{Value, json};
-use crate::json::{get, get_mut, has, items, items_mut, members, set, text, texts};
+use crate::json::{Value, get, get_mut, has, items, items_mut, json, members, set, text, texts};
 use crate::kinds::checks::Errors;
 
 const FIELDS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use super::paths::descending_path;
 use super::volumes::Volumes;
-use crate::json::Value;
-use crate::json::{flag, get, has, items, text};
+use crate::json::{Value, flag, get, has, items, text};
 use crate::kinds::checks::Errors;
 
 /// Validates `volumeMounts` and `volumeDevices`.

@@ -5,8 +5,7 @@ use std::collections::HashMap;
 use super::{PREFERRED, REQUIRED, label_keys};
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text, texts};
+use crate::json::{Value, get, has, int, items, text, texts};
 use crate::kinds::checks::Errors;
 
 /// Taint effects.

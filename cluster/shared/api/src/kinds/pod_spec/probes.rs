@@ -1,8 +1,7 @@
 //! Validation of lifecycle hooks and probes.
 
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, int, items, text};
+use crate::json::{Value, get, int, items, text};
 use crate::kinds::checks::Errors;
 
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];

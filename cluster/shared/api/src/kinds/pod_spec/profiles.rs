@@ -5,8 +5,7 @@ use std::collections::HashSet;
 use super::container_list::{CONTAINER_LISTS, with_paths};
 use super::paths::descending_path;
 use crate::field::FieldError;
-use crate::json::{Value, json};
-use crate::json::{get, has, items_mut, members, set, text};
+use crate::json::{Value, get, has, items_mut, json, members, set, text};
 use crate::kinds::checks::Errors;
 
 pub const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";

@@ -1,8 +1,7 @@
 //! Validation of references to fields and resources of a pod, in environment variables and downward API files.
 
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::text;
+use crate::json::{Value, text};
 use crate::kinds::checks::Errors;
 
 /// Pod fields that an environment variable can refer to.

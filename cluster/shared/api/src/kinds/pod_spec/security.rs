@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use super::{container_list, profiles, windows};
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{flag, get, items, text, texts};
+use crate::json::{Value, flag, get, items, text, texts};
 use crate::kinds::checks::Errors;
 
 /// Maximum user and group ID.

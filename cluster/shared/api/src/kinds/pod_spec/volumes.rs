@@ -8,8 +8,7 @@ use super::{Holder, certificates};
 use crate::field::{FieldError, count};
 use crate::formats::names;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text, texts};
+use crate::json::{Value, get, has, int, items, text, texts};
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::{self, Owner};
 

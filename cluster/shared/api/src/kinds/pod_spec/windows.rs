@@ -6,8 +6,7 @@ use regex::Regex;
 
 use super::container_list::with_paths;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{flag, get, has, text};
+use crate::json::{Value, flag, get, has, text};
 use crate::kinds::checks::Errors;
 
 const OPTIONS: &str = "securityContext.windowsOptions";

@@ -6,8 +6,7 @@ use jiff::Timestamp;
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text};
+use crate::json::{Value, get, has, int, items, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::kinds::checks::Errors;
 use crate::resource::columns::{age_cell, name_cell, or_none};

@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, flag, int, set_default};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::context::Ctx;
-use crate::json::{flag, int, set_default};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::meta;
 use crate::resource::columns::{age_cell, int_cell, name_cell, text_cell};

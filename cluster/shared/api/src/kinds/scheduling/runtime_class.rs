@@ -5,12 +5,11 @@ use std::collections::HashSet;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, items, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::formats::names;
-use crate::json::{get, items, text};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::{pod_spec, resources, warn};
 use crate::resource::columns::{age_cell, name_cell, text_cell};

@@ -5,12 +5,11 @@ use std::collections::HashSet;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, flag, get, has, int, items, json, remove, same, set, set_default, text, texts};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::context::Ctx;
-use crate::json::{flag, get, has, int, items, remove, same, set, set_default, text, texts};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::warn;
 use crate::meta::IMMUTABLE;

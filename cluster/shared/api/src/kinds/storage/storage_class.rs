@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, flag, items, members, set_default, text, texts};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{flag, items, members, set_default, text, texts};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::network::ingress::with_default_mark;
 use crate::kinds::warn;

@@ -4,12 +4,11 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, flag, get, has, json, members, set, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use super::volume_spec;
-use crate::json::{flag, get, has, members, set, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::resource::columns::{age_cell, name_cell, text_cell};
 

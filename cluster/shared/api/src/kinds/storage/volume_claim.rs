@@ -4,14 +4,15 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{
+    Value, copy, get, has, items, json, members, remove, same, set, set_default, set_text, text, texts,
+};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use super::{volume_spec, volume_transfer};
 use crate::formats::names;
 use crate::formats::quantity::Quantity;
-use crate::json::{copy, get, has, items, members, remove, same, set, set_default, set_text, text, texts};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::kinds::{pod_spec, warn};
 use crate::meta;

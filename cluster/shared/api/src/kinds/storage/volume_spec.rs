@@ -2,12 +2,10 @@
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, items, members, remove, same, text};
+use crate::json::{Value, get, has, items, members, remove, same, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec;
-use crate::kinds::volume_source;
-use crate::kinds::volume_source::Owner;
+use crate::kinds::volume_source::{self, Owner};
 use crate::meta::IMMUTABLE;
 
 /// Sources of a PersistentVolume. If several are set, the first one applies.

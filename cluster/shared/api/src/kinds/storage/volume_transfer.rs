@@ -3,8 +3,7 @@
 //! Invariant: only the commit of a transfer changes a volume's path and node affinity, and an earlier version of the object,
 //! as an undo or an old manifest writes it, cannot take back a phase.
 
-use crate::json::Value;
-use crate::json::{copy, get, text};
+use crate::json::{Value, copy, get, text};
 use crate::kinds::checks::Errors;
 use crate::meta;
 use crate::well_known::TRANSFER_ANNOTATION;

@@ -1,7 +1,6 @@
 //! Validation that the kinds with a pod template share.
 
-use crate::json::Value;
-use crate::json::{get, has, int, items, members, text};
+use crate::json::{Value, get, has, int, items, members, text};
 use crate::kinds::checks::{Errors, is_invalid_selector};
 use crate::kinds::pod_spec;
 use crate::selector::LabelSelector;

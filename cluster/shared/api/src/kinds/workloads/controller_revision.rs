@@ -3,11 +3,10 @@
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, flag, get, items, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{flag, get, items, text};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::resource::columns::{age_cell, int_cell, name_cell};
 use crate::status::qualified;

@@ -4,16 +4,14 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
-use crate::kinds::checks::Errors;
+use crate::json::{Value, ensure, get, has, json, same, set, set_default, set_text, text};
+use crate::kinds::checks::{Errors, is_zero};
 use crate::kinds::pod_spec;
 use crate::resource::{Resource, Strategy};
 use crate::well_known::TEMPLATE_GENERATION_ANNOTATION;
 
 use super::common;
-use crate::json::{ensure, get, has, same, set, set_default, set_text, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::checks::is_zero;
 use crate::resource::columns::{age_cell, int_cell, name_cell, template_cells};
 use crate::selector;
 

@@ -4,18 +4,15 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::Value;
-use crate::kinds::checks::Errors;
+use crate::json::{Value, copy, get, has, int, same, set_default, set_text, text};
+use crate::kinds::checks::{Errors, is_zero};
 use crate::kinds::pod_spec;
 use crate::resource::{Resource, Strategy};
 
 use super::common;
-use crate::json::{copy, get, has, int, same, set_default, set_text, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::checks::is_zero;
-use crate::meta;
 use crate::resource::columns::{age_cell, int_cell, name_cell, template_cells};
-use crate::selector;
+use crate::{meta, selector};
 
 pub const DEPLOYMENT: Builtin = Builtin::new("apps", "v1", "Deployment", "deployments", "8aSe+NMegvE=")
     .namespaced()

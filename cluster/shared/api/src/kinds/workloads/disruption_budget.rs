@@ -4,11 +4,10 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, get, items, json, set};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{get, items, set};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta::NameRule;
 use crate::resource::columns::{age_cell, int_cell, name_cell};

@@ -5,11 +5,10 @@ use std::sync::LazyLock;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, get, json};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::get;
 use crate::kinds::builtin::{Builtin, Col};
 use crate::kinds::pod_spec;
 use crate::resource::columns::{name_cell, template_cells};

@@ -4,13 +4,12 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, get, has, json, members, set, set_default};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec;
 use crate::resource::{Resource, Strategy};
 
 use super::common;
-use crate::json::{get, has, members, set, set_default};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::resource::columns::{age_cell, int_cell, name_cell, template_cells};
 use crate::selector;

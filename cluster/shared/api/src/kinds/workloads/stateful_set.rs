@@ -6,19 +6,16 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
-use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec;
+use crate::json::{
+    Value, copy, get, get_mut, int, items, items_mut, json, remove, same, set, set_default, set_text, text,
+};
+use crate::kinds::checks::{Errors, is_zero};
+use crate::kinds::{pod_spec, warn};
 use crate::resource::{Resource, Strategy};
 
 use super::common;
 use crate::formats::names;
-use crate::json::{
-    copy, get, get_mut, int, items, items_mut, remove, same, set, set_default, set_text, text,
-};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::checks::is_zero;
-use crate::kinds::warn;
 use crate::meta::NameRule;
 use crate::resource::columns::{age_cell, name_cell, template_cells};
 

@@ -8,8 +8,7 @@ use super::set::{Element, Set};
 use super::typed::{Place, Shape, by_identity, to_set, with_named_fields};
 use super::update::{self, NEVER_OWNED, empty_like, format_time, reconciled, without_list};
 use super::{ApplyError, Conflict, Writer};
-use crate::json::{MOST_PROBLEMS, brief};
-use crate::json::{Map, Value};
+use crate::json::{MOST_PROBLEMS, Map, Value, brief};
 use crate::schema::{self, Schema, Scope};
 use crate::well_known::LAST_APPLIED_ANNOTATION;
 

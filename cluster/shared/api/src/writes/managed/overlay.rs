@@ -3,8 +3,7 @@
 use super::merge::merge;
 use super::schema_errors::schema_errors;
 use super::typed::{Place, Shape};
-use crate::json::Value;
-use crate::json::{MOST_PROBLEMS, brief};
+use crate::json::{MOST_PROBLEMS, Value, brief};
 use crate::schema::Schema;
 
 pub(super) fn overlay(schema: &Schema, live: &Value, config: &Value) -> Result<Value, String> {

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use base::deadline;
 
 use super::typed::{Place, identify};
-use crate::json::Value;
-use crate::json::{MOST_PROBLEMS, brief, go_type};
+use crate::json::{MOST_PROBLEMS, Value, brief, go_type};
 use crate::schema::{ListType, Schema, Type};
 
 /// Returns `.spec.foo: field not declared in schema`, or several such lines below `errors:`.

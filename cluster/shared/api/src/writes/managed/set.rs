@@ -6,8 +6,7 @@ use std::fmt;
 use crate::json;
 use crate::json::reader::{InvalidJson, JsonReader, Token};
 use crate::json::sorted_map::SortedMap;
-use crate::json::write_string;
-use crate::json::{Map, Number, Value};
+use crate::json::{Map, Number, Value, write_string};
 
 /// An element of a path.
 #[derive(Clone, Debug)]

@@ -5,8 +5,7 @@ use std::collections::{HashMap, HashSet};
 use base::deadline;
 
 use super::PatchError;
-use crate::json::brief;
-use crate::json::{Map, Value};
+use crate::json::{Map, Value, brief};
 
 /// Field that contains the directive of an item or object: `delete`, `replace`, `merge`.
 pub(super) const DIRECTIVE: &str = "$patch";

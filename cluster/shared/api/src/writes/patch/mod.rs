@@ -10,8 +10,7 @@ use base::deadline;
 use json_patch::{AddOperation, PatchOperation, ReplaceOperation, TestOperation};
 
 use self::document::Node;
-use crate::json::Value;
-use crate::json::{brief, ensure};
+use crate::json::{Value, brief, ensure};
 use crate::schema::Schema;
 
 /// Maximum operations in a JSON patch.

@@ -5,8 +5,7 @@ use crate::{
     common::objects::{Labels, labels, name, namespace, owner_reference, uid},
     services::backends::{Backend, Port, address, backends, is_headless, node, reference},
 };
-use api::well_known::HEADLESS_LABEL;
-use api::well_known::{SERVICE_NAME_LABEL, SLICE_CONTROLLER, SLICE_MANAGER_LABEL};
+use api::well_known::{HEADLESS_LABEL, SERVICE_NAME_LABEL, SLICE_CONTROLLER, SLICE_MANAGER_LABEL};
 use k8s_openapi::api::{
     core::v1::{Pod, Service},
     discovery::v1::{

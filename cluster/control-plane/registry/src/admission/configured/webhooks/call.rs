@@ -3,10 +3,9 @@
 use api::json::Value;
 use api::{Status, User};
 
-use super::Hook;
-use super::exempt;
 use super::review::{Decision, ReviewError, ReviewRequest, decision};
 use super::select::{Matched, gvr};
+use super::{Hook, exempt};
 use crate::admission::Attributes;
 use crate::admission::attributes::kind_of;
 use crate::admission::metrics::CallOutcome;

@@ -1,9 +1,8 @@
 //! Journal of the volumes that drivers mount for pods. An entry is written beside the volume before the driver is
 //! called, so that a new agent can undo every operation, even one during which the previous agent was killed.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
 use serde::{Deserialize, Serialize};

@@ -14,11 +14,10 @@ mod node_service;
 mod registry;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use client::{Api, EventType, Recorder};
 use grpc::{Code, RpcError};

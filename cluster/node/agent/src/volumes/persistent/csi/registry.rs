@@ -18,8 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
 
 use super::node_service::{Driver, NodeInfo, capabilities, info};
-use crate::common::plugin_registry::RegistrationError;
-use crate::common::plugin_registry::RegistrationError::{Refused, Temporary};
+use crate::common::plugin_registry::RegistrationError::{self, Refused, Temporary};
 use crate::common::plugin_registry::{PluginHandler, PluginInfo};
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";

@@ -1,9 +1,8 @@
 //! Disks on this node: shares one device and one file system among the pods that use a logical unit. Blocking. Callers
 //! hold the lock of the target.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use rustix::fs::StatVfsMountFlags;
 

@@ -1,9 +1,8 @@
 //! Journal of the iSCSI volumes of pods. An entry is written before the first login, so that a new agent can undo every
 //! step. The entries of all pods are the reference counts of devices and sessions. Blocking.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use base::atomic_file::{self, Durability, FileMode};
 use serde::{Deserialize, Serialize};

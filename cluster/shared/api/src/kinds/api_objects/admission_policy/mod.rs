@@ -5,10 +5,9 @@ mod validate;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, get, get_mut, has, items, items_mut, json, set_default, text};
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{get, get_mut, has, items, items_mut, set_default, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::resource::columns::{age_cell, name_cell, text_cell};
 

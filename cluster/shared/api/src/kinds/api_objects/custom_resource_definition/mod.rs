@@ -10,14 +10,12 @@ use super::webhook::{client_config, review_versions};
 use crate::context::Ctx;
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::{Value, json};
 use crate::json::{
-    flag, get, get_mut, has, items, items_mut, remove, set, set_default, set_text, text, texts,
+    Value, flag, get, get_mut, has, items, items_mut, json, remove, set, set_default, set_text, text, texts,
 };
 use crate::kinds::builtin::{Builtin, GET_PATCH_UPDATE};
 use crate::kinds::checks::Errors;
-use crate::resource::Resource;
-use crate::resource::Strategy;
+use crate::resource::{Resource, Strategy};
 
 /// Finalizer that keeps a definition until its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{flag, get, has, items, same, text};
+use crate::json::{Value, flag, get, has, items, same, text};
 use crate::kinds::checks::Errors;
 use crate::schema;
 

@@ -7,11 +7,10 @@ mod validate;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, has, int, items, set, set_default, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{has, int, items, set, set_default, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::resource::columns::{age_cell, int_cell, name_cell, text_cell};
 

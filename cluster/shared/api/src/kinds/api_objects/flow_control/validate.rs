@@ -3,8 +3,7 @@
 use super::bootstrap::fixed_spec;
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{flag, get, has, int, items, same, text, texts};
+use crate::json::{Value, flag, get, has, int, items, same, text, texts};
 use crate::kinds::checks::Errors;
 use crate::meta;
 

@@ -5,10 +5,9 @@ mod validate;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, has, items, items_mut, set_default};
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{has, items, items_mut, set_default};
 use crate::kinds::builtin::{Builtin, Col};
 use crate::resource::columns::{age_cell, name_cell};
 

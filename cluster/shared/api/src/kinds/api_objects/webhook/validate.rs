@@ -5,8 +5,7 @@ use std::collections::HashSet;
 use crate::cel::admission::{Environment, Returns};
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text, texts};
+use crate::json::{Value, get, has, int, items, text, texts};
 use crate::kinds::checks::Errors;
 
 const ACCEPTED: [&str; 2] = ["v1", "v1beta1"];

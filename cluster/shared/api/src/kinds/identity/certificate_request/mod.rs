@@ -6,10 +6,9 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, copy, has, int, items, remove, set, set_default, text};
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{copy, has, int, items, remove, set, set_default, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta;
 use crate::resource::columns::{age_cell, human_duration, name_cell, or_none, text_cell};

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use crate::field::FieldError;
 use crate::formats::pem;
-use crate::json::Value;
-use crate::json::{get, int, items, same, text, texts};
+use crate::json::{Value, get, int, items, same, text, texts};
 use crate::kinds::checks::Errors;
 use crate::kinds::identity::signer;
 

@@ -7,8 +7,7 @@ use x509_parser::extensions::GeneralName;
 use super::{LIFETIME, decision, requested_key, stub};
 use crate::field::FieldError;
 use crate::formats::pem;
-use crate::json::Value;
-use crate::json::{get, has, int, items, same, text};
+use crate::json::{Value, get, has, int, items, same, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::identity::signer::MIN_LIFETIME;
 

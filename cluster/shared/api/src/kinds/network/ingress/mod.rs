@@ -5,13 +5,12 @@ mod validate;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, has, items, set_default, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 use crate::well_known::INGRESS_CLASS_ANNOTATION;
 
 use super::service::load_balancers;
-use crate::json::{get, has, items, set_default, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::resource::columns::{age_cell, name_cell, or_none, text_cell};
 

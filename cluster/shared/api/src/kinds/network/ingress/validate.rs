@@ -2,8 +2,7 @@
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text, texts};
+use crate::json::{Value, get, has, int, items, text, texts};
 use crate::kinds::checks::Errors;
 
 const LONGEST_CONTROLLER: usize = 250;

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use super::{is_headless, needs_cluster_ip};
 use crate::field::FieldError;
-use crate::json::{Value, json};
-use crate::json::{get, text, texts};
+use crate::json::{Value, get, json, text, texts};
 use crate::kinds::checks::Errors;
 
 const PATH: &str = "spec.clusterIPs";

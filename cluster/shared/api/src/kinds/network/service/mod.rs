@@ -9,12 +9,11 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{
+    Value, copy, get, has, int, items, items_mut, json, remove, same, set, set_default, set_text, text, texts,
+};
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{
-    copy, get, has, int, items, items_mut, remove, same, set, set_default, set_text, text, texts,
-};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta::NameRule;
 use crate::resource::columns::{age_cell, name_cell, or_none, text_cell};

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text};
+use crate::json::{Value, get, has, int, items, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::resources;
 

@@ -8,8 +8,7 @@ use super::claim::{
 use super::slice::binding;
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, get_mut, has, items, remove, same, text};
+use crate::json::{Value, get, get_mut, has, items, remove, same, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::node_selector;
 use crate::meta::IMMUTABLE;

@@ -11,12 +11,11 @@ pub use taint_rule::DEVICE_TAINT_RULE;
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, get_mut, has, int, items, items_mut, set, set_default, set_text, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::context::Ctx;
-use crate::json::{get, get_mut, has, int, items, items_mut, set, set_default, set_text, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta;
 use crate::resource::columns::{age_cell, name_cell, or_none, text_cell};

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use super::claim::bounded;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, has, items};
+use crate::json::{Value, get, has, items};
 use crate::kinds::checks::Errors;
 
 const MAX_VALUES: usize = 10;

@@ -9,8 +9,7 @@ use super::claim::{bounded, pool_name, qualified};
 use super::taint_rule::validate_taint;
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{flag, get, has, int, items, members, text, texts};
+use crate::json::{Value, flag, get, has, int, items, members, text, texts};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::node_selector;
 

@@ -8,12 +8,11 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, ensure, get, items_mut, members, set, set_text, text, texts};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use crate::formats::quantity::Quantity;
-use crate::json::{ensure, get, items_mut, members, set, set_text, text, texts};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::meta::IMMUTABLE;
 use crate::resource::columns::{age_cell, name_cell};

@@ -5,8 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use crate::field::FieldError;
 use crate::formats::names;
 use crate::formats::quantity::Quantity;
-use crate::json::Value;
-use crate::json::{get, has, items, members, text, texts};
+use crate::json::{Value, get, has, items, members, text, texts};
 use crate::kinds::checks::Errors;
 use crate::kinds::resources::{self, is_for_quota};
 

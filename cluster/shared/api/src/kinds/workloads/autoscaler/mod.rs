@@ -7,11 +7,10 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
+use crate::json::{Value, get, get_mut, int, items, json, set, set_default, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
-use crate::json::{get, get_mut, int, items, set, set_default, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::resource::columns::{age_cell, int_cell, name_cell};
 

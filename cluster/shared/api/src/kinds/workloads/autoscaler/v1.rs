@@ -3,8 +3,9 @@
 use jiff::Timestamp;
 
 use super::{Autoscaler, SOURCES, cpu_metric};
-use crate::json::{Value, json};
-use crate::json::{ensure, get, get_mut, has, int, items, remove, remove_empty, set, set_default, text};
+use crate::json::{
+    Value, ensure, get, get_mut, has, int, items, json, remove, remove_empty, set, set_default, text,
+};
 use crate::resource::{Resource, Strategy};
 use crate::schema;
 

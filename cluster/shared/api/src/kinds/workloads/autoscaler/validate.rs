@@ -2,8 +2,7 @@
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text};
+use crate::json::{Value, get, has, int, items, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::resources;
 

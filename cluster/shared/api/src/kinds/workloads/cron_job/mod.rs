@@ -7,12 +7,11 @@ pub use schedule::{CronSchedule, CronTimes};
 use jiff::Timestamp;
 
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{Value, get, has, items, set_default, set_text, text};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use super::job;
-use crate::json::{get, has, items, set_default, set_text, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::kinds::pod_spec;
 use crate::resource::columns::{age_cell, name_cell, or_none, since, template_cells, text_cell};

@@ -10,15 +10,15 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::Value;
+use crate::json::{
+    Value, copy, ensure, flag, get, has, int, items, items_mut, remove_empty, set, set_default, set_text,
+    text,
+};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};
 
 use super::common;
 use crate::formats::names;
-use crate::json::{
-    copy, ensure, flag, get, has, int, items, items_mut, remove_empty, set, set_default, set_text, text,
-};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::kinds::pod_spec;
 use crate::meta;

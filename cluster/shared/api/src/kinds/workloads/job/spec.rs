@@ -5,8 +5,7 @@ use std::collections::HashSet;
 use super::indexes;
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{get, has, int, items, text};
+use crate::json::{Value, get, has, int, items, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec;
 

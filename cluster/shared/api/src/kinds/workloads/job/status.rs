@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use super::{condition_is, has_condition, indexes};
 use crate::field::FieldError;
-use crate::json::Value;
-use crate::json::{flag, get, has, int, text, texts};
+use crate::json::{Value, flag, get, has, int, text, texts};
 use crate::kinds::checks::Errors;
 use crate::meta;
 

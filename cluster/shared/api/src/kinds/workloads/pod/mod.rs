@@ -9,8 +9,7 @@ use jiff::Timestamp;
 
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json::{Value, json};
-use crate::json::{get, int, items, remove, set, text};
+use crate::json::{Value, get, int, items, json, remove, set, text};
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::kinds::checks::Errors;
 use crate::kinds::{pod_spec, warn};

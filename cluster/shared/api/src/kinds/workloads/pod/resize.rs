@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::json::Value;
-use crate::json::{copy, get, has, items, items_mut, members, same, text};
+use crate::json::{Value, copy, get, has, items, items_mut, members, same, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::qos_class;
 use crate::well_known::MIRROR_ANNOTATION;

@@ -4,8 +4,7 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::json::Value;
-use crate::json::{flag, get, has, int, items, text};
+use crate::json::{Value, flag, get, has, int, items, text};
 use crate::meta;
 use crate::resource::columns::{age_cell, human_duration, name_cell, or_none};
 

@@ -4,8 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use crate::field::FieldError;
 use crate::formats::names;
-use crate::json::{Value, json};
-use crate::json::{copy, get, has, int, items, items_mut, set, set_text, text};
+use crate::json::{Value, copy, get, has, int, items, items_mut, json, set, set_text, text};
 use crate::kinds::checks::Errors;
 use crate::meta::IMMUTABLE;
 

@@ -3,8 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::formats::names;
-use crate::json::Value;
-use crate::json::{copy, get, has, int, items, items_mut, members, remove_empty, same, text};
+use crate::json::{Value, copy, get, has, int, items, items_mut, members, remove_empty, same, text};
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::{APP_ARMOR_OF_CONTAINER, REQUIRED};
 use crate::well_known::MIRROR_ANNOTATION;

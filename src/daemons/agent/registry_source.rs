@@ -77,7 +77,7 @@ mod tests {
             base::atomic_file::create_parents(&dir.path().join(path)).unwrap();
             std::fs::write(dir.path().join(path), text).unwrap();
         }
-        let user = serde_json::json!({ "home": dir.path() });
+        let user = serde_json::json!({ "home": dir.path(), "variables": {} });
         std::fs::write(&settings, serde_json::to_vec(&user).unwrap()).unwrap();
         let mut options = ImageOptions::default();
         options.user_settings = Some(settings);

@@ -22,7 +22,7 @@ const INDEXES: &str = r#"(?:^|[^\]])((?:\["(?:spec|status|metadata)"\])(?:\["\w+
 /// Paths that no built-in kind has, by the end of their file's path.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // Kubernetes' errors name these fields.
-    ("kinds/csi.rs", &["spec.attachedRequired"]),
+    ("kinds/storage/csi.rs", &["spec.attachedRequired"]),
     (
         "custom_resource_definition/mod.rs",
         &["spec.conversion.conversionReviewVersions", "spec.conversion.webhookClientConfig"],
@@ -32,7 +32,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("kinds/node.rs", &["metadata.taints", "metadata.nodeSwapStatus.capacity"]),
     ("pod_certificate_request/status.rs", &["status.conditions.[{i}]"]),
     ("service/validate.rs", &["spec.LoadBalancerSourceRanges"]),
-    ("kinds/volume_spec.rs", &["spec.persistentvolumesource"]),
+    ("kinds/storage/volume_spec.rs", &["spec.persistentvolumesource"]),
     // An old name in field selectors.
     ("api/src/resource/mod.rs", &["spec.host"]),
     ("pod_spec/references.rs", &["spec.host"]),
@@ -46,7 +46,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["spec.controllerName", "spec.gatewayClassName", "spec.parametersRef"],
     ),
     ("gateway-controller/src/plan/routes.rs", &["spec.parentRefs"]),
-    ("local/chaos/probes.rs", &["spec.parentRefs"]),
+    ("local/src/chaos/probes.rs", &["spec.parentRefs"]),
     ("cause/route.rs", &["spec.gatewayClassName", "spec.parentRefs", "status.listeners", "status.parents"]),
     ("status/urls.rs", &["spec.hostnames", "spec.listeners", "spec.parentRefs"]),
     ("proxy_wait/gateways.rs", &["spec.from"]),
@@ -147,7 +147,11 @@ fn paths_in(source: &str) -> Vec<String> {
         LazyLock::new(|| [ACCESSOR, LITERAL, INDEXES].map(|text| Regex::new(text).unwrap()));
     let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     // Other crates have functions of the same names.
-    let has_accessors = code.contains("value::");
+    static ACCESSORS: LazyLock<Regex> = LazyLock::new(|| {
+        let names = "get|get_mut|text|texts|int|flag|has|items|items_mut|members|ensure|set|set_default|set_text|remove|copy";
+        Regex::new(&format!(r"\bjson::(\*|(\{{[^}}]*)?\b({names})\b)")).unwrap()
+    });
+    let has_accessors = ACCESSORS.is_match(code);
     let found =
         PATTERNS[usize::from(!has_accessors)..].iter().flat_map(|pattern| pattern.captures_iter(code));
     found.map(|found| found[1].replace("\"][\"", ".").replace("[\"", "").replace("\"]", "")).collect()
@@ -191,7 +195,7 @@ fn string_paths_exist_in_the_schemas() {
 
 #[test]
 fn misspelt_paths_are_found() {
-    let source = r#"use api::value::*; get(budget, "spec.minAvailble"); text(&first(pod), "imag"); pod["spec"]["nodename"];
+    let source = r#"use api::json::*; get(budget, "spec.minAvailble"); text(&first(pod), "imag"); pod["spec"]["nodename"];
         int(budget, "spec.minAvailable"); has(container, "securityContext.privileged"); "metadata.labels.a.b""#;
     let unknown: HashSet<_> = paths_in(source).into_iter().filter(|path| !exists(path)).collect();
     assert_eq!(unknown, ["spec.minAvailble", "imag", "spec.nodename"].map(String::from).into());

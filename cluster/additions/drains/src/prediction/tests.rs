@@ -2,7 +2,19 @@
 
 use super::*;
 use rules::eviction;
-use test_support::objects as fixtures;
+
+/// The objects of the scheduler's tests, with their kinds.
+mod fixtures {
+    use super::{Value, with_kind};
+
+    pub fn node(name: &str, has: Value) -> Value {
+        with_kind("Node", test_support::objects::node(name, has))
+    }
+
+    pub fn pod(name: &str, has: Value) -> Value {
+        with_kind("Pod", test_support::objects::pod(name, has))
+    }
+}
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
@@ -12,7 +24,7 @@ fn with_kind(kind: &str, mut object: Value) -> Value {
 }
 
 fn node(name: &str, cpu: &str) -> Value {
-    json!(fixtures::node(name, json!({"cpu": cpu})))
+    fixtures::node(name, json!({"cpu": cpu}))
 }
 
 /// A ready pod of the ReplicaSet `rs`, with the fields of [`fixtures::pod`].

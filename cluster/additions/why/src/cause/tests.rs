@@ -161,7 +161,7 @@ fn sizes_of_local_volumes_are_explained() {
         assert!(found.contains(expected), "{found}");
     }
     for (message, expected) in
-        [("did not have enough free storage", "=advisory"), ("had no project quotas", "prjquota")]
+        [(rules::volume_space::NO_SPACE, "=advisory"), (rules::volume_space::NO_QUOTAS, "prjquota")]
     {
         let conditions = json!([{"type": "PodScheduled", "status": "False", "message": message}]);
         let objects = json!({

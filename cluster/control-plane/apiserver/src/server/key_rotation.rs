@@ -9,7 +9,6 @@ use std::time::Duration;
 use api::json::{Value, json};
 use api::well_known::SYSTEM_NAMESPACE;
 use api::{Status, User};
-use futures::StreamExt;
 use jiff::Timestamp;
 use registry::storage::wait_for_change;
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use api::Status;
 use base::Backoff;
-use futures::StreamExt;
 use pki::post_to_servers;
 use store::Precondition;
 use tokio::time::Instant;

@@ -14,7 +14,9 @@ impl Shim {
         let state = &mut self.handler;
         let must_wait = match &request {
             Request::StartHandler => state.sandbox == GvisorSandbox::Starting,
-            Request::Start { id } | Request::Stop { id, .. } => state.is_starting(id),
+            Request::Start { id } | Request::Stop { id, .. } | Request::Signal { id, .. } => {
+                state.is_starting(id)
+            }
             Request::Remove { id } => {
                 // A restarted agent removes the containers that it finds created but not started.
                 if state.is_starting(id) {

@@ -21,6 +21,7 @@ impl Shim {
             Request::Watch => self.watch(connection),
             Request::Create { launch, status } => self.create(*launch, *status),
             Request::Start { id } => self.start(connection, &id),
+            Request::Signal { id, signal } => self.signal(&id, signal),
             Request::Stop { id, signal, grace_ms } => self.stop(connection, &id, signal, grace_ms),
             Request::Remove { id } => self.remove(&id),
             Request::Exec { id, args, env, tty, persistent } => {
@@ -120,6 +121,17 @@ impl Shim {
             Some(container) => Reply::Status(Box::new(container.status.clone())),
             None => Reply::NotFound,
         }
+    }
+
+    fn signal(&mut self, id: &str, signal: i32) -> Option<Reply> {
+        let Some(container) = self.containers.get(id) else { return Some(Reply::NotFound) };
+        if container.pid().is_none() {
+            return Some(Reply::WrongState(state_name(container.status.state).into()));
+        }
+        Some(match container.signal(&self.setup.sandbox, signal) {
+            Ok(()) => Reply::Done,
+            Err(e) => failed(format!("send signal {signal}: {e}")),
+        })
     }
 
     /// Stops a container. If it is being stopped already, the grace period can only be shortened.

@@ -85,6 +85,8 @@ pub enum Request {
     },
     /// Starts a container.
     Start { id: String },
+    /// Sends a signal to a container's first process. No agent sends it at present.
+    Signal { id: String, signal: i32 },
     /// Sends a signal, kills the container after the grace period, and replies when it has exited.
     Stop { id: String, signal: i32, grace_ms: u64 },
     /// Removes a container that is not running.

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use crate::cluster::admin::{admin, succeeded};
 use crate::cluster::support::local::Cluster;
 
 const PAGE: &str = include_str!("../../../../docs/reference/metrics.md");
@@ -39,7 +40,7 @@ pub fn served_metrics_are_documented(cluster: &Cluster) {
 
 pub fn the_support_bundle_has_the_tasks(cluster: &Cluster) {
     let file = cluster.scratch("support.tar.gz");
-    cluster.trireme(&["admin", "support", file.to_str().expect("a path")]);
+    succeeded(&admin(cluster, &["support", file.to_str().expect("a path")]));
     let tasks =
         test_support::run(Command::new("tar").arg("-xOzf").arg(file).args(["--wildcards", "*-tasks.txt"]));
     for expected in

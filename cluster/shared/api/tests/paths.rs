@@ -38,7 +38,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("pod_spec/references.rs", &["spec.host"]),
     // ConversionReview, and the Gateway API.
     (
-        "api/src/conversion.rs",
+        "api/src/writes/conversion.rs",
         &["request.desiredAPIVersion", "request.uid", "result.message", "result.status"],
     ),
     (
@@ -60,7 +60,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
 ];
 
 /// Parts of the paths of the files that read or write the history and the state of kept data.
-const HISTORY_FILES: [&str; 3] = ["/history", "apiserver/src/views/", "undo/src/"];
+const HISTORY_FILES: [&str; 2] = ["/history", "undo/src/"];
 /// Members of those documents. Below `before` and `after`, they have objects.
 const HISTORY_MEMBERS: &[&str] = &[
     "after",

@@ -1,4 +1,4 @@
-//! What a pod's specification asks of the node: variables, name resolution, security settings and the runtime handler.
+//! Settings of a pod: environment variables, name resolution, security settings and the runtime handler.
 
 mod downward_text;
 pub(crate) mod env;

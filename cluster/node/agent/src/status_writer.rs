@@ -398,4 +398,20 @@ mod tests {
             assert_eq!(delay(next, &old, new), expected, "{next:?}");
         }
     }
+
+    #[test]
+    fn only_errors_about_the_uid_mean_that_a_pod_is_gone() {
+        for (code, message, field, is_gone) in [
+            (409, "the UID in the precondition (a) does not match the UID in record (b)", "", true),
+            (422, "field is immutable", "metadata.uid", true),
+            (409, "pods \"guide\": the object has been modified", "", false),
+            (422, "Pod \"guide\" is invalid", "status.podIPs", false),
+        ] {
+            let cause = serde_json::json!({"reason": "", "message": "", "field": field});
+            let status =
+                serde_json::json!({"code": code, "message": message, "details": {"causes": [cause]}});
+            let error = kube::Error::Api(serde_json::from_value(status).unwrap());
+            assert_eq!(matches!(failure(error), Failure::Gone), is_gone, "{message}");
+        }
+    }
 }

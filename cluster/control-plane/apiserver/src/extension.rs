@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use registry::authorization::Authorizer;
 use registry::pipeline::{WriteRecorder, Writer};
+use registry::webhook::SkippedWebhooks;
 
 use crate::eviction::EvictionHandler;
 use crate::in_process::ApiService;
@@ -39,7 +40,28 @@ pub struct Extensions {
     pub kept_fields: Vec<fn(&Resource, &Value, &mut Value)>,
     pub recorder: Option<Arc<dyn WriteRecorder>>,
     pub evictions: Option<Arc<dyn EvictionHandler>>,
+    pub isolation: Option<Isolation>,
     views: Vec<(View, ViewHandler)>,
+}
+
+/// Settings of a server that is the copy of another cluster. It calls no webhooks, and APIServices with a backend have no effect.
+#[derive(Clone)]
+pub struct Isolation {
+    /// Response of `/version`, instead of this server's.
+    pub version: Option<Value>,
+    pub skipped_webhooks: SkippedWebhooks,
+    /// Gets each request, before its client gets the response.
+    pub observer: Arc<dyn Fn(&Exchange<'_>) + Send + Sync>,
+}
+
+/// A request with its outcome.
+pub struct Exchange<'a> {
+    pub info: &'a RequestInfo,
+    /// The client has a connection, unlike the controllers and the scheduler.
+    pub is_remote: bool,
+    /// Body of the request. Protobuf is converted to JSON.
+    pub body: &'a [u8],
+    pub error: Option<&'a Status>,
 }
 
 type ViewHandler = Arc<dyn for<'a> Fn(ViewRequest<'a>) -> BoxFuture<'a, Result<Value, Status>> + Send + Sync>;

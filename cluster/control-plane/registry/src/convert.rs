@@ -94,13 +94,8 @@ pub async fn convert(
     if others.is_empty() {
         return Ok(objects);
     }
-    match &family.webhook {
-        None => {
-            for i in &others {
-                objects[*i]["apiVersion"] = wanted.into();
-            }
-        }
-        Some(config) => {
+    match (&family.webhook, &webhooks.skipped) {
+        (Some(config), None) => {
             let originals: Vec<Value> = others.iter().map(|i| objects[*i].clone()).collect();
             let mut converted = Vec::with_capacity(originals.len());
             for batch in batches(&originals, MAX_REVIEW_BYTES) {
@@ -108,6 +103,14 @@ pub async fn convert(
             }
             for (i, object) in others.iter().zip(converted) {
                 objects[*i] = object;
+            }
+        }
+        (config, skipped) => {
+            if let (Some(_), Some(skipped)) = (config, skipped) {
+                skipped(format!("conversion webhook of {}", conversion::gvk(&objects[others[0]])));
+            }
+            for i in &others {
+                objects[*i]["apiVersion"] = wanted.into();
             }
         }
     }

@@ -51,7 +51,7 @@ pub use election::elector::{Elector, ElectorConfig, FailedHolder, Leadership, ru
 pub use election::epoch_client::with_epoch;
 pub use names::url_encode;
 pub use object::{Cacheable, ObjectKey};
-pub use queue::{Queue, QueueMetrics};
+pub use queue::{Queue, QueueMetrics, controllers_have_work, end_delays_of_controllers};
 pub use recorder::{EventType, Recorder, reference_to};
 pub use requests::{Requests, error_message, has_cause};
 pub use resource_api::Api;

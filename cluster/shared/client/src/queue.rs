@@ -6,7 +6,7 @@ use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     hash::Hash,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::{sync::Notify, time::Instant};
@@ -16,6 +16,40 @@ const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(5), Duration::from
 
 /// Number of due keys from which [`Queue::add_to_backlog`] lets later keys go first.
 const SHORT_QUEUE: usize = 32;
+
+/// The queues with metrics, which are those of the controllers.
+static NAMED: Mutex<Vec<Weak<dyn AnyQueue>>> = Mutex::new(Vec::new());
+
+/// A queue with any type of keys.
+trait AnyQueue: Send + Sync {
+    fn has_work(&self) -> bool;
+    fn end_delays(self: Arc<Self>);
+}
+
+impl<K: Clone + Eq + Hash + Ord + Send + 'static> AnyQueue for Shared<K> {
+    fn has_work(&self) -> bool {
+        let state = self.state.lock();
+        !state.closed && (state.len() > 0 || !state.working.is_empty())
+    }
+
+    fn end_delays(self: Arc<Self>) {
+        Queue { shared: self }.add_delayed();
+    }
+}
+
+fn named_queues() -> Vec<Arc<dyn AnyQueue>> {
+    NAMED.lock().iter().filter_map(Weak::upgrade).collect()
+}
+
+/// Returns whether any controller of this process has a key that is due or being processed.
+pub fn controllers_have_work() -> bool {
+    named_queues().iter().any(|queue| queue.has_work())
+}
+
+/// Makes all retries and other delayed keys of this process's controllers due.
+pub fn end_delays_of_controllers() {
+    named_queues().into_iter().for_each(AnyQueue::end_delays);
+}
 
 /// The `workqueue_*` metrics of Kubernetes, shared by all queues of a process.
 #[derive(Clone)]
@@ -153,7 +187,11 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
 
     /// Returns a queue whose depth, latency and retries are reported under `name`.
     pub fn named(name: &'static str, metrics: &QueueMetrics) -> Self {
-        Self::build(Some((name, metrics.clone())))
+        let queue = Self::build(Some((name, metrics.clone())));
+        let mut named = NAMED.lock();
+        named.retain(|other| other.strong_count() > 0);
+        named.push(Arc::downgrade(&queue.shared) as _);
+        queue
     }
 
     fn build(metrics: Option<(&'static str, QueueMetrics)>) -> Self {

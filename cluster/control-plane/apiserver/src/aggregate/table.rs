@@ -34,6 +34,8 @@ pub(crate) struct Aggregator {
     pub(super) backend_check: Duration,
     /// See [`Config::backend_refresh`].
     pub(super) backend_refresh: Duration,
+    /// See [`crate::Isolation`].
+    is_isolated: bool,
     /// Counts proxied long-running requests.
     pub(super) request_metrics: Arc<crate::metrics::Metrics>,
     /// Ends proxied responses.
@@ -78,6 +80,7 @@ impl Aggregator {
             pki: cfg.pki.clone(),
             backend_check: cfg.backend_check,
             backend_refresh: cfg.backend_refresh,
+            is_isolated: cfg.extensions.isolation.is_some(),
             request_metrics,
             stop,
             metrics: Metrics::new(&cfg.registry)?,
@@ -123,6 +126,9 @@ impl Aggregator {
         let service = Arc::new(ApiService::from_object(&value));
         let known = table.backends.get(&service.group).and_then(|v| v.get(&service.version)).cloned();
         table.remove(&service.name);
+        if self.is_isolated && service.remote.is_some() {
+            return;
+        }
         self.metrics.available(&service.name, service.available);
         let ours = service.group.is_empty() || service.group == OWN_GROUP;
         if let Some(address) = service.remote.as_ref().filter(|_| !ours) {

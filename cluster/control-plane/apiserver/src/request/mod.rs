@@ -88,7 +88,7 @@ pub(crate) struct StageResults {
     pub impersonation_constraint: OnceLock<String>,
     /// Set if the server ended the request to protect itself.
     pub terminated: AtomicBool,
-    /// Set if the audit log needs the request body.
+    /// Set if the audit log or an observer needs the request body.
     pub keeps_body: AtomicBool,
     /// The body as JSON, if it is kept.
     pub body: OnceLock<bytes::Bytes>,

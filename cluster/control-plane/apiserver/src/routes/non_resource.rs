@@ -61,7 +61,7 @@ const ROUTES: &[(&str, &str, Handler)] = &[
     ("get", "/metrics/targets", |r, p| Box::pin(meta::targets(&r.writer.store, &p.request))),
     ("get", "/statusz", |r, p| done(meta::statusz(&r.cfg.release, r.started, &p.request, &fixed_paths()))),
     ("get", "/flagz", |r, p| done(meta::flagz(&r.cfg.options, &p.request))),
-    ("get", "/version", |r, p| done(meta::version(&r.cfg.release, &p.request))),
+    ("get", "/version", |r, p| done(meta::version(&r.cfg, &p.request))),
     ("get", "/api", |r, p| done(meta::core_versions(&r.writer.served, &r.cfg.advertise, &p.request))),
     ("get", "/apis", |r, p| done(meta::groups(&r.aggregation, &p.request))),
     ("get", "/api/{version}", |r, p| {

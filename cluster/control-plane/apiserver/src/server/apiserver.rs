@@ -84,6 +84,12 @@ impl Apiserver {
         service_for(&self.server.stages, User::new(user, groups))
     }
 
+    /// Returns the stored objects, for a reader that needs all changes in their order.
+    #[must_use]
+    pub fn storage(&self) -> Arc<registry::storage::Store> {
+        self.server.stages.routes.writer.store.clone()
+    }
+
     /// Returns this server's table of heartbeats for Leases.
     #[must_use]
     pub fn renewals(&self) -> &registry::storage::Renewals {

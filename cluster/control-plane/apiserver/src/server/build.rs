@@ -78,6 +78,7 @@ pub(super) fn server(
         audit: audit.map(Arc::new),
         durations,
         heavy: offload::heavy_poll_permits(),
+        isolation: cfg.extensions.isolation.clone(),
     };
     Ok((stages, tasks))
 }
@@ -140,7 +141,8 @@ impl Builder<'_> {
     ) -> Result<Arc<Writer>, StartError> {
         let cfg = self.cfg;
         let served = Arc::new(ServedCell::new(cfg.runtime_config.clone()));
-        let webhooks = Arc::new(Webhooks::new(store.clone(), agents.clone()));
+        let skipped = cfg.extensions.isolation.as_ref().map(|isolation| isolation.skipped_webhooks.clone());
+        let webhooks = Arc::new(Webhooks::new(store.clone(), agents.clone(), skipped));
         let handles = Handles {
             enabled: cfg.admission.enabled.clone(),
             store: store.clone(),

@@ -15,6 +15,7 @@ use registry::served::ServedCell;
 use tokio::sync::Semaphore;
 
 use crate::audit::{Audit, Audited};
+use crate::extension::{Exchange, Isolation};
 use crate::in_process::ApiService;
 use crate::metrics::{self, Outcome, RequestLabels};
 use crate::peers::heartbeats;
@@ -46,6 +47,7 @@ pub(super) struct RequestStages {
     pub durations: Stages,
     /// See [`registry::request::offload`].
     pub heavy: Arc<Semaphore>,
+    pub isolation: Option<Isolation>,
 }
 
 /// Returns an in-process client with this identity.
@@ -96,6 +98,8 @@ pub(super) async fn handle(
     let encodings = header(ACCEPT_ENCODING);
     let audit_id = audit::audit_id(&parts.headers);
     let context = new_context(&parts, &info, &query, &peer);
+    let is_remote = peer.address.is_some();
+    let keeps_body = stages.isolation.is_some().into();
     let request = Request {
         method: parts.method,
         authority: parts.uri.authority().cloned(),
@@ -106,7 +110,7 @@ pub(super) async fn handle(
         peer,
         upgrade: parking_lot::Mutex::new(upgrade),
         permit: parking_lot::Mutex::default(),
-        stage_results: Arc::new(StageResults { context, ..StageResults::default() }),
+        stage_results: Arc::new(StageResults { context, keeps_body, ..StageResults::default() }),
     };
     let pretty = request.pretty();
     let stage_results = request.stage_results.clone();
@@ -116,6 +120,10 @@ pub(super) async fn handle(
     let caught = base::panics::catch_future(run_with_timeout(&stages, &audited, request)).await;
     let panicked = caught.as_ref().err().map(|panic| audit::panic_message(&**panic));
     let outcome = caught.unwrap_or_else(|_| Err(Status::internal(PANIC_MESSAGE)));
+    if let Some(isolation) = &stages.isolation {
+        let body = stage_results.body.get().map_or(&[][..], |body| body);
+        (isolation.observer)(&Exchange { info: &record, is_remote, body, error: outcome.as_ref().err() });
+    }
     let mut reply = match outcome {
         Ok(reply) => reply,
         Err(status) => {

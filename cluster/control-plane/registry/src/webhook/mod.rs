@@ -75,15 +75,20 @@ fn status_message(code: u16, text: &str) -> String {
     }
 }
 
+/// Gets the description of each webhook that is not called, such as `mutating webhook NAME`.
+pub type SkippedWebhooks = Arc<dyn Fn(String) + Send + Sync>;
+
 /// Calls webhooks.
 pub struct Webhooks {
     clients: Clients,
     breakers: Breakers,
+    /// If it is set, no webhook is called: admission allows the request, and a conversion only changes `apiVersion`.
+    pub(crate) skipped: Option<SkippedWebhooks>,
 }
 
 impl Webhooks {
-    pub fn new(store: Arc<Store>, dialer: Arc<dyn Dialer>) -> Self {
-        Self { clients: Clients::new(store, dialer), breakers: Breakers::default() }
+    pub fn new(store: Arc<Store>, dialer: Arc<dyn Dialer>, skipped: Option<SkippedWebhooks>) -> Self {
+        Self { clients: Clients::new(store, dialer), breakers: Breakers::default(), skipped }
     }
 
     /// Posts `body` (JSON) to the server of a `clientConfig` and returns the response, all within `limit`.

@@ -72,6 +72,11 @@ impl Config {
         Config::from_file(base::config_file::read(text)?).map_err(ConfigError::Invalid)
     }
 
+    /// Limits the backoff of pods to its first step.
+    pub fn with_constant_backoff(self) -> Config {
+        Config { backoff: (self.backoff.0, self.backoff.0), ..self }
+    }
+
     pub fn has_extenders(&self) -> bool {
         !self.extenders.is_empty()
     }

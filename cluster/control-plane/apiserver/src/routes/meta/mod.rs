@@ -45,8 +45,9 @@ pub(crate) fn root(aggregation: &Aggregation, request: &Request, paths: &[&str])
 }
 
 /// Serves `/version`.
-pub(crate) fn version(release: &str, request: &Request) -> Result<Reply, Status> {
-    let version = json!(Version::new(release));
+pub(crate) fn version(cfg: &crate::config::Config, request: &Request) -> Result<Reply, Status> {
+    let of_original = cfg.extensions.isolation.as_ref().and_then(|isolation| isolation.version.clone());
+    let version = of_original.unwrap_or_else(|| json!(Version::new(&cfg.release)));
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &version, request.pretty()))
 }
 

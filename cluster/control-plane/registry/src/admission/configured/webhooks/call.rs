@@ -65,6 +65,11 @@ pub(super) async fn call(
     object: Option<&Value>,
     old: Option<&Value>,
 ) -> Result<Decision, Failure> {
+    if let Some(skipped) = &attributes.handles.webhooks.skipped {
+        let sort = if mutating { "mutating" } else { "validating" };
+        skipped(format!("{sort} webhook {}", matched.hook.name));
+        return Ok(Decision { allowed: true, ..Decision::default() });
+    }
     let user = attributes.write.user;
     let first = call_as(user.presented(), attributes, matched, mutating, (object, old)).await;
     let (Err(Failure::Denied(_)), Some(account)) = (&first, &user.controller) else { return first };

@@ -6,7 +6,9 @@ use anyhow::Result;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::{admin, check, config, console, envtest, image, logs, node, reset, status, upgrade};
+use crate::commands::{
+    admin, check, config, console, envtest, image, logs, node, rehearse, reset, status, upgrade,
+};
 use crate::daemons::{agent, gateway, server, with_agent};
 use crate::support::config::foreign_options;
 use crate::support::logging::LogOptions;
@@ -24,6 +26,12 @@ the other commands use. A command that stops or destroys needs one of the option
 const STATUS_AND_LOCAL_STATUS: &str =
     "Without options, `trireme status` shows the server, the node and all local clusters of this machine, and
 `trireme local status` only the current local cluster.";
+const REHEARSALS: &str = "Examples:
+  trireme rehearse -- helm upgrade shop ./chart
+  trireme rehearse --from nightly.backup -- kubectl drain node-2 --ignore-daemonsets
+
+The exit status is 3 for a finding of --fail-on, else 4 if the command fails or is stopped. This is no sandbox: a script that finds
+credentials by itself can reach a real cluster.";
 const OWN_NAME: &str =
     "Here, --name is the name of this server or node. In other commands it selects a local cluster.";
 
@@ -35,7 +43,7 @@ pub struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    pub log: LogOptions,
+    log: LogOptions,
 }
 
 #[derive(Subcommand, Debug)]
@@ -81,6 +89,9 @@ enum Command {
     Console(console::Options),
     /// Explain what holds up a pod, workload, Service, claim, node or namespace, what decides a connection, or what a drain would do.
     Why(why::command::Options<admin::connect::Target>),
+    /// Run a command against a private copy of any cluster, and report what it would do. The cluster is only read.
+    #[command(after_help = REHEARSALS)]
+    Rehearse(Box<rehearse::Options>),
     /// List the changes of an object with their users and diffs, or the deleted objects.
     History(undo::command::list::Options<admin::connect::Target>),
     /// Take back a change of an object, or restore a deleted object or namespace.
@@ -197,6 +208,12 @@ impl Arguments {
         )
     }
 
+    /// Returns the options of the log. That of a rehearsal's server would mix with the output of its command.
+    pub fn log(&self) -> LogOptions {
+        let is_rehearsal = matches!(self.command, Command::Rehearse(_));
+        if is_rehearsal { self.log.clone().with_default_level("off") } else { self.log.clone() }
+    }
+
     /// Runs the command.
     pub fn run(self) -> Result<()> {
         match self.command {
@@ -221,6 +238,7 @@ impl Arguments {
             Command::Status(options) => status::run(&options),
             Command::Console(options) => console::run(&options),
             Command::Why(options) => why::command::run(&options),
+            Command::Rehearse(options) => rehearse::run(*options),
             Command::History(options) => undo::command::list::run(&options),
             Command::Undo(options) => undo::command::undo::run(&options),
             Command::Volume(action) => volumes::command::run(action),

@@ -58,7 +58,7 @@ fn run() -> Result<()> {
     if arguments.is_daemon() {
         disable_huge_pages();
     }
-    arguments.log.start();
+    arguments.log().start();
     if arguments.is_daemon() {
         host::process::inherited::raise_limits();
     }

@@ -8,6 +8,7 @@ pub mod envtest;
 pub mod image;
 pub mod logs;
 pub mod node;
+pub mod rehearse;
 pub mod reset;
 pub mod status;
 pub mod upgrade;

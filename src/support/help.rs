@@ -5,7 +5,7 @@ use std::fmt::Write;
 /// Headings, and the names of their commands.
 const GROUPS: [(&str, &str); 5] = [
     ("For developers, with a cluster on this machine", "local image envtest"),
-    ("For users of any cluster", "console why logs history undo volume"),
+    ("For users of any cluster", "console why rehearse logs history undo volume"),
     (
         "For administrators of real clusters and their machines",
         "status check config admin node upgrade reset",

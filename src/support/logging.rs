@@ -49,6 +49,10 @@ impl LogOptions {
         Self { log_level, log_format: is_json.then_some(Format::Json) }
     }
 
+    pub fn with_default_level(self, level: &str) -> Self {
+        Self { log_level: self.log_level.or(Some(level.to_owned())), ..self }
+    }
+
     /// Starts the log.
     pub fn start(&self) {
         let filter = filter(self.log_level.as_deref().unwrap_or_default());

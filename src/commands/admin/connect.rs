@@ -46,6 +46,18 @@ impl Target {
         Self { kubeconfig, context, ..Self::default() }
     }
 
+    /// Lets the current context of `~/.kube/config` go before the clusters of this machine, as in kubectl.
+    pub fn preferring_current_context(self) -> Self {
+        let is_selected =
+            self.kubeconfig.is_some() || self.context_name().is_some() || self.data_dir.is_some();
+        if is_selected || std::env::var_os("KUBECONFIG").is_some_and(|files| !files.is_empty()) {
+            return self;
+        }
+        let has_context =
+            |file: &PathBuf| Merged::read(vec![file.clone()], None).is_ok_and(|merged| merged.has_context());
+        Self { kubeconfig: Some(kubeconfig_of_user()).filter(has_context), ..self }
+    }
+
     /// Returns a client of the cluster. Must be called within a tokio runtime.
     pub fn client(&self) -> Result<kube::Client> {
         Ok(client::connect(self.endpoints()?)?)
@@ -170,7 +182,7 @@ impl Target {
         let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
         let listed: Vec<_> =
             std::env::split_paths(&variable).filter(|path| !path.as_os_str().is_empty()).collect();
-        let of_user = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
+        let of_user = kubeconfig_of_user();
         match &self.kubeconfig {
             Some(path) => vec![path.clone()],
             None if !listed.is_empty() => listed,
@@ -202,6 +214,10 @@ impl terminal::connection::Connection for Target {
     ) -> Result<Option<&'a str>> {
         Target::list_namespace(self, flag, wants_all, omitted)
     }
+}
+
+fn kubeconfig_of_user() -> PathBuf {
+    PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config")
 }
 
 /// Returns whether the local cluster in `dir` is stopped. The processes of root's cluster, or of one in a container, cannot be

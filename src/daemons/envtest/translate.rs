@@ -68,7 +68,7 @@ pub(super) struct Translated {
 /// Translates the flags. Returns an error that names a flag if Trireme cannot honour it.
 pub(super) fn translate(mut flags: Flags, mode: &Mode) -> Result<Translated> {
     flags.take_list("feature-gates").iter().try_for_each(|entry| feature_gates::check(entry))?;
-    let standalone = Standalone { simulated_nodes: mode.simulated_nodes };
+    let standalone = Standalone { simulated_nodes: mode.simulated_nodes, copy: None };
     let mut arguments: Vec<String> = DEFAULTS.split(' ').map(str::to_owned).collect();
     arguments.push(format!("--controllers={}", mode.controllers));
     arguments.push(runtime_config(&mut flags));

@@ -271,7 +271,10 @@ async fn run_until_stopped(serving: &Serving<'_>, components: &mut Components) -
     }
     // Not earlier: the RBAC objects of these components are created before the API is ready.
     components.running = start_components(serving, &components.stop);
-    notify::ready(&settings.name);
+    match settings.copy() {
+        Some(copy) => copy.set_ready(api),
+        None => notify::ready(&settings.name),
+    }
     serving.ready.cancel();
     tracing::info!(name = settings.name, "ready");
     let client = client::in_process(api.in_process("system:apiserver", &["system:masters"]));

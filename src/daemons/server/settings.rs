@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -40,7 +41,7 @@ pub struct Settings {
     pub token: Option<Secret>,
     pub with_agent: bool,
     pub(super) switches: Switches,
-    /// Set if the server replaces kube-apiserver in a test.
+    /// Set if the server replaces kube-apiserver in a test or a rehearsal.
     pub standalone: Option<Standalone>,
     pub verify_kubelet_certificates: bool,
     pub agent_config: Option<PathBuf>,
@@ -75,6 +76,8 @@ pub struct Settings {
 pub struct Standalone {
     /// Number of simulated nodes; `None` disables the simulation.
     pub simulated_nodes: Option<u8>,
+    /// Set if the server is the copy of a rehearsal.
+    pub copy: Option<Arc<rehearse::CopyServer>>,
 }
 
 impl Settings {
@@ -159,6 +162,10 @@ impl Settings {
                 .clone()
                 .or(file.encryption_provider_config),
         })
+    }
+
+    pub(super) fn copy(&self) -> Option<&rehearse::CopyServer> {
+        self.standalone.as_ref()?.copy.as_deref()
     }
 
     /// Returns the URLs of this server's API: the advertised address, and the loopback address if the API listens on

@@ -30,6 +30,14 @@ pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
     Reader::open(content, key).await.with_context(|| backup.to_owned())
 }
 
+/// Returns the encryption keys of a backup. A snapshot has none, so its encrypted objects cannot be read.
+pub fn vault_of(reader: &Reader) -> Result<Arc<Vault>> {
+    match &reader.header {
+        Some(header) => open_vault(&header.pki, header.encryption_provider_config.as_ref()),
+        None => open_vault(&BTreeMap::new(), None),
+    }
+}
+
 /// Loads encryption keys from the files of a directory `pki`, and the text of `--encryption-provider-config`.
 pub fn open_vault(pki: &BTreeMap<String, String>, text: Option<&String>) -> Result<Arc<Vault>> {
     // The vault reads files. They are removed when this function returns.

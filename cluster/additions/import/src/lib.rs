@@ -31,7 +31,7 @@ mod sqlite;
 pub use self::decrypt::OldKeys;
 pub use self::export::{Exported, export, is_object_key};
 pub use self::networks::Networks;
-pub use self::objects::{Imported, convert};
+pub use self::objects::{Imported, convert, convert_for_copy, decode_readable};
 pub use self::report::Report;
 pub use self::row::{Row, Rows};
 
@@ -50,9 +50,7 @@ use store::files::offline::{self, ImportedObject};
 /// The file is truncated, damaged, or of another kind.
 pub fn read(path: &Path) -> Result<Rows> {
     let file = File::open(path)?;
-    let mut start = [0; 32];
-    // A shorter file has neither format.
-    drop(file.read_exact_at(&mut start, 0));
+    let start = first_bytes(&file);
     if sqlite::is_sqlite(&start) {
         return kine::read(file, path);
     }
@@ -63,6 +61,19 @@ pub fn read(path: &Path) -> Result<Rows> {
         "it is neither a database of etcd nor one of SQLite. Give a file of `etcdctl snapshot save`, `member/snap/db` of \
          etcd, or `state.db` of k3s"
     )
+}
+
+/// Returns whether a file begins like a database of etcd or k3s.
+pub fn is_database(path: &Path) -> bool {
+    let start = path.is_file().then(|| File::open(path).ok()).flatten().map(|file| first_bytes(&file));
+    start.is_some_and(|start| sqlite::is_sqlite(&start) || bbolt::is_bbolt(&start))
+}
+
+fn first_bytes(file: &File) -> [u8; 32] {
+    let mut start = [0; 32];
+    // A shorter file has neither format.
+    drop(file.read_exact_at(&mut start, 0));
+    start
 }
 
 /// Encrypts the Secrets and creates the store of the new cluster's first member, `id`. `pki` is the directory with the keys

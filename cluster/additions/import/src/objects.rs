@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use api::json::{Value, json};
+use api::json::{Value, json, set, text};
 use api::writes::conversion;
 use api::writes::steps::{default, prepare_create};
 use api::{Ctx, Resource, ResourceSet, Status, User, protobuf};
@@ -58,12 +58,58 @@ pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
     let Rows { rows, revision: newest_revision, verified } = rows;
     let mut report = Report::default();
     let (found, ranges) = decode_all(rows, keys, &mut report)?;
-    let facts = Facts::of(&found, &ranges);
+    let imported = convert_all(found, &ranges, newest_revision, report, |object| excluded(object, now))?;
+    Ok(Imported { verified, ..imported })
+}
+
+/// Decodes all rows. Also returns the keys of the values that cannot be decrypted or decoded.
+pub fn decode_readable(rows: Rows, keys: &OldKeys) -> (Vec<Value>, Vec<String>) {
+    let (mut objects, mut unreadable) = (Vec::new(), Vec::new());
+    for Row { key, value, revision, .. } in
+        rows.rows.into_iter().filter(|row| excluded_key(&row.key).is_none())
+    {
+        match keys.decrypt(&key, value).ok().and_then(|value| decode(&value).ok()) {
+            Some(mut object) => {
+                set(&mut object, "metadata.resourceVersion", revision.to_string());
+                objects.push(object);
+            }
+            None => unreadable.push(key),
+        }
+    }
+    (objects, unreadable)
+}
+
+/// Converts objects for a copy of their cluster. Unlike an import, it keeps mirror pods and old Events.
+///
+/// # Errors
+/// The range of Services is invalid.
+pub fn convert_for_copy(objects: Vec<Value>) -> Result<Imported> {
+    let with_revision = |object: Value| {
+        let revision = text(&object, "metadata.resourceVersion").parse().unwrap_or(1);
+        let key = format!("{} {}", text(&object, "kind"), api::meta::name(&object));
+        Found { object, key, revision, create_revision: revision }
+    };
+    let found: Vec<Found> = objects.into_iter().map(with_revision).collect();
+    let newest_revision = found.iter().map(|found| found.revision).max().unwrap_or(1);
+    let is_excluded =
+        |object: &Value| if object["kind"] == "Pod" { None } else { excluded(object, Timestamp::UNIX_EPOCH) };
+    convert_all(found, &[], newest_revision, Report::default(), is_excluded)
+}
+
+/// `excluded` returns the reason for leaving an object out.
+fn convert_all(
+    found: Vec<Found>,
+    ranges: &[String],
+    newest_revision: u64,
+    mut report: Report,
+    excluded: impl Fn(&Value) -> Option<&'static str>,
+) -> Result<Imported> {
+    let facts = Facts::of(&found, ranges);
     let mut converter = Converter::new(&found);
     let mut objects = Vec::with_capacity(found.len());
     for Found { object, key, revision, create_revision } in found {
         let kind = object["kind"].as_str().unwrap_or_default().to_owned();
-        if let Some(reason) = excluded(&object, now) {
+        if let Some(reason) = excluded(&object) {
             report.leave_out(&kind, reason);
             continue;
         }
@@ -86,7 +132,7 @@ pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
     let new = |put| ImportedObject { put, revision: newest_revision, create_revision: newest_revision };
     objects.extend(missing.into_iter().map(new));
     let Facts { networks, newest_ms } = facts;
-    Ok(Imported { objects, revision: newest_revision, verified, report, networks, newest_ms })
+    Ok(Imported { objects, revision: newest_revision, verified: false, report, networks, newest_ms })
 }
 
 /// Decodes all values. Also returns the ranges from which kube-apiserver allocates the addresses of Services.

@@ -41,6 +41,11 @@ impl Report {
         }
     }
 
+    /// Returns the key and the reason of each object that cannot be read.
+    pub fn unreadable_objects(&self) -> &[(String, String)] {
+        &self.unreadable
+    }
+
     pub fn unreadable(&mut self, key: &str, reason: impl Display) {
         self.unreadable.push((key.to_owned(), reason.to_string()));
     }

@@ -3,6 +3,6 @@
 //! Every Node with the annotation `trireme.io/simulated` is simulated, so tests can add their own. `status` decides what is reported.
 
 mod nodes;
-mod status;
+pub mod status;
 
 pub use nodes::run;

@@ -153,7 +153,8 @@ impl Simulation {
         let Some(node) = node_name(&pod).and_then(|name| self.simulated_node(name)) else { return Ok(()) };
         let api = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
         let neighbours = self.pods.by_index(BY_NODE, &node.name_any());
-        if let Some(status) = crate::status::of_pod(&pod, &node, &neighbours, Timestamp::now()) {
+        let allocate = || Some(vec![crate::status::free_address(&node, &neighbours)?]);
+        if let Some(status) = crate::status::of_pod(&pod, &node, allocate, Timestamp::now()) {
             let patch = Patch::Strategic(
                 json!({"metadata": {"resourceVersion": pod.resource_version()}, "status": status}),
             );

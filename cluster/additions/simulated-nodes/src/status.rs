@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Node, Pod};
 use serde_json::{Value, json};
 
 /// Returns a node that is large enough for most tests. Its address is from the range for benchmarks (RFC 2544).
-pub fn new_node(number: u8, annotation: &str) -> Value {
+pub(crate) fn new_node(number: u8, annotation: &str) -> Value {
     let name = format!("node-{number}");
     json!({
         "apiVersion": "v1", "kind": "Node",
@@ -42,8 +42,14 @@ pub fn of_node(node: &Node, release: &str, now: Timestamp) -> Option<Value> {
     )
 }
 
-/// Returns the change of a pod's status. Pods run until they are deleted, or until a test writes another phase.
-pub fn of_pod(pod: &Pod, node: &Node, neighbours: &[Arc<Pod>], now: Timestamp) -> Option<Value> {
+/// Returns the change of a pod's status. Pods run until they are deleted, or until a test writes another phase. `allocate` returns
+/// the addresses for a pod that starts.
+pub fn of_pod(
+    pod: &Pod,
+    node: &Node,
+    allocate: impl FnOnce() -> Option<Vec<String>>,
+    now: Timestamp,
+) -> Option<Value> {
     let spec = pod.spec.as_ref()?;
     let current = pod.status.clone().unwrap_or_default();
     let is_true = |kind: &str| {
@@ -70,8 +76,7 @@ pub fn of_pod(pod: &Pod, node: &Node, neighbours: &[Arc<Pod>], now: Timestamp) -
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let host =
         addresses.filter(|found| found.type_ == "InternalIP").map(|found| found.address.clone()).next();
-    let address =
-        if spec.host_network == Some(true) { host.clone() } else { Some(free_address(node, neighbours)?) };
+    let addresses = if spec.host_network == Some(true) { Vec::from_iter(host.clone()) } else { allocate()? };
     let started = ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"]
         .map(|kind| condition(kind, true));
     let conditions = [&started[..], &[condition("Ready", are_gates_open)]].concat();
@@ -80,16 +85,17 @@ pub fn of_pod(pod: &Pod, node: &Node, neighbours: &[Arc<Pod>], now: Timestamp) -
         .iter()
         .flatten()
         .map(|one| container(one, one.restart_policy.as_deref() == Some("Always"), now));
-    let list = |address: &Option<String>| address.as_ref().map(|ip| json!([{"ip": ip}]));
+    let list = |addresses: &[String]| Value::from_iter(addresses.iter().map(|ip| json!({"ip": ip})));
     Some(json!({
         "phase": "Running", "startTime": seconds(now), "conditions": conditions,
-        "hostIP": host, "hostIPs": list(&host), "podIP": address, "podIPs": list(&address),
+        "hostIP": host, "hostIPs": list(host.as_slice()), "podIP": addresses.first(), "podIPs": list(&addresses),
         "initContainerStatuses": init.collect::<Value>(),
         "containerStatuses": spec.containers.iter().map(|one| container(one, true, now)).collect::<Value>(),
     }))
 }
 
-fn container(container: &Container, is_running: bool, now: Timestamp) -> Value {
+/// Returns the status of a container that runs or has completed.
+pub fn container(container: &Container, is_running: bool, now: Timestamp) -> Value {
     let state = match is_running {
         true => json!({"running": {"startedAt": seconds(now)}}),
         false => {
@@ -103,7 +109,7 @@ fn container(container: &Container, is_running: bool, now: Timestamp) -> Value {
 }
 
 /// Returns an unused address of the node's range; `None` until the node has a range with one.
-fn free_address(node: &Node, neighbours: &[Arc<Pod>]) -> Option<String> {
+pub(crate) fn free_address(node: &Node, neighbours: &[Arc<Pod>]) -> Option<String> {
     let range: ipnet::IpNet = node.spec.as_ref()?.pod_cidr.as_ref()?.parse().ok()?;
     let running = neighbours
         .iter()

@@ -14,11 +14,7 @@ pub(super) async fn read_namespace(
     namespace: &str,
 ) -> Result<Deleted> {
     let reader = backup::offline::open(path, key_file).await?;
-    let vault = match &reader.header {
-        Some(header) => backup::offline::open_vault(&header.pki, header.encryption_provider_config.as_ref())?,
-        // A snapshot has no keys: its encrypted objects cannot be read.
-        None => backup::offline::open_vault(&Default::default(), None)?,
-    };
+    let vault = backup::offline::vault_of(&reader)?;
     let saved_at = reader.header.as_ref().map(|header| header.created_at);
     let view = View::from_snapshot(
         backup::offline::read_snapshot(reader, path, store::files::offline::read).await?,

@@ -1,0 +1,76 @@
+//! Puts the report together.
+
+use std::collections::BTreeSet;
+
+use api::well_known::{ROOT_CA_CONFIG_MAP, SYSTEM_NAMESPACE};
+
+use crate::changes::{Changes, Effect};
+use crate::copy::ClusterCopy;
+use crate::findings::{effects, find, remove_earlier, unknown};
+use crate::objects::{self, Name, PODS, is_active, is_ready};
+use crate::report::{BeforeCommand, Notes, Report};
+use crate::rest::Ending;
+
+/// Returns the report for the changes before the command, and for those that it has caused.
+pub fn evaluate(
+    original: String,
+    copy: &ClusterCopy,
+    [earlier, mut changes]: [Changes; 2],
+    ending: &Ending,
+) -> Report {
+    remove_earlier(&mut changes, &earlier);
+    let mut unknown = Notes::default();
+    unknown.extend(&copy.unread.notes);
+    unknown::find(&changes, copy.is_trireme, &mut unknown);
+    let requests = copy.requests.lock();
+    requests.webhooks.iter().for_each(|webhook| {
+        unknown.add("These webhooks were not called, and might refuse or change objects", webhook)
+    });
+    for secret in requests.used_secrets.intersection(&copy.unread.values) {
+        unknown.add(
+            "The command got placeholders for the values of these Secrets (--secret-values reads them)",
+            secret,
+        );
+    }
+    let effects = effects(&changes);
+    let [created, changed, deleted] = [Effect::Created, Effect::Changed, Effect::Deleted]
+        .map(|effect| effects.get(&effect).map_or(0, Vec::len));
+    Report {
+        original,
+        exit_status: if let Ending::Exited(status) = ending { status.code() } else { None },
+        was_stopped: matches!(ending, Ending::Waits),
+        created,
+        changed,
+        deleted,
+        findings: find(&changes),
+        before_command: BeforeCommand { findings: find(&earlier), notes: describe_start(&earlier) },
+        unknown,
+    }
+}
+
+fn describe_start(earlier: &Changes) -> Notes {
+    let mut notes = Notes::default();
+    for (effect, names) in effects(earlier) {
+        let sentence = format!("{effect:?} by the copy itself");
+        names.iter().filter(|name| !is_of_control_plane(name)).for_each(|name| notes.add(&sentence, name));
+    }
+    let pods = earlier.after.range(PODS, None).map(|pod| objects::parse(&pod));
+    let unready = pods.filter(|pod| is_active(pod) && !is_ready(pod));
+    for workload in
+        BTreeSet::from_iter(unready.map(|pod| Name::from_object(&objects::workload_of(&earlier.after, &pod))))
+    {
+        notes.add("These have pods that are not ready", workload);
+    }
+    notes
+}
+
+/// Returns whether the copy writes an object because it has other keys, and perhaps another release, than the original.
+fn is_of_control_plane(Name { kind, namespace, name }: &Name) -> bool {
+    match kind.as_str() {
+        "ClusterRole" | "ClusterRoleBinding" | "PriorityClass" => true,
+        "Role" | "RoleBinding" | "ConfigMap" => {
+            name == ROOT_CA_CONFIG_MAP || [SYSTEM_NAMESPACE, "kube-public"].contains(&namespace.as_str())
+        }
+        _ => false,
+    }
+}

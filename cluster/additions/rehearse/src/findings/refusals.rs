@@ -1,0 +1,61 @@
+//! Writes that validation, admission, a quota or a disruption budget refuses.
+
+use api::json::{Value, int, text};
+
+use crate::changes::Changes;
+use crate::objects::{self, Name, owner_of, read, uid};
+use crate::requests::{Refusal, Target};
+
+pub fn find(changes: &Changes) -> Vec<(Name, String)> {
+    let describe = |(target, refusal): (&Target, &Refusal)| {
+        let object = object_of(changes, target, refusal);
+        let name = match text(&object, "kind") {
+            "" => Name::new(
+                &api::status::qualified(&target.resource, &target.group),
+                &target.namespace,
+                &target.name,
+            ),
+            _ => Name::from_object(&object),
+        };
+        let workload = [&changes.after, &changes.before]
+            .into_iter()
+            .find_map(|view| Some(objects::workload_of(view, &owner_of(view, &object)?)));
+        let Refusal { action, message, .. } = refusal;
+        match workload {
+            Some(workload) => (
+                Name::from_object(&workload),
+                format!("is refused the {action} of a {}: {message}", name.kind),
+            ),
+            None => (name, format!("is refused its {action}: {message}")),
+        }
+    };
+    changes.refused_to_command.iter().chain(&changes.refused_to_controllers).map(describe).collect()
+}
+
+/// Returns the object of a refused write, or null.
+fn object_of(changes: &Changes, target: &Target, refusal: &Refusal) -> Value {
+    if refusal.created.is_object() {
+        let mut created = refusal.created.clone();
+        api::json::set(&mut created, "metadata.namespace", target.namespace.as_str());
+        return created;
+    }
+    let group = if target.group.is_empty() { "core" } else { &target.group };
+    let parts = [group, &target.resource, &target.namespace, &target.name];
+    let key = String::from_iter(parts.iter().filter(|part| !part.is_empty()).map(|part| format!("/{part}")));
+    [&changes.after, &changes.before]
+        .into_iter()
+        .map(|view| read(view, &key))
+        .find(Value::is_object)
+        .unwrap_or_default()
+}
+
+/// Removes the refusals that a controller got before the command, too, unless the command has changed what it tries.
+pub fn remove_earlier(changes: &mut Changes, earlier: &Changes) {
+    let Changes { before, after, refused_to_controllers, .. } = changes;
+    refused_to_controllers.retain(|target, refusal| {
+        let [old, new] = [&*before, &*after].map(|view| owner_of(view, &refusal.created).unwrap_or_default());
+        let is_same =
+            uid(&old) == uid(&new) && int(&old, "metadata.generation") == int(&new, "metadata.generation");
+        !(is_same && earlier.refused_to_controllers.contains_key(target))
+    });
+}

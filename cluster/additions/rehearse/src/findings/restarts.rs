@@ -1,0 +1,103 @@
+//! Workloads whose pods are replaced or stopped, with the cause.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::json::{Value, get, int, text};
+use api::meta;
+use terminal::plural::counted;
+
+use super::template;
+use crate::changes::{Changes, Versions};
+use crate::objects::{
+    self, Name, PODS, WORKLOADS, containers, is_active, is_present, read, true_condition, uid,
+};
+
+/// Reasons of the condition `DisruptionTarget`, and their causes in a report.
+const DISRUPTIONS: [(&str, &str); 4] = [
+    ("EvictionByEvictionAPI", "evicted from"),
+    ("PreemptionByScheduler", "preempted on"),
+    ("DeletionByTaintManager", "evicted by a taint of"),
+    ("DeletionByPodGC", "deleted with the node"),
+];
+
+/// The pods that a workload loses.
+#[derive(Default)]
+struct Loss {
+    workload: Value,
+    pods: usize,
+    disruptions: BTreeSet<String>,
+}
+
+pub fn find(changes: &Changes) -> Vec<(Name, String)> {
+    let mut losses = BTreeMap::<Name, Loss>::new();
+    let mut found = Vec::new();
+    for pod in
+        changes.written(PODS).filter(|pod| is_active(&pod.old) && !text(&pod.old, "spec.nodeName").is_empty())
+    {
+        if pod.is_lost() {
+            let workload = objects::workload_of(&changes.before, &pod.old);
+            let loss =
+                losses.entry(Name::from_object(&workload)).or_insert(Loss { workload, ..Loss::default() });
+            loss.pods += 1;
+            loss.disruptions.extend(disruption(changes, &pod));
+        } else if images(&pod.old) != images(&pod.new) {
+            found.push((
+                Name::from_object(&pod.old),
+                format!("restarts a container: {}", template::differences(&pod.old, &pod.new)),
+            ));
+        }
+    }
+    found.extend(losses.into_iter().map(|(name, loss)| (name, describe(changes, &loss))));
+    found
+}
+
+fn images(pod: &Value) -> Vec<&str> {
+    containers(&pod["spec"]).map(|container| text(container, "image")).collect()
+}
+
+fn disruption(changes: &Changes, pod: &Versions<'_>) -> Option<String> {
+    let last = changes.states(pod.key).take_while(|state| uid(state) == uid(&pod.old)).last()?;
+    let reason = text(true_condition(&last, "DisruptionTarget")?, "reason");
+    let (_, cause) = DISRUPTIONS.iter().find(|(known, _)| *known == reason)?;
+    Some(format!("{cause} {}", text(&pod.old, "spec.nodeName")))
+}
+
+fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss) -> String {
+    let pods = counted(pods, "pod", "pods");
+    let disruptions = Vec::from_iter(disruptions.iter().map(String::as_str)).join(", ");
+    let Some([.., prefix]) = WORKLOADS.iter().find(|[_, kind, _]| old["kind"] == *kind) else {
+        let cause = if disruptions.is_empty() { "deleted" } else { &disruptions };
+        let end = if objects::controller_of(old).is_none() {
+            ", and has no controller that replaces it"
+        } else {
+            ""
+        };
+        return format!("is {cause}{end}");
+    };
+    let key = format!("{prefix}{}/{}", meta::namespace(old), meta::name(old));
+    let new = read(&changes.after, &key);
+    if !is_present(&new) {
+        return format!("stops {pods}: it is deleted");
+    }
+    let template_of = |workload: &Value| get(workload, "spec.template").clone();
+    // After a rollback, the last template equals the first.
+    let changed = [new.clone()]
+        .into_iter()
+        .chain(changes.states(&key))
+        .find(|state| template_of(state) != template_of(old));
+    let [old_replicas, new_replicas] =
+        [old, &new].map(|workload| int(workload, "spec.replicas").unwrap_or(0));
+    let scaling =
+        (new_replicas < old_replicas).then(|| format!("replicas: {old_replicas} -> {new_replicas}"));
+    let causes = [
+        (uid(&new) != uid(old)).then(|| "it is deleted and created again".to_owned()),
+        changed.map(|changed| template::differences(&template_of(old), &template_of(&changed))),
+        (!disruptions.is_empty()).then_some(disruptions),
+    ];
+    let causes = Vec::from_iter(causes.into_iter().flatten());
+    match scaling {
+        Some(scaling) if causes.is_empty() => format!("stops {pods}: {scaling}"),
+        None if causes.is_empty() => format!("loses {pods}: deleted"),
+        _ => format!("restarts {pods}: {}", Vec::from_iter(causes.into_iter().chain(scaling)).join("; ")),
+    }
+}

@@ -1,0 +1,31 @@
+//! `trireme rehearse`: runs a command against a private copy of any cluster, and reports what it would do.
+//!
+//! Invariants:
+//! - A rehearsal changes nothing outside of itself. The original gets only GET requests, and the kernel refuses every connection
+//!   that the copy tries to open. The copy has new keys, and its directory is removed, also if this process is killed.
+//! - The copy is at rest before the command starts. What it changes by itself is reported apart.
+//! - The result does not depend on the speed of the machine: simulated pods start only while the control plane is idle.
+//!
+//! Map, in the order of a rehearsal:
+//! - `command`: the options, and the steps
+//! - `original`: reads a cluster, a backup or a database
+//! - `process`: the user's command, the temporary directory, the ban on connections, and the state of the threads
+//! - `copy`: writes the store, and starts its server; `requests`: the refusals and webhooks that the server reports
+//! - `rest`: runs the copy until nothing changes, with `simulation` for nodes, provisioners and load balancers
+//! - `changes`: the record of such a run; `findings` searches it, `evaluation` makes the report, and `report` prints it
+//! - `objects`: keys, names and owners of objects
+
+mod changes;
+pub mod command;
+mod copy;
+mod evaluation;
+mod findings;
+mod objects;
+mod original;
+mod process;
+mod report;
+mod requests;
+mod rest;
+mod simulation;
+
+pub use copy::CopyServer;

@@ -1,0 +1,128 @@
+//! The objects of the original cluster: `live` lists them through its API, and `file` reads them from a backup or a database.
+//! `secrets` removes the values of Secrets.
+
+pub mod file;
+pub mod live;
+mod secrets;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use api::json::{Value, items_mut, json, text, texts};
+use api::meta;
+use ipnet::IpNet;
+
+use crate::objects::Name;
+use crate::report::Notes;
+
+/// API group that replaces that of an owner whose kind was not read. No server has it, so the garbage collector cannot find out
+/// that the owner is missing.
+const UNREAD_OWNERS: &str = "not-read.invalid/v1";
+
+#[derive(Default)]
+pub struct Original {
+    pub objects: Vec<Value>,
+    /// Response of `/version`, if it is known.
+    pub version: Option<Value>,
+    pub is_trireme: bool,
+    pub unread: Unread,
+}
+
+/// The parts of the original that the copy lacks.
+#[derive(Default)]
+pub struct Unread {
+    /// Their names, by the reason.
+    pub notes: Notes,
+    /// Group and name of each kind that is missing as a whole.
+    pub kinds: BTreeSet<(String, String)>,
+    /// Secrets with placeholders instead of their values.
+    pub values: BTreeSet<Name>,
+    /// Secrets that may have more keys than in the copy.
+    pub keys: BTreeSet<Name>,
+}
+
+impl Original {
+    /// Adds what the copy needs in order to leave the objects as they are.
+    pub fn complete(&mut self) {
+        if !self.unread.kinds.is_empty() {
+            self.objects.iter_mut().for_each(|object| hide_unread_owners(object, &self.unread.kinds));
+        }
+        let has_range =
+            |object: &Value| object["kind"] == "ServiceCIDR" && meta::name(object) == "kubernetes";
+        if !self.objects.iter().any(has_range) {
+            let ranges = service_ranges(&self.objects);
+            self.objects.push(json!({
+                "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+                "metadata": {"name": "kubernetes", "uid": "estimated"}, "spec": {"cidrs": ranges},
+            }));
+        }
+    }
+}
+
+fn hide_unread_owners(object: &mut Value, kinds: &BTreeSet<(String, String)>) {
+    for owner in items_mut(object, "metadata.ownerReferences") {
+        let group = text(owner, "apiVersion").split_once('/').map_or("", |(group, _)| group);
+        if kinds.contains(&(group.to_owned(), text(owner, "kind").to_owned())) {
+            owner["apiVersion"] = UNREAD_OWNERS.into();
+        }
+    }
+}
+
+/// Estimates the ranges of Services, for which Kubernetes has no object before 1.33. The Service `kubernetes` has the first address.
+fn service_ranges(objects: &[Value]) -> Vec<IpNet> {
+    let mut services = Vec::from_iter(objects.iter().filter(|object| object["kind"] == "Service"));
+    services
+        .sort_by_key(|service| (meta::namespace(service), meta::name(service)) != ("default", "kubernetes"));
+    let addresses = services.iter().flat_map(|service| texts(service, "spec.clusterIPs"));
+    let mut ranges: Vec<IpNet> = Vec::new();
+    for address in addresses.filter_map(|address| address.parse::<IpAddr>().ok()) {
+        let length = match address {
+            IpAddr::V4(first) if ranges.is_empty() => {
+                32 - (first.to_bits() & !1).trailing_zeros().clamp(8, 20)
+            }
+            IpAddr::V4(_) => 16,
+            IpAddr::V6(_) => 108,
+        };
+        if ranges.iter().all(|range| range.addr().is_ipv4() != address.is_ipv4()) {
+            ranges.push(IpNet::new_assert(address, length as u8).trunc());
+        }
+    }
+    if ranges.is_empty() {
+        ranges.push(IpNet::new_assert([10, 96, 0, 0].into(), 16));
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(name: &str, addresses: &[&str]) -> Value {
+        json!({"kind": "Service", "metadata": {"namespace": "default", "name": name}, "spec": {"clusterIPs": addresses}})
+    }
+
+    #[test]
+    fn the_range_of_services_begins_at_the_service_of_the_api() {
+        for (first, other, expected) in [
+            ("10.96.0.1", &["None"][..], "[10.96.0.0/12]"),
+            ("10.43.0.1", &["10.43.9.9"], "[10.43.0.0/16]"),
+            ("34.118.224.1", &["fd00::1:5", "34.118.225.9"], "[34.118.224.0/19, fd00::/108]"),
+            ("fd00::1", &["fd00::7", "10.7.3.3"], "[fd00::/108, 10.7.0.0/16]"),
+        ] {
+            let ranges = service_ranges(&[service("a", other), service("kubernetes", &[first])]);
+            assert_eq!(format!("{ranges:?}"), expected);
+        }
+    }
+
+    #[test]
+    fn only_owners_of_unread_kinds_are_hidden() {
+        let owners =
+            json!([{"apiVersion": "a.io/v1", "kind": "Db"}, {"apiVersion": "b.io/v1", "kind": "Db"}]);
+        let mut pod = json!({"metadata": {"ownerReferences": owners}});
+        hide_unread_owners(&mut pod, &BTreeSet::from([("a.io".to_owned(), "Db".to_owned())]));
+        let versions = Vec::from_iter(
+            items_mut(&mut pod, "metadata.ownerReferences").map(|owner| owner["apiVersion"].take()),
+        );
+        assert_eq!(versions, [UNREAD_OWNERS, "b.io/v1"]);
+    }
+}

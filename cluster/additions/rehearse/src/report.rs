@@ -1,0 +1,198 @@
+//! The report of a rehearsal, as text, Markdown or JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use serde::Serialize;
+use terminal::output::controls_layout;
+use terminal::plural::counted;
+
+use crate::objects::Name;
+
+/// Number of lines of a section, and of names in a line, that text and Markdown show.
+const MAX_LINES: usize = 25;
+const MAX_NAMES: usize = 8;
+const SIMULATED_PODS: &str = "Simulated pods never crash, and always pass their probes.";
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Text,
+    Markdown,
+    Json,
+}
+
+/// The classes of findings, worst first.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Class {
+    Volumes,
+    Endpoints,
+    Pods,
+    Refusals,
+    Restarts,
+    Resources,
+}
+
+const HEADINGS: [(Class, &str); 6] = [
+    (Class::Volumes, "Volumes and claims that are deleted"),
+    (Class::Endpoints, "Services that lose all endpoints"),
+    (Class::Pods, "Pods that cannot start"),
+    (Class::Refusals, "Refusals"),
+    (Class::Restarts, "Workloads that restart or stop"),
+    (Class::Resources, "Change of requested resources"),
+];
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Finding {
+    pub class: Class,
+    #[serde(flatten)]
+    pub object: Name,
+    /// Continues a sentence that begins with the object.
+    pub message: String,
+}
+
+/// Sentences, each with the names that complete it.
+#[derive(Default, Serialize)]
+pub struct Notes(BTreeMap<String, BTreeSet<String>>);
+
+impl Notes {
+    pub fn add(&mut self, sentence: &str, name: impl Display) {
+        self.0.entry(sentence.to_owned()).or_default().insert(name.to_string());
+    }
+
+    pub fn extend(&mut self, other: &Notes) {
+        other.0.iter().for_each(|(sentence, names)| names.iter().for_each(|name| self.add(sentence, name)));
+    }
+
+    fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(sentence, names)| {
+            format!("{sentence}: {}", shortened(names.iter().cloned().collect(), MAX_NAMES).join(", "))
+        })
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// Name of the context or file.
+    pub original: String,
+    /// Exit status of the command; `None` if it was killed.
+    pub exit_status: Option<i32>,
+    /// The rehearsal has ended the command, which waited although nothing changed any more.
+    pub was_stopped: bool,
+    /// Numbers of objects.
+    pub created: usize,
+    pub changed: usize,
+    pub deleted: usize,
+    pub findings: Vec<Finding>,
+    pub before_command: BeforeCommand,
+    pub unknown: Notes,
+}
+
+/// What the copy did by itself.
+#[derive(Serialize)]
+pub struct BeforeCommand {
+    pub findings: Vec<Finding>,
+    pub notes: Notes,
+}
+
+impl Report {
+    pub fn render(&self, format: Format) -> String {
+        let (heading, item, escape): (&str, &str, fn(&str) -> String) = match format {
+            Format::Json => return format!("{:#}\n", serde_json::json!(self)),
+            Format::Text => ("", "  ", |text| text.replace(controls_layout, " ")),
+            Format::Markdown => ("### ", "- ", escape_markdown),
+        };
+        let mut page = format!("{}\n", escape(&self.summary()));
+        for (title, lines) in self.sections().into_iter().filter(|(_, lines)| !lines.is_empty()) {
+            page += &format!("\n{heading}{title}\n");
+            page.extend(lines.iter().map(|line| format!("{item}{}\n", escape(line))));
+        }
+        page
+    }
+
+    fn summary(&self) -> String {
+        let ending = match self.exit_status {
+            _ if self.was_stopped => {
+                " The command was stopped: it kept waiting, and nothing changed any more.".to_owned()
+            }
+            Some(0) => String::new(),
+            Some(status) => format!(" The command failed with the exit status {status}."),
+            None => " The command was killed.".to_owned(),
+        };
+        let Self { original, created, changed, deleted, .. } = self;
+        let verdict = if self.findings.is_empty() {
+            "no findings".to_owned()
+        } else {
+            counted(self.findings.len(), "finding", "findings")
+        };
+        let created = counted(created, "object", "objects");
+        format!(
+            "Rehearsal on a copy of {original}: {verdict}. {created} created, {changed} changed, {deleted} deleted.{ending}"
+        )
+    }
+
+    fn sections(&self) -> Vec<(&'static str, Vec<String>)> {
+        let line = |finding: &Finding| format!("{} {}", finding.object, finding.message);
+        let of_class = |class| {
+            shortened(
+                self.findings.iter().filter(|finding| finding.class == class).map(line).collect(),
+                MAX_LINES,
+            )
+        };
+        let mut sections = Vec::from_iter(HEADINGS.map(|(class, heading)| (heading, of_class(class))));
+        let mut before = shortened(self.before_command.findings.iter().map(line).collect(), MAX_LINES);
+        before.extend(self.before_command.notes.lines());
+        sections.push(("Before the command, and not its effect", before));
+        sections.push((
+            "What the rehearsal cannot know",
+            self.unknown.lines().chain([SIMULATED_PODS.to_owned()]).collect(),
+        ));
+        sections
+    }
+}
+
+fn shortened(mut texts: Vec<String>, limit: usize) -> Vec<String> {
+    let more = texts.len().saturating_sub(limit);
+    texts.truncate(limit);
+    texts.extend((more > 0).then(|| format!("and {more} more (see --output json)")));
+    texts
+}
+
+/// Messages contain the texts of tenants, which must not become links, images or mentions.
+fn escape_markdown(text: &str) -> String {
+    let escape = |character: char| match character {
+        '<' => "&lt;".to_owned(),
+        '@' => "@&#8203;".to_owned(),
+        '\\' | '`' | '*' | '_' | '[' | ']' | '&' | '~' | '$' => format!("\\{character}"),
+        _ if controls_layout(character) => " ".to_owned(),
+        _ => character.to_string(),
+    };
+    text.chars().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_cannot_change_the_layout() {
+        let message = "is refused:\n\x1b[2J<img> [a](b) @all".to_owned();
+        let report = Report {
+            original: "prod".to_owned(),
+            exit_status: Some(1),
+            was_stopped: false,
+            created: 1,
+            changed: 0,
+            deleted: 0,
+            findings: vec![Finding { class: Class::Refusals, object: Name::new("Pod", "a", "b"), message }],
+            before_command: BeforeCommand { findings: Vec::new(), notes: Notes::default() },
+            unknown: Notes::default(),
+        };
+        assert!(
+            report.render(Format::Text).contains("\nRefusals\n  Pod a/b is refused:  [2J<img> [a](b) @all\n")
+        );
+        let expected = "\n### Refusals\n- Pod a/b is refused:  \\[2J&lt;img> \\[a\\](b) @&#8203;all\n";
+        assert!(report.render(Format::Markdown).contains(expected));
+    }
+}

@@ -1,0 +1,261 @@
+//! Runs the copy until it is at rest, and records what happens.
+//!
+//! Real pods take much longer to start than controllers take to react. So the simulation takes its next step only when the control
+//! plane is idle. The copy is at rest when neither that step nor the retries of the controllers change anything.
+
+use std::collections::BTreeMap;
+use std::process::{Child, ExitStatus};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use api::annotations::CONFIGURATION_DIGESTS;
+use api::json::{get, text};
+use api::meta;
+use futures::{FutureExt, StreamExt};
+use registry::storage::{View, WatchItem, WatchRequest, WatchStream};
+use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
+
+use crate::changes::{Changes, StuckPod};
+use crate::copy::ClusterCopy;
+use crate::objects::{self, CONFIG_MAPS, Name, PODS, SECRETS, WORKLOADS, is_active, is_ready, uid};
+use crate::process::threads;
+use crate::simulation::Simulation;
+
+/// Pods start no earlier than this after a write of a running command, so that its writes count as one change.
+const START_DELAY: Duration = Duration::from_secs(1);
+/// Longest time for which a command that keeps writing or reading holds up the simulation.
+const LONGEST_DELAY: Duration = Duration::from_secs(10);
+/// Time without a change that is longer than the timers of the scheduler and the garbage collector.
+const QUIET: Duration = Duration::from_millis(300);
+/// The same for the controller that rolls workloads after a change of their configuration.
+const QUIET_BEFORE_ROLLS: Duration = Duration::from_millis(5500);
+/// Longest time that the copy may need to come to rest while no command runs.
+const LIMIT: Duration = Duration::from_secs(600);
+const POLL: Duration = Duration::from_millis(20);
+/// Number of checks in a row that must find the control plane idle. Work can pass from one thread to another during a check.
+const IDLE_CHECKS: u32 = 3;
+const LEASES: [&str; 2] = [
+    "/coordination.k8s.io/leases/kube-system/kube-controller-manager",
+    "/coordination.k8s.io/leases/kube-system/kube-scheduler",
+];
+
+/// The end of a command.
+pub enum Ending {
+    Exited(ExitStatus),
+    /// It still runs, but nothing changes any more.
+    Waits,
+}
+
+pub struct Runner<'a> {
+    copy: &'a ClusterCopy,
+    runtime: &'a Runtime,
+    interrupted: CancellationToken,
+    client: kube::Client,
+    pub simulation: Simulation<'a>,
+    events: WatchStream,
+    changes: Changes,
+    last_change: Instant,
+    /// Time at which pods were last allowed to start.
+    last_start: Instant,
+    /// Time at which all rolls for the changes of configuration have begun.
+    rolls_due: Instant,
+    /// The last change has had all its effects.
+    is_at_rest: bool,
+}
+
+impl<'a> Runner<'a> {
+    /// Must be called within `runtime`.
+    pub fn new(copy: &'a ClusterCopy, runtime: &'a Runtime, interrupted: CancellationToken) -> Result<Self> {
+        let first = copy.storage.view_at(copy.first_revision)?;
+        let client = client::in_process(copy.api.clone());
+        let now = Instant::now();
+        let runner = Self {
+            events: copy.storage.follow(WatchRequest {
+                prefix: "/".to_owned(),
+                from: copy.first_revision,
+                field: None,
+            })?,
+            simulation: Simulation::new(copy, client.clone(), &first),
+            changes: Changes::new(first),
+            last_change: now,
+            last_start: now,
+            rolls_due: now,
+            is_at_rest: false,
+            copy,
+            runtime,
+            interrupted,
+            client,
+        };
+        while runner.view().map(|view| LEASES.iter().any(|key| view.get(key).is_none()))? {
+            ensure!(now.elapsed() < LIMIT, "the controllers of the copy do not start");
+            runner.pause(POLL)?;
+        }
+        Ok(runner)
+    }
+
+    /// Runs the copy until it is at rest, and returns the changes since the last call.
+    pub fn come_to_rest(&mut self) -> Result<Changes> {
+        let start = Instant::now();
+        self.is_at_rest = false;
+        while !self.is_at_rest {
+            ensure!(
+                start.elapsed() < LIMIT,
+                "the copy keeps changing after {}",
+                terminal::duration::format(LIMIT)
+            );
+            self.advance(true)?;
+        }
+        self.changes.refused_to_command = std::mem::take(&mut self.copy.requests.lock().refused_to_command);
+        let next = Changes::new(self.changes.after.clone());
+        Ok(std::mem::replace(&mut self.changes, next))
+    }
+
+    /// Runs the copy until the command ends, or has waited in vain for `idle_timeout` after its first write.
+    pub fn follow(&mut self, command: &mut Child, idle_timeout: Duration) -> Result<Ending> {
+        loop {
+            if let Some(status) = command.try_wait().context("wait for the command")? {
+                return Ok(Ending::Exited(status));
+            }
+            let (first_write, last_write) = self.write_times();
+            let last_activity = first_write.map(|first| last_write.unwrap_or(first).max(self.last_change));
+            if self.is_at_rest && last_activity.is_some_and(|last| last.elapsed() > idle_timeout) {
+                return Ok(Ending::Waits);
+            }
+            self.receive()?;
+            if self.is_at_rest {
+                self.last_start = Instant::now();
+                self.pause(POLL)?;
+            } else {
+                self.advance(false)?;
+            }
+        }
+    }
+
+    fn write_times(&self) -> (Option<Instant>, Option<Instant>) {
+        let requests = self.copy.requests.lock();
+        (requests.first_write, requests.last_write)
+    }
+
+    /// Takes one step of the simulation, or finds that the copy is at rest.
+    fn advance(&mut self, has_command_ended: bool) -> Result<()> {
+        self.wait_until_idle()?;
+        let is_command_writing =
+            !has_command_ended && self.write_times().1.is_some_and(|last| last.elapsed() < START_DELAY);
+        let may_start = !is_command_writing || self.last_start.elapsed() > LONGEST_DELAY;
+        if may_start {
+            self.last_start = Instant::now();
+        }
+        let count = self.changes.all.len();
+        let view = self.view()?;
+        if self.runtime.block_on(self.simulation.step(&view, may_start)) || !may_start {
+            return self.pause(if may_start { Duration::ZERO } else { POLL });
+        }
+        self.copy.requests.lock().refused_to_controllers.clear();
+        client::end_delays_of_controllers();
+        self.wait_until_idle()?;
+        let end = self.rolls_due.max(Instant::now() + QUIET);
+        while self.changes.all.len() == count && Instant::now() < end {
+            self.pause(POLL)?;
+            self.wait_until_idle()?;
+        }
+        if self.changes.all.len() == count { self.record_rest() } else { Ok(()) }
+    }
+
+    fn wait_until_idle(&mut self) -> Result<()> {
+        let start = Instant::now();
+        let mut idle_checks = 0;
+        while idle_checks < IDLE_CHECKS {
+            let is_working = self.receive()? || client::controllers_have_work();
+            // Requests of the command can keep threads busy for ever.
+            let is_overdue =
+                start.max(self.last_change).elapsed() > LONGEST_DELAY && self.write_times().0.is_some();
+            let is_busy = is_working || (!is_overdue && threads::are_others_busy());
+            idle_checks = if is_busy { 0 } else { idle_checks + 1 };
+            ensure!(
+                start.elapsed() < LIMIT,
+                "the copy is still busy after {}",
+                terminal::duration::format(LIMIT)
+            );
+            self.pause(Duration::from_millis(if is_busy { 3 } else { 1 }))?;
+        }
+        Ok(())
+    }
+
+    /// Records the waiting events, and returns whether there was a change.
+    fn receive(&mut self) -> Result<bool> {
+        let count = self.changes.all.len();
+        while let Some(item) = self.events.next().now_or_never() {
+            let WatchItem::Event(event) = item.context("the copy has stopped")?.context("follow the copy")?
+            else {
+                continue;
+            };
+            if self.changes.add(&event) {
+                (self.last_change, self.is_at_rest) = (Instant::now(), false);
+                self.simulation.notice(&event.object.key);
+                if event.previous.is_some() && self.may_cause_roll(&event.object.key) {
+                    self.rolls_due = Instant::now() + QUIET_BEFORE_ROLLS;
+                }
+            }
+        }
+        Ok(self.changes.all.len() > count)
+    }
+
+    /// Returns whether a key is that of a ConfigMap or Secret which a workload follows.
+    fn may_cause_roll(&self, key: &str) -> bool {
+        let source =
+            key.strip_prefix(CONFIG_MAPS).or(key.strip_prefix(SECRETS)).and_then(|name| name.split_once('/'));
+        let Some((namespace, name)) = source else { return false };
+        let follows = |workload: &api::json::Value| {
+            get(workload, "metadata.annotations")[CONFIGURATION_DIGESTS]
+                .as_str()
+                .is_some_and(|digests| digests.contains(&format!("/{name}\"")))
+        };
+        let workloads = |prefix| objects::list(&self.changes.before, &format!("{prefix}{namespace}/"));
+        self.copy.is_trireme
+            && WORKLOADS[..3].iter().any(|[.., prefix]| workloads(prefix).iter().any(follows))
+    }
+
+    /// Records the pods and controllers that are stuck now. A later step of the command, such as a rollback, may remove them.
+    fn record_rest(&mut self) -> Result<()> {
+        self.changes.after = self.view()?;
+        self.changes.refused_to_controllers.append(&mut self.copy.requests.lock().refused_to_controllers);
+        let mut causes = BTreeMap::new();
+        let mut stuck = Vec::new();
+        for pod in self.changes.written(PODS).filter(|pod| is_active(&pod.new) && !is_ready(&pod.new)) {
+            if uid(&pod.old) != uid(&pod.new) {
+                let workload = Name::from_object(&objects::workload_of(&self.changes.after, &pod.new));
+                let cause = causes.entry(workload.clone()).or_insert_with(|| self.explain(&pod.new)).clone();
+                stuck.push(((pod.key.to_owned(), uid(&pod.new).to_owned()), StuckPod { workload, cause }));
+            }
+        }
+        self.changes.stuck_pods.extend(stuck);
+        self.is_at_rest = true;
+        Ok(())
+    }
+
+    /// Returns the cause that `trireme why` finds for a pod.
+    fn explain(&self, pod: &api::json::Value) -> String {
+        let name = ["pods", meta::namespace(pod), meta::name(pod)].map(str::to_owned);
+        match self.runtime.block_on(why::cause::explain(self.client.clone(), name)) {
+            Ok(answer) => {
+                let holder =
+                    api::json::texts(&answer, "chain").skip(1).last().map(|holder| format!("{holder}: "));
+                format!("{}{}", holder.unwrap_or_default(), text(&answer, "state").trim_end())
+            }
+            Err(status) => status.message,
+        }
+    }
+
+    fn view(&self) -> Result<View> {
+        Ok(self.runtime.block_on(self.copy.storage.local_view())?)
+    }
+
+    /// Sleeps without a timer of the runtime, whose thread would count as busy.
+    fn pause(&self, duration: Duration) -> Result<()> {
+        sleep(duration);
+        ensure!(!self.interrupted.is_cancelled(), "interrupted");
+        Ok(())
+    }
+}

@@ -1,0 +1,36 @@
+//! Nodes keep their conditions, and a new one becomes ready. Their taints follow a cordon.
+
+use api::json::{Value, flag, from_value, items, json};
+use api::well_known::NOT_READY_TAINT;
+
+use super::write::Write;
+use crate::objects::true_condition;
+
+const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+
+/// Returns whether pods may have to leave a node, which is null if it was deleted.
+pub fn may_evict(node: &Value) -> bool {
+    node.is_null() || items(node, "spec.taints").iter().any(|taint| taint["effect"] == "NoExecute")
+}
+
+pub fn step(node: &Value) -> Option<Write> {
+    if items(node, "status.conditions").is_empty() {
+        let status = simulated_nodes::status::of_node(
+            &from_value(node.clone()).ok()?,
+            env!("CARGO_PKG_VERSION"),
+            jiff::Timestamp::now(),
+        );
+        return Some(Write::status(node, status?.into()));
+    }
+    let old = items(node, "spec.taints");
+    let is_cordoned = flag(node, "spec.unschedulable");
+    let is_ready = true_condition(node, "Ready").is_some();
+    let is_outdated = |taint: &Value| {
+        (taint["key"] == UNSCHEDULABLE && !is_cordoned) || (taint["key"] == NOT_READY_TAINT && is_ready)
+    };
+    let mut taints = Vec::from_iter(old.iter().filter(|taint| !is_outdated(taint)).cloned());
+    if is_cordoned && taints.iter().all(|taint| taint["key"] != UNSCHEDULABLE) {
+        taints.push(json!({"key": UNSCHEDULABLE, "effect": "NoSchedule"}));
+    }
+    (taints != old).then(|| Write::patch(node, json!({"spec": {"taints": taints}})))
+}

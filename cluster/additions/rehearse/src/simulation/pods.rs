@@ -1,0 +1,182 @@
+//! Starts and stops pods. Waiting times are skipped: `minReadySeconds`, tolerations, and the removal of a deleted node's pods.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use api::json::{Value, from_value, int, items, json, text};
+use api::meta;
+use api::well_known::OUT_OF_SERVICE_TAINT;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use registry::storage::View;
+use rules::placement::{taints, toleration_limit};
+use rules::volume_transfer::MOVE_FINALIZER;
+
+use super::configuration::{self, Source};
+use super::nodes;
+use super::write::Write;
+use crate::copy::ClusterCopy;
+use crate::objects::{
+    self, CONFIG_MAPS, NODES, Name, PODS, SECRETS, has_ended, is_ready, read, true_condition, uid,
+};
+
+pub enum Step {
+    None,
+    Stop(Vec<Write>),
+    /// The pod waits for a ConfigMap or Secret.
+    Wait(Option<Write>),
+    Start(Write),
+}
+
+pub struct Pods<'a> {
+    copy: &'a ClusterCopy,
+    /// UIDs of the pods that had a node but did not run in the original, and whether their configuration explains that.
+    pending_in_original: BTreeMap<String, bool>,
+    /// Number of addresses that were given to pods.
+    addresses: u32,
+}
+
+impl<'a> Pods<'a> {
+    pub fn new(copy: &'a ClusterCopy, first: &View) -> Self {
+        let mut pods = Self { copy, pending_in_original: BTreeMap::new(), addresses: 0 };
+        for pod in first.range(PODS, None).map(|pod| objects::parse(&pod)) {
+            if text(&pod, "status.phase") == "Pending" && !text(&pod, "spec.nodeName").is_empty() {
+                pods.pending_in_original.insert(uid(&pod).to_owned(), pods.obstacle(first, &pod).is_some());
+            }
+        }
+        pods
+    }
+
+    pub fn step(&mut self, view: &View, pod: &Value) -> Step {
+        let Some(node) = pod["spec"]["nodeName"].as_str() else { return Step::None };
+        let node = read(view, &format!("{NODES}{node}"));
+        if meta::is_deleting(pod) {
+            let is_out_of_service =
+                items(&node, "spec.taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE_TAINT);
+            let writes =
+                if node.is_null() || is_ready(&node) || is_out_of_service { stop(pod) } else { Vec::new() };
+            return if writes.is_empty() { Step::None } else { Step::Stop(writes) };
+        }
+        if let Some(reason) = reason_to_evict(pod, &node) {
+            let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason});
+            return Step::Stop(vec![
+                Write::status(pod, json!({"conditions": [condition]})),
+                Write::delete(pod, None),
+            ]);
+        }
+        if text(pod, "status.phase") != "Pending" || !is_ready(&node) {
+            return skip_min_ready(view, pod).map_or(Step::None, Step::Start);
+        }
+        match (self.pending_in_original.get(uid(pod)), self.obstacle(view, pod)) {
+            (Some(false), _) => Step::None,
+            (Some(true), Some(_)) => Step::Wait(None),
+            (None, Some(obstacle)) => Step::Wait(Some(Write::status(pod, waiting(pod, &obstacle)))),
+            (_, None) => {
+                self.started(pod, node).map_or(Step::None, |status| Step::Start(Write::status(pod, status)))
+            }
+        }
+    }
+
+    fn obstacle(&self, view: &View, pod: &Value) -> Option<String> {
+        let unread = &self.copy.unread;
+        let namespace = meta::namespace(pod);
+        configuration::obstacle(&pod["spec"], |kind, name| {
+            let source = read(
+                view,
+                &format!("{}{namespace}/{name}", if kind == "Secret" { SECRETS } else { CONFIG_MAPS }),
+            );
+            match source.is_null() {
+                _ if unread.kinds.contains(&(String::new(), kind.to_owned())) => Source::Unknown,
+                true => Source::Missing,
+                false if unread.keys.contains(&Name::new(kind, namespace, name)) => Source::Unknown,
+                false => Source::Found(source),
+            }
+        })
+    }
+
+    /// Returns the status of a pod that is ready. One that is meant to end, such as a hook of Helm, has succeeded.
+    fn started(&mut self, pod: &Value, node: Value) -> Option<Value> {
+        let mut typed: Pod = from_value(json!({"spec": pod["spec"]})).ok()?;
+        let now = Timestamp::now();
+        let spec = typed.spec.as_mut()?;
+        if spec.restart_policy.as_deref() != Some("Always") {
+            let statuses = Vec::from_iter(
+                spec.containers
+                    .iter()
+                    .map(|container| simulated_nodes::status::container(container, false, now)),
+            );
+            return Some(json!({"phase": "Succeeded", "containerStatuses": statuses}));
+        }
+        spec.readiness_gates = None;
+        let node: Node = from_value(json!({"status": {"addresses": node["status"]["addresses"]}})).ok()?;
+        let mut status =
+            Value::from(simulated_nodes::status::of_pod(&typed, &node, || Some(self.next_addresses()), now)?);
+        // The pod may have waited before.
+        api::json::items_mut(&mut status, "containerStatuses")
+            .for_each(|container| container["state"]["waiting"] = Value::Null);
+        Some(status)
+    }
+
+    /// Returns an address of each family, from the ranges for benchmarks and documentation. Many clusters give nodes no range.
+    fn next_addresses(&mut self) -> Vec<String> {
+        self.addresses = self.addresses % (1 << 17) + 1;
+        let ipv4 = Ipv4Addr::from(Ipv4Addr::new(198, 18, 0, 0).to_bits() + self.addresses).to_string();
+        let ipv6 = Ipv6Addr::from(
+            Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0).to_bits() + u128::from(self.addresses),
+        )
+        .to_string();
+        self.copy
+            .service_cidrs
+            .iter()
+            .map(|range| if range.addr().is_ipv4() { &ipv4 } else { &ipv6 }.clone())
+            .collect()
+    }
+}
+
+/// Returns the writes that remove a deleted pod.
+fn stop(pod: &Value) -> Vec<Write> {
+    if let Some(write) = Write::remove_finalizers(pod, |name| name == MOVE_FINALIZER) {
+        return vec![write];
+    }
+    let end = (!has_ended(pod)).then(|| {
+        Write::status(pod, json!({"phase": "Failed", "conditions": [{"type": "Ready", "status": "False"}]}))
+    });
+    let removal =
+        (int(pod, "metadata.deletionGracePeriodSeconds") > Some(0)).then(|| Write::delete(pod, Some(0)));
+    end.into_iter().chain(removal).collect()
+}
+
+/// Returns the reason with which a controller deletes a pod sooner or later. The node is null if it does not exist.
+fn reason_to_evict(pod: &Value, node: &Value) -> Option<&'static str> {
+    if node.is_null() {
+        return Some("DeletionByPodGC");
+    }
+    if !nodes::may_evict(node) {
+        return None;
+    }
+    let pod: Pod =
+        from_value(json!({"spec": {"containers": [], "tolerations": pod["spec"]["tolerations"]}})).ok()?;
+    let node: Node = from_value(json!({"spec": node["spec"]})).ok()?;
+    let mut evicting = taints(&node).iter().filter(|taint| taint.effect == "NoExecute");
+    evicting.any(|taint| toleration_limit(&pod, taint).is_some()).then_some("DeletionByTaintManager")
+}
+
+/// Moves the time at which a pod became ready into the past, if its owner still waits for `minReadySeconds`.
+fn skip_min_ready(view: &View, pod: &Value) -> Option<Write> {
+    let since = meta::parse_time(text(true_condition(pod, "Ready")?, "lastTransitionTime"))?;
+    let seconds =
+        int(&objects::owner_of(view, pod)?, "spec.minReadySeconds").filter(|seconds| *seconds > 0)?;
+    let latest = Timestamp::now().checked_sub(SignedDuration::from_secs(seconds + 1)).ok()?;
+    let condition = json!({"type": "Ready", "lastTransitionTime": meta::time(latest)});
+    (since > latest).then(|| Write::status(pod, json!({"conditions": [condition]})))
+}
+
+fn waiting(pod: &Value, message: &str) -> Value {
+    let status = |container: &Value| {
+        json!({
+            "name": container["name"], "image": container["image"], "imageID": "", "ready": false, "restartCount": 0,
+            "state": {"waiting": {"reason": "CreateContainerConfigError", "message": message}},
+        })
+    };
+    json!({"containerStatuses": Vec::from_iter(items(pod, "spec.containers").iter().map(status))})
+}

@@ -27,6 +27,7 @@ const CI: &[&str] = &[
     "laptop::",
     "names::",
     "passive::",
+    "rehearse::",
     "sandbox::",
     "saved::",
     "undo::",

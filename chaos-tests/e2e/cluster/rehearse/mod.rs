@@ -1,0 +1,43 @@
+//! `trireme rehearse`: its report equals what the change really does, and it changes nothing outside of itself.
+//!
+//! - `judge.rs`: rehearses seeded changes, makes them for real, and compares. `scenario.rs` has the applications and the changes,
+//!   and `observed.rs` finds their effects in the real cluster
+//! - `kubernetes.rs`: stock Kubernetes with simulated nodes
+//! - `isolation.rs`: the invariant; `cases.rs`: what the judge's clusters lack, such as operators and files
+//! - `original.rs`: the cluster that is copied
+
+mod cases;
+mod isolation;
+mod judge;
+mod kubernetes;
+mod observed;
+mod original;
+mod scenario;
+
+use libtest_mimic::Trial;
+
+use super::images;
+use super::support::local::Cluster;
+use super::support::oci;
+use crate::steps::{self, Group};
+use kubernetes::Kubernetes;
+use original::{Original, Server};
+
+pub fn tests() -> Vec<Trial> {
+    let group = Group::new("rehearse", Server::start);
+    vec![
+        group.step("the_original_is_only_read", isolation::only_reads),
+        group.step("the_copy_reaches_nothing", isolation::reaches_nothing),
+        group.step("a_killed_rehearsal_leaves_nothing", isolation::leaves_nothing),
+        group.step("operators_are_named", cases::operators),
+        group.step("stuck_commands_and_rollbacks", cases::stuck_commands),
+        group.step("earlier_changes_are_reported_apart", cases::earlier_changes),
+        group.step("backups_and_databases_are_copied", cases::files),
+        steps::test("rehearse::seeded_changes_on_a_local_cluster", || {
+            let cluster = Cluster::up_with(&["--servers=1", "--nodes=3"]);
+            images::import(&cluster, &oci::busybox());
+            judge::run(&Original::new(cluster.kubeconfig()));
+        }),
+        steps::test("rehearse::seeded_changes_on_kubernetes", || judge::run(&Kubernetes::start().original)),
+    ]
+}

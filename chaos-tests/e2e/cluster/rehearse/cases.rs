@@ -34,8 +34,7 @@ pub fn operators(Server { original, host, .. }: &Server) {
     );
     original.sh("kubectl -n operated wait --for=condition=PodScheduled pod/main-0");
 
-    let rehearsal =
-        original.rehearse(&[], "kubectl -n operated delete pod/main-0 database/main --wait=false");
+    let rehearsal = original.rehearse(&[], "kubectl -n operated delete database/main");
     rehearsal.assert_findings(&["restarts Pod main-0 is deleted"]);
     rehearsal.assert_note("/unknown", "No operator of db.example", "Database operated/main");
     rehearsal.assert_note("/unknown", "finalizer db.example/backup", "Database operated/main");
@@ -70,6 +69,12 @@ pub fn stuck_commands(Server { original, .. }: &Server) {
     let rehearsal = original.rehearse(&["--fail-on=volumes,pods"], &rollback);
     rehearsal.assert_findings(&["pods Deployment web has 1 stuck pod until a later step removes it"]);
     assert_eq!(rehearsal.status, Some(3));
+
+    let rehearsal = original.rehearse(
+        &["--idle-timeout=2s"],
+        "kubectl create configmap a && sleep 5 && kubectl create configmap b",
+    );
+    assert_eq!(rehearsal.report["created"], 2, "a slow script is not stopped: {rehearsal:?}");
 
     // No rehearsal waits for `minReadySeconds`, a Job, a load balancer or a new node.
     let mut large = node("large");
@@ -118,15 +123,20 @@ pub fn files(Server { original, .. }: &Server) {
 
     let archive = include_bytes!("../../../../cluster/additions/import/tests/fixtures/clusters.tar.zst");
     tar::Archive::new(zstd::Decoder::new(&archive[..]).unwrap()).unpack(original.home.path()).unwrap();
-    let script = "kubectl -n shop scale deployment/web --replicas=1";
+    let script = "kubectl -n shop delete deployment/web";
     for options in
         [&["--from=snapshot.db"][..], &["--from=state.db", "--encryption-provider-config=encryption.yaml"]]
     {
         let rehearsal = original.rehearse(options, script);
-        rehearsal.assert_findings(&["restarts Deployment web stops 1 pod: replicas: 2 -> 1"]);
+        rehearsal.assert_findings(&[
+            "endpoints Service web has no ready endpoint",
+            "endpoints Service web-lb",
+            "endpoints Service web-nodeport",
+            "restarts Deployment web stops 2 pods: it is deleted",
+        ]);
         assert_eq!(rehearsal.report["beforeCommand"]["findings"], json!([]));
         assert_eq!(
-            rehearsal.report["unknown"].to_string().contains("Secret shop/password"),
+            rehearsal.report["unknown"].to_string().contains("/registry/secrets/shop/password"),
             options.len() == 1
         );
     }

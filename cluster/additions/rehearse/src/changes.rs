@@ -37,6 +37,8 @@ pub struct Changes {
     /// Writes that controllers kept trying while the copy was at rest.
     pub refused_to_controllers: Refusals,
     pub refused_to_command: Refusals,
+    /// Secrets whose placeholders the command may have taken for their values.
+    pub placeholders: BTreeSet<Name>,
 }
 
 /// An object before and after the changes. Each is null if it does not exist.
@@ -65,6 +67,7 @@ impl Changes {
             stuck_pods: BTreeMap::new(),
             refused_to_controllers: Refusals::new(),
             refused_to_command: Refusals::new(),
+            placeholders: BTreeSet::new(),
         }
     }
 
@@ -99,7 +102,8 @@ impl Changes {
 impl Versions<'_> {
     /// Returns whether the old object is gone, is being deleted, or is replaced by another one of its name.
     pub fn is_lost(&self) -> bool {
-        is_present(&self.old) && !(is_present(&self.new) && uid(&self.new) == uid(&self.old))
+        !self.old.is_null()
+            && (uid(&self.new) != uid(&self.old) || (is_present(&self.old) && !is_present(&self.new)))
     }
 
     /// Returns the lasting effect. Changes of the status and of annotations do not count.

@@ -48,7 +48,7 @@ pub struct Options {
     /// Exit with the status 3 if there is a finding of one of these classes, which are separated by commas.
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
     fail_on: Vec<Class>,
-    /// Stop a command that has begun to write, and then waits for this long while nothing changes.
+    /// Stop a command that waits for the copy for this long while nothing changes.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = terminal::duration::parse)]
     idle_timeout: Duration,
 }
@@ -92,7 +92,8 @@ fn rehearse(
     serve: Serve,
     progress: &ProgressBar,
 ) -> Result<Report> {
-    let (original, name, namespace) = new_runtime()?.block_on(read(options, connect, progress))?;
+    let (mut original, name, namespace) = new_runtime()?.block_on(read(options, connect, progress))?;
+    original.unread.has_secret_values = options.secret_values;
     let directory = Directory::create()?;
     let launcher = Launcher::start();
     connections::forbid().context("isolate the copy with a seccomp filter")?;
@@ -111,7 +112,7 @@ fn rehearse(
     show(progress, "Waiting for the effects of the command");
     let changes = runner.come_to_rest()?;
     let mut report = evaluate(name, &copy, [earlier, changes], &ending);
-    report.unknown.extend(&runner.simulation.failures);
+    report.unknown.extend(&runner.simulation.notes);
     Ok(report)
 }
 

@@ -65,6 +65,7 @@ impl fmt::Debug for CopyServer {
 pub struct ClusterCopy {
     pub storage: Arc<Store>,
     pub api: ApiService,
+    pub port: u16,
     pub requests: Arc<Mutex<Requests>>,
     /// Revision at which it equals the original.
     pub first_revision: Revision,
@@ -106,7 +107,17 @@ impl ClusterCopy {
         config["contexts"][0]["context"]["namespace"] = namespace.into();
         config["current-context"] = "rehearsal".into();
         host::private_files::write(&kubeconfig, config.to_string().as_bytes())?;
-        Ok(Self { storage, api, requests, first_revision, service_cidrs, kubeconfig, is_trireme, unread })
+        Ok(Self {
+            storage,
+            api,
+            port,
+            requests,
+            first_revision,
+            service_cidrs,
+            kubeconfig,
+            is_trireme,
+            unread,
+        })
     }
 }
 

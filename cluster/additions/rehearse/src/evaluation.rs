@@ -24,14 +24,11 @@ pub fn evaluate(
     unknown::find(&changes, copy.is_trireme, &mut unknown);
     let requests = copy.requests.lock();
     requests.webhooks.iter().for_each(|webhook| {
-        unknown.add("These webhooks were not called, and might refuse or change objects", webhook)
+        unknown.add("These webhooks were not called, and might refuse objects or change them, such as by adding sidecars", webhook)
     });
-    for secret in requests.used_secrets.intersection(&copy.unread.values) {
-        unknown.add(
-            "The command got placeholders for the values of these Secrets (--secret-values reads them)",
-            secret,
-        );
-    }
+    changes.placeholders.extend(requests.used_secrets.intersection(&copy.unread.values).cloned());
+    let sentence = "These Secrets had placeholders instead of their values, and were not immutable (see --secret-values)";
+    changes.placeholders.iter().for_each(|secret| unknown.add(sentence, secret));
     let effects = effects(&changes);
     let [created, changed, deleted] = [Effect::Created, Effect::Changed, Effect::Deleted]
         .map(|effect| effects.get(&effect).map_or(0, Vec::len));
@@ -39,6 +36,7 @@ pub fn evaluate(
         original,
         exit_status: if let Ending::Exited(status) = ending { status.code() } else { None },
         was_stopped: matches!(ending, Ending::Waits),
+        has_secret_values: copy.unread.has_secret_values,
         created,
         changed,
         deleted,
@@ -52,7 +50,10 @@ fn describe_start(earlier: &Changes) -> Notes {
     let mut notes = Notes::default();
     for (effect, names) in effects(earlier) {
         let sentence = format!("{effect:?} by the copy itself");
-        names.iter().filter(|name| !is_of_control_plane(name)).for_each(|name| notes.add(&sentence, name));
+        names
+            .iter()
+            .filter(|name| effect == Effect::Deleted || !is_of_control_plane(name))
+            .for_each(|name| notes.add(&sentence, name));
     }
     let pods = earlier.after.range(PODS, None).map(|pod| objects::parse(&pod));
     let unready = pods.filter(|pod| is_active(pod) && !is_ready(pod));
@@ -67,7 +68,7 @@ fn describe_start(earlier: &Changes) -> Notes {
 /// Returns whether the copy writes an object because it has other keys, and perhaps another release, than the original.
 fn is_of_control_plane(Name { kind, namespace, name }: &Name) -> bool {
     match kind.as_str() {
-        "ClusterRole" | "ClusterRoleBinding" | "PriorityClass" => true,
+        "ClusterRole" | "ClusterRoleBinding" | "PriorityClass" | "Secret" => true,
         "Role" | "RoleBinding" | "ConfigMap" => {
             name == ROOT_CA_CONFIG_MAP || [SYSTEM_NAMESPACE, "kube-public"].contains(&namespace.as_str())
         }

@@ -52,6 +52,11 @@ impl fmt::Display for Name {
     }
 }
 
+/// Returns the path below which the resources of an `apiVersion` are served.
+pub fn api_path(api_version: &str) -> String {
+    format!("/{}/{api_version}", if api_version.contains('/') { "apis" } else { "api" })
+}
+
 pub fn parse(object: &Object) -> Value {
     object.parse_value().expect("the copy has the keys of its objects")
 }

@@ -12,7 +12,12 @@ use crate::objects::Name;
 /// Number of lines of a section, and of names in a line, that text and Markdown show.
 const MAX_LINES: usize = 25;
 const MAX_NAMES: usize = 8;
-const SIMULATED_PODS: &str = "Simulated pods never crash, and always pass their probes.";
+const LIMITS: [&str; 2] = [
+    "Simulated pods never crash, and always pass their probes.",
+    "The command ran as an administrator, on a control plane with the API and the default flags of Kubernetes 1.36.",
+];
+const SECRETS: &str =
+    "Of Secrets, only the values of Helm's records were read. These contain the manifests of their releases.";
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -80,6 +85,8 @@ pub struct Report {
     pub exit_status: Option<i32>,
     /// The rehearsal has ended the command, which waited although nothing changed any more.
     pub was_stopped: bool,
+    /// The values of all Secrets were read, and not only those of Helm's records.
+    pub has_secret_values: bool,
     /// Numbers of objects.
     pub created: usize,
     pub changed: usize,
@@ -144,10 +151,9 @@ impl Report {
         let mut before = shortened(self.before_command.findings.iter().map(line).collect(), MAX_LINES);
         before.extend(self.before_command.notes.lines());
         sections.push(("Before the command, and not its effect", before));
-        sections.push((
-            "What the rehearsal cannot know",
-            self.unknown.lines().chain([SIMULATED_PODS.to_owned()]).collect(),
-        ));
+        let limits =
+            LIMITS.into_iter().chain((!self.has_secret_values).then_some(SECRETS)).map(str::to_owned);
+        sections.push(("What the rehearsal cannot know", self.unknown.lines().chain(limits).collect()));
         sections
     }
 }
@@ -182,6 +188,7 @@ mod tests {
             original: "prod".to_owned(),
             exit_status: Some(1),
             was_stopped: false,
+            has_secret_values: false,
             created: 1,
             changed: 0,
             deleted: 0,

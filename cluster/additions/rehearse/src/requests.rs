@@ -12,7 +12,10 @@ use crate::objects::{Name, controller_of};
 /// Resources whose writes are no part of a change.
 const BACKGROUND: [&str; 2] = ["events", "leases"];
 
-/// The object of a write, by the names in its request.
+/// Number of bytes up to which a refusal quotes a value.
+const MAX_VALUE: usize = 60;
+
+/// A write, by the names in its request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub group: String,
@@ -20,12 +23,13 @@ pub struct Target {
     pub namespace: String,
     /// For an object that a controller creates, the UID of its owner, because each attempt may have another name.
     pub name: String,
+    /// Such as `creation` or `eviction`.
+    pub action: &'static str,
 }
 
 #[derive(Clone, Debug)]
 pub struct Refusal {
-    /// Such as `creation` or `eviction`.
-    pub action: &'static str,
+    body: Vec<u8>,
     /// The object of a creation; otherwise null.
     pub created: Value,
     pub message: String,
@@ -41,35 +45,39 @@ pub struct Requests {
     pub webhooks: BTreeSet<String>,
     /// Secrets that the command has asked for by name.
     pub used_secrets: BTreeSet<Name>,
-    /// Times of the command's first write, and of its last successful one.
-    pub first_write: Option<Instant>,
+    /// Times of the command's last request, and of its last successful write.
+    pub last_request: Option<Instant>,
     pub last_write: Option<Instant>,
 }
 
 impl Requests {
     pub fn observe(&mut self, exchange: &Exchange<'_>) {
-        let Exchange { info, is_remote, error, .. } = *exchange;
+        let Exchange { info, is_remote, error, body } = *exchange;
         if is_remote && info.resource == "secrets" && info.group.is_empty() {
             self.used_secrets.insert(Name::new("Secret", &info.namespace, &info.name));
         }
+        self.last_request = is_remote.then(Instant::now).or(self.last_request);
         let Some(action) = action_of(exchange) else { return };
         let refusal = error.filter(|status| is_refusal(action, is_remote, status));
-        if is_remote {
-            self.first_write.get_or_insert_with(Instant::now);
-            if error.is_none() {
-                self.last_write = Some(Instant::now());
-            }
-        } else if refusal.is_none() {
+        if is_remote && error.is_none() {
+            self.last_write = self.last_request;
+        } else if !is_remote && refusal.is_none() {
             return;
         }
-        let (target, created) = target_of(exchange);
+        let (target, created) = target_of(exchange, action);
         let refusals =
             if is_remote { &mut self.refused_to_command } else { &mut self.refused_to_controllers };
+        // Another update, such as a rollback, does not make up for a refused one.
+        let is_repeated =
+            refusals.get(&target).is_some_and(|earlier| action != "update" || earlier.body == body);
         match refusal {
             Some(status) => {
-                _ = refusals.insert(target, Refusal { action, created, message: describe(status) })
+                _ = refusals
+                    .insert(target, Refusal { body: body.to_vec(), created, message: describe(status) })
             }
-            None if error.is_none_or(|status| status.code == 404) => _ = refusals.remove(&target),
+            None if is_repeated && error.is_none_or(|status| status.code == 404) => {
+                _ = refusals.remove(&target)
+            }
             None => {}
         }
     }
@@ -104,7 +112,7 @@ fn is_refusal(action: &str, is_remote: bool, status: &Status) -> bool {
     }
 }
 
-fn target_of(Exchange { info, is_remote, body, .. }: &Exchange<'_>) -> (Target, Value) {
+fn target_of(Exchange { info, is_remote, body, .. }: &Exchange<'_>, action: &'static str) -> (Target, Value) {
     let created = if info.name.is_empty() { api::json::parse(body).unwrap_or_default() } else { Value::Null };
     let name = match controller_of(&created) {
         Some(owner) if !is_remote => text(owner, "uid"),
@@ -118,14 +126,59 @@ fn target_of(Exchange { info, is_remote, body, .. }: &Exchange<'_>) -> (Target, 
             resource: info.resource.clone(),
             namespace,
             name: name.to_owned(),
+            action,
         },
         created,
     )
 }
 
-/// Returns the message, with the causes that it lacks, such as the name of a disruption budget.
+/// Returns the message, with the causes that it lacks, such as the name of a disruption budget. The message of a validation can
+/// quote a whole object with its credentials, so it is made from its causes.
 fn describe(status: &Status) -> String {
-    let causes = status.details.iter().flat_map(|details| &details.causes);
-    let further = causes.filter(|cause| cause.field.is_empty() && !status.message.contains(&cause.message));
+    let causes = Vec::from_iter(status.details.iter().flat_map(|details| &details.causes));
+    if status.code == 422 && causes.iter().any(|cause| !cause.field.is_empty()) {
+        return Vec::from_iter(
+            causes.iter().map(|cause| format!("{}: {}", cause.field, without_value(&cause.message))),
+        )
+        .join("; ");
+    }
+    let further =
+        causes.iter().filter(|cause| cause.field.is_empty() && !status.message.contains(&cause.message));
     further.fold(status.message.clone(), |text, cause| format!("{text} {}", cause.message))
+}
+
+/// Removes a long value from `KIND: VALUE: DETAIL`, and the difference that may follow the first line.
+fn without_value(cause: &str) -> String {
+    let cause = cause.lines().next().unwrap_or_default();
+    let Some((kind, rest)) = cause.split_once(": ").filter(|(_, rest)| rest.starts_with(['{', '[', '"']))
+    else {
+        return cause.to_owned();
+    };
+    let mut values = serde_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
+    match values.next() {
+        Some(Ok(_)) if values.byte_offset() <= MAX_VALUE => cause.to_owned(),
+        Some(Ok(_)) => format!("{kind}{}", &rest[values.byte_offset()..]),
+        _ => kind.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn causes_quote_no_objects() {
+        let template = format!(r#"Invalid value: {{"env":"{}"}}: field is immutable"#, "hunter2: ".repeat(9));
+        for (cause, expected) in [
+            (template.as_str(), "Invalid value: field is immutable"),
+            (r#"Invalid value: "A_B": must be lower case"#, r#"Invalid value: "A_B": must be lower case"#),
+            (
+                "Forbidden: pod updates may not change fields\n- hunter2",
+                "Forbidden: pod updates may not change fields",
+            ),
+            (r#"Invalid value: "\u{1}hunter2": a"#, "Invalid value"),
+        ] {
+            assert_eq!(without_value(cause), expected);
+        }
+    }
 }

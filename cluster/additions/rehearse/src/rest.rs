@@ -8,19 +8,20 @@ use std::process::{Child, ExitStatus};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api::annotations::CONFIGURATION_DIGESTS;
 use api::json::{get, text};
 use api::meta;
 use futures::{FutureExt, StreamExt};
-use registry::storage::{View, WatchItem, WatchRequest, WatchStream};
+use registry::storage::{Event, View, WatchItem, WatchRequest, WatchStream};
+use store::EventKind;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::changes::{Changes, StuckPod};
 use crate::copy::ClusterCopy;
 use crate::objects::{self, CONFIG_MAPS, Name, PODS, SECRETS, WORKLOADS, is_active, is_ready, uid};
-use crate::process::threads;
+use crate::process::{connections, threads};
 use crate::simulation::Simulation;
 
 /// Pods start no earlier than this after a write of a running command, so that its writes count as one change.
@@ -31,7 +32,9 @@ const LONGEST_DELAY: Duration = Duration::from_secs(10);
 const QUIET: Duration = Duration::from_millis(300);
 /// The same for the controller that rolls workloads after a change of their configuration.
 const QUIET_BEFORE_ROLLS: Duration = Duration::from_millis(5500);
-/// Longest time that the copy may need to come to rest while no command runs.
+/// The same for a Job that replaces its first failed pod.
+const JOB_BACKOFF: Duration = Duration::from_millis(10_500);
+/// Longest time that the copy may keep changing without a write of the command.
 const LIMIT: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(20);
 /// Number of checks in a row that must find the control plane idle. Work can pass from one thread to another during a check.
@@ -59,8 +62,10 @@ pub struct Runner<'a> {
     last_change: Instant,
     /// Time at which pods were last allowed to start.
     last_start: Instant,
-    /// Time at which all rolls for the changes of configuration have begun.
-    rolls_due: Instant,
+    /// Time at which the long timers of controllers have run out.
+    timers_due: Instant,
+    /// Time of the last rest, or of the command's last write.
+    changing_since: Instant,
     /// The last change has had all its effects.
     is_at_rest: bool,
 }
@@ -77,11 +82,12 @@ impl<'a> Runner<'a> {
                 from: copy.first_revision,
                 field: None,
             })?,
-            simulation: Simulation::new(copy, client.clone(), &first),
+            simulation: Simulation::new(copy, client.clone(), first.clone()),
             changes: Changes::new(first),
             last_change: now,
             last_start: now,
-            rolls_due: now,
+            timers_due: now,
+            changing_since: now,
             is_at_rest: false,
             copy,
             runtime,
@@ -89,7 +95,6 @@ impl<'a> Runner<'a> {
             client,
         };
         while runner.view().map(|view| LEASES.iter().any(|key| view.get(key).is_none()))? {
-            ensure!(now.elapsed() < LIMIT, "the controllers of the copy do not start");
             runner.pause(POLL)?;
         }
         Ok(runner)
@@ -97,14 +102,8 @@ impl<'a> Runner<'a> {
 
     /// Runs the copy until it is at rest, and returns the changes since the last call.
     pub fn come_to_rest(&mut self) -> Result<Changes> {
-        let start = Instant::now();
         self.is_at_rest = false;
         while !self.is_at_rest {
-            ensure!(
-                start.elapsed() < LIMIT,
-                "the copy keeps changing after {}",
-                terminal::duration::format(LIMIT)
-            );
             self.advance(true)?;
         }
         self.changes.refused_to_command = std::mem::take(&mut self.copy.requests.lock().refused_to_command);
@@ -112,37 +111,42 @@ impl<'a> Runner<'a> {
         Ok(std::mem::replace(&mut self.changes, next))
     }
 
-    /// Runs the copy until the command ends, or has waited in vain for `idle_timeout` after its first write.
+    /// Runs the copy until the command ends, or has waited for the copy during `idle_timeout`, in which nothing has changed.
     pub fn follow(&mut self, command: &mut Child, idle_timeout: Duration) -> Result<Ending> {
+        let mut waiting_since = Instant::now();
+        let mut last_contact = Instant::now();
         loop {
             if let Some(status) = command.try_wait().context("wait for the command")? {
                 return Ok(Ending::Exited(status));
             }
-            let (first_write, last_write) = self.write_times();
-            let last_activity = first_write.map(|first| last_write.unwrap_or(first).max(self.last_change));
-            if self.is_at_rest && last_activity.is_some_and(|last| last.elapsed() > idle_timeout) {
+            self.receive()?;
+            if !self.is_at_rest {
+                self.advance(false)?;
+                waiting_since = Instant::now();
+                continue;
+            }
+            // A script that builds or sleeps has no connection, and sends no requests.
+            let is_in_contact = self.copy.requests.lock().last_request > Some(last_contact)
+                || connections::has_client(self.copy.port);
+            if last_contact.elapsed() > idle_timeout / 2 {
+                waiting_since = Instant::now();
+            }
+            if is_in_contact && waiting_since.elapsed() > idle_timeout {
                 return Ok(Ending::Waits);
             }
-            self.receive()?;
-            if self.is_at_rest {
-                self.last_start = Instant::now();
-                self.pause(POLL)?;
-            } else {
-                self.advance(false)?;
-            }
+            last_contact = if is_in_contact { Instant::now() } else { last_contact };
+            (self.last_start, self.changing_since) = (Instant::now(), Instant::now());
+            self.pause(5 * POLL)?;
         }
-    }
-
-    fn write_times(&self) -> (Option<Instant>, Option<Instant>) {
-        let requests = self.copy.requests.lock();
-        (requests.first_write, requests.last_write)
     }
 
     /// Takes one step of the simulation, or finds that the copy is at rest.
     fn advance(&mut self, has_command_ended: bool) -> Result<()> {
         self.wait_until_idle()?;
+        let last_write = self.copy.requests.lock().last_write;
+        self.changing_since = self.changing_since.max(last_write.unwrap_or(self.changing_since));
         let is_command_writing =
-            !has_command_ended && self.write_times().1.is_some_and(|last| last.elapsed() < START_DELAY);
+            !has_command_ended && last_write.is_some_and(|last| last.elapsed() < START_DELAY);
         let may_start = !is_command_writing || self.last_start.elapsed() > LONGEST_DELAY;
         if may_start {
             self.last_start = Instant::now();
@@ -155,7 +159,7 @@ impl<'a> Runner<'a> {
         self.copy.requests.lock().refused_to_controllers.clear();
         client::end_delays_of_controllers();
         self.wait_until_idle()?;
-        let end = self.rolls_due.max(Instant::now() + QUIET);
+        let end = self.timers_due.max(Instant::now() + QUIET);
         while self.changes.all.len() == count && Instant::now() < end {
             self.pause(POLL)?;
             self.wait_until_idle()?;
@@ -169,15 +173,10 @@ impl<'a> Runner<'a> {
         while idle_checks < IDLE_CHECKS {
             let is_working = self.receive()? || client::controllers_have_work();
             // Requests of the command can keep threads busy for ever.
-            let is_overdue =
-                start.max(self.last_change).elapsed() > LONGEST_DELAY && self.write_times().0.is_some();
+            let is_overdue = start.max(self.last_change).elapsed() > LONGEST_DELAY
+                && self.copy.requests.lock().last_request > Some(start);
             let is_busy = is_working || (!is_overdue && threads::are_others_busy());
             idle_checks = if is_busy { 0 } else { idle_checks + 1 };
-            ensure!(
-                start.elapsed() < LIMIT,
-                "the copy is still busy after {}",
-                terminal::duration::format(LIMIT)
-            );
             self.pause(Duration::from_millis(if is_busy { 3 } else { 1 }))?;
         }
         Ok(())
@@ -194,12 +193,24 @@ impl<'a> Runner<'a> {
             if self.changes.add(&event) {
                 (self.last_change, self.is_at_rest) = (Instant::now(), false);
                 self.simulation.notice(&event.object.key);
-                if event.previous.is_some() && self.may_cause_roll(&event.object.key) {
-                    self.rolls_due = Instant::now() + QUIET_BEFORE_ROLLS;
-                }
+                self.timers_due = self.timers_due.max(Instant::now() + self.timer_of(&event));
             }
         }
         Ok(self.changes.all.len() > count)
+    }
+
+    /// Returns the time for which a controller waits before it reacts to a change. Ending its delays does not shorten these.
+    fn timer_of(&self, event: &Event) -> Duration {
+        let key = &event.object.key;
+        let is_evicted_from_job = || {
+            let pod = objects::read(&self.changes.before, key);
+            is_active(&pod) && objects::controller_of(&pod).is_some_and(|owner| owner["kind"] == "Job")
+        };
+        match event.kind {
+            EventKind::Delete if key.starts_with(PODS) && is_evicted_from_job() => JOB_BACKOFF,
+            _ if event.previous.is_some() && self.may_cause_roll(key) => QUIET_BEFORE_ROLLS,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns whether a key is that of a ConfigMap or Secret which a workload follows.
@@ -256,6 +267,18 @@ impl<'a> Runner<'a> {
     fn pause(&self, duration: Duration) -> Result<()> {
         sleep(duration);
         ensure!(!self.interrupted.is_cancelled(), "interrupted");
+        if self.changing_since.elapsed() > LIMIT {
+            let last = self
+                .changes
+                .all
+                .last()
+                .map(|change| Name::from_object(&objects::parse(&change.object)))
+                .unwrap_or_default();
+            bail!(
+                "the copy has not come to rest in {}. The last change was of {last}",
+                terminal::duration::format(LIMIT)
+            );
+        }
         Ok(())
     }
 }

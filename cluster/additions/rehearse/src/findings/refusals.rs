@@ -1,10 +1,19 @@
 //! Writes that validation, admission, a quota or a disruption budget refuses.
 
-use api::json::{Value, int, text};
+use api::json::{Value, get, text};
 
 use crate::changes::Changes;
-use crate::objects::{self, Name, owner_of, read, uid};
+use crate::objects::{self, Name, owner_of, read};
 use crate::requests::{Refusal, Target};
+
+/// Fields of a workload that change with the pods that it tries to create, or loses.
+const OWNER_FIELDS: [&str; 5] = [
+    "metadata.uid",
+    "metadata.generation",
+    "status.replicas",
+    "status.active",
+    "status.currentNumberScheduled",
+];
 
 pub fn find(changes: &Changes) -> Vec<(Name, String)> {
     let describe = |(target, refusal): (&Target, &Refusal)| {
@@ -20,7 +29,7 @@ pub fn find(changes: &Changes) -> Vec<(Name, String)> {
         let workload = [&changes.after, &changes.before]
             .into_iter()
             .find_map(|view| Some(objects::workload_of(view, &owner_of(view, &object)?)));
-        let Refusal { action, message, .. } = refusal;
+        let (action, message) = (target.action, &refusal.message);
         match workload {
             Some(workload) => (
                 Name::from_object(&workload),
@@ -54,8 +63,7 @@ pub fn remove_earlier(changes: &mut Changes, earlier: &Changes) {
     let Changes { before, after, refused_to_controllers, .. } = changes;
     refused_to_controllers.retain(|target, refusal| {
         let [old, new] = [&*before, &*after].map(|view| owner_of(view, &refusal.created).unwrap_or_default());
-        let is_same =
-            uid(&old) == uid(&new) && int(&old, "metadata.generation") == int(&new, "metadata.generation");
+        let is_same = OWNER_FIELDS.iter().all(|field| get(&old, field) == get(&new, field));
         !(is_same && earlier.refused_to_controllers.contains_key(target))
     });
 }

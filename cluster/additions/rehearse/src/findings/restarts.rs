@@ -85,13 +85,16 @@ fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss)
         .into_iter()
         .chain(changes.states(&key))
         .find(|state| template_of(state) != template_of(old));
-    let [old_replicas, new_replicas] =
-        [old, &new].map(|workload| int(workload, "spec.replicas").unwrap_or(0));
-    let scaling =
-        (new_replicas < old_replicas).then(|| format!("replicas: {old_replicas} -> {new_replicas}"));
+    let replicas = |workload: &Value| int(workload, "spec.replicas").unwrap_or(0);
+    let fewest =
+        changes.states(&key).map(|state| replicas(&state)).min().filter(|fewest| *fewest < replicas(old));
+    let again = if fewest < Some(replicas(&new)) { format!(" -> {}", replicas(&new)) } else { String::new() };
+    let scaling = fewest.map(|fewest| format!("replicas: {} -> {fewest}{again}", replicas(old)));
     let causes = [
         (uid(&new) != uid(old)).then(|| "it is deleted and created again".to_owned()),
-        changed.map(|changed| template::differences(&template_of(old), &template_of(&changed))),
+        changed.map(|changed| {
+            template_cause(changes, meta::namespace(old), [&template_of(old), &template_of(&changed)])
+        }),
         (!disruptions.is_empty()).then_some(disruptions),
     ];
     let causes = Vec::from_iter(causes.into_iter().flatten());
@@ -99,5 +102,17 @@ fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss)
         Some(scaling) if causes.is_empty() => format!("stops {pods}: {scaling}"),
         None if causes.is_empty() => format!("loses {pods}: deleted"),
         _ => format!("restarts {pods}: {}", Vec::from_iter(causes.into_iter().chain(scaling)).join("; ")),
+    }
+}
+
+/// Charts keep checksums of their Secrets in annotations, and a placeholder changes such a checksum.
+fn template_cause(changes: &Changes, namespace: &str, [old, new]: [&Value; 2]) -> String {
+    let differences = template::differences(old, new);
+    let secrets = api::pods::references::of(new).secrets;
+    match secrets.iter().find(|name| changes.placeholders.contains(&Name::new("Secret", namespace, name))) {
+        Some(name) if old["spec"] == new["spec"] => {
+            format!("{differences} (perhaps only because the Secret {name} has placeholders)")
+        }
+        _ => differences,
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::ResourceSet;
-use api::json::{Value, get, items, members, text, texts};
+use api::json::{Value, get, items, members, text};
 use api::meta;
 use rules::volumes::PROVISIONED_BY;
 
@@ -112,11 +112,6 @@ fn operators(
             text(owner, "kind"),
             text(owner, "name")
         ));
-    }
-    if meta::is_deleting(&object.new) {
-        let foreign = texts(&object.new, "metadata.finalizers")
-            .filter(|name| name.contains('.') && !name.starts_with("kubernetes.io/"));
-        found.extend(foreign.map(|name| format!("No controller has removed the finalizer {name} of")));
     }
     let managers = Vec::from_iter(
         items(&object.old, "metadata.managedFields").iter().map(|entry| text(entry, "manager")),

@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api::json::json;
+use api::json::{Value, text};
+use api::meta;
 use backup::offline;
 use import::OldKeys;
 use registry::storage::View;
 
 use super::{Original, secrets};
-use crate::objects::Name;
 
-const ENCRYPTED_SECRETS: &str = "These Secrets cannot be decrypted, so the copy has only their names. Helm cannot upgrade a release without its records";
-const UNREADABLE: &str = "These objects cannot be decrypted or decoded, and the copy lacks them";
+const UNREADABLE: &str =
+    "These objects cannot be decrypted or decoded, so the copy lacks them (see --encryption-provider-config)";
 
 /// Files with the keys of the original.
 pub struct Keys<'a> {
@@ -34,18 +34,26 @@ pub async fn read(path: &str, keys: &Keys<'_>, wants_secret_values: bool) -> Res
         }
     }
     for key in unreadable {
-        let ["", _, "secrets", namespace, name] = *key.split('/').collect::<Vec<_>>() else {
-            original.unread.notes.add(UNREADABLE, key);
-            continue;
-        };
-        // Pods that use it can start.
-        let metadata = json!({"namespace": namespace, "name": name, "uid": key});
-        original.objects.push(json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata}));
-        let name = Name::new("Secret", namespace, name);
-        original.unread.notes.add(ENCRYPTED_SECRETS, &name);
-        original.unread.keys.insert(name);
+        original.unread.notes.add(UNREADABLE, &key);
+        original.unread.kinds.extend(kind_of(&key, &original.objects));
     }
     Ok(original)
+}
+
+/// Returns group and kind for a key of etcd or Trireme, if the absence of such an object could be mistaken for its deletion.
+fn kind_of(key: &str, objects: &[Value]) -> Option<(String, String)> {
+    let mut parts = key.split('/').filter(|part| !["", "registry", "core"].contains(part));
+    match (parts.next()?, parts.next()?) {
+        ("secrets", _) => Some((String::new(), "Secret".to_owned())),
+        ("configmaps", _) => Some((String::new(), "ConfigMap".to_owned())),
+        (group, plural) => {
+            let mut definitions =
+                objects.iter().filter(|object| object["kind"] == "CustomResourceDefinition");
+            let definition =
+                definitions.find(|definition| meta::name(definition) == format!("{plural}.{group}"))?;
+            Some((group.to_owned(), text(definition, "spec.names.kind").to_owned()))
+        }
+    }
 }
 
 /// Returns the keys of the objects that cannot be read.

@@ -10,8 +10,11 @@ use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 
 use super::{Original, secrets};
+use crate::objects::api_path;
 
 const PAGE_SIZE: usize = 500;
+/// A record of Helm can have a megabyte.
+const SECRETS_PAGE_SIZE: usize = 50;
 /// Number of requests that the original gets at a time.
 const CONCURRENCY: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,8 +72,8 @@ pub async fn read(
     lister.original.is_trireme = text(&version, "gitVersion").contains("trireme");
     lister.original.version = Some(version);
     let mut resources = lister.discover().await?;
-    let first = ["customresourcedefinitions.apiextensions.k8s.io", "namespaces", "nodes", "pods"];
-    // The owners of a pod exist before it does, so they are listed after it.
+    let first = ["customresourcedefinitions.apiextensions.k8s.io", "pods", "namespaces", "nodes"];
+    // The owners and the node of a pod exist before it does, so they are listed after it.
     let first = Vec::from_iter(first.iter().filter_map(|name| resources.remove(*name)?.into_iter().next()));
     for resource in first {
         let listed = lister.list(&resource, "").await;
@@ -86,10 +89,6 @@ pub async fn read(
         lister.add(resource, listed)?;
     }
     Ok(lister.original)
-}
-
-fn path_of(api_version: &str) -> String {
-    format!("/{}/{api_version}", if api_version.contains('/') { "apis" } else { "api" })
 }
 
 impl Lister<'_> {
@@ -128,7 +127,7 @@ impl Lister<'_> {
         let versions =
             groups.flat_map(|group| items(group, "versions")).map(|version| text(version, "groupVersion"));
         let versions = Vec::from_iter(["v1"].into_iter().chain(versions));
-        let get = async |version: &&str| self.get(&path_of(version), JSON).await;
+        let get = async |version: &&str| self.get(&api_path(version), JSON).await;
         let documents = stream::iter(&versions)
             .map(|version| get(version))
             .buffered(CONCURRENCY)
@@ -187,8 +186,9 @@ impl Lister<'_> {
         accept: &str,
         field: &str,
     ) -> Result<Vec<Value>, Failure> {
-        let path =
-            format!("{}/{}?limit={PAGE_SIZE}{query}", path_of(&resource.api_version()), resource.plural);
+        let limit =
+            if resource.plural == "secrets" && accept == JSON { SECRETS_PAGE_SIZE } else { PAGE_SIZE };
+        let path = format!("{}/{}?limit={limit}{query}", api_path(&resource.api_version()), resource.plural);
         let mut page = self.get(&path, accept).await?;
         let rest = api::json::int(&page, "metadata.remainingItemCount").unwrap_or(0);
         self.progress.inc_length(items(&page, field).len() as u64 + rest.unsigned_abs());

@@ -35,6 +35,8 @@ pub struct Unread {
     pub notes: Notes,
     /// Group and name of each kind that is missing as a whole.
     pub kinds: BTreeSet<(String, String)>,
+    /// The user has asked for the values of all Secrets.
+    pub has_secret_values: bool,
     /// Secrets with placeholders instead of their values.
     pub values: BTreeSet<Name>,
     /// Secrets that may have more keys than in the copy.
@@ -47,6 +49,12 @@ impl Original {
         if !self.unread.kinds.is_empty() {
             self.objects.iter_mut().for_each(|object| hide_unread_owners(object, &self.unread.kinds));
         }
+        if self.unread.kinds.contains(&(String::new(), "PersistentVolume".to_owned())) {
+            let volumes = Vec::from_iter(self.objects.iter().filter_map(assumed_volume));
+            let sentence = "These volumes are assumed to fit every node, and to be deleted with their claims";
+            volumes.iter().for_each(|volume| self.unread.notes.add(sentence, meta::name(volume)));
+            self.objects.extend(volumes);
+        }
         let has_range =
             |object: &Value| object["kind"] == "ServiceCIDR" && meta::name(object) == "kubernetes";
         if !self.objects.iter().any(has_range) {
@@ -57,6 +65,24 @@ impl Original {
             }));
         }
     }
+}
+
+/// Returns a volume for a bound claim, which would otherwise count as lost.
+fn assumed_volume(claim: &Value) -> Option<Value> {
+    let name = claim["spec"]["volumeName"]
+        .as_str()
+        .filter(|name| claim["kind"] == "PersistentVolumeClaim" && !name.is_empty())?;
+    let reference = json!({"namespace": meta::namespace(claim), "name": meta::name(claim), "uid": claim["metadata"]["uid"]});
+    let spec = json!({
+        "accessModes": claim["spec"]["accessModes"], "capacity": claim["spec"]["resources"]["requests"], "claimRef": reference,
+        "storageClassName": claim["spec"]["storageClassName"], "volumeMode": claim["spec"]["volumeMode"],
+        "hostPath": {"path": "/not-read"}, "persistentVolumeReclaimPolicy": "Delete",
+    });
+    let metadata =
+        json!({"name": name, "uid": name, "annotations": {rules::volumes::PROVISIONED_BY: "unknown"}});
+    Some(
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec, "status": {"phase": "Bound"}}),
+    )
 }
 
 fn hide_unread_owners(object: &mut Value, kinds: &BTreeSet<(String, String)>) {

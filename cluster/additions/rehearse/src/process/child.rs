@@ -25,6 +25,8 @@ const SELECTORS: [(&str, &str); 12] = [
     ("trireme", "--name"),
     ("trireme", "--server"),
 ];
+/// Programs after whose name all words are arguments.
+const CLIENTS: [&str; 4] = ["helm", "kubectl", "oc", "trireme"];
 /// Programs that run a command without our variables, or with a kubeconfig of their own.
 const ESCAPES: [&str; 6] = ["doas", "microk8s", "minikube", "ssh", "su", "sudo"];
 /// Beginnings of the variables that lead Helm, client-go, Terraform, Ansible and Argo CD to a cluster, and a shell to files that can.
@@ -34,17 +36,18 @@ const REMOVED_VARIABLES: [&str; 7] =
 /// Fails if a command names a cluster, also in a script that is one of its arguments.
 pub fn check(command: &[OsString]) -> Result<()> {
     let line = Vec::from_iter(command.iter().map(|argument| argument.to_string_lossy())).join(" ");
-    let mut program = "";
     for part in line.split([';', '|', '&', '\n', '(', '`']) {
-        for (index, word) in part.split([' ', '\t', '"', '\'']).filter(|word| !word.is_empty()).enumerate() {
+        let mut program = "";
+        for word in part.split([' ', '\t', '"', '\'']).filter(|word| !word.is_empty()) {
             let name = word.rsplit('/').next().unwrap_or(word);
-            if index == 0 || SELECTORS.iter().any(|(known, _)| *known == name) {
-                program = name;
-            }
-            if index == 0 && ESCAPES.contains(&name) {
+            if program.is_empty() && ESCAPES.contains(&name) {
                 bail!("a command with {name} would not use the kubeconfig of the copy: remove it");
             }
-            let option = word.split('=').next().unwrap_or(word);
+            if program.is_empty() && CLIENTS.contains(&name) {
+                program = if name == "oc" { "kubectl" } else { name };
+            }
+            let option =
+                if word.starts_with("-shttp") { "-s" } else { word.split('=').next().unwrap_or(word) };
             if SELECTORS.iter().any(|(known, selector)| *selector == option && ["", program].contains(known))
             {
                 bail!(
@@ -139,6 +142,8 @@ mod tests {
             (&["sh", "-c", "true && kubectl '--kubeconfig=a' get pods"], false),
             (&["env", "KUBECONFIG=a", "kubectl", "get", "pods"], false),
             (&["timeout", "9", "trireme", "undo", "--name", "dev", "ns/a"], false),
+            (&["sh", "-c", "timeout 9 sudo kubectl get pods"], false),
+            (&["oc", "-shttps://a", "get", "pods"], false),
             (&["sudo", "kubectl", "get", "pods"], false),
         ] {
             let words = Vec::from_iter(command.iter().map(OsString::from));

@@ -1,4 +1,4 @@
-//! A seccomp filter that refuses outgoing connections. It needs no privileges.
+//! The connections of the copy. A seccomp filter, which needs no privileges, refuses outgoing ones.
 //!
 //! The copy has the addresses of real nodes, pods and webhooks. The filter keeps it from them, whichever part of the server tries.
 
@@ -26,6 +26,15 @@ pub fn forbid() -> io::Result<()> {
     }
 }
 
+/// Returns whether a client is connected to a port of this machine.
+pub fn has_client(port: u16) -> bool {
+    const ESTABLISHED: &str = "01";
+    let local_port = format!(":{port:04X}");
+    std::fs::read_to_string("/proc/self/net/tcp").unwrap_or_default().lines().any(|socket| {
+        matches!(socket.split_whitespace().collect::<Vec<_>>()[..], [_, local, _, ESTABLISHED, ..] if local.ends_with(&local_port))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
@@ -42,6 +51,9 @@ mod tests {
             spawn(move || TcpStream::connect(address)).join().unwrap()
         });
         assert_eq!(confined.join().unwrap().unwrap_err().kind(), io::ErrorKind::NetworkUnreachable);
-        TcpStream::connect(address).unwrap();
+        assert!(!has_client(address.port()));
+        let _client = TcpStream::connect(address).unwrap();
+        let _accepted = listener.accept().unwrap();
+        assert!(has_client(address.port()));
     }
 }

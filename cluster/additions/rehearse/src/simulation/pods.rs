@@ -1,78 +1,69 @@
 //! Starts and stops pods. Waiting times are skipped: `minReadySeconds`, tolerations, and the removal of a deleted node's pods.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use api::json::{Value, from_value, int, items, json, text};
+use api::json::{Value, from_value, int, items, json, text, texts};
 use api::meta;
 use api::well_known::OUT_OF_SERVICE_TAINT;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use registry::storage::View;
 use rules::placement::{taints, toleration_limit};
-use rules::volume_transfer::MOVE_FINALIZER;
 
 use super::configuration::{self, Source};
-use super::nodes;
-use super::write::Write;
+use super::write::{Step, Write};
+use super::{nodes, operators};
 use crate::copy::ClusterCopy;
 use crate::objects::{
-    self, CONFIG_MAPS, NODES, Name, PODS, SECRETS, has_ended, is_ready, read, true_condition, uid,
+    self, CONFIG_MAPS, NODES, Name, SECRETS, containers, has_ended, is_ready, read, true_condition,
 };
-
-pub enum Step {
-    None,
-    Stop(Vec<Write>),
-    /// The pod waits for a ConfigMap or Secret.
-    Wait(Option<Write>),
-    Start(Write),
-}
 
 pub struct Pods<'a> {
     copy: &'a ClusterCopy,
-    /// UIDs of the pods that had a node but did not run in the original, and whether their configuration explains that.
-    pending_in_original: BTreeMap<String, bool>,
+    /// Secrets that may have been created by a simulated Job, whose arguments name them.
+    named_by_jobs: BTreeSet<Name>,
     /// Number of addresses that were given to pods.
     addresses: u32,
 }
 
 impl<'a> Pods<'a> {
-    pub fn new(copy: &'a ClusterCopy, first: &View) -> Self {
-        let mut pods = Self { copy, pending_in_original: BTreeMap::new(), addresses: 0 };
-        for pod in first.range(PODS, None).map(|pod| objects::parse(&pod)) {
-            if text(&pod, "status.phase") == "Pending" && !text(&pod, "spec.nodeName").is_empty() {
-                pods.pending_in_original.insert(uid(&pod).to_owned(), pods.obstacle(first, &pod).is_some());
-            }
-        }
-        pods
+    pub fn new(copy: &'a ClusterCopy) -> Self {
+        Self { copy, named_by_jobs: BTreeSet::new(), addresses: 0 }
     }
 
-    pub fn step(&mut self, view: &View, pod: &Value) -> Step {
+    /// Gets the cluster and the pod as they were in the original, and as they are. `original` is null for a new pod.
+    pub fn step(&mut self, [first, view]: [&View; 2], [original, pod]: [&Value; 2]) -> Step {
         let Some(node) = pod["spec"]["nodeName"].as_str() else { return Step::None };
         let node = read(view, &format!("{NODES}{node}"));
         if meta::is_deleting(pod) {
             let is_out_of_service =
                 items(&node, "spec.taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE_TAINT);
-            let writes =
-                if node.is_null() || is_ready(&node) || is_out_of_service { stop(pod) } else { Vec::new() };
-            return if writes.is_empty() { Step::None } else { Step::Stop(writes) };
+            return if node.is_null() || is_ready(&node) || is_out_of_service {
+                stop(pod)
+            } else {
+                Step::None
+            };
         }
-        if let Some(reason) = reason_to_evict(pod, &node) {
+        // A new pod is not evicted early: its replacement could get the same node, for ever.
+        let may_be_evicted = !original.is_null() || (node.is_null() && is_ready(pod));
+        if may_be_evicted && let Some(reason) = reason_to_evict(pod, &node) {
             let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason});
-            return Step::Stop(vec![
+            return Step::Quick(vec![
                 Write::status(pod, json!({"conditions": [condition]})),
                 Write::delete(pod, None),
             ]);
         }
         if text(pod, "status.phase") != "Pending" || !is_ready(&node) {
-            return skip_min_ready(view, pod).map_or(Step::None, Step::Start);
+            return skip_min_ready(view, pod).map_or(Step::None, Step::Slow);
         }
-        match (self.pending_in_original.get(uid(pod)), self.obstacle(view, pod)) {
-            (Some(false), _) => Step::None,
-            (Some(true), Some(_)) => Step::Wait(None),
-            (None, Some(obstacle)) => Step::Wait(Some(Write::status(pod, waiting(pod, &obstacle)))),
-            (_, None) => {
-                self.started(pod, node).map_or(Step::None, |status| Step::Start(Write::status(pod, status)))
+        let was_on_node = !text(original, "spec.nodeName").is_empty();
+        match self.obstacle(view, pod) {
+            _ if was_on_node && self.obstacle(first, original).is_none() => Step::None,
+            Some(_) if was_on_node => Step::Wait(None),
+            Some(obstacle) => Step::Wait(Some(Write::status(pod, waiting(pod, &obstacle)))),
+            None => {
+                self.started(pod, node).map_or(Step::None, |status| Step::Slow(Write::status(pod, status)))
             }
         }
     }
@@ -81,14 +72,20 @@ impl<'a> Pods<'a> {
         let unread = &self.copy.unread;
         let namespace = meta::namespace(pod);
         configuration::obstacle(&pod["spec"], |kind, name| {
-            let source = read(
-                view,
-                &format!("{}{namespace}/{name}", if kind == "Secret" { SECRETS } else { CONFIG_MAPS }),
-            );
+            let is_secret = kind == "Secret";
+            let source =
+                read(view, &format!("{}{namespace}/{name}", if is_secret { SECRETS } else { CONFIG_MAPS }));
+            let full_name = Name::new(kind, namespace, name);
+            let may_be_created = || {
+                self.named_by_jobs.contains(&full_name)
+                    || (is_secret && operators::would_create_secret(view, namespace, name))
+            };
             match source.is_null() {
-                _ if unread.kinds.contains(&(String::new(), kind.to_owned())) => Source::Unknown,
+                true if unread.kinds.contains(&(String::new(), kind.to_owned())) || may_be_created() => {
+                    Source::Unknown
+                }
                 true => Source::Missing,
-                false if unread.keys.contains(&Name::new(kind, namespace, name)) => Source::Unknown,
+                false if unread.keys.contains(&full_name) => Source::Unknown,
                 false => Source::Found(source),
             }
         })
@@ -100,6 +97,9 @@ impl<'a> Pods<'a> {
         let now = Timestamp::now();
         let spec = typed.spec.as_mut()?;
         if spec.restart_policy.as_deref() != Some("Always") {
+            let arguments = containers(&pod["spec"]).flat_map(|container| texts(container, "args"));
+            let names = arguments.filter_map(|argument| argument.rsplit('=').next());
+            self.named_by_jobs.extend(names.map(|name| Name::new("Secret", meta::namespace(pod), name)));
             let statuses = Vec::from_iter(
                 spec.containers
                     .iter()
@@ -133,17 +133,14 @@ impl<'a> Pods<'a> {
     }
 }
 
-/// Returns the writes that remove a deleted pod.
-fn stop(pod: &Value) -> Vec<Write> {
-    if let Some(write) = Write::remove_finalizers(pod, |name| name == MOVE_FINALIZER) {
-        return vec![write];
-    }
-    let end = (!has_ended(pod)).then(|| {
-        Write::status(pod, json!({"phase": "Failed", "conditions": [{"type": "Ready", "status": "False"}]}))
-    });
+/// Removes a deleted pod.
+fn stop(pod: &Value) -> Step {
+    let failed = json!({"phase": "Failed", "conditions": [{"type": "Ready", "status": "False"}]});
+    let end = (!has_ended(pod)).then(|| Write::status(pod, failed));
     let removal =
         (int(pod, "metadata.deletionGracePeriodSeconds") > Some(0)).then(|| Write::delete(pod, Some(0)));
-    end.into_iter().chain(removal).collect()
+    let writes = Vec::from_iter(end.into_iter().chain(removal));
+    if writes.is_empty() { Step::None } else { Step::Quick(writes) }
 }
 
 /// Returns the reason with which a controller deletes a pod sooner or later. The node is null if it does not exist.

@@ -66,9 +66,6 @@ pub fn step(view: &View, volume: &Value) -> Option<Write> {
     if is_present(volume) && phase == "Released" && is_reclaimed {
         return Some(Write::delete(volume, None));
     }
-    if meta::is_deleting(volume) && phase != "Bound" {
-        return Write::remove_finalizers(volume, |_| true);
-    }
     annotations.get(TRANSFER_ANNOTATION).and_then(|_| next_phase(view, volume))
 }
 

@@ -1,8 +1,10 @@
 //! Single rehearsals with what the clusters of the judge lack.
 
 use serde_json::{Value, json};
+use test_support::wait;
 
 use super::original::{Server, node};
+use crate::cluster::support::local::text;
 
 fn definition(kind: &str) -> Value {
     let plural = format!("{}s", kind.to_lowercase());
@@ -53,6 +55,12 @@ pub fn operators(Server { original, host, .. }: &Server) {
     let rehearsal = original.rehearse(&["--kubeconfig=some"], "kubectl -n operated get pod main-0");
     assert_eq!(rehearsal.status, Some(0), "{rehearsal:?}");
     rehearsal.assert_note("/unknown", "may not list", "databases.db.example");
+    let blind = original.rehearsal(&["--kubeconfig=some", "--fail-on=volumes"], "true").output().unwrap();
+    assert!(
+        blind.status.code() == Some(1) && text(&blind).contains("PersistentVolumeClaim"),
+        "{}",
+        text(&blind)
+    );
 }
 
 pub fn stuck_commands(Server { original, .. }: &Server) {
@@ -92,6 +100,45 @@ pub fn stuck_commands(Server { original, .. }: &Server) {
     let rehearsal = original.rehearse(&["--fail-on=pods"], &script);
     assert!(
         rehearsal.status == Some(0) && rehearsal.printed.contains("Nothing holds it up"),
+        "{rehearsal:?}"
+    );
+}
+
+/// The test reports the status of the pod, as its node would.
+pub fn stuck_pods(Server { original, .. }: &Server) {
+    original.sh("kubectl create namespace stuck");
+    let mut spec = pod_spec();
+    spec["containers"][0]["envFrom"] = json!([{"configMapRef": {"name": "settings"}}]);
+    spec["tolerations"] =
+        json!([{"key": "slow", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 900}]);
+    let labels = json!({"app": "db"});
+    let spec = json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}});
+    original.create(
+        "stuck",
+        &[json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec})],
+    );
+    wait::until("the pod has a node", || {
+        original.try_sh("kubectl -n stuck get pod db-0 -o wide | grep n1").status.success()
+    });
+    let status = json!({"status": {"podIP": "10.244.0.9", "podIPs": [{"ip": "10.244.0.9"}]}});
+    wait::until("the pod has an address", || {
+        original.api.send("PATCH", "/api/v1/namespaces/stuck/pods/db-0/status", &status)
+    });
+
+    let repair = "kubectl -n stuck create configmap settings && kubectl -n stuck wait --for=condition=Ready pod/db-0 --timeout=100s";
+    let rehearsal = original.rehearse(&[], repair);
+    assert_eq!((rehearsal.status, rehearsal.findings()), (Some(0), Vec::new()), "{rehearsal:?}");
+    rehearsal.assert_note("/beforeCommand/notes", "not ready", "StatefulSet stuck/db");
+    let rehearsal = original.rehearse(&[], "kubectl -n stuck create deployment typo --image=typo:");
+    rehearsal.assert_findings(&[
+        "pods Deployment typo has 1 stuck pod: container typo cannot be created: invalid image name",
+    ]);
+    // The replacement tolerates the taint, too, and gets the same node.
+    let rehearsal = original.rehearse(&[], &format!("{repair} && kubectl taint node n1 slow:NoExecute"));
+    assert!(
+        rehearsal
+            .findings()
+            .contains(&"restarts StatefulSet db restarts 1 pod: evicted by a taint of n1".to_owned()),
         "{rehearsal:?}"
     );
 }

@@ -22,7 +22,7 @@ pub fn only_reads(Server { original, host, .. }: &Server) {
     );
     let kubeconfig = host.command(&["admin", "kubeconfig", "--user=reader"]).unwrap();
     std::fs::write(original.home.path().join("reader"), kubeconfig).unwrap();
-    let script = "kubectl -n reads get secret password release -o yaml && kubectl delete namespace reads";
+    let script = "kubectl -n reads get secret password release -o yaml && kubectl -n reads label secret password a=b";
     let rehearsal = original.rehearse(&["--kubeconfig=reader"], script);
     assert_eq!(rehearsal.status, Some(0), "{rehearsal:?}");
     // `hunter2` and `record` in Base64.
@@ -37,7 +37,7 @@ pub fn only_reads(Server { original, host, .. }: &Server) {
         original.rehearse(&["--kubeconfig=reader", "--secret-values"], script).printed.contains(password)
     );
 
-    original.sh("kubectl -n reads get secret password");
+    assert_eq!(original.sh("kubectl -n reads get secret -l a=b -o name"), "");
     let log = std::fs::read_to_string(host.dir.join("audit.log")).unwrap();
     let events = Vec::from_iter(log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
     let requests = BTreeSet::from_iter(

@@ -31,6 +31,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("a_killed_rehearsal_leaves_nothing", isolation::leaves_nothing),
         group.step("operators_are_named", cases::operators),
         group.step("stuck_commands_and_rollbacks", cases::stuck_commands),
+        group.step("stuck_pods_and_their_repair", cases::stuck_pods),
         group.step("earlier_changes_are_reported_apart", cases::earlier_changes),
         group.step("backups_and_databases_are_copied", cases::files),
         steps::test("rehearse::seeded_changes_on_a_local_cluster", || {

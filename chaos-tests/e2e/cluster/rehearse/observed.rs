@@ -116,6 +116,11 @@ pub fn findings(original: &Original, namespace: &str, [old, new]: [&State; 2], e
     found.extend(
         old.pods.iter().filter(|pod| is_lost(pod, &new.pods)).map(|pod| format!("restarts {}", app(pod))),
     );
+    let settings = original.list(&format!("/api/v1/namespaces/{namespace}/configmaps"));
+    if settings.iter().all(|map| map["data"]["key"].is_null()) {
+        // All pods need this key in order to start again.
+        found.extend(new.pods.iter().map(|pod| format!("pods {}", app(pod))));
+    }
     let events =
         original.list(&format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3DFailedCreate"));
     for workload in &new.workloads {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use faults::Api;
+use faults::api::items;
 use serde_json::{Value, json};
 use test_support::wait;
 
@@ -121,10 +122,11 @@ impl Rehearsal {
     /// Asserts that a sentence with these words names an object. `notes` is a JSON pointer into the report.
     #[track_caller]
     pub fn assert_note(&self, notes: &str, words: &str, object: &str) {
-        let mut notes = self.report.pointer(notes).and_then(Value::as_object).unwrap().iter();
-        let is_noted = notes.any(|(sentence, names)| {
-            sentence.contains(words) && names.as_array().unwrap().contains(&object.into())
-        });
+        let matches = |note: &Value| {
+            note["message"].as_str().unwrap().contains(words)
+                && items(note, "/names").contains(&object.into())
+        };
+        let is_noted = items(&self.report, notes).iter().any(matches);
         assert!(is_noted, "no {words:?} for {object} in {:#}\n{}", self.report, self.printed);
     }
 }

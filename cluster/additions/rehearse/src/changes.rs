@@ -34,6 +34,8 @@ pub struct Changes {
     by_key: BTreeMap<String, Vec<usize>>,
     /// By key and UID.
     pub stuck_pods: BTreeMap<(String, String), StuckPod>,
+    /// Workloads whose running pods could not start again, with the reason.
+    pub unrestartable: BTreeSet<(Name, String)>,
     /// Writes that controllers kept trying while the copy was at rest.
     pub refused_to_controllers: Refusals,
     pub refused_to_command: Refusals,
@@ -65,6 +67,7 @@ impl Changes {
             all: Vec::new(),
             by_key: BTreeMap::new(),
             stuck_pods: BTreeMap::new(),
+            unrestartable: BTreeSet::new(),
             refused_to_controllers: Refusals::new(),
             refused_to_command: Refusals::new(),
             placeholders: BTreeSet::new(),

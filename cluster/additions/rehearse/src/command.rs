@@ -5,13 +5,13 @@ use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use rustix::process::Pid;
 use tokio::runtime::Runtime;
 
 use crate::copy::{ClusterCopy, Serve};
-use crate::evaluation::evaluate;
+use crate::evaluation::{blind_classes, evaluate};
 use crate::original::{Original, file, live};
 use crate::process::child::{self, Launcher};
 use crate::process::connections;
@@ -94,6 +94,13 @@ fn rehearse(
 ) -> Result<Report> {
     let (mut original, name, namespace) = new_runtime()?.block_on(read(options, connect, progress))?;
     original.unread.has_secret_values = options.secret_values;
+    if let Some((class, kind)) =
+        blind_classes(&original.unread).find(|(class, _)| options.fail_on.contains(class))
+    {
+        bail!(
+            "--fail-on {class} needs the objects of the kind {kind}, which cannot be listed: ask for that permission, or remove the class"
+        );
+    }
     let directory = Directory::create()?;
     let launcher = Launcher::start();
     connections::forbid().context("isolate the copy with a seccomp filter")?;

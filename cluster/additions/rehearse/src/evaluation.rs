@@ -7,9 +7,33 @@ use api::well_known::{ROOT_CA_CONFIG_MAP, SYSTEM_NAMESPACE};
 use crate::changes::{Changes, Effect};
 use crate::copy::ClusterCopy;
 use crate::findings::{effects, find, remove_earlier, unknown};
-use crate::objects::{self, Name, PODS, is_active, is_ready};
-use crate::report::{BeforeCommand, Notes, Report};
+use crate::objects::{self, Name, PODS, SECRETS, is_active, is_ready};
+use crate::original::Unread;
+use crate::report::{BeforeCommand, Class, Notes, Report};
 use crate::rest::Ending;
+
+/// Group and name of the kinds without which a class would miss findings.
+const NEEDED_KINDS: [(&[Class], &str, &[&str]); 5] = [
+    (&[Class::Volumes], "", &["PersistentVolumeClaim"]),
+    (&[Class::Endpoints], "", &["Service"]),
+    (
+        &[Class::Endpoints, Class::Pods, Class::Restarts],
+        "apps",
+        &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"],
+    ),
+    (&[Class::Refusals], "", &["LimitRange", "ResourceQuota"]),
+    (&[Class::Refusals], "policy", &["PodDisruptionBudget"]),
+];
+
+/// Returns the classes of findings that need a kind which was not read, each with that kind.
+pub fn blind_classes(unread: &Unread) -> impl Iterator<Item = (Class, &'static str)> {
+    NEEDED_KINDS.iter().flat_map(move |(classes, group, kinds)| {
+        let missing = kinds
+            .iter()
+            .filter(move |kind| unread.kinds.contains(&((*group).to_owned(), (**kind).to_owned())));
+        missing.flat_map(|kind| classes.iter().map(|class| (*class, *kind)))
+    })
+}
 
 /// Returns the report for the changes before the command, and for those that it has caused.
 pub fn evaluate(
@@ -26,7 +50,14 @@ pub fn evaluate(
     requests.webhooks.iter().for_each(|webhook| {
         unknown.add("These webhooks were not called, and might refuse objects or change them, such as by adding sidecars", webhook)
     });
-    changes.placeholders.extend(requests.used_secrets.intersection(&copy.unread.values).cloned());
+    let remains = |secret: &&Name| {
+        changes.after.get(&format!("{SECRETS}{}/{}", secret.namespace, secret.name)).is_some()
+    };
+    changes.placeholders =
+        requests.used_secrets.intersection(&copy.unread.values).filter(remains).cloned().collect();
+    for (class, kind) in blind_classes(&copy.unread) {
+        unknown.add(&format!("Findings of the class {class} are incomplete without the kinds"), kind);
+    }
     let sentence = "These Secrets had placeholders instead of their values, and were not immutable (see --secret-values)";
     changes.placeholders.iter().for_each(|secret| unknown.add(sentence, secret));
     let effects = effects(&changes);

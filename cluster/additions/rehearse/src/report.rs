@@ -38,6 +38,12 @@ pub enum Class {
     Resources,
 }
 
+impl Display for Class {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
 const HEADINGS: [(Class, &str); 6] = [
     (Class::Volumes, "Volumes and claims that are deleted"),
     (Class::Endpoints, "Services that lose all endpoints"),
@@ -57,8 +63,16 @@ pub struct Finding {
 }
 
 /// Sentences, each with the names that complete it.
-#[derive(Default, Serialize)]
+#[derive(Default)]
 pub struct Notes(BTreeMap<String, BTreeSet<String>>);
+
+impl Serialize for Notes {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(
+            self.0.iter().map(|(message, names)| serde_json::json!({"message": message, "names": names})),
+        )
+    }
+}
 
 impl Notes {
     pub fn add(&mut self, sentence: &str, name: impl Display) {
@@ -121,7 +135,7 @@ impl Report {
     fn summary(&self) -> String {
         let ending = match self.exit_status {
             _ if self.was_stopped => {
-                " The command was stopped: it kept waiting, and nothing changed any more.".to_owned()
+                " The command was stopped: it kept waiting, and nothing changed for the time of --idle-timeout.".to_owned()
             }
             Some(0) => String::new(),
             Some(status) => format!(" The command failed with the exit status {status}."),

@@ -107,6 +107,7 @@ impl<'a> Runner<'a> {
             self.advance(true)?;
         }
         self.changes.refused_to_command = std::mem::take(&mut self.copy.requests.lock().refused_to_command);
+        self.changes.unrestartable = self.simulation.unrestartable(&self.changes);
         let next = Changes::new(self.changes.after.clone());
         Ok(std::mem::replace(&mut self.changes, next))
     }

@@ -1,4 +1,4 @@
-//! New pods that cannot start or do not fit.
+//! New pods that cannot start or do not fit, and running pods that could not start again.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,10 @@ pub fn find(changes: &Changes) -> Vec<(Name, String)> {
         let end = if remains { "" } else { " until a later step removes it" };
         (workload.clone(), format!("has {}{end}: {cause}", counted(count, "stuck pod", "stuck pods")))
     };
-    counts.into_iter().map(describe).collect()
+    let running = changes.unrestartable.iter().map(|(workload, cause)| {
+        (workload.clone(), format!("has running pods that could not start again: {cause}"))
+    });
+    counts.into_iter().map(describe).chain(running).collect()
 }
 
 /// Returns whether a pod waits for a scheduler that does not run in the copy.

@@ -100,7 +100,7 @@ fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss)
     let causes = Vec::from_iter(causes.into_iter().flatten());
     match scaling {
         Some(scaling) if causes.is_empty() => format!("stops {pods}: {scaling}"),
-        None if causes.is_empty() => format!("loses {pods}: deleted"),
+        None if causes.is_empty() => format!("restarts {pods}: deleted by a client or controller"),
         _ => format!("restarts {pods}: {}", Vec::from_iter(causes.into_iter().chain(scaling)).join("; ")),
     }
 }

@@ -10,6 +10,7 @@ use rules::volumes::PROVISIONED_BY;
 use super::pods::awaits_other_scheduler;
 use crate::changes::{Changes, Effect, Versions};
 use crate::objects::{self, CONFIG_MAPS, Name, PODS, SECRETS, WORKLOADS, containers, controller_of};
+use crate::original::UNREAD_OWNERS;
 use crate::report::Notes;
 
 /// Field managers of GitOps tools, and their names.
@@ -24,6 +25,7 @@ const NODE_AUTOSCALERS: [(&str, &str); 2] = [
     ("/core/configmaps/kube-system/cluster-autoscaler-status", "Cluster Autoscaler"),
     ("/karpenter.sh/nodepools/", "Karpenter"),
 ];
+const POLICIES: &str = "These apply only to new pods. To try them on the running ones, add `kubectl rollout restart` to the command";
 const AUTOSCALERS: &str = "/autoscaling/horizontalpodautoscalers/";
 const RELOADER: &str = "reloader.stakater.com/";
 
@@ -99,6 +101,7 @@ fn operators(
             text(last, "apiVersion").split('/').next().unwrap_or_default()
         )),
         "Ingress" => Some("No ingress controller ran for".to_owned()),
+        _ if is_policy(object) => Some(POLICIES.to_owned()),
         "CronJob" => Some("No Jobs were started for".to_owned()),
         "APIService" if last["spec"]["service"].is_object() => {
             Some("No aggregated API was served for".to_owned())
@@ -106,7 +109,12 @@ fn operators(
         _ => None,
     });
     let workload = objects::workload_of(&changes.before, last);
-    if let Some(owner) = controller_of(&workload).filter(|owner| is_custom(owner)) {
+    let is_unread_workload = |owner: &Value| {
+        owner["apiVersion"] == UNREAD_OWNERS && WORKLOADS.iter().any(|[_, kind, _]| owner["kind"] == *kind)
+    };
+    if let Some(owner) =
+        controller_of(&workload).filter(|owner| is_custom(owner) && !is_unread_workload(owner))
+    {
         found.push(format!(
             "The operator of {} {} did not run, and may restore or replace",
             text(owner, "kind"),
@@ -119,6 +127,18 @@ fn operators(
     let tools = GITOPS.iter().filter(|(manager, _)| managers.contains(manager));
     found.extend(tools.map(|(_, tool)| format!("{tool} did not run, and may take back the change of")));
     found.into_iter()
+}
+
+/// Returns whether a changed object may refuse pods.
+fn is_policy(Versions { old, new, .. }: &Versions<'_>) -> bool {
+    let level = |namespace| &get(namespace, "metadata.labels")["pod-security.kubernetes.io/enforce"];
+    match text(new, "kind") {
+        "Namespace" => old.is_object() && level(old) != level(new),
+        kind => {
+            ["LimitRange", "ResourceQuota", "ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"]
+                .contains(&kind)
+        }
+    }
 }
 
 fn add_reloader(changes: &Changes, namespace: &str, notes: &mut Notes) {

@@ -29,7 +29,8 @@ const NEEDLESS: [&str; 5] =
 const REQUIRED: [&str; 3] = ["namespaces", "nodes", "pods"];
 const FORBIDDEN: &str = "You may not list these kinds, so the copy lacks them";
 const FAILED: &str = "The cluster has failed to list these kinds, so the copy lacks them";
-const NOT_SERVED: &str = "The copy cannot serve these kinds, such as those of aggregated APIs";
+const NOT_SERVED: &str =
+    "The copy lacks these kinds, which belong to aggregated APIs, or whose definitions were not read";
 
 /// A resource of the original in one version.
 #[derive(Clone)]

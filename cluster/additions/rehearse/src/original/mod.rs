@@ -17,7 +17,7 @@ use crate::report::Notes;
 
 /// API group that replaces that of an owner whose kind was not read. No server has it, so the garbage collector cannot find out
 /// that the owner is missing.
-const UNREAD_OWNERS: &str = "not-read.invalid/v1";
+pub const UNREAD_OWNERS: &str = "not-read.invalid/v1";
 
 #[derive(Default)]
 pub struct Original {

@@ -18,8 +18,12 @@ use api::meta;
 use futures::{StreamExt, stream};
 use registry::storage::View;
 
+use crate::changes::Changes;
 use crate::copy::ClusterCopy;
-use crate::objects::{CLAIMS, CLASSES, NODES, Name, PODS, VOLUMES, read, uid};
+use crate::objects::{
+    CLAIMS, CLASSES, CONFIG_MAPS, NODES, Name, PODS, SECRETS, VOLUMES, is_active, list, read, uid,
+    workload_of,
+};
 use crate::report::Notes;
 use pods::Pods;
 use write::{Step, Write};
@@ -86,6 +90,21 @@ impl<'a> Simulation<'a> {
             self.notes.add("The copy has refused these steps of the simulation", error);
         }
         has_writes
+    }
+
+    /// Returns the workloads whose pods still run, but lack a ConfigMap, Secret or key that they had before.
+    pub fn unrestartable(&self, changes: &Changes) -> BTreeSet<(Name, String)> {
+        let sources = changes.written(CONFIG_MAPS).chain(changes.written(SECRETS));
+        let namespaces = BTreeSet::from_iter(sources.map(|source| meta::namespace(&source.last).to_owned()));
+        let pods =
+            namespaces.iter().flat_map(|namespace| list(&changes.after, &format!("{PODS}{namespace}/")));
+        let broken =
+            pods.filter(|pod| is_active(pod) && text(pod, "status.phase") == "Running").filter_map(|pod| {
+                let obstacle = self.pods.obstacle(&changes.after, &pod)?;
+                let is_new = self.pods.obstacle(&changes.before, &pod).as_ref() != Some(&obstacle);
+                is_new.then(|| (Name::from_object(&workload_of(&changes.after, &pod)), obstacle))
+            });
+        broken.collect()
     }
 
     /// Returns the due keys, with those of the pods that a due node evicts, and of the claims if a class has changed.

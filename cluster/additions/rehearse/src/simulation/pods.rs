@@ -68,7 +68,11 @@ impl<'a> Pods<'a> {
         }
     }
 
-    fn obstacle(&self, view: &View, pod: &Value) -> Option<String> {
+    pub fn obstacle(&self, view: &View, pod: &Value) -> Option<String> {
+        let mut images = containers(&pod["spec"]).map(|container| text(container, "image"));
+        if let Some(image) = images.find(|image| runtime::image::normalize(image).is_err()) {
+            return Some(format!("invalid image name {:?}", runtime::image::redact_credentials(image)));
+        }
         let unread = &self.copy.unread;
         let namespace = meta::namespace(pod);
         configuration::obstacle(&pod["spec"], |kind, name| {
@@ -109,11 +113,15 @@ impl<'a> Pods<'a> {
         }
         spec.readiness_gates = None;
         let node: Node = from_value(json!({"status": {"addresses": node["status"]["addresses"]}})).ok()?;
-        let mut status =
-            Value::from(simulated_nodes::status::of_pod(&typed, &node, || Some(self.next_addresses()), now)?);
+        let kept =
+            Vec::from_iter(items(pod, "status.podIPs").iter().map(|address| text(address, "ip").to_owned()));
+        let addresses = || Some(if kept.is_empty() { self.next_addresses() } else { kept });
+        let mut status = Value::from(simulated_nodes::status::of_pod(&typed, &node, addresses, now)?);
         // The pod may have waited before.
-        api::json::items_mut(&mut status, "containerStatuses")
-            .for_each(|container| container["state"]["waiting"] = Value::Null);
+        for field in ["initContainerStatuses", "containerStatuses"] {
+            api::json::items_mut(&mut status, field)
+                .for_each(|container| container["state"]["waiting"] = Value::Null);
+        }
         Some(status)
     }
 

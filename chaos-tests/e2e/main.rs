@@ -37,7 +37,7 @@ test_support::sandbox!(
     "kubelet::" => "create machines",
     "machine::" => "create machines",
     "matrix::" => "create machines";
-    rootless: ["cluster::", "dual_stack::", "foreground::", "laptop::", "names::", "own_images::", "sandbox::", "saved::", "undo::"]
+    rootless: ["cluster::", "dual_stack::", "foreground::", "laptop::", "names::", "own_images::", "rehearse::", "sandbox::", "saved::", "undo::"]
 );
 
 fn main() -> std::process::ExitCode {

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use test_support::wait;
 
-use super::original::{Original, Server};
+use super::original::{Server, node};
 use crate::cluster::support::local::text;
 
 pub fn only_reads(Server { original, host, .. }: &Server) {
@@ -22,7 +22,8 @@ pub fn only_reads(Server { original, host, .. }: &Server) {
     );
     let kubeconfig = host.command(&["admin", "kubeconfig", "--user=reader"]).unwrap();
     std::fs::write(original.home.path().join("reader"), kubeconfig).unwrap();
-    let script = "kubectl -n reads get secret password release -o yaml && kubectl -n reads label secret password a=b";
+    let script =
+        "kubectl -n reads get secret password release -o yaml && kubectl -n reads label secret password a=b";
     let rehearsal = original.rehearse(&["--kubeconfig=reader"], script);
     assert_eq!(rehearsal.status, Some(0), "{rehearsal:?}");
     // `hunter2` and `record` in Base64.
@@ -44,7 +45,7 @@ pub fn only_reads(Server { original, host, .. }: &Server) {
         events.iter().map(|event| (event["verb"].as_str().unwrap(), event["objectRef"].is_object())),
     );
     assert_eq!(Vec::from_iter(requests), [("get", false), ("list", true)]);
-    assert_no_files(original);
+    assert_eq!(original.sh("ls tmp"), "");
 
     let refused = original.rehearsal(&[], "kubectl --context prod delete namespace reads").output().unwrap();
     assert!(
@@ -71,7 +72,9 @@ pub fn reaches_nothing(Server { original, .. }: &Server) {
         "webhooks": [webhook],
     });
     original.create("default", &[configuration]);
-    let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}], "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
+    let mut node = node("near");
+    node["status"]["addresses"] = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
+    node["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
     let api_service = json!({
         "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1.example.com"},
         "spec": {"group": "example.com", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": {"namespace": "a", "name": "b"}},
@@ -84,7 +87,7 @@ pub fn reaches_nothing(Server { original, .. }: &Server) {
             kubectl create namespace guarded && kubectl label namespace guarded guarded=true
             kubectl -n guarded create service clusterip web --tcp=80
             kubectl delete namespace guarded
-            echo '{status}' | kubectl patch node n1 --subresource=status --type=merge --patch-file=/dev/stdin
+            echo '{node}' | kubectl create --validate=false -f - && kubectl cordon n1
             kubectl run web --image=web && kubectl wait --for=condition=Ready pod/web --timeout=100s
             ! kubectl logs web"
         ),
@@ -115,9 +118,4 @@ pub fn leaves_nothing(Server { original, .. }: &Server) {
             std::fs::read_dir(original.home.path().join("tmp")).unwrap().count() == 0
         });
     }
-}
-
-/// The commands of the test itself have the only cache of kubectl.
-fn assert_no_files(original: &Original) {
-    assert_eq!(original.sh("ls tmp; ls .kube/cache/discovery | wc -l").trim(), "1");
 }

@@ -139,7 +139,10 @@ pub fn findings(original: &Original, namespace: &str, [old, new]: [&State; 2], e
     for workload in &old.workloads {
         let is_refused = |line: &str| line.contains(&format!("\"{}\" is invalid", name(workload)));
         let is_kept = |pod: &Value| {
-            app(pod) == name(workload) && errors.contains(&format!("evicting pods/\"{}\"", name(pod)))
+            app(pod) == name(workload)
+                && errors
+                    .lines()
+                    .any(|line| line.starts_with("error when evicting") && line.contains(name(pod)))
         };
         let has_kept_pod = old.pods.iter().any(|pod| is_kept(pod) && !is_lost(&pod, &new.pods));
         found.extend(

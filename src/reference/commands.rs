@@ -8,7 +8,7 @@ use crate::command_line::Arguments;
 const INTRODUCTION: &str = "# Commands
 
 All commands and options of `trireme`. Every command has `--help`, and `trireme --version` prints the version. Every
-command also has the [options of the log](../start/configure.md#log). The options of
+command also has the [options of the log](../start/install.md#log). The options of
 `trireme server` and `trireme agent` can also be set in a [configuration file](configuration.md).
 
 ";

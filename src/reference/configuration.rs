@@ -12,7 +12,7 @@ use crate::support::config;
 const INTRODUCTION: &str = "# Configuration files
 
 All keys of the YAML files for `trireme server --config FILE` and `trireme agent --config FILE`. Options on the command line
-override the file. See [Configure](../start/configure.md).
+override the file. See [Configure](../start/install.md#configure).
 ";
 
 pub fn page() -> String {

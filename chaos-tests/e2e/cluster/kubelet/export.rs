@@ -1,4 +1,4 @@
-//! The steps of docs/start/export.md. The control plane of Kubernetes runs as processes with the arguments of kubeadm's
+//! The steps of docs/start/migration.md#export-to-kubernetes. The control plane of Kubernetes runs as processes with the arguments of kubeadm's
 //! manifests, because its images are not available.
 
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ const RESTORE_DATA: &str = "trireme.io/restore-data";
 /// Runs the example of the page, and the command in its message.
 pub fn refuses_deletions(cluster: &Cluster) {
     let [objects, session] =
-        ["yaml", "console"].map(|language| examples::block("workloads/delete-protection", language, 0));
+        ["yaml", "console"].map(|language| examples::block("workloads/undo", language, 0));
     cluster.apply(&objects);
     let (command, message) = session.split_once('\n').expect("a command and its output");
     let delete = command.strip_prefix("$ kubectl ").expect("a command");

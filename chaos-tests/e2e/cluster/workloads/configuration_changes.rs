@@ -1,10 +1,10 @@
-//! The example of `docs/workloads/configuration-changes.md`: a changed ConfigMap rolls its Deployment once, without drift.
+//! An example of `docs/workloads/rollouts.md`: a changed ConfigMap rolls its Deployment once, without drift.
 
 use crate::cluster::support::examples;
 use crate::cluster::support::local::Cluster;
 
 pub fn roll_once(cluster: &Cluster) {
-    let example = examples::block("workloads/configuration-changes", "yaml", 0);
+    let example = examples::block("workloads/rollouts", "yaml", 1);
     let deployment = "-n configured deploy/web";
     let pods = "-n configured get pods -o name";
     cluster.k("create namespace configured");

@@ -13,7 +13,7 @@ pub fn fail_no_request(cluster: &Cluster) {
     let drains =
         std::env::var("TRIREME_DRAINS").map_or(1, |count| count.parse().expect("TRIREME_DRAINS is a number"));
     let application = Application::deploy(cluster, "drains");
-    let example = examples::block("workloads/drains", "sh", 0);
+    let example = examples::block("workloads/rollouts", "sh", 0);
     cluster.k(&format!("-n drains {}", example.trim().strip_prefix("kubectl ").expect("a command")));
     // An ordinary eviction would never be allowed.
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}});

@@ -1,4 +1,15 @@
 //! Decides from the pods of a workload whether its last roll has finished, is in progress, or is stuck.
+//!
+//! A roll has finished when its new pods are available. It does not wait for pods below a StatefulSet's partition, or for a DaemonSet's
+//! pods on failed nodes. It is stuck when no old pod has ended and no further new pod has become ready or available for this long:
+//!
+//! | state of the new pods | time |
+//! |---|---|
+//! | one is not ready, and has crashed or lacks a key of its configuration | 10 s |
+//! | one is not ready | 60 s, plus the time of its startup probe and the initial delay of its readiness probe |
+//! | all are ready, or none exists | 60 s, plus the grace period of terminating pods |
+//!
+//! `minReadySeconds` is added while a pod waits for it. The 10 s and 60 s double with each stuck roll in a row. A new leader starts anew.
 
 use api::formats::duration::seconds;
 use controllers::common::pods::{

@@ -1,4 +1,8 @@
 //! `trireme why --if-drained`: words the scheduler's prediction for each pod of a node.
+//!
+//! A dry run of each eviction asks delete protection, webhooks and admission policies. The API server's code then decides the sequence of
+//! evictions: budgets recover as replacements become ready, and a pod that waits for its replacement still counts on its node. The
+//! scheduler's code places the replacements one after the other, by priority, and preempts. Pods of DaemonSets and static pods stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

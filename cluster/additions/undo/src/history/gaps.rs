@@ -3,6 +3,8 @@
 //! An entry has digests of the stored object before and after its write. A write that is left out on purpose, such as that of
 //! an autoscaler, advances the second digest of the object's last entry. Any other write breaks the chain, without any work by
 //! its server. The digests are part of the contents, so they are encrypted like the object.
+//!
+//! Unrecorded writes that cancel each other out leave no gap. For entries of release 0.3, the only evidence is the times of the field managers.
 
 use api::json;
 use api::json::{Value, items, remove, set, text};

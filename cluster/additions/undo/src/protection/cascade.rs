@@ -1,7 +1,8 @@
 //! Objects that a deletion would take with it, by the rules of the garbage collector and of the controllers of namespaces,
 //! CustomResourceDefinitions and volumes. Pure.
 //!
-//! The search goes up from an object to its owners, so it reads only those.
+//! The search goes up from an object to its owners, so it reads only those. Each deletion starts from the protected objects of its
+//! namespace that have owners; that of a cluster-scoped object starts from those of all namespaces.
 
 use std::collections::{BTreeSet, HashMap};
 

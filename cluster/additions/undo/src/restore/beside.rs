@@ -1,4 +1,6 @@
 //! Restores under another name. The copy grants the original's name no access, takes none of its traffic, and repeats none of its jobs.
+//!
+//! A copy with a label by which Argo CD tracks objects gets the annotations that keep Argo CD from pruning it.
 
 use api::Status;
 use api::json::{Value, ensure, get_mut, items_mut, set, text};

@@ -1,6 +1,7 @@
 //! Volumes whose directory a later transfer has replaced or sealed. The store has them after it was restored to an earlier time.
 //!
-//! Such a transfer may have committed, so it is completed, and its seal is never lifted.
+//! Such a transfer may have committed, so it is completed, and its seal is never lifted. Its pods wait until both nodes answer.
+//! Each volume is treated alone, also if it was part of a group.
 
 use crate::agents::{self, Answer};
 use crate::backups::{self, Site};

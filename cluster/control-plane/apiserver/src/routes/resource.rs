@@ -1,4 +1,7 @@
 //! Routes of resources, which change with CustomResourceDefinitions.
+//!
+//! Writes of a custom resource are conditional on the revision of its definition. If the definition changes, a request starts again,
+//! and a watch ends.
 
 use std::sync::Arc;
 

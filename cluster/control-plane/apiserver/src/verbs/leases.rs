@@ -1,4 +1,4 @@
-//! Requests that see the renewals of Leases whose holders send heartbeats. See `docs/develop/leases.md`.
+//! Requests that see the renewals of Leases whose holders send heartbeats. See `registry::storage::renewals`.
 
 use registry::storage::{Object, View, WatchError, WatchRequest, WatchStream};
 

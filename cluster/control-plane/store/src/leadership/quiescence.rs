@@ -4,6 +4,8 @@
 //! timers are stopped meanwhile. Any member wakes all of them at the first sign of a failure: a connection closes, a health
 //! check or a heartbeat is not answered, or a new read or write takes half a heartbeat interval. So a request waits about as long
 //! for a new leader as in a busy cluster. Only liveness depends on this state, never safety.
+//!
+//! A write that follows a pause first takes a round of heartbeats, which renews the lease that openraft requires.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! One immutable state of the store, shared by all readers.
+//!
+//! A value can be kept as a delta of its previous version, or of one of its two neighbours by key within its resource and namespace.
+//! A base stays in memory while a delta refers to it, even after its own object was deleted or moved to a file.
 
 use std::sync::Arc;
 

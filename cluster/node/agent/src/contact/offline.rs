@@ -6,6 +6,15 @@
 //! - A copy is the last answer of a server for the same pod. It is used only in place of a missing answer, and a refusal
 //!   removes it.
 //! - Copies never decide that a pod may run: the holds of `fencer` come before the set-up of volumes.
+//!
+//! | file in `offline`, with mode 0600 | removed |
+//! |---|---|
+//! | `.objects/NAMESPACE_secret_NAME.json` | about 5 s after the last pod that names it is gone |
+//! | `.objects/NAMESPACE_configmap_NAME.json` | after about 35 s |
+//! | `.objects/clustertrustbundles.json` | after about 5 s |
+//! | `POD_UID/tokens.json`, `POD_UID/claim-VOLUME.json` | when the pod ends |
+//!
+//! The copy of a deleted ConfigMap or Secret is emptied.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,6 @@
 //! The WireGuard link, and its peers in the kernel. They are configured over generic netlink (`linux/wireguard.h`).
+//!
+//! A node accepts from a tunnel only the pod addresses of its other end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

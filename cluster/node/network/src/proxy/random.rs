@@ -1,4 +1,6 @@
 //! The random number with which a balancing chain chooses an endpoint.
+//!
+//! Without `CONFIG_NFT_NUMGEN`, the chain uses `meta random`, which needs up to nine rules in place of one.
 
 use crate::kernel::netlink::RequestError;
 use crate::kernel::nft::{Expression as E, Register};

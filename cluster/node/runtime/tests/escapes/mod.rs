@@ -1,5 +1,5 @@
 //! Regression tests for known container escapes: each test runs an attacker in a real container and fails if the
-//! attacker escapes. `docs/security/tested-attacks.md` lists the defences. Needs root.
+//! attacker escapes. `chaos-tests/tested-attacks.md` lists the defences. Needs root.
 
 mod archives;
 mod descriptors;

@@ -27,34 +27,34 @@ settings! {
         see "network/gateways.md#certificates-by-acme";
     /// Runs a command after the pause of a backup.
     AFTER_BACKUP = "trireme.io/after-backup" on "Pod" is "a shell line, or a JSON array"
-        see "operate/volume-backups.md#consistency-and-hooks";
+        see "workloads/volume-backups.md#consistency-and-hooks";
     /// Lets ExternalName Services of these namespaces lead a proxy to it.
     ALLOW_EXTERNAL_NAME_FROM = "trireme.io/allow-external-name-from" on "Service" is "namespaces with commas, or `*`"
         see "network/gateways.md#namespaces";
     /// Schedules backups of local volumes.
     BACKUP = "trireme.io/backup" on "claim, Namespace, StorageClass" is "`true`, `live`, `false`"
-        see "operate/volume-backups.md";
+        see "workloads/volume-backups.md";
     /// Chooses where the commands of a backup run.
     BACKUP_HOOK_CONTAINER = "trireme.io/backup-hook-container" on "Pod" is "the name of a container"
-        see "operate/volume-backups.md#consistency-and-hooks";
+        see "workloads/volume-backups.md#consistency-and-hooks";
     /// Limits each command of a backup.
     BACKUP_HOOK_TIMEOUT = "trireme.io/backup-hook-timeout" on "Pod" is "a duration"
-        see "operate/volume-backups.md#consistency-and-hooks";
+        see "workloads/volume-backups.md#consistency-and-hooks";
     /// Limits the pause of a backup.
     BACKUP_MAX_PAUSE = "trireme.io/backup-max-pause" on "Pod" is "a duration"
-        see "operate/volume-backups.md#consistency-and-hooks";
+        see "workloads/volume-backups.md#consistency-and-hooks";
     /// Runs a command before the pause of a backup.
     BEFORE_BACKUP = "trireme.io/before-backup" on "Pod" is "a shell line, or a JSON array"
-        see "operate/volume-backups.md#consistency-and-hooks";
+        see "workloads/volume-backups.md#consistency-and-hooks";
     /// Names the source of a copy that `restore-data` asks for.
     COPY_OF = "trireme.io/copy-of" on "PersistentVolume" is "the name of a directory on the same node"
-        see "operate/nodes.md#data-of-deleted-volumes";
+        see "workloads/volumes.md#data-of-deleted-volumes";
     /// Sets the time zone of CronJobs without `timeZone`. Without it, that is UTC.
     CRON_TIME_ZONE = "trireme.io/cron-time-zone" on "the Namespace `kube-system`" is "`Local`, or the name of a zone"
-        see "start/configure.md#time-zone-of-cronjobs";
+        see "start/install.md#time-zone-of-cronjobs";
     /// Refuses the deletion of the object.
     DELETE_PROTECTION = "trireme.io/delete-protection" on "any object" is "any value but `false`"
-        see "workloads/delete-protection.md";
+        see "workloads/undo.md#delete-protection";
     /// Fences the pods that must not run twice, unless they decline it.
     FENCE_BY_DEFAULT = "trireme.io/fence-by-default" on "the Namespace `kube-system`" is "`true`, `false`"
         see "operate/failures.md#ask-for-fencing";
@@ -66,34 +66,34 @@ settings! {
         see "operate/failures.md#ask-for-fencing";
     /// Decides whether the node keeps the data of a deleted local volume.
     KEEP_DATA = "trireme.io/keep-data" on "claim, PersistentVolume, StorageClass" is "`true`; any other value erases"
-        see "operate/nodes.md#data-of-deleted-volumes";
+        see "workloads/volumes.md#data-of-deleted-volumes";
     /// Moves a local volume when its node is drained.
     MOVE_ON_DRAIN = "trireme.io/move-on-drain" on "claim, Namespace, StorageClass" is "any value but `false`"
         see "workloads/volumes.md#move-volumes-with-a-drain";
     /// Starts the replacement of a pod before its eviction.
     REPLACE_BEFORE_EVICTION = "trireme.io/replace-before-eviction" on "Deployment, Namespace" is "`true`, `false`"
-        see "workloads/drains.md";
+        see "workloads/rollouts.md#drains-without-a-gap";
     /// Asks the node for kept data. The value then becomes `restored`, or the reason why there is none.
     RESTORE_DATA = "trireme.io/restore-data" on "PersistentVolume" is "`requested`, `copy-requested`"
-        see "operate/nodes.md#data-of-deleted-volumes";
+        see "workloads/volumes.md#data-of-deleted-volumes";
     /// Restores the readable part of a damaged backup.
     RESTORE_PARTIAL = "trireme.io/restore-partial" on "a new claim" is "`true`"
-        see "operate/volume-objects.md#restore-or-move";
+        see "workloads/volume-backups.md#restore-or-move";
     /// Rolls the pods when one of their ConfigMaps or Secrets changes.
     ROLL_ON_CHANGE = "trireme.io/roll-on-change" on "Deployment, StatefulSet, DaemonSet" is "`true`, `false`"
-        see "workloads/configuration-changes.md";
+        see "workloads/rollouts.md#roll-on-a-change-of-configuration";
     /// Sets the type of the proxy's Service.
     SERVICE_TYPE = "trireme.io/service-type" on "`spec.infrastructure` of a Gateway" is "a type of Service"
         see "network/gateways.md#operating-a-proxy";
     /// Shares the address of a load balancer with the Services that have the same text.
     SHARED_ADDRESS = "trireme.io/shared-address" on "Service" is "any text"
-        see "network/load-balancers.md";
+        see "network/network.md#load-balancers";
     /// Simulates the node and its pods.
     SIMULATED = "trireme.io/simulated" on "Node, in envtest" is "`true`"
         see "workloads/envtest.md#controllers-and-nodes";
     /// Says what the size of a local volume's claim means.
     VOLUME_SIZE = "trireme.io/volume-size" on "StorageClass" is "`advisory`, `reserved`, `enforced`"
-        see "workloads/volume-sizes.md";
+        see "workloads/volumes.md#sizes";
     /// `false` stops its containers without waiting until nodes and gateways have stopped sending to it.
     WAIT_FOR_PROXIES = "trireme.io/wait-for-proxies" on "Pod" is "`true`, `false`"
         see "workloads/rollouts.md";

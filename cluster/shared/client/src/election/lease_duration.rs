@@ -1,5 +1,8 @@
 //! Duration that the holder of a Lease writes: short while its renewals are fast, so that a failed holder is replaced soon,
 //! and longer while they are slow, so that a slow one is not.
+//!
+//! Slow renewals double the duration, up to 16 s. A holder whose renewal is late continues for at most 30 s. Only the monitoring of nodes
+//! pauses while a renewal is 1.5 s late, and that time does not count towards the grace periods of nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Orders one certificate, and stores it in its Secret.
+//!
+//! Nothing is ordered unless a dry run shows that the Secret can be written.
 
 use super::server::Failure;
 use crate::plan::acme::{issuer_label, issuer_of};

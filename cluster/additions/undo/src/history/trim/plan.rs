@@ -2,6 +2,10 @@
 //!
 //! A deletion and those that followed from it are a unit, which stays or goes as a whole. Only its core can stay alone: the
 //! entries that lead to the data of volumes. The `contents` of the namespace then show the loss.
+//!
+//! Above seven eighths of its size, the history is trimmed to about three quarters. Short-lived namespaces go before long-lived ones.
+//! Shares are reserved for the newest entries, for quiet namespaces, and for deleted namespaces of different lifetimes. The namespace
+//! that was deleted last can displace others that lived up to about ten times as long.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};

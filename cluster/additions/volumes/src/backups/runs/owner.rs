@@ -2,6 +2,7 @@
 //!
 //! A restored cluster and its original have the same directory. The one that is not the owner writes a challenge, and takes the
 //! target over unless the owner deletes that in time. A run checks the owner before each change, so a late owner does no harm.
+//! The first backup of a restored cluster waits 45 seconds for that.
 
 use std::collections::HashMap;
 use std::time::Duration;

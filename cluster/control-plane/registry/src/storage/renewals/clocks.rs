@@ -1,4 +1,16 @@
 //! The wall clocks of the servers, as their heartbeats report them.
+//!
+//! The quorum's time is the earliest time that a majority of the clocks has not passed. It is unknown without recent clocks of a
+//! majority of the voters; servers of 0.4 send none.
+//!
+//! | time | the next record |
+//! |---|---|
+//! | the writer's clock is more than a minute ahead of the quorum's time | has the quorum's time |
+//! | the record or a Lease is more than a minute ahead of the quorum's time | lowers it, also for a silent holder |
+//! | the record is ahead of the writer's clock in any other way | adds a second |
+//!
+//! Kubernetes' node controller ignores a lowered time until the Node's status changes. So the response to the node's next heartbeat asks
+//! its agent to write the status.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Leases with the marker [`RENEWED_BY_HEARTBEATS`].
+//!
+//! A Lease is marked if it is in `kube-node-lease` or `kube-system`, and its annotation `trireme.io/renewed-by-heartbeats` equals
+//! `spec.holderIdentity`. A takeover by another program thus ends the marking. All other Leases are ordinary objects.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,15 @@
 //! The renewal record: Leases as they are served with it, and its successor.
+//!
+//! The record is the object `/trireme/renewals/record`. It lists the exceptions, with about 100 bytes for each silent holder. A renewed
+//! Lease is served with the record's time as `renewTime`, and with the record's revision as `resourceVersion`.
+//!
+//! | Lease | the next record |
+//! |---|---|
+//! | has had no heartbeat since the last record, as far as the writing server knows | keeps its time and revision |
+//! | had its last heartbeat within 10 s | renews it with the record's time, which can thus be 10 s after the holder's death |
+//! | had its last heartbeat earlier | renews it with the time of that heartbeat |
+//! | has a time ahead of the record's | adds a second for a heartbeat, because Kubernetes' node controller counts only later times |
+//! | is written while the record is on its way | does not cover it |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

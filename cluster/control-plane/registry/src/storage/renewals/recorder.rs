@@ -1,4 +1,6 @@
 //! The last heartbeat of each Lease, and the writing of records on demand.
+//!
+//! A read waits at most 0.5 s for the record, and then gets the previous one.
 
 use std::collections::HashMap;
 use std::sync::Arc;

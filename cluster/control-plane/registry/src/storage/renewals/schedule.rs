@@ -1,5 +1,9 @@
 //! The time at which a server may write the next record. It is measured on the monotonic clock, from the moment at which the
 //! server saw the last one.
+//!
+//! A server writes a record when a client reads or watches a marked Lease with a new heartbeat, and the last record is 10 s old. Servers
+//! that did not write the last one wait 11 s, so that only one proposes. The wait is 2 s after a server's start, and for a request that
+//! names a Lease in `kube-system` which the last record has passed over.
 
 use std::time::Duration;
 

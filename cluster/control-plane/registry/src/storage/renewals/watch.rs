@@ -1,4 +1,8 @@
 //! Merges the writes of Leases and their renewals into one watch, in the order of revisions.
+//!
+//! A record causes a `MODIFIED` event for each renewed Lease, all with one revision. A watch that resumes from this revision gets them
+//! again, except the first. So a list that would have this revision first advances the store by an empty write, for which it waits at
+//! most 0.5 s.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Checks that disks, the agent and the runtime respond. Each check has at most one attempt in progress.
+//!
+//! A check of a disk flushes the device and reads one block past the page cache. That finds a hanging or missing device, and a frozen or
+//! read-only file system. To spare SD cards, it overwrites the block only every 2 minutes, during a stall, if the read fails, or if the
+//! device has unfinished writes.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Time limit of a check, which adapts to a disk that is slow but works. Pure.
+//!
+//! An attempt that takes 5 to 45 s raises the limit to twice its duration, at most 45 s. If such a disk hangs, the taint comes up to 40 s
+//! later. The limit is 5 s again after three attempts in a row that take less than 3 s, or after one that takes more than 45 s.
 
 /// Ticks after which an attempt without a result is overdue.
 pub const TIMEOUT_TICKS: u32 = 5;

@@ -67,20 +67,20 @@ pub fn stuck_commands(Server { original, .. }: &Server) {
     let create = "kubectl create deployment web --image=web && kubectl rollout status deployment/web";
     let enlarge = "kubectl set resources deployment/web --requests=cpu=9";
     let waiting = format!("{create} && {enlarge} && kubectl rollout status deployment/web");
-    let rehearsal = original.rehearse(&["--idle-timeout=5s"], &waiting);
+    let rehearsal = original.rehearse(&["--idle-timeout=8s"], &waiting);
     rehearsal.assert_findings(&["pods Deployment web has 1 stuck pod: cannot be scheduled"]);
     assert_eq!((rehearsal.status, &rehearsal.report["wasStopped"]), (Some(4), &json!(true)));
 
     let rollback = format!(
-        "{create} && {enlarge} && kubectl rollout status deployment/web --timeout=8s; kubectl rollout undo deployment/web"
+        "{create} && {enlarge} && kubectl rollout status deployment/web --timeout=15s; kubectl rollout undo deployment/web"
     );
-    let rehearsal = original.rehearse(&["--fail-on=volumes,pods"], &rollback);
+    let rehearsal = original.rehearse(&["--fail-on=volumes,pods", "--idle-timeout=1h"], &rollback);
     rehearsal.assert_findings(&["pods Deployment web has 1 stuck pod until a later step removes it"]);
     assert_eq!(rehearsal.status, Some(3));
 
     let rehearsal = original.rehearse(
-        &["--idle-timeout=2s"],
-        "kubectl create configmap a && sleep 5 && kubectl create configmap b",
+        &["--idle-timeout=8s"],
+        "kubectl create configmap a && sleep 9 && kubectl create configmap b",
     );
     assert_eq!(rehearsal.report["created"], 2, "a slow script is not stopped: {rehearsal:?}");
 

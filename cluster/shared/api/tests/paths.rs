@@ -52,6 +52,15 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("proxy_wait/gateways.rs", &["spec.from"]),
     // Status, and the metadata of lists.
     ("why/src/reader.rs", &["metadata.continue"]),
+    // Discovery, tables, and the answer of `why`.
+    (
+        "rehearse/src/original/live.rs",
+        &["gitVersion", "groupVersion", "metadata.continue", "metadata.remainingItemCount"],
+    ),
+    ("rehearse/src/original/secrets.rs", &["object.metadata"]),
+    ("rehearse/src/rest.rs", &["chain"]),
+    // Certificates of cert-manager, and ExternalSecrets.
+    ("rehearse/src/simulation/operators.rs", &["spec.secretName", "spec.target.name"]),
     // VolumeSnapshots.
     ("undo/src/restore/prepare.rs", &["status.boundVolumeSnapshotContentName"]),
     // Not paths.

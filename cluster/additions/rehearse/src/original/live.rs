@@ -129,11 +129,7 @@ impl Lister<'_> {
             groups.flat_map(|group| items(group, "versions")).map(|version| text(version, "groupVersion"));
         let versions = Vec::from_iter(["v1"].into_iter().chain(versions));
         let get = async |version: &&str| self.get(&api_path(version), JSON).await;
-        let documents = stream::iter(&versions)
-            .map(|version| get(version))
-            .buffered(CONCURRENCY)
-            .collect::<Vec<_>>()
-            .await;
+        let documents = stream::iter(&versions).map(&get).buffered(CONCURRENCY).collect::<Vec<_>>().await;
         let mut resources = BTreeMap::<String, Vec<Listed>>::new();
         for (api_version, document) in versions.iter().zip(documents) {
             let Ok(document) = document else {

@@ -1,4 +1,4 @@
-//! Single rehearsals with what the clusters of the judge lack.
+//! Single rehearsals of cases that the judge does not generate.
 
 use serde_json::{Value, json};
 use test_support::wait;

@@ -56,6 +56,8 @@ pub fn only_reads(Server { original, host, .. }: &Server) {
     let with_variables =
         original.rehearsal(&[], "env").env("HELM_KUBEAPISERVER", "https://prod").output().unwrap();
     let variables = text(&with_variables);
+    let cache = format!("KUBECACHEDIR={}/tmp/trireme-rehearsal-", original.home.path().display());
+    assert!(variables.contains(&cache), "the cache of kubectl is removed with the copy: {variables}");
     assert!(!variables.contains("https://prod") && !variables.contains("admin.kubeconfig"), "{variables}");
 }
 

@@ -3,7 +3,7 @@
 //! - `judge.rs`: rehearses seeded changes, makes them for real, and compares. `scenario.rs` has the applications and the changes,
 //!   and `observed.rs` finds their effects in the real cluster
 //! - `kubernetes.rs`: stock Kubernetes with simulated nodes
-//! - `isolation.rs`: the invariant; `cases.rs`: what the judge's clusters lack, such as operators and files
+//! - `isolation.rs`: the invariant; `cases.rs`: further cases, such as operators and files
 //! - `original.rs`: the cluster that is copied
 
 mod cases;

@@ -1,4 +1,4 @@
-//! The record of what has happened in the copy between two states of rest.
+//! The record of all writes in the copy between two states of rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 

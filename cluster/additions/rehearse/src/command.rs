@@ -103,7 +103,8 @@ fn rehearse(
     }
     let directory = Directory::create()?;
     let launcher = Launcher::start();
-    connections::forbid().context("isolate the copy with a seccomp filter")?;
+    connections::forbid()
+        .context("cannot isolate the copy: run the rehearsal on a kernel that has seccomp filters")?;
     show(progress, &format!("Starting a copy with {} objects", original.objects.len()));
     let copy = ClusterCopy::start(original, directory.path(), &namespace, serve)?;
     let runtime = new_runtime()?;

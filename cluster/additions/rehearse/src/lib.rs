@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A rehearsal changes nothing outside of itself. The original gets only GET requests, and the kernel refuses every connection
 //!   that the copy tries to open. The copy has new keys, and its directory is removed, also if this process is killed.
-//! - The copy is at rest before the command starts. What it changes by itself is reported apart.
+//! - The copy is at rest before the command starts. Its own changes are reported apart.
 //! - The result does not depend on the speed of the machine: simulated pods start only while the control plane is idle.
 //!
 //! Map, in the order of a rehearsal:

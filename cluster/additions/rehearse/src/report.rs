@@ -110,7 +110,7 @@ pub struct Report {
     pub unknown: Notes,
 }
 
-/// What the copy did by itself.
+/// Changes and refusals in the copy before the command started.
 #[derive(Serialize)]
 pub struct BeforeCommand {
     pub findings: Vec<Finding>,

@@ -1,4 +1,4 @@
-//! Runs the copy until it is at rest, and records what happens.
+//! Runs the copy until it is at rest, and records its changes.
 //!
 //! Real pods take much longer to start than controllers take to react. So the simulation takes its next step only when the control
 //! plane is idle. The copy is at rest when neither that step nor the retries of the controllers change anything.
@@ -276,7 +276,7 @@ impl<'a> Runner<'a> {
                 .map(|change| Name::from_object(&objects::parse(&change.object)))
                 .unwrap_or_default();
             bail!(
-                "the copy has not come to rest in {}. The last change was of {last}",
+                "the copy has not come to rest in {}. The last change was of {last}: check it with `trireme why` for an endless loop, or rehearse a smaller change",
                 terminal::duration::format(LIMIT)
             );
         }

@@ -1,4 +1,4 @@
-//! Searches the changes of a rehearsal. Each class of finding has a file; `unknown` names what the copy cannot know, and
+//! Searches the changes of a rehearsal. Each class of finding has a file; `unknown` names the programs that did not run, and
 //! `template` compares pod templates.
 
 mod endpoints;

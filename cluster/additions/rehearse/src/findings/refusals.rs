@@ -58,7 +58,7 @@ fn object_of(changes: &Changes, target: &Target, refusal: &Refusal) -> Value {
         .unwrap_or_default()
 }
 
-/// Removes the refusals that a controller got before the command, too, unless the command has changed what it tries.
+/// Removes the refusals that a controller got before the command, too, unless the command has changed its workload.
 pub fn remove_earlier(changes: &mut Changes, earlier: &Changes) {
     let Changes { before, after, refused_to_controllers, .. } = changes;
     refused_to_controllers.retain(|target, refusal| {

@@ -66,7 +66,7 @@ pub fn find(changes: &Changes, has_rolls: bool, notes: &mut Notes) {
     }
 }
 
-/// Returns what the simulation has assumed for an object.
+/// Returns the simulation's assumption about an object.
 fn simulated(Versions { old, last, .. }: &Versions<'_>) -> Option<String> {
     let provisioner = get(last, "metadata.annotations")[PROVISIONED_BY].as_str();
     let lacked_address = items(old, "status.loadBalancer.ingress").is_empty();

@@ -47,7 +47,7 @@ impl Listed {
     }
 
     fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
+        api::resource::api_version(&self.group, &self.version)
     }
 }
 

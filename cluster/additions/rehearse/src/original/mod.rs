@@ -44,7 +44,7 @@ pub struct Unread {
 }
 
 impl Original {
-    /// Adds what the copy needs in order to leave the objects as they are.
+    /// Adds substitutes for unread owners and volumes, and for a missing ServiceCIDR, so that controllers leave the objects unchanged.
     pub fn complete(&mut self) {
         if !self.unread.kinds.is_empty() {
             self.objects.iter_mut().for_each(|object| hide_unread_owners(object, &self.unread.kinds));

@@ -1,4 +1,4 @@
-//! The user's command: it is told of no cluster but the copy.
+//! Checks and starts the user's command, whose environment selects only the copy.
 
 use std::ffi::OsString;
 use std::io;

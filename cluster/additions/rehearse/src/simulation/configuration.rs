@@ -4,7 +4,7 @@ use api::json::{Value, flag, items, text};
 
 use crate::objects::containers;
 
-/// What the copy knows of a ConfigMap or Secret.
+/// Result of looking up a ConfigMap or Secret.
 pub enum Source {
     Missing,
     Found(Value),

@@ -1,8 +1,8 @@
 //! Does the work of the programs that a copy lacks, in steps: `pods` and `nodes` for the nodes and their controllers, `volumes` for
-//! provisioners, and `operators` for finalizers and load balancers. `configuration` finds what keeps a pod from starting; `write`
+//! provisioners, and `operators` for finalizers and load balancers. `configuration` finds missing ConfigMaps and Secrets; `write`
 //! has the requests.
 //!
-//! What was stuck in the original for an unknown reason stays stuck.
+//! Pods, claims and deletions that were pending in the original for an unknown reason stay pending.
 
 mod configuration;
 mod nodes;

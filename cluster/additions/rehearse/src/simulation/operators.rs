@@ -1,4 +1,4 @@
-//! What any controller of another product is assumed to do.
+//! Simulates third-party controllers: addresses of load balancers, removal of finalizers, and generated Secrets.
 
 use api::json::{Value, items, json, text, texts};
 use api::meta;

@@ -2,6 +2,7 @@
 
 mod objects;
 mod pod_life;
+mod workload;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -126,15 +127,16 @@ fn json(object: &Value) -> Bytes {
 pub async fn send(client: &mut ApiClient, request: Request, size: Size, n: usize) -> Result<()> {
     let unused = NEXT.fetch_add(1, Ordering::Relaxed);
     let pod = format!("{}/listed-{}", pods(), n % size.pods());
-    let create_pod = |name: &str, set: &str| {
-        let body = ::api::protobuf::from_json(&json(&objects::pod(name, set)))?;
+    let create_pod = |set: &str, n: usize| {
+        let body = ::api::protobuf::from_json(&json(&objects::pod(&format!("{set}-{n}"), set, n)))?;
         anyhow::Ok((Method::POST, pods(), [PROTOBUF; 2], body))
     };
     let patch_status =
         |patch: Value| (Method::PATCH, format!("{pod}/status"), [STRATEGIC, PROTOBUF], json(&patch));
-    let apply = |name: String, release: usize| {
+    let apply = |set: &str, workload: usize, release: usize| {
+        let name = format!("{set}-{workload}");
         let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/{name}?fieldManager=helm");
-        (Method::PATCH, path, [APPLY, JSON], json(&objects::deployment(&name, release)))
+        (Method::PATCH, path, [APPLY, JSON], json(&objects::deployment(&name, workload, release)))
     };
     let (method, path, types, body) = match request {
         Request::List(accept) => (Method::GET, format!("{}?{LISTED}", pods()), [JSON, accept], Bytes::new()),
@@ -143,15 +145,15 @@ pub async fn send(client: &mut ApiClient, request: Request, size: Size, n: usize
         Request::GetAndPut => return get_and_put(client, &pod, unused).await,
         Request::PodLife => return pod_life::run(client, unused).await,
         Request::PatchStatus | Request::WatchedPatchStatus => patch_status(objects::readiness(unused)),
-        Request::ApplyUnchanged => apply(format!("app-{}", n % size.deployments()), 0),
-        Request::ApplyChanged => apply(format!("app-{}", n % size.deployments()), unused),
-        Request::ApplyNew => apply(format!("new-{unused}"), 0),
-        Request::CreatePod => create_pod(&format!("new-{unused}"), "new")?,
+        Request::ApplyUnchanged => apply("app", n % size.deployments(), 0),
+        Request::ApplyChanged => apply("app", n % size.deployments(), unused),
+        Request::ApplyNew => apply("new", unused, 0),
+        Request::CreatePod => create_pod("new", unused)?,
         Request::CreateCustom => {
-            (Method::POST, routes(), [JSON; 2], json(&objects::route(&format!("new-{unused}"))))
+            (Method::POST, routes(), [JSON; 2], json(&objects::route(&format!("new-{unused}"), unused)))
         }
         Request::CreateListedPod => {
-            let (method, path, types, body) = create_pod(&format!("listed-{n}"), "listed")?;
+            let (method, path, types, body) = create_pod("listed", n)?;
             client.expect_as(method, &path, types, body, &[]).await?;
             patch_status(objects::running(n))
         }

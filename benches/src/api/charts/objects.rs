@@ -1,19 +1,18 @@
 //! Objects in the shape of those that charts and operators create.
 
-use std::sync::LazyLock;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use serde_json::{Map, Value, json};
+
+use super::workload::{PODS_PER_WORKLOAD, template};
 
 pub const GROUP: &str = "charts.trireme.example";
 pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const START: &str = "2026-01-01T00:00:00Z";
 
-/// Two containers, each with eleven variables, probes, resources and mounts. No scheduler takes such a pod.
-static TEMPLATE: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("pod_template.json")).expect("the template is JSON"));
-
-pub fn pod(name: &str, set: &str) -> Value {
-    let mut pod = TEMPLATE.clone();
+/// Returns pod number `n`. It has the same template as its neighbours in the same workload.
+pub fn pod(name: &str, set: &str, n: usize) -> Value {
+    let mut pod = template(n / PODS_PER_WORKLOAD);
     (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
     (pod["metadata"]["name"], pod["metadata"]["labels"]["set"]) = (name.into(), set.into());
     pod
@@ -30,24 +29,32 @@ pub fn position_after(bytes: &[u8], part: &[u8]) -> Option<usize> {
     bytes.windows(part.len()).position(|window| window == part).map(|start| start + part.len())
 }
 
-/// Returns a kubelet's patch for a pod that has started.
+/// Returns a kubelet's patch for pod number `n`, which has started.
 pub fn running(n: usize) -> Value {
+    let template = template(n / PODS_PER_WORKLOAD);
     let kinds = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
     let conditions = kinds.map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": START}));
-    let containers = TEMPLATE["spec"]["containers"].as_array().into_iter().flatten().map(|container| {
+    let containers = template["spec"]["containers"].as_array().into_iter().flatten().map(|container| {
+        let image = container["image"].as_str().unwrap_or_default();
         json!({
             "name": container["name"], "image": container["image"], "ready": true, "started": true, "restartCount": 0,
-            "imageID": format!("registry.example.com/shop@sha256:{:064x}", u128::MAX / 7),
-            "containerID": format!("containerd://{:064x}", u128::MAX / (n as u128 + 3)),
+            "imageID": format!("{image}@sha256:{}", digest(image)),
+            "containerID": format!("containerd://{}", digest(&format!("{image}{n}"))),
             "state": {"running": {"startedAt": START}}, "resources": container["resources"],
             "allocatedResources": container["resources"]["requests"], "volumeMounts": container["volumeMounts"],
         })
     });
-    let ip = format!("10.128.{}.{}", n / 250, n % 250 + 2);
+    let ip = format!("10.128.{}.{}", n / 250 % 256, n % 250 + 2);
     json!({"status": {
         "phase": "Running", "conditions": conditions, "containerStatuses": containers.collect::<Value>(), "startTime": START,
         "hostIP": "192.0.2.1", "hostIPs": [{"ip": "192.0.2.1"}], "podIP": ip, "podIPs": [{"ip": ip}],
     }})
+}
+
+/// Returns 64 hexadecimal digits that depend only on the text.
+fn digest(text: &str) -> String {
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    [0, 1, 2, 3].map(|part| format!("{:016x}", hasher.hash_one((text, part)))).concat()
 }
 
 /// Returns a kubelet's patch of one condition. Each `n` gives another.
@@ -56,8 +63,8 @@ pub fn readiness(n: usize) -> Value {
 }
 
 /// Returns a Deployment without replicas. `release` is only in its annotations, so that no rollout follows a change.
-pub fn deployment(name: &str, release: usize) -> Value {
-    let mut template = TEMPLATE.clone();
+pub fn deployment(name: &str, workload: usize, release: usize) -> Value {
+    let mut template = template(workload);
     template["metadata"]["labels"]["app.kubernetes.io/instance"] = name.into();
     let labels = &template["metadata"]["labels"];
     json!({
@@ -67,13 +74,19 @@ pub fn deployment(name: &str, release: usize) -> Value {
     })
 }
 
-pub fn route(name: &str) -> Value {
+pub fn route(name: &str, workload: usize) -> Value {
+    let template = template(workload);
+    let labels = &template["metadata"]["labels"];
+    let service = labels["app.kubernetes.io/name"].as_str().unwrap_or_default();
+    let port = &template["spec"]["containers"][0]["ports"][0]["containerPort"];
+    let backend = |track: &str, weight: usize| json!({"name": format!("{service}-{track}"), "port": port, "weight": weight});
     let rule = |n: usize| {
-        json!({"path": format!("/api/v{n}"), "timeout": "30s",
-            "backends": [{"name": "shop-stable", "port": 8080, "weight": 90}, {"name": "shop-canary", "port": 8080, "weight": 10}]})
+        let canary = (workload + n) % 50;
+        json!({"path": format!("/{service}/v{n}"), "timeout": format!("{}s", 1 + workload % 60),
+            "backends": [backend("stable", 100 - canary), backend("canary", canary)]})
     };
     json!({
-        "apiVersion": format!("{GROUP}/v1"), "kind": "Route", "metadata": {"name": name, "labels": TEMPLATE["metadata"]["labels"]},
+        "apiVersion": format!("{GROUP}/v1"), "kind": "Route", "metadata": {"name": name, "labels": labels},
         "spec": {"hosts": [format!("{name}.example.com")], "rules": [rule(1), rule(2), rule(3)]},
     })
 }

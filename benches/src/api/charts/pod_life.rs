@@ -100,7 +100,7 @@ fn pod_number(event: &[u8]) -> Option<usize> {
 /// Takes a pod from its creation to its removal. It must run inside of [`with_node`], with an unused `number`.
 pub(super) async fn run(client: &mut ApiClient, number: usize) -> Result<()> {
     let name = format!("{PREFIX}{number:0DIGITS$}");
-    let mut pod = objects::pod(&name, "scheduled");
+    let mut pod = objects::pod(&name, "scheduled", number);
     pod["spec"]["schedulerName"] = "default-scheduler".into();
     pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": NODE});
     pod["spec"]["tolerations"] = json!([{"operator": "Exists", "effect": "NoSchedule"}]);
@@ -116,7 +116,7 @@ pub(super) async fn run(client: &mut ApiClient, number: usize) -> Result<()> {
     let deletion =
         |seconds: u32| json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": seconds});
     for (method, path, content_type, body) in [
-        (Method::PATCH, &status, STRATEGIC, objects::running(number % 250)),
+        (Method::PATCH, &status, STRATEGIC, objects::running(number)),
         (Method::PATCH, &status, STRATEGIC, objects::readiness(number)),
         (Method::DELETE, &path, JSON, deletion(30)),
         (Method::PATCH, &status, STRATEGIC, json!({"status": {"phase": "Succeeded"}})),

@@ -1,13 +1,17 @@
 //! Discovery of the resources that the API serves, including custom ones.
 
 use crate::common::builtin::BUILTIN;
+use client::{Api, Cache};
 use kube::{
     Client, Resource,
-    core::{ApiResource, DynamicResourceScope, ObjectMeta},
+    core::{ApiResource, DynamicResourceScope, GroupVersionKind, ObjectMeta},
     discovery::{ApiCapabilities, ApiGroup, Discovery, Scope},
 };
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, time::Duration};
+
+/// Delay before discovery, as the API needs some time to serve a newly defined custom resource.
+pub(crate) const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 
 /// Object of any kind, of which only the metadata is read.
 ///
@@ -55,6 +59,18 @@ impl Resource for Meta {
     fn meta_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
     }
+}
+
+/// Starts caches of the objects that add resources to the API.
+pub(crate) fn definitions(client: &Client) -> [Cache<Meta>; 2] {
+    [("apiextensions.k8s.io", "CustomResourceDefinition"), ("apiregistration.k8s.io", "APIService")].map(
+        |(group, kind)| {
+            Cache::start(Api::all_with(
+                client.clone(),
+                &ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind)),
+            ))
+        },
+    )
 }
 
 /// Resource whose objects can be listed and deleted.

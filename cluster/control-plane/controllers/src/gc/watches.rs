@@ -1,10 +1,9 @@
 //! Watches the metadata of every resource, as resources are added and removed.
 
 use super::{Collector, graph_updater::GraphUpdater};
-use crate::common::discovered::{Discovered, Meta, discover};
+use crate::common::discovered::{DISCOVERY_DELAY, Discovered, Meta, definitions, discover};
 use client::{Api, Cache, Change};
 use futures::{StreamExt, stream::BoxStream};
-use kube::core::{ApiResource, GroupVersionKind};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{
     sync::mpsc,
@@ -12,8 +11,6 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Delay before discovery, as the API needs some time to serve a newly defined custom resource.
-const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 /// Delay before discovery is retried after a failure.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 /// Interval of discoveries while the initial objects are loaded.
@@ -28,7 +25,7 @@ pub(crate) struct Watches {
     started: u32,
     /// Notified when resources may have been added or removed.
     changed: mpsc::Receiver<()>,
-    _definitions: Vec<Cache<Meta>>,
+    _definitions: [Cache<Meta>; 2],
 }
 
 /// Watch that keeps the objects of one resource in the graph.
@@ -40,13 +37,8 @@ struct Watch {
 impl Watches {
     pub fn new(collector: Collector) -> Self {
         let (sender, changed) = mpsc::channel(1);
-        let mut definitions = Vec::new();
-        for (group, version, kind) in [
-            ("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
-            ("apiregistration.k8s.io", "v1", "APIService"),
-        ] {
-            let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
-            let cache: Cache<Meta> = Cache::start(Api::all_with(collector.client.clone(), &resource));
+        let definitions = definitions(&collector.client);
+        for cache in &definitions {
             let mut changes: BoxStream<'static, Change<Meta>> = cache.changes().boxed();
             let sender = sender.clone();
             tokio::spawn(async move {
@@ -55,7 +47,6 @@ impl Watches {
                     let _ = sender.try_send(());
                 }
             });
-            definitions.push(cache);
         }
         Self { collector, running: HashMap::new(), started: 0, changed, _definitions: definitions }
     }

@@ -1,11 +1,11 @@
 //! Usage of ResourceQuotas. The API server only adds new objects to it; this controller recalculates it after
-//! deletions. `pod_usage` keeps the usage of pods, the most numerous objects.
+//! deletions. `pod_usage` keeps the usage of pods, the most numerous objects, and `metadata_caches` the objects that are only counted.
 
+mod metadata_caches;
 mod pod_usage;
 
 use crate::{
     common::{
-        discovered::{Meta, discover},
         objects::{api_in, update_status},
         pods::is_terminal,
     },
@@ -22,7 +22,7 @@ use client::{Api, Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceRequirements};
-use parking_lot::Mutex;
+use metadata_caches::MetadataCaches;
 use pod_usage::PodUsage;
 use serde::Serialize;
 use std::{
@@ -30,7 +30,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::mpsc;
 
 /// Capacity of the queue of changed quotas.
 const WAITING_LIMIT: usize = 64;
@@ -50,6 +50,7 @@ pub(crate) async fn run(context: ControllerContext) {
     let pod_usage = Arc::new(PodUsage::new(&caches.pods));
     let recording = pod_usage.clone();
     let quotas = caches.quotas.clone();
+    let metadata_caches = Arc::new(MetadataCaches::new(context.clone(), wake));
     let sources = vec![
         changed_keys(&caches.quotas),
         in_namespace(&caches.quotas, caches.pods.later_changes(), move |change| {
@@ -63,8 +64,8 @@ pub(crate) async fn run(context: ControllerContext) {
         in_namespace(&caches.quotas, caches.claims.later_changes(), |_| true),
         in_namespace(&caches.quotas, caches.resource_claims.later_changes(), |_| true),
         woken,
+        metadata_caches.follow_definitions(),
     ];
-    let metadata_caches = MetadataCaches { context: context.clone(), running: Mutex::default(), wake };
     let controller = ResourceQuotaController { context: context.clone(), metadata_caches, pod_usage };
     run_controller(context, controller, sources).await;
 }
@@ -106,7 +107,7 @@ fn actual_resources(pod: &Pod) -> impl Iterator<Item = &ResourceRequirements> {
 
 struct ResourceQuotaController {
     context: ControllerContext,
-    metadata_caches: MetadataCaches,
+    metadata_caches: Arc<MetadataCaches>,
     pod_usage: Arc<PodUsage>,
 }
 
@@ -118,10 +119,12 @@ impl Controller for ResourceQuotaController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let Some(quota) = self.context.caches.quotas.get(&key.namespace, &key.name) else {
             self.pod_usage.forget(key);
+            self.metadata_caches.release(key, &BTreeSet::new());
             return Ok(None);
         };
         let current = value(&*quota);
         let mut resources = counted(&current);
+        self.metadata_caches.release(key, &resources);
         let mut used = Vec::new();
         let until_expiry = if resources.remove(&(String::new(), "pods".to_owned())) {
             catch_up(&self.context.caches.pods, &quota).await;
@@ -180,7 +183,7 @@ impl ResourceQuotaController {
                     .map(|o| value(&**o))
                     .collect()
             }
-            _ => match self.metadata_caches.cache(of).await? {
+            _ => match self.metadata_caches.cache(of, ObjectKey::from_object(quota)).await? {
                 Some(cache) if !cache.is_synced() => return Ok(None),
                 Some(cache) => vec![Value::Null; up_to_date_objects(&cache, quota, namespace).await.len()],
                 None => Vec::new(),
@@ -243,71 +246,6 @@ async fn catch_up<K: Cacheable>(cache: &Cache<K>, quota: &ResourceQuota) {
     if !is_new && tokio::time::timeout(CATCH_UP_LIMIT, cache.reached(revision)).await.is_err() {
         tracing::debug!(revision, "quota calculated from a cache that has not confirmed the revision");
     }
-}
-
-/// Cache of a resource, once it has been started.
-type CacheCell = Arc<OnceCell<Cache<Meta>>>;
-
-/// Caches of other resources that quotas limit, each started when it is first needed.
-struct MetadataCaches {
-    context: ControllerContext,
-    /// By group and plural.
-    running: Mutex<HashMap<(String, String), CacheCell>>,
-    wake: mpsc::Sender<ObjectKey>,
-}
-
-impl MetadataCaches {
-    /// Returns the cache of a resource; `None` if the resource is not served.
-    async fn cache(&self, of: GroupResource<'_>) -> Result<Option<Cache<Meta>>, kube::Error> {
-        let key = (of.group.to_owned(), of.plural.to_owned());
-        let cell = self.running.lock().entry(key).or_default().clone();
-        match cell.get_or_try_init(|| self.start(of)).await {
-            Ok(cache) => Ok(Some(cache.clone())),
-            Err(None) => Ok(None),
-            Err(Some(error)) => Err(error),
-        }
-    }
-
-    /// Starts the cache of a resource. The error is `None` if the resource is not served.
-    async fn start(&self, of: GroupResource<'_>) -> Result<Cache<Meta>, Option<kube::Error>> {
-        let found = discover(&self.context.client).await?.into_iter().find(|r| {
-            r.namespaced && r.watchable && r.resource.group == of.group && r.resource.plural == of.plural
-        });
-        let api: Api<Meta> = Api::all_with(self.context.client.clone(), &found.ok_or(None)?.resource);
-        let cache = Cache::builder(api).trim(trim).start();
-        if tokio::time::timeout(FIRST_LIST_TIMEOUT, cache.synced()).await.is_err() {
-            tracing::warn!(
-                group = of.group,
-                resource = of.plural,
-                "quotas keep their usage of a resource until it can be listed"
-            );
-        }
-        let mut changed = in_namespace(&self.context.caches.quotas, cache.changes(), is_created_or_deleted);
-        let wake = self.wake.clone();
-        let stop = self.context.stop.clone();
-        tokio::spawn(async move {
-            let forward = async {
-                while let Some(key) = changed.next().await {
-                    if wake.send(key).await.is_err() {
-                        break;
-                    }
-                }
-            };
-            stop.run_until_cancelled(forward).await;
-        });
-        Ok(cache)
-    }
-}
-
-fn is_created_or_deleted(change: &Change<Meta>) -> bool {
-    change.old.is_some() != change.new.is_some()
-}
-
-/// Removes the metadata that is not needed for counting.
-fn trim(object: &mut Meta) {
-    object.metadata.labels = None;
-    object.metadata.annotations = None;
-    object.metadata.owner_references = None;
 }
 
 fn value<K: Serialize>(object: &K) -> Value {

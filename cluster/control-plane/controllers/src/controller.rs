@@ -34,12 +34,19 @@ pub trait Controller: Send + Sync + 'static {
         &self,
         key: &ObjectKey,
     ) -> impl Future<Output = Result<Option<Duration>, kube::Error>> + Send;
+
+    /// Returns whether the object is gone, which cancels its delay. For controllers whose delays can last for days.
+    fn is_deleted(&self, _key: &ObjectKey) -> bool {
+        false
+    }
 }
 
 /// A [`Controller`] as a trait object. With `async_trait` instead, the compiler would prove again for each controller that
 /// the Kubernetes types are `Send`, which takes it long.
 trait AnyController: Send + Sync {
     fn queue_name(&self) -> &'static str;
+
+    fn is_gone(&self, key: &ObjectKey) -> bool;
 
     fn reconcile_boxed<'a>(
         &'a self,
@@ -50,6 +57,10 @@ trait AnyController: Send + Sync {
 impl<C: Controller> AnyController for C {
     fn queue_name(&self) -> &'static str {
         self.name()
+    }
+
+    fn is_gone(&self, key: &ObjectKey) -> bool {
+        self.is_deleted(key)
     }
 
     fn reconcile_boxed<'a>(
@@ -155,8 +166,10 @@ async fn run_worker(controller: Arc<dyn AnyController>, queue: Queue<ObjectKey>)
         match panics::catch_future(controller.reconcile_boxed(&key)).await {
             Ok(Ok(again)) => {
                 queue.forget(&key);
-                if let Some(delay) = again {
-                    queue.add_after(key.clone(), delay);
+                match again {
+                    Some(delay) => queue.add_after(key.clone(), delay),
+                    None if controller.is_gone(&key) => queue.cancel_delay(&key),
+                    None => {}
                 }
             }
             Ok(Err(error)) if is_namespace_terminating(&error) => queue.forget(&key),

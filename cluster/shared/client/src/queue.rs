@@ -257,6 +257,14 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
         self.shared.wake.notify_one();
     }
 
+    /// Takes back [`Queue::add_after`].
+    pub fn cancel_delay(&self, key: &K) {
+        let mut state = self.shared.state.lock();
+        if let Some((key, at)) = state.delays.remove_entry(key) {
+            state.delayed.remove(&(at, key));
+        }
+    }
+
     /// Adds all keys that wait for a delay.
     pub fn add_delayed(&self) {
         let keys: Vec<K> = self.shared.state.lock().delays.keys().cloned().collect();

@@ -74,6 +74,7 @@ pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<bool, VolumeE
     let mut volumes = if is_present { stored_volumes(&site.root()?).await? } else { BTreeSet::new() };
     volumes.extend(site.records.cached().iter().map(|record| record.volume.clone()));
     volumes.retain(|name| api::formats::names::subdomain(name).is_empty() && split_attached(name).is_none());
+    site.revisions.lock().retain(|name, _| volumes.contains(name) || split_attached(name).is_some());
     let mut result = Ok(());
     if !volumes.is_empty() {
         let running = running_servers(site).await?;

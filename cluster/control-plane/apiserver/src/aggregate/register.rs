@@ -100,6 +100,8 @@ async fn sync(aggregator: &Arc<Aggregator>, term: &mut Term) -> Result<(), Statu
     for action in plan(&wanted, &found, term) {
         apply(aggregator, action).await?;
     }
+    let existed_at_start = |name: &String| term.at_start.as_ref().is_some_and(|names| names.contains(name));
+    term.synced.retain(existed_at_start);
     term.synced.extend(wanted.into_keys().chain(found.into_keys()));
     Ok(())
 }

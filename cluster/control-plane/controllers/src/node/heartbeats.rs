@@ -97,6 +97,7 @@ impl Heartbeats {
         let recorder = heartbeats.clone();
         let mut leases = caches.node_leases.changes();
         let mut nodes = caches.nodes.changes();
+        let existing = caches.nodes.clone();
         let listen = async move {
             loop {
                 tokio::select! {
@@ -108,7 +109,12 @@ impl Heartbeats {
                         Err(RecvError::Lagged(_)) => recorder.record_missed(Instant::now()),
                         Err(RecvError::Closed) => relayed = None,
                     },
-                    Some(change) = nodes.next() => recorder.record_change(&change, Instant::now()),
+                    Some(change) = nodes.next() => {
+                        recorder.record_change(&change, Instant::now());
+                        if change.new.is_none() {
+                            recorder.forget_silent(|node| existing.get("", node).is_none(), Instant::now());
+                        }
+                    }
                     else => break,
                 }
             }
@@ -195,6 +201,14 @@ impl Heartbeats {
         if change.old.as_deref().map(posted) != Some(posted(node)) {
             self.record(name, now);
         }
+    }
+
+    /// Removes the records of machines that went on to send heartbeats after their Node was deleted.
+    fn forget_silent(&self, is_deleted: impl Fn(&str) -> bool, now: Instant) {
+        self.state
+            .lock()
+            .nodes
+            .retain(|node, known| now - known.last < KUBERNETES_GRACE || !is_deleted(node));
     }
 
     /// Returns the nodes other than `node` that sent the latest heartbeats.

@@ -47,6 +47,9 @@ pub(crate) async fn run(context: ControllerContext, terminated_pod_threshold: us
     let nodes = mapped_keys(&context.caches.nodes, move |change| {
         let relevant = change.new.as_deref().is_none_or(is_out_of_service);
         let pods = if relevant { all.by_index(BY_NODE, &change.key.name) } else { Vec::new() };
+        if change.new.is_none() {
+            missing.0.lock().retain(|node, _| all.count_by_index(BY_NODE, node) > 0);
+        }
         match &change.new {
             None if !pods.is_empty() => _ = missing.since(&change.key.name, Instant::now()),
             _ => missing.forget(&change.key.name),

@@ -28,6 +28,10 @@ impl Controller for TtlAfterFinishedController {
         "ttl-after-finished"
     }
 
+    fn is_deleted(&self, key: &ObjectKey) -> bool {
+        self.context.caches.jobs.get(&key.namespace, &key.name).is_none()
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let Some(job) = self.context.caches.jobs.get(&key.namespace, &key.name) else { return Ok(None) };
         match plan(&job, Timestamp::now()) {

@@ -72,6 +72,10 @@ impl Controller for JobController {
         "job"
     }
 
+    fn is_deleted(&self, key: &ObjectKey) -> bool {
+        self.context.caches.jobs.get(&key.namespace, &key.name).is_none()
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let tracked = caches.pods.by_index(BY_JOB, &key.to_string());

@@ -50,9 +50,11 @@ impl PodCleanup {
         csi.map_err(|e| e.to_string()).and(iscsi.map_err(|e| e.to_string())).and(devices)
     }
 
-    /// Removes an ended container and its logs.
+    /// Removes an ended container with its logs and its termination message.
     pub async fn remove_container(&self, id: &str) -> Result<(), String> {
-        let log_path = self.runtime.container(id).map(|c| c.log_path);
+        let status = self.runtime.container(id);
+        let message = status.as_ref().map(|c| self.layout.termination_log(&c.sandbox_id, &c.name, c.attempt));
+        let log_path = status.map(|c| c.log_path);
         self.runtime.remove_container(id).await.map_err(|e| e.to_string())?;
         let links = self.log_links.clone();
         let history = self.retained_logs.clone();
@@ -63,7 +65,10 @@ impl PodCleanup {
                 history.retain(pod_dir, |file| logs::files::belongs_to(file, path));
                 logs::files::remove_container(path)?;
             }
-            links.remove_dead()
+            match message.map(std::fs::remove_file) {
+                Some(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+                _ => links.remove_dead(),
+            }
         })
         .await
     }

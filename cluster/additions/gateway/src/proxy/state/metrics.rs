@@ -5,7 +5,10 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
 };
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -29,11 +32,18 @@ pub struct RouteMetrics {
     pub name: String,
     requests: [OnceLock<IntCounter>; 5],
     duration: OnceLock<Histogram>,
+    /// Requests that end after the deletion of the route must not create its series again.
+    is_deleted: AtomicBool,
 }
 
 impl RouteMetrics {
     pub fn new(name: &str) -> Arc<Self> {
-        Arc::new(Self { name: name.to_owned(), requests: Default::default(), duration: OnceLock::new() })
+        Arc::new(Self {
+            name: name.to_owned(),
+            requests: Default::default(),
+            duration: OnceLock::new(),
+            is_deleted: false.into(),
+        })
     }
 }
 
@@ -89,6 +99,9 @@ impl Metrics {
     }
 
     pub fn observe(&self, route: &RouteMetrics, status: StatusCode, duration: Duration) {
+        if route.is_deleted.load(Ordering::Relaxed) {
+            return;
+        }
         let name = route.name.as_str();
         let class = usize::from(status.as_u16() / 100).min(CLASSES.len()) - 1;
         route.requests[class].get_or_init(|| self.requests.with_label_values(&[name, CLASSES[class]])).inc();
@@ -99,7 +112,9 @@ impl Metrics {
     }
 
     /// Removes the series of a deleted route, as far as it has any.
-    pub fn forget(&self, route: &str) {
+    pub fn forget(&self, route: &RouteMetrics) {
+        route.is_deleted.store(true, Ordering::Relaxed);
+        let route = route.name.as_str();
         CLASSES.iter().for_each(|class| _ = self.requests.remove_label_values(&[route, class]));
         _ = self.durations.remove_label_values(&[route]);
     }

@@ -102,10 +102,10 @@ impl Routing {
         self.servers[termination].get_or_init(|| tls::server(&self.config.terminations[termination])).clone()
     }
 
-    /// Returns the names of the routes that `other` lacks.
-    pub fn routes_without<'a>(&'a self, other: &'a Routing) -> impl Iterator<Item = &'a str> {
+    /// Returns the routes that `other` lacks.
+    pub fn routes_without<'a>(&'a self, other: &'a Routing) -> impl Iterator<Item = &'a Arc<RouteMetrics>> {
         let kept: HashSet<&str> = other.routes.iter().map(|route| route.name.as_str()).collect();
-        self.routes.iter().map(|route| route.name.as_str()).filter(move |name| !kept.contains(name))
+        self.routes.iter().filter(move |route| !kept.contains(route.name.as_str()))
     }
 
     pub fn listener(&self, number: u16, protocol: Protocol, host: &str) -> Option<Listener> {

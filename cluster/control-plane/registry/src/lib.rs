@@ -10,7 +10,7 @@
 //! Map, from the store up:
 //! - `encryption`: encryption at rest; `storage`: the only access to the store, and renewals of Leases; `keys`: keys of
 //!   the cluster for encryption at rest, and reencryption
-//! - `served`: served resources, with discovery and OpenAPI documents
+//! - `served`: served resources, with discovery and OpenAPI documents; `series`: metrics of deleted objects
 //! - `webhook`: webhook requests; `outbound`: services that configuration files name; `reload`: changed configuration files
 //! - `convert`: conversion between the stored and the requested version
 //! - `write`: a write and what its stages share; `request`: the client's request, with its warnings, waiting times and CPU load
@@ -31,6 +31,7 @@ pub mod outbound;
 pub mod pipeline;
 pub mod reload;
 pub mod request;
+pub mod series;
 pub mod served;
 mod service_ranges;
 pub mod storage;

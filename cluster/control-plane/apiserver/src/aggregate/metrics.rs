@@ -1,6 +1,7 @@
 //! Metrics of API aggregation, with Kubernetes' names.
 
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
+use registry::series;
 
 /// The labels are APIService names, which administrators choose, and a fixed set of reasons.
 pub(crate) struct Metrics {
@@ -37,7 +38,6 @@ impl Metrics {
     }
 
     pub(super) fn remove(&self, name: &str) {
-        // Fails only if the APIService had no metric.
-        let _ = self.unavailable.remove_label_values(&[name]);
+        series::retain(&[&self.unavailable, &self.became_unavailable], |series| series.label("name") != name);
     }
 }

@@ -6,6 +6,8 @@ use prometheus::{
     IntGaugeVec, Opts, Registry,
 };
 
+use registry::series::{self, Family};
+
 use super::demand::Demand;
 use super::share::{AllocationInput, Limits};
 
@@ -176,6 +178,34 @@ impl Metrics {
             estimated_seats: self.estimated_seats.with_label_values(&names),
             watch_count: self.watch_count.with_label_values(&names),
         }
+    }
+
+    /// Removes the series of deleted levels and schemas. `exists` gets a level, and a schema unless the series has none.
+    pub(super) fn retain(&self, exists: impl Fn(&str, &str) -> bool) {
+        let families: [&dyn Family; _] = [
+            &self.rejected,
+            &self.dispatched,
+            &self.inqueue,
+            &self.inqueue_seats,
+            &self.executing,
+            &self.executing_seats,
+            &self.wait,
+            &self.execution,
+            &self.queue_length,
+            &self.estimated_seats,
+            &self.watch_count,
+            &self.nominal,
+            &self.lower,
+            &self.upper,
+            &self.current,
+            &self.highest,
+            &self.average,
+            &self.deviation,
+            &self.smoothed,
+            &self.target,
+            &self.progress,
+        ];
+        series::retain(&families, |series| exists(series.label(LEVEL), series.label(FLOW[1])));
     }
 
     pub(super) fn limits(&self, level: &str, limits: Limits) {

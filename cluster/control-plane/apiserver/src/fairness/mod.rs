@@ -211,6 +211,14 @@ impl Fairness {
         }
         self.divide_seats(&mut states);
         classify::sort(&mut schemas);
+        let has_schema = |level: &str, name: &str| {
+            schemas.iter().any(|schema| {
+                schema.metadata.name == name && schema.spec.priority_level_configuration.name == level
+            })
+        };
+        self.metrics.retain(|level, schema| {
+            states.contains_key(level) && (schema.is_empty() || has_schema(level, schema))
+        });
         let flow = |schema: objects::FlowSchema| {
             let name = &schema.spec.priority_level_configuration.name;
             let level = states.get(name).filter(|k| !k.quiescing)?.level.clone();

@@ -2,10 +2,11 @@
 //! input.
 //!
 //! `labels`: labels of requests; `process`: usage of this process; `health`: results of health checks; `client`: requests
-//! of controllers and scheduler; `certificates`: their expiry and rotation
+//! of controllers and scheduler; `certificates`: their expiry and rotation; `deleted_resources`: removal of their series
 
 mod certificates;
 mod client;
+mod deleted_resources;
 mod health;
 mod labels;
 mod process;

@@ -212,6 +212,10 @@ impl Builder<'_> {
     ) -> Result<Routes, StartError> {
         let cfg = self.cfg;
         let metrics = Arc::new(Metrics::new(&cfg.registry, self.started, &cfg.release, &cfg.advertise)?);
+        let served = writer.served.clone();
+        self.tasks.add_for("metrics of deleted resources", &metrics, |metrics| async move {
+            metrics.forget_deleted_resources(&served).await
+        });
         let aggregation = self.aggregation(writer, agents, &metrics)?;
         let proxy_waits = Arc::new(ProxyWaits::new(writer.store.clone(), agents.clone()));
         self.tasks.add_for("proxy waits", &proxy_waits, |waits| async move { waits.run().await });

@@ -97,6 +97,10 @@ impl Admission {
         let change = |event: &Event| {
             self.configured.set(&event.object, event.kind == EventKind::Put);
             self.configured.forget_deletions(event.revision);
+            if let Some(configured) = self.configured.current() {
+                self.handles.webhook_metrics.retain(&configured);
+                self.handles.policy_metrics.retain(&configured);
+            }
         };
         let store = &self.handles.store;
         let starts = self.plugins.extensions.iter().filter_map(|extension| extension.start(store));

@@ -11,6 +11,7 @@ use crate::state::Root;
 
 /// Maximum number of kinds with their own metric; further ones count as `other`.
 const MAX_KINDS: usize = 512;
+const OTHER: &str = "other";
 
 /// Counts objects by following the history, so that a write only updates its own kind.
 pub(crate) struct KindMetrics {
@@ -67,7 +68,7 @@ impl KindMetrics {
         let mut name = kind_of(key);
         if !self.kinds.contains_key(name) {
             if self.kinds.len() >= MAX_KINDS {
-                name = "other";
+                name = OTHER;
             }
             let kind = Kind {
                 bytes: self.metrics.sizes.kind_bytes.with_label_values(&[name]),
@@ -78,6 +79,21 @@ impl KindMetrics {
         if let Some(kind) = self.kinds.get(name) {
             kind.bytes.add(bytes);
             kind.objects.add(objects);
+            if kind.objects.get() == 0 {
+                self.forget(name);
+            }
+        }
+    }
+
+    /// Removes the series of a kind without objects: its definition may be deleted. While objects count as `other`, their kinds
+    /// must not get the free place, from which their deletions would be subtracted.
+    fn forget(&mut self, name: &str) {
+        if name == OTHER || !self.kinds.contains_key(OTHER) {
+            self.kinds.remove(name);
+            for gauges in [&self.metrics.sizes.kind_bytes, &self.metrics.sizes.kind_objects] {
+                // The kind had both series.
+                let _ = gauges.remove_label_values(&[name]);
+            }
         }
     }
 }

@@ -5,4 +5,5 @@ mod combined;
 mod deletions;
 mod devices;
 mod jobs;
+mod leftovers;
 mod storage_versions;

@@ -89,6 +89,11 @@ impl ConfiguredCell {
         }
     }
 
+    /// Returns the current configuration, if one is loaded.
+    pub fn current(&self) -> Option<Arc<Configured>> {
+        self.current.load_full()
+    }
+
     /// Loads all configurations from a view. Those known from later revisions are kept.
     pub fn reset(&self, view: &View) {
         let mut known = self.known.lock();

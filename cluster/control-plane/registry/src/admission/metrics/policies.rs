@@ -1,8 +1,12 @@
 //! Metrics of admission policies, with Kubernetes' names.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
+
+use crate::admission::configured::Configured;
+use crate::series;
 
 const BUCKETS: &[f64] = &[0.000_000_5, 0.001, 0.01, 0.1, 1.0];
 
@@ -36,6 +40,17 @@ impl PolicyMetrics {
             validated: pair("validating", &["policy", "policy_binding", "error_type", "enforcement_action"])?,
             mutated: pair("mutating", &["policy", "policy_binding", "error_type"])?,
         })
+    }
+
+    /// Removes the series of deleted policies and bindings.
+    pub(crate) fn retain(&self, configured: &Configured) {
+        let policies = &configured.policies;
+        let validating = policies.validating.iter().flat_map(|bound| &bound.bindings);
+        let bindings = validating.chain(policies.mutating.iter().flat_map(|bound| &bound.bindings));
+        let names: HashSet<_> = bindings.map(|binding| (&*binding.policy, &*binding.name)).collect();
+        series::retain(&[&self.validated.0, &self.validated.1, &self.mutated.0, &self.mutated.1], |series| {
+            names.contains(&(series.label("policy"), series.label("policy_binding")))
+        });
     }
 
     /// `labels`: policy, binding, error type and enforcement action.

@@ -1,9 +1,13 @@
 //! Metrics of webhook calls, with Kubernetes' names.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use api::admission::policy::Matched;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
+
+use crate::admission::configured::Configured;
+use crate::series::{self, Family};
 
 const BUCKETS: &[f64] = &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
 
@@ -93,6 +97,22 @@ impl WebhookMetrics {
         registry.register(Box::new(metrics.condition_errors.clone()))?;
         registry.register(Box::new(metrics.condition_exclusions.clone()))?;
         Ok(metrics)
+    }
+
+    /// Removes the series of deleted webhooks.
+    pub(crate) fn retain(&self, configured: &Configured) {
+        let hooks = configured.mutating.iter().chain(&configured.validating);
+        let names: HashSet<&str> = hooks.map(|hook| hook.name.as_str()).collect();
+        let families: [&dyn Family; _] = [
+            &self.durations,
+            &self.requests,
+            &self.rejections,
+            &self.fail_open,
+            &self.condition_durations,
+            &self.condition_errors,
+            &self.condition_exclusions,
+        ];
+        series::retain(&families, |series| names.contains(series.label("name")));
     }
 
     /// Records an evaluation of a webhook's match conditions.

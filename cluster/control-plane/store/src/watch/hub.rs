@@ -103,16 +103,21 @@ impl Hub {
         if std::mem::replace(position, skipped) < skipped {
             return work.max(1);
         }
-        let first = root.position_after(skipped);
-        let revision = root.history.get(first).map_or(root.revision, |change| change.revision);
-        let changes = (first..).map_while(|index| root.history.get(index));
-        for change in changes.take_while(|change| change.revision == revision) {
+        let mut has_found = false;
+        for change in (root.position_after(skipped)..).map_while(|index| root.history.get(index)) {
+            if change.revision > *position && (has_found || (*position > skipped && work >= CHUNK_CHANGES)) {
+                break;
+            }
+            *position = change.revision;
             work += 1;
             if request.matches(change) {
                 found(change);
+                has_found = true;
             }
         }
-        *position = revision;
+        if *position == skipped {
+            *position = root.revision;
+        }
         work.max(1)
     }
 

@@ -74,14 +74,20 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
         let runtime = runtime_builder("server").build()?;
         let controllers = runtime_builder("controllers").build()?;
+        // The first pass of a new leader's controllers takes seconds in a large cluster. New pods must not wait for it.
+        let scheduler = runtime_builder("scheduler").build()?;
+        let leaders = LeaderRuntimes {
+            controllers: controllers.handle().clone(),
+            scheduler: scheduler.handle().clone(),
+        };
         // Tasks that overflow a thread's queue go to the global one. By default they wait there for seconds while new work passes.
         let nodes = runtime_builder("nodes").global_queue_interval(2).build()?;
         let heartbeats = runtime_builder("heartbeats").worker_threads(1).global_queue_interval(2).build()?;
         let of_nodes =
             NodeRuntimes { requests: nodes.handle().clone(), heartbeats: heartbeats.handle().clone() };
-        let result = runtime.block_on(serve(settings, controllers.handle(), &of_nodes, ready, &stop, check));
+        let result = runtime.block_on(serve(settings, &leaders, &of_nodes, ready, &stop, check));
         // Ends all tasks of the failed server before it restarts.
-        for runtime in [controllers, nodes, heartbeats, runtime] {
+        for runtime in [controllers, scheduler, nodes, heartbeats, runtime] {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
         let Err(error) = result else { return Ok(reexec::is_due(&terminated)) };
@@ -111,7 +117,7 @@ pub fn forget_member(directories: &Directories) -> Result<()> {
 
 async fn serve(
     settings: &Settings,
-    controllers: &Handle,
+    leaders: &LeaderRuntimes,
     nodes: &NodeRuntimes,
     ready: &CancellationToken,
     stop: &CancellationToken,
@@ -168,7 +174,7 @@ async fn serve(
     let store = &store;
     let serving = Serving {
         settings,
-        controllers,
+        leaders,
         service_cidrs,
         id,
         pki,
@@ -228,11 +234,17 @@ async fn stop_in_order(
     Ok(())
 }
 
+/// Runtimes of the elected components, with their caches and their requests to the API.
+struct LeaderRuntimes {
+    controllers: Handle,
+    /// It also runs the caches that the scheduler shares with the controllers.
+    scheduler: Handle,
+}
+
 /// Parts of a running server.
 struct Serving<'a> {
     settings: &'a Settings,
-    /// Runtime of the controllers and the scheduler, with their caches and their requests to the API.
-    controllers: &'a Handle,
+    leaders: &'a LeaderRuntimes,
     service_cidrs: Vec<IpNet>,
     id: u64,
     pki: &'a Pki,
@@ -345,7 +357,7 @@ async fn start_api(
 
 fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
     let Serving { settings, pki, api, .. } = serving;
-    let _runtime = serving.controllers.enter();
+    let _runtime = serving.leaders.controllers.enter();
     let mut tasks = if settings.passive { Vec::new() } else { run_controllers(serving, stop) };
     match &settings.standalone {
         None => {
@@ -385,8 +397,10 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         return vec![controllers::run_for_api(controller_client, registry, stop.clone())];
     }
     let identity = format!("{}_{id}", settings.name);
+    let on_scheduler = serving.leaders.scheduler.enter();
     let lost = lost_leaders(store, stop.clone());
-    let shared = controllers::SharedCaches::start(&controller_client);
+    // A client passes its requests through a task of the runtime in which it was created.
+    let shared = controllers::SharedCaches::start(&connect(::api::user::CONTROLLER_MANAGER));
     let scheduler = selection.has("scheduler").then(|| {
         let client = connect("system:kube-scheduler");
         let mut options = scheduler::Options::new(&identity, (*registry).clone());
@@ -395,8 +409,10 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         options.lease_heartbeats = Some(api.lease_heartbeats());
         options.quiescent = Some(store.quiescent());
         options.caches = Some(scheduler_caches::start(&shared, &client));
-        named("scheduler", scheduler::run(client, options, stop.clone())).boxed()
+        let running = tokio::spawn(named("scheduler", scheduler::run(client, options, stop.clone())));
+        running.map(|ended| ended.expect("the scheduler does not panic")).boxed()
     });
+    drop(on_scheduler);
     let backups = (!is_standalone).then(|| serving.backups.tasks(api, store, &shared, stop));
     let options = controllers::Options {
         identity,

@@ -115,6 +115,10 @@ impl Agent {
         })
     }
 
+    pub fn is_watching_pods(&self) -> bool {
+        self.watches[0].is_open.load(Relaxed)
+    }
+
     /// Returns when a server has acknowledged a heartbeat in time.
     pub async fn wait_for_contact(&self) -> Result<()> {
         while (self.silence)() >= HEARTBEAT_INTERVAL {
@@ -142,7 +146,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Returns the watches of an agent in a cluster without NetworkPolicies, whose pods mount only their tokens.
+    /// Returns the watches of an agent in a cluster without NetworkPolicies, whose pods mount only their tokens. That of pods is the first.
     fn watch_builders(&self, has_pods: bool) -> Vec<CacheBuilder<DynamicObject>> {
         let resource = |group: &str, plural: &str| {
             ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, "v1", ""), plural)
@@ -156,9 +160,9 @@ impl Agent {
         };
         let name = workloads::node_name(self.number);
         let mut builders = vec![
+            all("", "pods").fields(&format!("spec.nodeName={name}")).consistent(),
             all("", "nodes").network_only(),
             all("", "nodes").fields(&format!("metadata.name={name}")),
-            all("", "pods").fields(&format!("spec.nodeName={name}")).consistent(),
             all("discovery.k8s.io", "endpointslices").network_only(),
             // For the proxy, and for environment variables.
             all("", "services"),

@@ -144,10 +144,15 @@ impl Phases<'_> {
         let watches = || self.agents.iter().flat_map(|agent| &agent.watches);
         let mut silence = Duration::ZERO;
         let mut reconnected = None;
+        let mut gets_pods = false;
         let mut next_report = REPORT_INTERVAL;
         while began.elapsed() < if reconnected.is_some() { self.duration } else { RECONNECTION_TIMEOUT } {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             silence = self.agents.iter().map(|agent| (agent.silence)()).fold(silence, Duration::max);
+            if !gets_pods && self.agents.iter().all(Agent::is_watching_pods) {
+                println!("{affected} agents get their pods again after {:.1?}", began.elapsed());
+                gets_pods = true;
+            }
             if reconnected.is_none() && watches().all(|counts| counts.is_open.load(Relaxed)) {
                 reconnected = Some(began.elapsed());
             }

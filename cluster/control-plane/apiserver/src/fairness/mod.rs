@@ -173,6 +173,11 @@ impl Fairness {
         self.store.follow_prefix(PREFIX, reset, change).await;
     }
 
+    /// Waits for the turn of a node's resumed watch, or of a batch of them.
+    pub(crate) async fn pace_resume(&self, is_urgent: bool) {
+        self.resumes.wait(is_urgent).await;
+    }
+
     /// Lends and reclaims seats periodically.
     pub(crate) async fn adjust_periodically(&self) {
         let mut ticks = tokio::time::interval(ADJUSTMENT_PERIOD);
@@ -378,9 +383,12 @@ pub(crate) async fn admit(
     if (info.is_long_running() && info.verb != "watch") || info.path == "/trireme/v1/storage/migrate" {
         return Ok(None);
     }
-    if user.node().is_some() && estimate::is_resumed_watch(info, &request.query) {
-        // Deleted pods wait for the nodes' watches of endpoints.
-        fairness.resumes.wait(info.resource == "endpointslices").await;
+    if user.node().is_some()
+        && !request.stage_results.is_batched
+        && estimate::is_resumed_watch(info, &request.query)
+    {
+        let wants_bookmark = request.headers.contains_key(api::well_known::EARLY_BOOKMARK_HEADER);
+        fairness.pace_resume(api::responses::watch_batch::is_urgent(&info.resource, wants_bookmark)).await;
     }
     let flow = &fairness.classify(info, user)?;
     // Each request is classified once.

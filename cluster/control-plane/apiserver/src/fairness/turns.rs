@@ -14,11 +14,25 @@ pub(crate) struct Turns {
     free: Arc<Semaphore>,
     /// Held by the one caller of low priority that waits among the others.
     low_priority: Mutex<()>,
+    /// Held by the one caller of [`Turns::wait_until_free`] that polls.
+    observer: Mutex<()>,
 }
 
 impl Turns {
     pub(crate) fn new(turns: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(turns)), low_priority: Mutex::default() }
+        Self {
+            free: Arc::new(Semaphore::new(turns)),
+            low_priority: Mutex::default(),
+            observer: Mutex::default(),
+        }
+    }
+
+    /// Returns when a turn is free, without taking it.
+    pub(crate) async fn wait_until_free(&self) {
+        let _observer = self.observer.lock().await;
+        while self.free.available_permits() == 0 {
+            tokio::time::sleep(10 * SHORTEST_TURN).await;
+        }
     }
 
     /// Waits for a turn. Urgent callers pass all others but one, so nobody waits for ever.

@@ -73,6 +73,10 @@ pub(crate) struct Request {
     pub stage_results: Arc<StageResults>,
 }
 
+/// Extension of the requests in a batch of watches.
+#[derive(Clone)]
+pub(crate) struct Batched;
+
 /// Results of the stages so far, also of rejected requests.
 #[derive(Debug, Default)]
 pub(crate) struct StageResults {
@@ -88,6 +92,8 @@ pub(crate) struct StageResults {
     pub impersonation_constraint: OnceLock<String>,
     /// Set if the server ended the request to protect itself.
     pub terminated: AtomicBool,
+    /// Set for a watch in a batch, which has waited for its turn as a whole.
+    pub is_batched: bool,
     /// Set if the audit log or an observer needs the request body.
     pub keeps_body: AtomicBool,
     /// The body as JSON, if it is kept.

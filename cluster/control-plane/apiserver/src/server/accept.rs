@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::Either;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::{Method, StatusCode, Version};
 use hyper::body::Incoming;
@@ -21,8 +22,8 @@ use tracing::Instrument;
 
 use super::handle::{RequestStages, boxed, handle};
 use super::handshake::{Handshakes, Opened, is_abandoned};
-use super::tls_files;
 use super::write_batch::batch_writes;
+use super::{tls_files, watch_batch};
 use crate::config::Config;
 use crate::reply;
 use crate::request::{Peer, RequestBody};
@@ -144,6 +145,7 @@ async fn serve_connection(
     span: tracing::Span,
 ) {
     let shared = server.stages.clone();
+    let handshakes = server.handshakes.clone();
     let client = peer.clone();
     let request_span = span.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
@@ -154,8 +156,11 @@ async fn serve_connection(
         let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
         let is_head = parts.method == Method::HEAD;
         // Boxed with the request, because the task of an HTTP/2 stream keeps the memory of its future as long as a watch lasts.
-        let handling = (!has_oversized_head(&parts))
-            .then(|| boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade)));
+        let body = RequestBody::new(body);
+        let handling = (!has_oversized_head(&parts)).then(|| match watch_batch::is_batch(&parts, &peer) {
+            true => Either::Left(boxed(|| watch_batch::serve(stages, handshakes.clone(), body, peer))),
+            false => Either::Right(boxed(|| handle(stages, parts, body, peer, upgrade))),
+        });
         async move {
             let reply = match handling {
                 Some(handling) => handling.instrument(span).await,

@@ -21,7 +21,8 @@ use crate::metrics::{self, Outcome, RequestLabels};
 use crate::peers::heartbeats;
 use crate::reply::{self, Reply};
 use crate::request::{
-    Negotiated, OpenRequests, Peer, Permit, Query, Request, RequestBody, RequestInfo, StageResults, View,
+    Batched, Negotiated, OpenRequests, Peer, Permit, Query, Request, RequestBody, RequestInfo, StageResults,
+    View,
 };
 use crate::routes::meta::console;
 use crate::routes::views;
@@ -100,6 +101,7 @@ pub(super) async fn handle(
     let context = new_context(&parts, &info, &query, &peer);
     let is_remote = peer.address.is_some();
     let keeps_body = stages.isolation.is_some().into();
+    let is_batched = parts.extensions.get::<Batched>().is_some();
     let request = Request {
         method: parts.method,
         authority: parts.uri.authority().cloned(),
@@ -110,7 +112,7 @@ pub(super) async fn handle(
         peer,
         upgrade: parking_lot::Mutex::new(upgrade),
         permit: parking_lot::Mutex::default(),
-        stage_results: Arc::new(StageResults { context, keeps_body, ..StageResults::default() }),
+        stage_results: Arc::new(StageResults { context, keeps_body, is_batched, ..StageResults::default() }),
     };
     let pretty = request.pretty();
     let stage_results = request.stage_results.clone();

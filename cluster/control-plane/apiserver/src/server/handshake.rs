@@ -40,12 +40,18 @@ pub(super) struct Opened {
 }
 
 /// Paces the handshakes of nodes. Those for heartbeats come first.
+#[derive(Clone)]
 pub(super) struct Handshakes(Arc<Turns>);
 
 impl Handshakes {
     pub(super) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self(Arc::new(Turns::new(cores * HANDSHAKES_PER_CORE)))
+    }
+
+    /// Returns when no handshake waits, or after [`LONGEST_WAIT`].
+    pub(super) async fn wait_for_lull(&self) {
+        let _ = tokio::time::timeout(LONGEST_WAIT, self.0.wait_until_free()).await;
     }
 
     pub(super) async fn complete(

@@ -1,16 +1,18 @@
 //! API clients: over TLS to one of several servers, or in the same process.
 //!
 //! `transport`: failover and detour; `connection`, `stream`: one connection; `duplex`: a request that stays open in both directions;
-//! `controller_clients`: clients that name a controller
+//! `controller_clients`: clients that name a controller; `resume`, `watch_batch`: watches on a new connection
 
 pub(crate) mod connection;
 pub(crate) mod controller_clients;
 pub(crate) mod duplex;
+mod resume;
 pub(crate) mod stream;
 mod transport;
+mod watch_batch;
 
 use base::Secret;
-use connection::{Detour, FAST_PINGS, SLOW_PINGS, SLOW_STAGGER, STAGGER, Server, Target};
+use connection::{Detour, FAST_PINGS, QUEUED_STAGGER, SLOW_PINGS, SLOW_STAGGER, STAGGER, Server, Target};
 use http::{HeaderValue, Request, Response, Uri};
 use kube::client::Body;
 use rustls::ClientConfig;
@@ -39,8 +41,8 @@ pub struct Endpoints {
     /// The servers have so many clients that frequent pings would be most of their work. A server that hangs is then noticed
     /// later, unless the caller limits the time of its requests. A slow server also gets more time before the next is dialed.
     pub has_slow_pings: bool,
-    /// Time for which a watch waits before it resumes on a new connection; a third of it for EndpointSlices. Other requests
-    /// connect at once.
+    /// Time for which a watch waits before it resumes on a new connection; a third of it for pods and
+    /// EndpointSlices. Other requests connect at once.
     pub resume_delay: Duration,
 }
 
@@ -221,7 +223,11 @@ fn target(
         tls: TlsConnector::from(Arc::new(tls)),
         server_name: server_name.map(name).transpose()?,
         pings,
-        stagger: if endpoints.has_slow_pings { SLOW_STAGGER } else { STAGGER },
+        stagger: match purpose {
+            _ if !endpoints.has_slow_pings => STAGGER,
+            Purpose::Node => QUEUED_STAGGER,
+            _ => SLOW_STAGGER,
+        },
         resume_delay: endpoints.resume_delay,
     })
 }

@@ -7,9 +7,12 @@
 use crate::connect::connection::{
     CONNECT_TIMEOUT, Connection, Detour, Server, Target, connect_tcp, connect_through, handshake, race,
 };
+use crate::connect::resume::{self, ResponseBody};
+use crate::connect::watch_batch::Waiting;
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, TryFutureExt, stream::FuturesUnordered};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header, uri::Authority};
+use http_body_util::Either;
 use hyper::body::Incoming;
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -62,7 +65,7 @@ enum ConnectionState {
 /// A connection, or the reason why no server can be reached.
 type Dialed = Result<Arc<Connection>, String>;
 
-struct Inner {
+pub(super) struct Inner {
     target: Mutex<Arc<Target>>,
     authorization: Option<HeaderValue>,
     detour: Option<Arc<dyn Detour>>,
@@ -73,6 +76,8 @@ struct Inner {
     preferred: Mutex<Option<Authority>>,
     /// Servers that answered 503 or nothing, and until when they are tried last.
     unavailable: Mutex<Vec<(Authority, Instant)>>,
+    /// Watches that will resume together.
+    pub batch: Mutex<Vec<Waiting>>,
 }
 
 /// HTTP service below `kube::Client`.
@@ -89,6 +94,7 @@ impl Transport {
             is_direct: AtomicBool::new(false),
             preferred: Mutex::new(None),
             unavailable: Mutex::default(),
+            batch: Mutex::default(),
         }))
     }
 
@@ -157,7 +163,7 @@ impl Transport {
 }
 
 impl Service<Request<Body>> for Transport {
-    type Response = Response<Incoming>;
+    type Response = Response<ResponseBody>;
     type Error = TransportError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -167,18 +173,20 @@ impl Service<Request<Body>> for Transport {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let inner = self.0.clone();
-        let delay = inner.delay_for(request.uri());
-        Box::pin(async move {
-            if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
-            }
-            inner.send(request).await
-        })
+        let delay = inner.delay_for(&request);
+        if delay.is_zero() {
+            Box::pin(inner.send(request).map_ok(|response| response.map(Either::Left)))
+        } else {
+            Box::pin(resume::send_later(inner, request, delay))
+        }
     }
 }
 
 impl Inner {
-    async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Incoming>, TransportError> {
+    pub(super) async fn send(
+        self: Arc<Self>,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, TransportError> {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let mut attempt = 1;
         loop {
@@ -208,16 +216,14 @@ impl Inner {
         }
     }
 
-    /// Returns the time for which a request waits before it is sent.
-    fn delay_for(&self, uri: &Uri) -> Duration {
-        let has = |parameter: &str| uri.query().unwrap_or_default().split('&').any(|own| own == parameter);
-        let is_resumed = has("watch=true") && !has("sendInitialEvents=true");
-        if !is_resumed || self.open_connection().is_some_and(|connection| connection.is_open()) {
-            return Duration::ZERO;
+    /// Returns the delay of a watch that resumes while there is no connection.
+    fn delay_for(&self, request: &Request<Body>) -> Duration {
+        let is_open = || self.open_connection().is_some_and(|connection| connection.is_open());
+        if resume::is_resumed_watch(request) && !is_open() {
+            self.target.lock().resume_delay
+        } else {
+            Duration::ZERO
         }
-        let delay = self.target.lock().resume_delay;
-        // Endpoints come first: deleted pods wait only 5 s for the proxies of a lost server's nodes.
-        if uri.path().ends_with("/endpointslices") { delay / 3 } else { delay }
     }
 
     /// Addresses the request to `server` and adds the bearer token.
@@ -234,8 +240,12 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns the current connection, or a new one.
     async fn connection(self: &Arc<Self>) -> Result<Arc<Connection>, TransportError> {
+        self.dialed().await.map_err(TransportError::Unreachable)
+    }
+
+    /// Returns the current connection, or a new one.
+    pub(super) async fn dialed(self: &Arc<Self>) -> Dialed {
         let mut dialing = {
             let mut state = self.state.lock();
             match &*state {
@@ -249,8 +259,7 @@ impl Inner {
             }
         };
         let dialed = dialing.wait_for(Option::is_some).await.map(|dialed| dialed.clone());
-        let dialed = dialed.ok().flatten().unwrap_or_else(|| Err("connecting was cancelled".to_owned()));
-        dialed.map_err(TransportError::Unreachable)
+        dialed.ok().flatten().unwrap_or_else(|| Err("connecting was cancelled".to_owned()))
     }
 
     /// Connects in a separate task: a request whose caller stops polling or is cancelled must not block the

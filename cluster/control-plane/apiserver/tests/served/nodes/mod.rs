@@ -5,3 +5,4 @@ mod node_agents;
 mod proxy_waits;
 mod resource_metrics;
 pub(crate) mod tunnels;
+mod watch_batches;

@@ -1,0 +1,35 @@
+//! Watches that resume together, as one stream. After the loss of a server, a stream for each watch of thousands of nodes costs more
+//! than the events do.
+//!
+//! The request is a POST of [`BatchedWatch`]es in JSON. The server handles each as a request of its own. The response consists of
+//! frames: a length of four bytes, the position of a watch in two bytes, and a piece of its response. The first piece is the
+//! status code in two bytes, and an empty one is the end. A server of release 0.4 refuses the request; the watches are then sent alone.
+
+use bytes::{BufMut, BytesMut};
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/trireme/v1/watches";
+pub const MEDIA_TYPE: &str = "application/vnd.trireme.watches";
+/// Maximum number of watches in one request.
+pub const MAX_WATCHES: usize = 128;
+
+/// The request of one watch.
+#[derive(Serialize, Deserialize)]
+pub struct BatchedWatch {
+    /// With the query.
+    pub path: String,
+    pub headers: Vec<(String, String)>,
+}
+
+/// Appends a piece of the response of the watch at `position`.
+pub fn put_frame(frames: &mut BytesMut, position: u16, piece: &[u8]) {
+    frames.put_u32((size_of::<u16>() + piece.len()) as u32);
+    frames.put_u16(position);
+    frames.put_slice(piece);
+}
+
+/// Returns whether pods wait for a node's watch of a resource, which is therefore in no batch: new ones to start, or deleted ones to
+/// stop. Those wait only 5 s for the proxies of a lost server's nodes.
+pub fn is_urgent(resource: &str, wants_early_bookmark: bool) -> bool {
+    matches!(resource, "pods" | "endpointslices") || wants_early_bookmark
+}

@@ -144,12 +144,11 @@ async fn serve_connection(
     peer: Arc<Peer>,
     span: tracing::Span,
 ) {
-    let shared = server.stages.clone();
-    let handshakes = server.handshakes.clone();
+    let shared = server.clone();
     let client = peer.clone();
     let request_span = span.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let stages = shared.clone();
+        let stages = shared.stages.clone();
         let peer = client.clone();
         let span = request_span.clone();
         let (mut parts, body) = request.into_parts();
@@ -158,7 +157,9 @@ async fn serve_connection(
         // Boxed with the request, because the task of an HTTP/2 stream keeps the memory of its future as long as a watch lasts.
         let body = RequestBody::new(body);
         let handling = (!has_oversized_head(&parts)).then(|| match watch_batch::is_batch(&parts, &peer) {
-            true => Either::Left(boxed(|| watch_batch::serve(stages, handshakes.clone(), body, peer))),
+            true => Either::Left(boxed(|| {
+                watch_batch::serve(stages, handshakes_are_idle(shared.clone()), body, peer)
+            })),
             false => Either::Right(boxed(|| handle(stages, parts, body, peer, upgrade))),
         });
         async move {
@@ -196,6 +197,10 @@ async fn serve_connection(
     if let Err(error) = ended {
         tracing::debug!(parent: &span, %error, "connection closed with an error");
     }
+}
+
+async fn handshakes_are_idle(server: Arc<HttpsServer>) {
+    server.stop.run_until_cancelled(server.handshakes.wait_until_idle()).await;
 }
 
 /// Completes the limit for HTTP/1. Hyper checks the size of its buffer only while a head is incomplete, so one read can exceed it.

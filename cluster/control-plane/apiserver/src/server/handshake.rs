@@ -40,7 +40,6 @@ pub(super) struct Opened {
 }
 
 /// Paces the handshakes of nodes. Those for heartbeats come first.
-#[derive(Clone)]
 pub(super) struct Handshakes(Arc<Turns>);
 
 impl Handshakes {
@@ -50,7 +49,7 @@ impl Handshakes {
     }
 
     /// Returns when no handshake waits, or after [`LONGEST_WAIT`].
-    pub(super) async fn wait_for_lull(&self) {
+    pub(super) async fn wait_until_idle(&self) {
         let _ = tokio::time::timeout(LONGEST_WAIT, self.0.wait_until_free()).await;
     }
 

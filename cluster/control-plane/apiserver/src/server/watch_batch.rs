@@ -1,9 +1,10 @@
 //! Serves the watches that a node resumes together, in the format of [`api::responses::watch_batch`].
 //!
 //! Invariant: a batch grants nothing. Each watch passes all stages of a request as the node of the connection, and has its own
-//! permit, audit events and metrics.
+//! audit events and metrics.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use api::Status;
 use api::responses::watch_batch::{BatchedWatch, MAX_WATCHES, MEDIA_TYPE, PATH, put_frame};
@@ -14,12 +15,12 @@ use http::{Method, Request, StatusCode};
 use http_body_util::BodyDataStream;
 
 use super::handle::{RequestStages, boxed, handle};
-use super::handshake::Handshakes;
 use crate::reply::{self, ApiBody, Reply};
-use crate::request::{Batched, Negotiated, Peer, Query, RequestBody};
+use crate::request::{Batched, Negotiated, Peer, Query, RequestBody, RequestInfo};
 
-/// Number of pieces that are sent together, if they are ready.
-const PIECES_PER_WRITE: usize = 32;
+/// Pieces that are ready are sent together, up to this size in bytes.
+const WRITE_BYTES: usize = 32 << 10;
+const MAX_REQUEST_BYTES: usize = 256 << 10;
 
 /// Returns whether a request is a batch. Those of other clients than nodes are requests for an unknown path.
 pub(super) fn is_batch(head: &Parts, peer: &Peer) -> bool {
@@ -28,52 +29,57 @@ pub(super) fn is_batch(head: &Parts, peer: &Peer) -> bool {
         && peer.user.as_ref().is_some_and(|user| user.node().is_some())
 }
 
+/// Starts the watches when `handshakes_are_idle` returns: other nodes need their connections and their pods first.
 pub(super) async fn serve(
     stages: Arc<RequestStages>,
-    handshakes: Handshakes,
+    handshakes_are_idle: impl Future,
     body: RequestBody,
     peer: Arc<Peer>,
 ) -> Reply {
     let read = tokio::time::timeout(stages.request_timeout, body.read()).await;
-    let read =
-        read.unwrap_or_else(|_| Err(Status::bad_request("the batch of watches has not arrived in time")));
+    let read = read.unwrap_or_else(|_| Err(Status::bad_request("timeout reading the watch batch")));
     let heads = match read.and_then(|body| parse(&body)) {
         Ok(heads) => heads,
         Err(status) => return reply::status(&status, Negotiated::for_error(""), false),
     };
-    // Other nodes get their pods first.
-    handshakes.wait_for_lull().await;
+    handshakes_are_idle.await;
     stages.fairness.pace_resume(false).await;
-    let mut responses = Vec::new();
-    for (position, head) in (0..).zip(heads) {
+    let start = |(position, head): (u16, Parts)| {
         let response =
-            boxed(|| handle(stages.clone(), head, RequestBody::new(ApiBody::empty()), peer.clone(), None))
-                .await;
-        responses.push(pieces(response).map(move |piece| (position, piece)));
-    }
-    let frames = stream::select_all(responses).ready_chunks(PIECES_PER_WRITE).map(|pieces| {
+            boxed(|| handle(stages.clone(), head, RequestBody::new(ApiBody::empty()), peer.clone(), None));
+        stream::once(response).flat_map(pieces).map(move |piece| (position, piece))
+    };
+    let mut responses = stream::select_all((0..).zip(heads).map(start)).fuse();
+    let frames = stream::poll_fn(move |context| {
         let mut frames = BytesMut::new();
-        pieces.iter().for_each(|(position, piece)| put_frame(&mut frames, *position, piece));
-        Ok(frames.freeze())
+        while frames.len() < WRITE_BYTES {
+            match responses.poll_next_unpin(context) {
+                Poll::Ready(Some((position, piece))) => put_frame(&mut frames, position, &piece),
+                other if frames.is_empty() => return other.map(|_| None),
+                _ => break,
+            }
+        }
+        Poll::Ready(Some(Ok(frames.freeze())))
     });
     reply::bytes(StatusCode::OK, MEDIA_TYPE, Bytes::new()).map(|_| ApiBody::stream(frames))
 }
 
 fn parse(body: &[u8]) -> Result<Vec<Parts>, Status> {
     let invalid =
-        |reason: &dyn std::fmt::Display| Status::bad_request(format!("invalid batch of watches: {reason}"));
+        |reason: &dyn std::fmt::Display| Status::bad_request(format!("invalid watch batch: {reason}"));
     let watches: Vec<BatchedWatch> = serde_json::from_slice(body).map_err(|error| invalid(&error))?;
-    if watches.len() > MAX_WATCHES {
-        return Err(invalid(&format!("it has more than {MAX_WATCHES}")));
+    if watches.len() > MAX_WATCHES || body.len() > MAX_REQUEST_BYTES {
+        return Err(invalid(&format!("the limits are {MAX_WATCHES} watches and {MAX_REQUEST_BYTES} bytes")));
     }
     let head = |watch: BatchedWatch| {
         let request = Request::get(&watch.path).extension(Batched);
         let request =
             watch.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         let (head, ()) = request.body(()).map_err(|error| invalid(&error))?.into_parts();
-        match Query::parse(head.uri.query()).flag("watch") {
-            true => Ok(head),
-            false => Err(invalid(&format!("{} is no watch", watch.path))),
+        let has_flag = Query::parse(head.uri.query()).flag("watch");
+        match RequestInfo::parse(&head.method, head.uri.path(), has_flag, None).verb {
+            "watch" => Ok(head),
+            _ => Err(invalid(&format!("{} is not a watch request", watch.path))),
         }
     };
     watches.into_iter().map(head).collect()

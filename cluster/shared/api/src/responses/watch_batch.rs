@@ -16,7 +16,7 @@ pub const MAX_WATCHES: usize = 128;
 /// The request of one watch.
 #[derive(Serialize, Deserialize)]
 pub struct BatchedWatch {
-    /// With the query.
+    /// Path and query.
     pub path: String,
     pub headers: Vec<(String, String)>,
 }
@@ -28,8 +28,7 @@ pub fn put_frame(frames: &mut BytesMut, position: u16, piece: &[u8]) {
     frames.put_slice(piece);
 }
 
-/// Returns whether pods wait for a node's watch of a resource, which is therefore in no batch: new ones to start, or deleted ones to
-/// stop. Those wait only 5 s for the proxies of a lost server's nodes.
+/// Returns whether a watch resumes first, outside a batch, because the start or the termination of pods depends on it.
 pub fn is_urgent(resource: &str, wants_early_bookmark: bool) -> bool {
     matches!(resource, "pods" | "endpointslices") || wants_early_bookmark
 }

@@ -27,7 +27,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const STAGGER: Duration = Duration::from_millis(150);
 /// The same in a large cluster. Its servers are slow while many nodes connect, and each further attempt costs them a handshake.
 pub(crate) const SLOW_STAGGER: Duration = Duration::from_secs(1);
-/// The same for the watches of a node, whose handshakes wait behind those of all heartbeats. The heartbeats find a server that hangs.
+/// Stagger of a node's main connection in a large cluster. Its handshake waits behind those of all heartbeats.
 pub(crate) const QUEUED_STAGGER: Duration = Duration::from_secs(5);
 /// A near server that does not acknowledge data for this long is considered dead (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT: Duration = Duration::from_millis(1500);

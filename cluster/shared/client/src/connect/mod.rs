@@ -15,6 +15,7 @@ use base::Secret;
 use connection::{Detour, FAST_PINGS, QUEUED_STAGGER, SLOW_PINGS, SLOW_STAGGER, STAGGER, Server, Target};
 use http::{HeaderValue, Request, Response, Uri};
 use kube::client::Body;
+use resume::ResumeOrder;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use std::{fmt, io, sync::Arc, time::Duration};
@@ -87,7 +88,7 @@ pub enum ConnectError {
 /// not sent; otherwise it fails and the caller decides whether to retry. Watches started through [`crate::Cache`]
 /// resume automatically.
 pub fn connect(endpoints: Endpoints) -> Result<kube::Client, ConnectError> {
-    Ok(in_process(transport(&endpoints, Route::default(), Purpose::General)?))
+    Ok(in_process(ResumeOrder::new(transport(&endpoints, Route::default(), Purpose::General)?)))
 }
 
 /// Use of a client's connection.
@@ -265,7 +266,7 @@ fn follow(
             }
         }
     });
-    Ok((in_process(transport), servers))
+    Ok((in_process(ResumeOrder::new(transport)), servers))
 }
 
 /// Returns the same client type over a service in this process. Must be called within a tokio runtime.

@@ -5,14 +5,12 @@
 //! works.
 
 use crate::connect::connection::{
-    CONNECT_TIMEOUT, Connection, Detour, Server, Target, connect_tcp, connect_through, handshake, race,
+    CONNECT_TIMEOUT, Connection, Detour, SLOW_STAGGER, Server, Target, connect_tcp, connect_through,
+    handshake, race,
 };
-use crate::connect::resume::{self, ResponseBody};
-use crate::connect::watch_batch::Waiting;
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, TryFutureExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header, uri::Authority};
-use http_body_util::Either;
 use hyper::body::Incoming;
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -34,7 +32,7 @@ use tower::Service;
 const UNAVAILABLE_LIMIT: Duration = Duration::from_millis(700);
 /// Time for which it is then tried only after all others.
 const UNAVAILABLE_PENALTY: Duration = Duration::from_secs(3);
-/// Time after which a detour is tried, too, while no server has answered directly. It lasts for at least three attempts.
+/// Time after which a detour is tried, too, while no server has answered directly. In a large cluster, it is three times as long.
 const DETOUR_DELAY: Duration = Duration::from_millis(1000);
 /// Interval of attempts to connect directly while a detour is in use.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -65,7 +63,7 @@ enum ConnectionState {
 /// A connection, or the reason why no server can be reached.
 type Dialed = Result<Arc<Connection>, String>;
 
-pub(super) struct Inner {
+struct Inner {
     target: Mutex<Arc<Target>>,
     authorization: Option<HeaderValue>,
     detour: Option<Arc<dyn Detour>>,
@@ -76,8 +74,6 @@ pub(super) struct Inner {
     preferred: Mutex<Option<Authority>>,
     /// Servers that answered 503 or nothing, and until when they are tried last.
     unavailable: Mutex<Vec<(Authority, Instant)>>,
-    /// Watches that will resume together.
-    pub batch: Mutex<Vec<Waiting>>,
 }
 
 /// HTTP service below `kube::Client`.
@@ -94,7 +90,6 @@ impl Transport {
             is_direct: AtomicBool::new(false),
             preferred: Mutex::new(None),
             unavailable: Mutex::default(),
-            batch: Mutex::default(),
         }))
     }
 
@@ -133,6 +128,19 @@ impl Transport {
         });
     }
 
+    /// Returns the time for which a watch waits before it resumes. It is zero while a connection is open.
+    pub fn resume_delay(&self) -> Duration {
+        match self.0.open_connection().is_some_and(|connection| connection.is_open()) {
+            true => Duration::ZERO,
+            false => self.0.target.lock().resume_delay,
+        }
+    }
+
+    /// Opens a connection if there is none.
+    pub async fn connect(&self) -> Dialed {
+        self.0.connection().await
+    }
+
     pub fn is_direct(&self) -> bool {
         self.0.is_direct.load(Ordering::Relaxed)
     }
@@ -158,12 +166,14 @@ impl Transport {
             let tcp = tokio::time::timeout(CONNECT_TIMEOUT, connect_tcp(&server)).await;
             tcp.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| error.to_string())
         };
-        race(servers, target.stagger, connect).await.map_err(|reasons| io::Error::other(reasons.join("; ")))
+        race(servers, target.stagger.min(SLOW_STAGGER), connect)
+            .await
+            .map_err(|reasons| io::Error::other(reasons.join("; ")))
     }
 }
 
 impl Service<Request<Body>> for Transport {
-    type Response = Response<ResponseBody>;
+    type Response = Response<Incoming>;
     type Error = TransportError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -172,25 +182,16 @@ impl Service<Request<Body>> for Transport {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let inner = self.0.clone();
-        let delay = inner.delay_for(&request);
-        if delay.is_zero() {
-            Box::pin(inner.send(request).map_ok(|response| response.map(Either::Left)))
-        } else {
-            Box::pin(resume::send_later(inner, request, delay))
-        }
+        Box::pin(self.0.clone().send(request))
     }
 }
 
 impl Inner {
-    pub(super) async fn send(
-        self: Arc<Self>,
-        mut request: Request<Body>,
-    ) -> Result<Response<Incoming>, TransportError> {
+    async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Incoming>, TransportError> {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let mut attempt = 1;
         loop {
-            let connection = self.connection().await?;
+            let connection = self.connection().await.map_err(TransportError::Unreachable)?;
             let again = if is_read { clone_request(&request) } else { None };
             self.complete_request(&mut request, &connection.server)?;
             match connection.sender.clone().try_send_request(request).await {
@@ -216,16 +217,6 @@ impl Inner {
         }
     }
 
-    /// Returns the delay of a watch that resumes while there is no connection.
-    fn delay_for(&self, request: &Request<Body>) -> Duration {
-        let is_open = || self.open_connection().is_some_and(|connection| connection.is_open());
-        if resume::is_resumed_watch(request) && !is_open() {
-            self.target.lock().resume_delay
-        } else {
-            Duration::ZERO
-        }
-    }
-
     /// Addresses the request to `server` and adds the bearer token.
     fn complete_request(&self, request: &mut Request<Body>, server: &Server) -> Result<(), TransportError> {
         let path = request.uri().path_and_query().map_or("/", |p| p.as_str()).to_owned();
@@ -240,12 +231,8 @@ impl Inner {
         Ok(())
     }
 
-    async fn connection(self: &Arc<Self>) -> Result<Arc<Connection>, TransportError> {
-        self.dialed().await.map_err(TransportError::Unreachable)
-    }
-
     /// Returns the current connection, or a new one.
-    pub(super) async fn dialed(self: &Arc<Self>) -> Dialed {
+    async fn connection(self: &Arc<Self>) -> Dialed {
         let mut dialing = {
             let mut state = self.state.lock();
             match &*state {
@@ -365,7 +352,8 @@ impl Inner {
     async fn dial(&self, target: &Target) -> Result<Connection, String> {
         let [available, last_resort] = self.in_order(target);
         let mut direct = std::pin::pin!(self.connect_directly(target, available));
-        let early = tokio::time::timeout(DETOUR_DELAY.max(target.stagger * 3), &mut direct).await;
+        let early =
+            tokio::time::timeout(DETOUR_DELAY.max(target.stagger.min(SLOW_STAGGER) * 3), &mut direct).await;
         let direct = match early {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(reasons)) => std::future::ready(Err(reasons)).left_future(),

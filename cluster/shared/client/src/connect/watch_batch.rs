@@ -14,20 +14,20 @@ use kube::client::Body;
 use tokio_util::codec::LengthDelimitedCodec;
 use tokio_util::io::StreamReader;
 
+use super::transport::TransportError;
+
 type Piece = io::Result<Frame<Bytes>>;
 pub(super) type WatchBody = StreamBody<mpsc::Receiver<Piece>>;
+type Reply = Result<Response<WatchBody>, TransportError>;
 
 /// A watch that waits for its batch. If `reply` is dropped, it has to be sent alone.
 pub(super) struct Waiting {
     watch: BatchedWatch,
-    pub reply: oneshot::Sender<Result<Response<WatchBody>, String>>,
+    pub reply: oneshot::Sender<Reply>,
 }
 
 impl Waiting {
-    /// The receiver gets the response, or the reason why no server can be reached.
-    pub(super) fn new(
-        request: &Request<Body>,
-    ) -> (Waiting, oneshot::Receiver<Result<Response<WatchBody>, String>>) {
+    pub(super) fn new(request: &Request<Body>) -> (Waiting, oneshot::Receiver<Reply>) {
         let headers = request.headers().iter();
         let headers = headers
             .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
@@ -52,7 +52,7 @@ enum Receiver {
 /// Passes the frames to their watches until all have ended or are dropped.
 pub(super) async fn distribute(response: Response<Incoming>, batch: Vec<Waiting>) {
     if response.headers().get(CONTENT_TYPE).is_none_or(|found| found != MEDIA_TYPE) {
-        return tracing::debug!(code = %response.status(), "batch of watches refused, sending each alone");
+        return tracing::debug!(code = %response.status(), "watch batch refused, sending each watch alone");
     }
     let reader = StreamReader::new(BodyDataStream::new(response.into_body()).map_err(io::Error::other));
     let mut frames = LengthDelimitedCodec::builder().max_frame_length(u32::MAX as usize).new_read(reader);
@@ -67,7 +67,7 @@ pub(super) async fn distribute(response: Response<Incoming>, batch: Vec<Waiting>
     for receiver in receivers {
         if let Receiver::Open(mut pieces) = receiver {
             // The watch may be dropped.
-            let _ = pieces.send(Err(io::Error::other("the stream of a batch of watches has broken"))).await;
+            let _ = pieces.send(Err(io::Error::other("watch batch stream closed unexpectedly"))).await;
         }
     }
 }

@@ -89,6 +89,7 @@ async fn only_nodes_have_batches_and_only_of_watches() {
         json!({}),
         json!([watch("/api/v1/services")]),
         json!([watch("a b?watch=true")]),
+        json!([watch("/metrics?watch=true")]),
         json!(vec![&valid; MAX_WATCHES + 1]),
     ] {
         assert_eq!(post_batch(&client, &invalid).await, 400, "{invalid}");

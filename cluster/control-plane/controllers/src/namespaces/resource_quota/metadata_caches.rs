@@ -68,14 +68,15 @@ impl MetadataCaches {
         });
     }
 
-    /// Stops the caches of a group when one of its definitions changes, because their version may no longer be served. Returns their quotas.
+    /// Stops the caches of a group when one of its definitions is changed or deleted, because their version may no longer be served. Returns their quotas.
     pub(super) fn follow_definitions(self: &Arc<Self>) -> Keys {
         let generation = |object: &Option<Arc<Meta>>| {
             object.as_ref().map(|object| (object.metadata.uid.clone(), object.metadata.generation))
         };
         let changes = stream::select_all(self.definitions.iter().map(|cache| cache.later_changes().boxed()));
-        let changes = changes
-            .filter(move |change| std::future::ready(generation(&change.old) != generation(&change.new)));
+        let changes = changes.filter(move |change| {
+            std::future::ready(change.old.is_some() && generation(&change.old) != generation(&change.new))
+        });
         let caches = self.clone();
         changes.then(move |change| caches.clone().stop_group_of(change.key)).flat_map(stream::iter).boxed()
     }

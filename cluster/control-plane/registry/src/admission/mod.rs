@@ -97,14 +97,23 @@ impl Admission {
         let change = |event: &Event| {
             self.configured.set(&event.object, event.kind == EventKind::Put);
             self.configured.forget_deletions(event.revision);
-            if let Some(configured) = self.configured.current() {
-                self.handles.webhook_metrics.retain(&configured);
-                self.handles.policy_metrics.retain(&configured);
-            }
+            self.forget_series_of_deleted_objects();
         };
         let store = &self.handles.store;
         let starts = self.plugins.extensions.iter().filter_map(|extension| extension.start(store));
         tokio::join!(store.follow_prefix(CONFIGURATIONS, reset, change), futures::future::join_all(starts));
+    }
+
+    fn forget_series_of_deleted_objects(&self) {
+        let Some(configured) = self.configured.current() else { return };
+        let webhooks = configured.mutating.iter().chain(&configured.validating);
+        self.handles.webhook_metrics.retain(&webhooks.map(|webhook| webhook.name.as_str()).collect());
+        let policies = &configured.policies;
+        let validating = policies.validating.iter().flat_map(|bound| &bound.bindings);
+        let bindings = validating.chain(policies.mutating.iter().flat_map(|bound| &bound.bindings));
+        self.handles
+            .policy_metrics
+            .retain(&bindings.map(|binding| (&*binding.policy, &*binding.name)).collect());
     }
 
     /// Fails if this server cannot read a webhook configuration, policy or binding, or lacks the key of a parameter.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
 
-use crate::admission::configured::Configured;
 use crate::series;
 
 const BUCKETS: &[f64] = &[0.000_000_5, 0.001, 0.01, 0.1, 1.0];
@@ -42,12 +41,8 @@ impl PolicyMetrics {
         })
     }
 
-    /// Removes the series of deleted policies and bindings.
-    pub(crate) fn retain(&self, configured: &Configured) {
-        let policies = &configured.policies;
-        let validating = policies.validating.iter().flat_map(|bound| &bound.bindings);
-        let bindings = validating.chain(policies.mutating.iter().flat_map(|bound| &bound.bindings));
-        let names: HashSet<_> = bindings.map(|binding| (&*binding.policy, &*binding.name)).collect();
+    /// Keeps only the series of these pairs of a policy and a binding.
+    pub(crate) fn retain(&self, names: &HashSet<(&str, &str)>) {
         series::retain(&[&self.validated.0, &self.validated.1, &self.mutated.0, &self.mutated.1], |series| {
             names.contains(&(series.label("policy"), series.label("policy_binding")))
         });

@@ -6,7 +6,6 @@ use std::time::Duration;
 use api::admission::policy::Matched;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
 
-use crate::admission::configured::Configured;
 use crate::series::{self, Family};
 
 const BUCKETS: &[f64] = &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
@@ -99,10 +98,8 @@ impl WebhookMetrics {
         Ok(metrics)
     }
 
-    /// Removes the series of deleted webhooks.
-    pub(crate) fn retain(&self, configured: &Configured) {
-        let hooks = configured.mutating.iter().chain(&configured.validating);
-        let names: HashSet<&str> = hooks.map(|hook| hook.name.as_str()).collect();
+    /// Keeps only the series of these webhooks.
+    pub(crate) fn retain(&self, names: &HashSet<&str>) {
         let families: [&dyn Family; _] = [
             &self.durations,
             &self.requests,

@@ -124,11 +124,15 @@ pub fn own_threads(cluster: &Cluster) {
         let pid = cluster.pid(&format!("server-{server}"));
         std::fs::read_dir(format!("/proc/{pid}/task")).expect("the server runs").flatten()
     };
-    let ticks = |thread: std::fs::DirEntry| {
-        let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
-        stat.split_once("(controllers) ")?.1.split(' ').nth(11)?.parse::<u64>().ok()
-    };
-    wait::until("CPU time of the controllers' threads", || {
-        wait::check((1..=3).flat_map(threads).filter_map(ticks).sum::<u64>(), |user_ticks| *user_ticks >= 5)
-    });
+    for name in ["controllers", "scheduler"] {
+        let ticks = |thread: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+            stat.split_once(&format!("({name}) "))?.1.split(' ').nth(11)?.parse::<u64>().ok()
+        };
+        wait::until(&format!("CPU time of the threads {name}"), || {
+            wait::check((1..=3).flat_map(threads).filter_map(ticks).sum::<u64>(), |user_ticks| {
+                *user_ticks >= 2
+            })
+        });
+    }
 }

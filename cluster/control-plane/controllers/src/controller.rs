@@ -35,7 +35,7 @@ pub trait Controller: Send + Sync + 'static {
         key: &ObjectKey,
     ) -> impl Future<Output = Result<Option<Duration>, kube::Error>> + Send;
 
-    /// Returns whether the object is gone, which cancels its delay. For controllers whose delays can last for days.
+    /// Returns whether the object is deleted, which cancels its delay. For controllers whose delays can last for days.
     fn is_deleted(&self, _key: &ObjectKey) -> bool {
         false
     }
@@ -46,7 +46,7 @@ pub trait Controller: Send + Sync + 'static {
 trait AnyController: Send + Sync {
     fn queue_name(&self) -> &'static str;
 
-    fn is_gone(&self, key: &ObjectKey) -> bool;
+    fn is_deleted_object(&self, key: &ObjectKey) -> bool;
 
     fn reconcile_boxed<'a>(
         &'a self,
@@ -59,7 +59,7 @@ impl<C: Controller> AnyController for C {
         self.name()
     }
 
-    fn is_gone(&self, key: &ObjectKey) -> bool {
+    fn is_deleted_object(&self, key: &ObjectKey) -> bool {
         self.is_deleted(key)
     }
 
@@ -168,7 +168,7 @@ async fn run_worker(controller: Arc<dyn AnyController>, queue: Queue<ObjectKey>)
                 queue.forget(&key);
                 match again {
                     Some(delay) => queue.add_after(key.clone(), delay),
-                    None if controller.is_gone(&key) => queue.cancel_delay(&key),
+                    None if controller.is_deleted_object(&key) => queue.cancel_delay(&key),
                     None => {}
                 }
             }

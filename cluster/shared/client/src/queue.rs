@@ -257,7 +257,7 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
         self.shared.wake.notify_one();
     }
 
-    /// Takes back [`Queue::add_after`].
+    /// Cancels the delay set by [`Queue::add_after`].
     pub fn cancel_delay(&self, key: &K) {
         let mut state = self.shared.state.lock();
         if let Some((key, at)) = state.delays.remove_entry(key) {

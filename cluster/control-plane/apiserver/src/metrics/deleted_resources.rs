@@ -12,7 +12,7 @@ use super::Metrics;
 const DELAY: Duration = Duration::from_secs(1);
 
 impl Metrics {
-    /// Runs for as long as the server.
+    /// Removes the series after each change of the definitions. Never returns.
     pub(crate) async fn forget_deleted_resources(&self, served: &ServedCell) {
         let mut changes = served.changes();
         while changes.changed().await.is_ok() {

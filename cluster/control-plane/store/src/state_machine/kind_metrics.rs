@@ -85,8 +85,8 @@ impl KindMetrics {
         }
     }
 
-    /// Removes the series of a kind without objects: its definition may be deleted. While objects count as `other`, their kinds
-    /// must not get the free place, from which their deletions would be subtracted.
+    /// Removes the series of a kind without objects, because its definition may be deleted. Nothing is removed while objects are
+    /// counted as `other`: their kind would take the free place, and their deletions would be subtracted from the wrong series.
     fn forget(&mut self, name: &str) {
         if name == OTHER || !self.kinds.contains_key(OTHER) {
             self.kinds.remove(name);

@@ -31,6 +31,7 @@ test_support::sandbox!(
     "faults::" => "create disks and cgroups",
     "observability::" => "install packages and read cgroups",
     "rootless::" => "change to another user",
+    "soak::" => "read the cgroups and rules of nodes",
     "undo::data_of_an_earlier_release" => "run the previous release",
     "volume_data::" => "run pods as another user, and turn nodes off",
     "install::" => "create machines",

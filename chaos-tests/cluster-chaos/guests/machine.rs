@@ -1,7 +1,7 @@
 //! Library that gives a daemon a wall clock and a boot ID of its own. It is loaded with `LD_PRELOAD`.
 //!
-//! For `--config=FILE`, `FILE.clock` has the offset of the clock in seconds, as 8 bytes, and `FILE.boot` the boot ID. Other
-//! processes, and missing files, get those of the machine.
+//! For `--config=FILE`, `FILE.clock` has the offset of the clock in seconds, as 8 bytes, and `FILE.boot` the boot ID. A command
+//! can name FILE in the variable `CLOCK_OF_CONFIG`. Other processes, and missing files, get those of the machine.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint, c_void};
 use std::os::fd::AsRawFd;
@@ -41,7 +41,8 @@ unsafe extern "C" fn start(count: c_int, arguments: *const *const c_char) {
     // SAFETY: glibc passes the arguments of `main`.
     let argument =
         |index| unsafe { CStr::from_ptr(*arguments.add(index)) }.to_str().ok()?.strip_prefix("--config=");
-    let Some(config) = (0..count as usize).find_map(argument) else { return };
+    let inherited = std::env::var("CLOCK_OF_CONFIG").ok();
+    let Some(config) = (0..count as usize).find_map(argument).or(inherited.as_deref()) else { return };
     if let Ok(file) = std::fs::File::open(format!("{config}.clock")) {
         // SAFETY: the file keeps its 8 bytes, and the mapping is never removed.
         let offset = unsafe { mmap(std::ptr::null_mut(), 8, PROT_READ, MAP_SHARED, file.as_raw_fd(), 0) };

@@ -2,7 +2,7 @@
 //!
 //! The steps of [`STEPS`] share a cluster of three servers and two nodes. A second cluster shows what faults do to running
 //! applications (`outages/`), a third one has IPv6 (`networking/dual_stack.rs`), and a fourth one is watched with Prometheus and the
-//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`). Most tests of `undo/`, and those of `volume_data/` and `rehearse/`, have clusters of their own.
+//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`). Most tests of `undo/`, and those of `volume_data/`, `rehearse/` and `soak/`, have clusters of their own.
 
 mod admin;
 mod clients;
@@ -17,6 +17,7 @@ mod observability;
 mod outages;
 mod rehearse;
 mod security;
+mod soak;
 pub(crate) mod support;
 mod undo;
 mod volume_data;
@@ -107,6 +108,7 @@ pub fn tests() -> Vec<Trial> {
     tests.extend(undo::tests());
     tests.extend(volume_data::tests());
     tests.extend(rehearse::tests());
+    tests.extend(soak::tests());
     tests.push(steps::test("names::a_named_cluster_has_a_context_and_shrinks", commands::names::all));
     tests.extend(outages::tests());
     tests.push(steps::test("saved::reset_clone_and_copy", commands::saved::reset_clone_and_copy));

@@ -2,28 +2,21 @@
 //!
 //! Only the daemons have the wrong clocks; containers and kubectl keep the machine's. The disks lose no writes.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::process::Command;
-
 use faults::LocalCluster;
 use faults::inject::machine::turn_off;
-use faults::local_cluster::Program;
 use libtest_mimic::Trial;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::SliceRandom;
-use test_support::{run, wait};
+use test_support::wait;
 
 use crate::cluster::images::{self, BUSYBOX};
-use crate::cluster::support::local::{Cluster, cluster_program, text};
-use crate::cluster::support::{oci, tools};
+use crate::cluster::support::local::{Cluster, text};
+use crate::cluster::support::{clocks, oci, tools};
 use crate::steps::test;
 
 const YEAR_S: i64 = 365 * 86_400;
 const NODES: [&str; 2] = ["node-1", "node-2"];
-/// Source of the library that gives a daemon its own clock and boot ID.
-const LIBRARY: &str = include_str!("../../../cluster-chaos/guests/machine.rs");
 
 /// The pod has a token and a claim, so it starts only when its node reaches a quorum of servers.
 const MANIFEST: &str = r#"
@@ -103,22 +96,13 @@ impl Site {
         let cluster = Cluster::up_with(&["--servers=3", "--nodes=2"]);
         images::import(&cluster, &oci::busybox());
         cluster.apply(&MANIFEST.replace("BUSYBOX", BUSYBOX));
-        let [source, library] = ["machine.rs", "machine.so"].map(|name| cluster.scratch(name));
-        std::fs::write(&source, LIBRARY).expect("a file");
-        let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
-        run(rustc
-            .args(["--crate-type=cdylib", "--edition=2024", "-Cpanic=abort", "-o"])
-            .arg(&library)
-            .arg(source));
         cluster.k_until("exec db-0 -- sh -c 'echo precious > /data/rows'", |_| true);
         for node in NODES {
             cluster.k_until(&format!("get node {node} -o json"), |shown| {
                 shown.contains("trireme.io/certificates")
             });
         }
-        let program =
-            Program { path: cluster_program(), environment: vec![("LD_PRELOAD".to_owned(), library.into())] };
-        let daemons = LocalCluster::open(&cluster.host_dir(""), program).expect("a running cluster");
+        let daemons = clocks::daemons_with_own_clocks(&cluster);
         let url = format!("http://{}/rows", cluster.field("service/db", ".spec.clusterIP"));
         Site { daemons, cluster, url }
     }
@@ -143,11 +127,8 @@ impl Site {
         }
     }
 
-    /// The daemon maps the file, which must therefore keep its size.
     fn set_clock(&self, host: &str, years: i64) {
-        let path = self.daemons.config(host).with_extension("yaml.clock");
-        let file = File::options().write(true).create(true).truncate(false).open(path).expect("a file");
-        file.write_all_at(&(years * YEAR_S).to_ne_bytes(), 0).expect("the offset is written");
+        clocks::set_offset(&self.daemons, host, years * YEAR_S);
     }
 
     fn wait_for_data(&self) {

@@ -6,7 +6,7 @@
 //! - `backups.rs`: the backup target; `transfers.rs`: observes a transfer, and holds it in a phase
 
 mod application;
-mod backups;
+pub mod backups;
 mod lab;
 mod losses;
 mod moves;

@@ -114,3 +114,22 @@ async fn a_quota_counts_a_kind_that_is_defined_again_in_another_version() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_keeps_its_count_while_no_version_is_served() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let mut unserved = definition("v1");
+    unserved["spec"]["versions"][0]["served"] = false.into();
+    admin.post(DEFINITIONS, &unserved).await.expect(201);
+    admin.post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": {"hard": {COUNT: "9"}}})).await.expect(201);
+    let quota = format!("{QUOTAS}/q");
+    admin.merge(&format!("{quota}/status"), &json!({"status": {"used": {COUNT: "3"}}})).await.expect(200);
+
+    let _controllers = cluster.start_controllers();
+    let calculated = until(|| admin.get(&quota), |quota| quota.body["status"]["hard"][COUNT] == "9").await;
+    assert_eq!(calculated.body["status"]["used"][COUNT], "3");
+    admin.delete(&format!("{DEFINITIONS}/widgets.gone.example")).await.expect(200);
+    until(|| admin.get(&quota), |quota| quota.body["status"]["used"][COUNT] == "0").await;
+    cluster.stop().await;
+}

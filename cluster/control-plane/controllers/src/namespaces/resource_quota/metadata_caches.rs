@@ -9,12 +9,16 @@ use crate::{
 use api::admission::quota::GroupResource;
 use client::{Api, Cache, Change, ObjectKey};
 use futures::{StreamExt, stream};
+use kube::ResourceExt;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 use tokio::sync::{OnceCell, mpsc};
+
+/// Marks the APIServices of built-in and custom resources.
+const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 
 /// Group and plural.
 type ResourceName = (String, String);
@@ -56,6 +60,18 @@ impl MetadataCaches {
             Err(None) => Ok(None),
             Err(Some(error)) => Err(error),
         }
+    }
+
+    /// Returns whether a resource may have stored objects although it is not served: it has a definition, or its group is aggregated.
+    pub(super) fn may_have_objects(&self, of: GroupResource<'_>) -> bool {
+        let [custom_resources, api_services] = &self.definitions;
+        let is_aggregated = |service: &Arc<Meta>| {
+            service.name_any().split_once('.').is_some_and(|(_, group)| group == of.group)
+                && !service.labels().contains_key(AUTOMANAGED_LABEL)
+        };
+        !self.definitions.iter().all(Cache::is_synced)
+            || custom_resources.get("", &format!("{}.{}", of.plural, of.group)).is_some()
+            || api_services.list().iter().any(is_aggregated)
     }
 
     /// Records that a quota needs no other resources than `limited`, and stops the caches that no quota needs.

@@ -157,7 +157,7 @@ impl Controller for ResourceQuotaController {
 
 impl ResourceQuotaController {
     /// Returns the objects of one resource, at least as new as those charged to the quota. If only their number is
-    /// needed, they are empty. `None`: the resource has not been listed yet.
+    /// needed, they are empty. `None`: the resource cannot be listed at present.
     async fn objects(
         &self,
         of: GroupResource<'_>,
@@ -186,6 +186,7 @@ impl ResourceQuotaController {
             _ => match self.metadata_caches.cache(of, ObjectKey::from_object(quota)).await? {
                 Some(cache) if !cache.is_synced() => return Ok(None),
                 Some(cache) => vec![Value::Null; up_to_date_objects(&cache, quota, namespace).await.len()],
+                None if has_usage(quota, of) && self.metadata_caches.may_have_objects(of) => return Ok(None),
                 None => Vec::new(),
             },
         }))
@@ -220,6 +221,13 @@ impl ResourceQuotaController {
         }
         used
     }
+}
+
+/// Returns whether the status of a quota counts any objects of a resource.
+fn has_usage(quota: &ResourceQuota, of: GroupResource<'_>) -> bool {
+    let used = quota.status.as_ref().and_then(|status| status.used.as_ref());
+    let count = used.and_then(|used| used.get(&format!("count/{}.{}", of.plural, of.group)));
+    count.is_some_and(|count| count.0 != "0")
 }
 
 /// Returns whether the quota has scopes. No scope matches a ResourceClaim.

@@ -271,19 +271,20 @@ impl PodSources {
 
 impl Drop for PodSources {
     fn drop(&mut self) {
-        let all = self.watched.get_mut().drain(..).map(|(_, watched)| watched);
-        let kept: Vec<_> =
-            all.filter(|watched| matches!(watched.cache, WatchedCache::ConfigMap(_))).collect();
         // Outside of the async runtime, the agent is ending.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current()
-            && !kept.is_empty()
-        {
-            runtime.spawn(async move {
-                tokio::time::sleep(KEEP_WATCHING).await;
-                drop(kept);
-            });
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        for (_, watched) in self.watched.get_mut().drain(..) {
+            if let WatchedCache::ConfigMap(cache) = &watched.cache {
+                runtime.spawn(keep_watching(cache.clone(), watched));
+            }
         }
     }
+}
+
+/// Holds a watch for [`KEEP_WATCHING`], or until it fails: without a pod that needs the object, the node may not resume it.
+async fn keep_watching(cache: Cache<ConfigMap>, _watch: Arc<Watched>) {
+    // Both outcomes end it.
+    let _ = tokio::time::timeout(KEEP_WATCHING, cache.failure()).await;
 }
 
 async fn synced<K: Cacheable>(cache: &Cache<K>, kind: &'static str) -> Result<(), NotSynced> {
@@ -297,8 +298,7 @@ async fn synced<K: Cacheable>(cache: &Cache<K>, kind: &'static str) -> Result<()
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn watches_leave_room_on_their_connections() {
+    fn sources_without_server(dir: &tempfile::TempDir) -> Sources {
         let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
         let endpoints = client::Endpoints {
             urls: vec!["https://127.0.0.1:1".to_owned()],
@@ -309,8 +309,28 @@ mod tests {
         };
         let (_sender, endpoints) = tokio::sync::watch::channel(endpoints);
         let (client, servers) = client::connect_live(endpoints, client::Route::default()).unwrap();
+        Sources::new(client, Some(servers), dir.path().to_owned())
+    }
+
+    #[tokio::test]
+    async fn a_failed_watch_ends_with_its_last_pod() {
         let dir = tempfile::tempdir().unwrap();
-        let sources = Sources::new(client, Some(servers), dir.path().to_owned());
+        let sources = sources_without_server(&dir);
+        drop(sources.open("shop", [SourceRef::ConfigMap("settings".to_owned())].into(), false));
+        let is_watched = || sources.watched.lock().values().any(|watched| watched.strong_count() > 0);
+        assert!(is_watched(), "it is kept for the next pod");
+        let ended = async {
+            while is_watched() {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(KEEP_WATCHING / 2, ended).await.expect("the watch ends");
+    }
+
+    #[tokio::test]
+    async fn watches_leave_room_on_their_connections() {
+        let dir = tempfile::tempdir().unwrap();
+        let sources = sources_without_server(&dir);
         let open = |namespace, count| {
             sources.open(
                 namespace,

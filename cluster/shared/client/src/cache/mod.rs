@@ -244,7 +244,7 @@ impl<K: Cacheable> Cache<K> {
     }
 
     /// Returns the error once a watch has failed.
-    pub(crate) async fn failure(&self) -> Arc<kube::Error> {
+    pub async fn failure(&self) -> Arc<kube::Error> {
         self.store.failure().await
     }
 

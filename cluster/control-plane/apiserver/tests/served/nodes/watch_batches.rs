@@ -54,7 +54,7 @@ async fn events_and_refusals_are_those_of_single_watches() {
         "services?",
         "services?fieldSelector=metadata.name%3Dsmall&",
         "services?fieldSelector=x&",
-        "secrets?",
+        "configmaps?",
         "absent?",
     ];
     let watch = async |client: &kube::Client, path: &str| {

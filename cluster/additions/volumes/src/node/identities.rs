@@ -29,6 +29,10 @@ pub fn write(layout: &Layout, directory: &str, identity: &Identity) -> io::Resul
     if !local::volume_dir(layout, directory)?.try_exists()? || old.as_ref() == Some(&new) {
         return Ok(());
     }
+    if old.is_none() {
+        // Nothing else lists the identities of a node without backups and transfers.
+        list(layout)?;
+    }
     let path = root(layout).join(directory);
     atomic_file::create_parents(&path)?;
     atomic_file::write(&path, serde_json::to_vec(&new)?, FileMode::Ordinary, Durability::Durable)
@@ -54,4 +58,24 @@ pub fn list(layout: &Layout) -> io::Result<BTreeMap<String, Identity>> {
         }
     }
     Ok(identities)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_identity_removes_those_of_deleted_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let identity = Identity::default();
+        for name in ["kept", "deleted", "new"] {
+            fs::create_dir_all(local::volume_dir(&layout, name).unwrap()).unwrap();
+        }
+        ["kept", "deleted"].iter().for_each(|name| write(&layout, name, &identity).unwrap());
+        fs::remove_dir(local::volume_dir(&layout, "deleted").unwrap()).unwrap();
+        write(&layout, "new", &identity).unwrap();
+        let exists = |name| root(&layout).join(name).exists();
+        assert_eq!(["kept", "deleted", "new"].map(exists), [true, false, true]);
+    }
 }

@@ -25,6 +25,9 @@ const MAX_BLOCKS: u16 = 256;
 const MAX_BYTES: usize = 32 << 10;
 /// Shortest time between two calls of [`release_unused`] on a thread that have an effect.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+/// Threads for blocking tasks return their memory only when they end. They take tasks in turn, so with Tokio's default of 10 s,
+/// one task a second would keep ten of them alive.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 pub struct Allocator;
 
@@ -60,6 +63,13 @@ pub fn release_unused() {
         FREE.with(FreeLists::clear);
         mi_collect(false);
     }
+}
+
+/// Returns a builder of runtimes whose threads return their unused memory.
+pub fn runtime_builder() -> tokio::runtime::Builder {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.on_thread_park(release_unused).thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE).enable_all();
+    builder
 }
 
 impl FreeLists {

@@ -63,10 +63,9 @@ pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     // The allocator keeps a part of the heap per thread. A limit keeps memory use low on large machines, and after
     // the simultaneous start of a hundred pods.
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let runtime = crate::support::allocator::runtime_builder()
         .worker_threads(threads)
         .max_blocking_threads(MAX_BLOCKING_THREADS)
-        .enable_all()
         .build()?;
     let root = runtime_root(&settings.data_dir);
     // Before an upgrade replaces the file, after which the kernel reports no path.

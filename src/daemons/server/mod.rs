@@ -105,8 +105,8 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
 }
 
 fn runtime_builder(thread_name: &str) -> tokio::runtime::Builder {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.thread_name(thread_name).on_thread_park(crate::support::allocator::release_unused).enable_all();
+    let mut builder = crate::support::allocator::runtime_builder();
+    builder.thread_name(thread_name);
     builder
 }
 

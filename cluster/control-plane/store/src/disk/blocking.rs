@@ -17,7 +17,7 @@ static IDLE_HOOK: OnceLock<fn()> = OnceLock::new();
 /// Sets the function that threads call after their disk operations, before they sleep. It can be set only once.
 ///
 /// Tokio's `on_thread_park` is for workers only. After [`block_in_place`], a worker's thread moves to the
-/// blocking pool, where the periodic disk checks prevent its idle timeout.
+/// blocking pool, where frequent disk operations can keep it alive.
 pub fn on_thread_idle(hook: fn()) {
     IDLE_HOOK.get_or_init(|| hook);
 }

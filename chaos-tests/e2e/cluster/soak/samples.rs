@@ -20,6 +20,8 @@ const TIMED_REQUESTS: usize = 51;
 /// retained ones, and spare segments.
 const STORE_LOG: &str = "store/wal";
 const MAX_STORE_LOG_BYTES: u64 = 512 << 20;
+/// A node records the end of its last 1,000 volumes as empty files in this directory. A month has fewer, so they are not counted.
+const KEPT_VOLUMES: &str = "local-volumes/.kept";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Measure {
@@ -179,11 +181,11 @@ fn disk_usage(dir: &Path) -> (usize, u64) {
     let mut remaining = vec![dir.to_owned()];
     // Files may be removed meanwhile.
     while let Some(dir) = remaining.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let Some(metadata) = entry.metadata().ok().filter(|metadata| metadata.dev() == device) else {
                 continue;
             };
-            files += 1;
+            files += usize::from(metadata.len() > 0 || !dir.ends_with(KEPT_VOLUMES));
             bytes += metadata.blocks() * 512;
             remaining
                 .extend(Some(entry.path()).filter(|path| metadata.is_dir() && !path.ends_with(STORE_LOG)));

@@ -517,6 +517,9 @@ async fn match_conditions_filter_webhook_requests() {
     jane.delete(&format!("{MAPS}/m")).await.expect(400);
     jane.post(MAPS, &map("skip-me", json!({}))).await.expect(201);
     jane.delete(&format!("{MAPS}/skip-me")).await.expect(200);
+    let metrics = admin.get("/metrics").await.text;
+    let excluded = "apiserver_admission_match_condition_exclusions_total{kind=\"webhook\",name=\"skips.example.com\",operation=\"DELETE\",type=\"validating\"}";
+    assert!(metrics.contains(excluded), "{metrics}");
     // An error in a match condition fails the request, or skips the webhook.
     let failed = admin.post(MAPS, &map("broken", json!({"a": "b"}))).await.expect(403);
     assert!(message(&failed).starts_with("configmaps \"broken\" is forbidden: "), "{failed}");
@@ -525,9 +528,6 @@ async fn match_conditions_filter_webhook_requests() {
     let change = json!({"webhooks": [broken]});
     admin.merge(&format!("{VALIDATING}/a"), &change).await.expect(200);
     admin.post(MAPS, &map("broken", json!({}))).await.expect(201);
-    let metrics = admin.get("/metrics").await.text;
-    let excluded = "apiserver_admission_match_condition_exclusions_total{kind=\"webhook\",name=\"skips.example.com\",operation=\"DELETE\",type=\"validating\"}";
-    assert!(metrics.contains(excluded), "{metrics}");
     cluster.stop().await;
 }
 

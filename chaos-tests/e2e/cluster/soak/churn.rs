@@ -205,7 +205,8 @@ pub fn leak(soak: &Soak, day: usize) -> Vec<User> {
     };
     let objects = [
         manifests::application("web", &format!("{name}.localhost")),
-        manifests::writer("data"),
+        // Only claims are mounted on the node. One a day would be close to the tolerance.
+        ["first", "second", "third"].map(manifests::writer).concat(),
         (0..30).map(large).collect(),
     ];
     deploy(soak, &object("v1", "Namespace", &name, json!({})), &objects.concat());

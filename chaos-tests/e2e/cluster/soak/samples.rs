@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 
 use faults::fault::is_server;
 use serde_json::json;
@@ -22,6 +22,9 @@ const STORE_LOG: &str = "store/wal";
 const MAX_STORE_LOG_BYTES: u64 = 512 << 20;
 /// A node records the end of its last 1,000 volumes as empty files in this directory. A month has fewer, so they are not counted.
 const KEPT_VOLUMES: &str = "local-volumes/.kept";
+/// The number of retained logs depends on the time since their last collection, and would hide a small leak. So only overdue ones count.
+const RETAINED_LOGS: &str = "pod-logs/.retained";
+const LOGS_ARE_OVERDUE_AFTER: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Measure {
@@ -93,8 +96,7 @@ pub fn take(soak: &Soak, morning: &Sample) -> Sample {
     };
     for host in soak.survivors() {
         measure_process(soak.cluster.pid(&host) as u32, &host, &mut add);
-        let metrics = metrics(soak, &host);
-        add(Measure::Series, &host, metrics.lines().filter(|line| !line.starts_with('#')).count() as f64);
+        add(Measure::Series, &host, count_series(&metrics(soak, &host)));
     }
     for (subject, dir) in directories(soak) {
         let (files, bytes) = disk_usage(&dir);
@@ -155,6 +157,9 @@ fn measure_node(soak: &Soak, node: &str, add: &mut impl FnMut(Measure, &str, f64
     for list in [&["-oneline", "link"][..], &["route", "show", "table", "all"]] {
         add(Measure::Interfaces, NODES, run(&tools::iproute("ip"), list).lines().count() as f64);
     }
+    for path in ["metrics/cadvisor", "metrics/resource", "metrics/probes"] {
+        add(Measure::Series, "containers of all nodes", count_series(&node_metrics(soak, node, path)));
+    }
     if node == KILLED_NODE {
         return;
     }
@@ -185,6 +190,10 @@ fn disk_usage(dir: &Path) -> (usize, u64) {
             let Some(metadata) = entry.metadata().ok().filter(|metadata| metadata.dev() == device) else {
                 continue;
             };
+            let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(metadata.ctime().unsigned_abs());
+            if dir.ends_with(RETAINED_LOGS) && changed + LOGS_ARE_OVERDUE_AFTER > SystemTime::now() {
+                continue;
+            }
             files += usize::from(metadata.len() > 0 || !dir.ends_with(KEPT_VOLUMES));
             bytes += metadata.blocks() * 512;
             remaining
@@ -194,11 +203,17 @@ fn disk_usage(dir: &Path) -> (usize, u64) {
     (files, bytes)
 }
 
+fn count_series(metrics: &str) -> f64 {
+    metrics.lines().filter(|line| !line.starts_with('#')).count() as f64
+}
+
+fn node_metrics(soak: &Soak, node: &str, path: &str) -> String {
+    soak.cluster.k_until(&format!("get --raw /api/v1/nodes/{node}/proxy/{path}"), |_| true)
+}
+
 fn metrics(soak: &Soak, host: &str) -> String {
     if !is_server(host) {
-        let read =
-            |path| soak.cluster.k_until(&format!("get --raw /api/v1/nodes/{host}/proxy/{path}"), |_| true);
-        return ["metrics", "metrics/cadvisor", "metrics/resource", "metrics/probes"].map(read).concat();
+        return node_metrics(soak, host, "metrics");
     }
     let kubeconfig = format!("--kubeconfig={}", soak.cluster.kubeconfig().display());
     let server = format!("--server=https://{}:6443", soak.daemons.address(host));

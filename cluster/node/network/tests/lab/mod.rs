@@ -210,6 +210,7 @@ pub struct Node {
 struct Running {
     runtime: tokio::runtime::Runtime,
     network: Arc<dyn PodNetwork>,
+    caches: network::Caches,
     registry: prometheus::Registry,
     shutdown: CancellationToken,
 }
@@ -397,17 +398,17 @@ impl Node {
         let client = api.clone();
         let token = shutdown.clone();
         // The runtime's threads inherit the namespace of the thread that creates the runtime.
-        let (runtime, network) = self.namespace.run(|| {
+        let (runtime, (network, caches)) = self.namespace.run(|| {
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
             let task = runtime.spawn(async move {
                 let caches = network::Caches::start(&client.client(), &config.state_dir.join("cluster"));
-                network::start(config, caches, token).await
+                (network::start(config, caches.clone(), token).await, caches)
             });
-            let network = runtime.block_on(task).unwrap();
-            (runtime, network)
+            let started = runtime.block_on(task).unwrap();
+            (runtime, started)
         });
-        self.running = Some(Running { runtime, network: network?, registry, shutdown });
+        self.running = Some(Running { runtime, network: network?, caches, registry, shutdown });
         Ok(())
     }
 
@@ -447,6 +448,10 @@ impl Node {
 
     pub fn network(&self) -> Arc<dyn PodNetwork> {
         self.running.as_ref().unwrap().network.clone()
+    }
+
+    pub fn caches(&self) -> &network::Caches {
+        &self.running.as_ref().unwrap().caches
     }
 
     /// Returns the number of load balancer addresses that the node announces.

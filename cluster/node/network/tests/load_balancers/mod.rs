@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -87,4 +88,21 @@ fn connections_survive_a_restart_of_the_announcing_agent() {
     stream.write_all(b"x").unwrap();
     assert_eq!(accepted.read(&mut [0; 1]).unwrap(), 1);
     connect(&lab);
+}
+
+#[test]
+fn deleted_services_are_freed_while_an_address_is_announced() {
+    let lab = Lab::new(1);
+    let pod = lab.nodes[0].pod("a", &[]);
+    lab.api.endpoints("web", &[(pod.ip, "n1")]);
+    assign(&lab, "Cluster");
+    eventually("an owner", || owners(&lab).pop());
+    lab.api.service("other", crate::spec(json!({"clusterIP": "10.96.0.21"})));
+    lab.api.endpoints("other", &[(pod.ip, "n1")]);
+    let caches = lab.nodes[0].caches();
+    let service = Arc::downgrade(&eventually("the Service", || caches.services.get("default", "other")));
+    let slice = Arc::downgrade(&eventually("its slice", || caches.slices.get("default", "other-1")));
+    lab.api.delete("services", "other");
+    lab.api.delete("endpointslices", "other-1");
+    eventually("both are freed", || service.strong_count() + slice.strong_count() == 0);
 }

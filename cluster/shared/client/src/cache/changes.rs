@@ -46,6 +46,8 @@ impl<K> Change<K> {
 
 /// Changes of a cache, in the order in which the objects first changed. Pending changes of one object are merged,
 /// so that a slow subscriber has at most one entry per object. The stream ends when the cache is dropped.
+///
+/// Deleted objects have entries, too. So drop a stream that is not polled for a long time, or it grows without a limit.
 pub struct Changes<K> {
     mailbox: Arc<Mailbox>,
     of: PhantomData<fn() -> K>,

@@ -45,12 +45,19 @@ impl AnnouncementController {
         if self.proxy_synced.wait_for(|synced| *synced).await.is_err() {
             return;
         }
-        let mut services = self.caches.services.changes();
-        while services.next().await.is_some() {
-            if !self.caches.services.by_index(SERVICES_TO_ANNOUNCE, "").is_empty() {
-                self.announce(&shutdown).await;
-            }
+        while self.wait_for_address().await.is_some() {
+            self.announce(&shutdown).await;
         }
+    }
+
+    /// Waits until a Service has an address to announce. Returns `None` if the cache has stopped.
+    async fn wait_for_address(&self) -> Option<()> {
+        // This stream must end with the wait: one that is not polled keeps every deleted Service.
+        let mut changes = self.caches.services.later_changes();
+        while self.caches.services.by_index(SERVICES_TO_ANNOUNCE, "").is_empty() {
+            changes.next().await?;
+        }
+        Some(())
     }
 
     /// Runs while a Service has an address to announce.

@@ -1,15 +1,21 @@
 //! Decides whether a measurement grows. Pure.
 //!
 //! Caches, logs and garbage rise and fall, and other load makes a request slower for a while. A leak also raises the lowest values.
-//! So the lowest value of the second half of the days is compared with that of the first half.
+//! So the lowest value of the second half of the days is compared with that of the first half. One low value in the first half
+//! would then look like growth, so the median must rise, too.
 
 use super::samples::{Measure, Sample};
 
 /// Returns the growth during all days, and the lowest value of their first half.
 fn growth(values: &[f64]) -> (f64, f64) {
-    let lowest = |half: &[f64]| half.iter().copied().fold(f64::INFINITY, f64::min);
+    let lowest_and_median = |half: &[f64]| {
+        let mut sorted = half.to_vec();
+        sorted.sort_by(f64::total_cmp);
+        (sorted[0], sorted[sorted.len() / 2])
+    };
     let (first, second) = values.split_at(values.len() / 2);
-    (2.0 * (lowest(second) - lowest(first)), lowest(first))
+    let (before, after) = (lowest_and_median(first), lowest_and_median(second));
+    (2.0 * (after.0 - before.0).min(after.1 - before.1), before.0)
 }
 
 /// Returns the growth that is taken for noise, for a measurement that began at `base`.
@@ -63,6 +69,7 @@ pub fn only_lasting_growth_is_a_leak() {
         ("collected each week", series(|day| 100 + 50 * (day % 7)), false),
         ("a leak below the garbage", series(|day| 100 + 50 * (day % 7) + day), true),
         ("a peak at the end", series(|day| if day > 16 { 500 } else { 100 }), false),
+        ("one low value", series(|day| if day == 5 { 50 } else { 100 }), false),
         ("a small step", series(|day| 100 + 2 * (day / 10)), false),
     ] {
         assert_eq!(is_leak(Measure::Descriptors, &values), expected, "{name}");

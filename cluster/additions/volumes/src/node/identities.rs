@@ -29,9 +29,11 @@ pub fn write(layout: &Layout, directory: &str, identity: &Identity) -> io::Resul
     if !local::volume_dir(layout, directory)?.try_exists()? || old.as_ref() == Some(&new) {
         return Ok(());
     }
-    if old.is_none() {
-        // Nothing else lists the identities of a node without backups and transfers.
-        list(layout)?;
+    // Nothing else lists the identities of a node without backups and transfers. A fault of another volume must not stop this one.
+    if old.is_none()
+        && let Err(error) = list(layout)
+    {
+        tracing::warn!(%error, "cannot remove the identities of deleted volumes");
     }
     let path = root(layout).join(directory);
     atomic_file::create_parents(&path)?;
@@ -77,5 +79,19 @@ mod tests {
         write(&layout, "new", &identity).unwrap();
         let exists = |name| root(&layout).join(name).exists();
         assert_eq!(["kept", "deleted", "new"].map(exists), [true, false, true]);
+    }
+
+    #[test]
+    fn an_unreadable_volume_does_not_prevent_a_new_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let [broken, new] = ["broken", "new"].map(|name| local::volume_dir(&layout, name).unwrap());
+        [&broken, &new].iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
+        write(&layout, "broken", &Identity::default()).unwrap();
+        fs::remove_dir(&broken).unwrap();
+        std::os::unix::fs::symlink(&broken, &broken).unwrap();
+        assert!(list(&layout).is_err());
+        write(&layout, "new", &Identity::default()).unwrap();
+        assert!(read(&layout, "new").is_some());
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use http::Method;
 use http_body_util::BodyExt;
@@ -33,13 +33,12 @@ fn unbound() -> MutexGuard<'static, BTreeMap<usize, oneshot::Sender<()>>> {
 
 /// Runs `work` while the node exists, sends heartbeats and watches its pods.
 pub async fn with_node<T>(target: &Target, work: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut client = ApiClient::connect(&target.with_http2().with_accept(PROTOBUF), 0).await?;
+    let target = target.with_http2().with_accept(PROTOBUF);
+    let mut client = ApiClient::connect(&target, 0).await?;
     client.expect(Method::POST, "/api/v1/nodes", node().to_string().into(), &[409]).await?;
-    let path = format!("{}?watch=1&fieldSelector=spec.nodeName%3D{NODE}", pods());
-    let events = client.open(Method::GET, &path, Bytes::new()).await?.into_body();
     let result = tokio::select! {
         result = work => result,
-        Err(error) = report_bindings(events) => Err(error),
+        Err(error) = watch_pods(&target) => Err(error),
         Err(error) = send_heartbeats(&mut client) => Err(error),
     };
     for collection in ["/api/v1/nodes", LEASES] {
@@ -71,12 +70,23 @@ async fn send_heartbeats(client: &mut ApiClient) -> Result<()> {
     }
 }
 
-/// Wakes the client of each pod that appears in the node's watch.
+/// Watches the node's pods. A busy kube-apiserver ends watches that fall behind; a new one begins with all bound pods.
+async fn watch_pods(target: &Target) -> Result<()> {
+    let mut client = ApiClient::connect(target, 0).await?;
+    let path = format!("{}?watch=1&fieldSelector=spec.nodeName%3D{NODE}", pods());
+    loop {
+        let response = client.open(Method::GET, &path, Bytes::new()).await?;
+        ensure!(response.status().is_success(), "{path}: {}", response.status());
+        report_bindings(response.into_body()).await?;
+        eprintln!("{} has ended the watch of the node's pods, which is opened again", target.servers[0]);
+    }
+}
+
+/// Wakes the client of each pod that appears in the watch, until that ends.
 async fn report_bindings(mut events: Incoming) -> Result<()> {
     let mut received = BytesMut::new();
-    loop {
-        let frame = events.frame().await.context("the watch of the node's pods has ended")??;
-        received.extend_from_slice(&frame.into_data().unwrap_or_default());
+    while let Some(frame) = events.frame().await {
+        received.extend_from_slice(&frame?.into_data().unwrap_or_default());
         while let Some(event) = take_event(&mut received) {
             if let Some(client) = pod_number(&event).and_then(|number| unbound().remove(&number)) {
                 // The client may have reached its timeout.
@@ -84,6 +94,7 @@ async fn report_bindings(mut events: Incoming) -> Result<()> {
             }
         }
     }
+    Ok(())
 }
 
 /// Removes the first event if it is complete. It begins with its length.

@@ -139,14 +139,16 @@ impl SeededRun<'_> {
         match mistake {
             Mistake::NamespaceDeleted => {
                 lab.delete_namespace(SHOP);
-                self.restore(SHOP, "undo namespace/shop --yes", &before);
+                let undo = self.undo_of_last_deletion("namespace/shop");
+                self.restore(SHOP, &format!("{undo} --yes"), &before);
             }
             Mistake::NamespaceRecreated => {
                 lab.delete_namespace(SHOP);
                 self.deploy();
-                self.refuse("undo namespace/shop --into-new-namespace --yes", &["--swap-volumes"]);
-                let line = "undo namespace/shop --into-new-namespace --swap-volumes --existing replace --yes";
-                self.restore(SHOP, line, &before);
+                let undo = self.undo_of_last_deletion("namespace/shop");
+                self.refuse(&format!("{undo} --into-new-namespace --yes"), &["--swap-volumes"]);
+                let line = format!("{undo} --into-new-namespace --swap-volumes --existing replace --yes");
+                self.restore(SHOP, &line, &before);
             }
             Mistake::NamespaceTaken => self.change_tenant(&before),
             Mistake::ClaimReplaced => self.replace_claim(&before),
@@ -181,12 +183,13 @@ impl SeededRun<'_> {
         self.refuse("undo pvc/data-db-0 -n shop --yes", &[]);
         self.owner = 1 - self.owner;
         self.deploy();
-        self.refuse("undo namespace/shop --swap-volumes --existing replace --yes", &["--into-new-namespace"]);
+        let undo = self.undo_of_last_deletion("namespace/shop");
+        self.refuse(&format!("{undo} --swap-volumes --existing replace --yes"), &["--into-new-namespace"]);
         let state = lab.state(SHOP);
         let line = "undo secret/password -n shop --into-new-namespace --existing replace --yes";
         lab.check_refusal(SHOP, &state, &self.tenants[self.owner].run(line));
         let of_new_owner = lab.contents(SHOP);
-        self.restore(COPY, "undo namespace/shop --as copy --yes", before);
+        self.restore(COPY, &format!("{undo} --as copy --yes"), before);
         assert_same(&of_new_owner, &lab.contents(SHOP));
         self.check_isolation();
         lab.delete_namespace(COPY);
@@ -199,8 +202,9 @@ impl SeededRun<'_> {
         tenant.delete("/api/v1/namespaces/shop/persistentvolumeclaims/data-db-0");
         tenant.patch(set, &json!({"spec": {"replicas": 1}}));
         assert_eq!(self.lab.rows(SHOP, "db-0"), "");
-        self.refuse("undo pvc/data-db-0 -n shop --yes", &["--swap-volumes"]);
-        self.restore(SHOP, "undo pvc/data-db-0 -n shop --swap-volumes --yes", before);
+        let undo = self.undo_of_last_deletion("pvc/data-db-0 -n shop");
+        self.refuse(&format!("{undo} --yes"), &["--swap-volumes"]);
+        self.restore(SHOP, &format!("{undo} --swap-volumes --yes"), before);
     }
 
     fn change_settings(&mut self) {
@@ -224,6 +228,18 @@ impl SeededRun<'_> {
             succeeded(&output);
             assert_same(&before.contents, &lab.contents(SHOP));
         }
+    }
+
+    /// Returns the start of the command. While nodes keep the data of an earlier deletion, it must name a revision.
+    fn undo_of_last_deletion(&mut self, object: &str) -> String {
+        let undo = format!("undo {object}");
+        let plan = text(&self.lab.admin.run(&format!("{undo} --dry-run")));
+        let Some((_, choices)) = plan.split_once("Choose --revision ") else {
+            return undo;
+        };
+        self.refuse(&format!("{undo} --yes"), &["was deleted several times"]);
+        let (last, _) = choices.split_once(' ').expect("a description after the revision");
+        format!("{undo} --revision {last}")
     }
 
     fn refuse(&mut self, line: &str, parts: &[&str]) {

@@ -111,7 +111,8 @@ fn supervise(needs_root: &[NeedsRoot], rootless: &[&'static str]) -> io::Result<
         std::thread::spawn(move || crate::debian::serve(&listener));
     }
     // Outside of cargo's process group, the supervisor survives a SIGKILL for that group.
-    if rustix::process::getpgrp() != rustix::process::getpid() {
+    // SAFETY: the call has no arguments. It returns 0 for a group of another PID namespace, which rustix does not expect.
+    if unsafe { libc::getpgrp() } != rustix::process::getpid().as_raw_pid() {
         rustix::process::setpgid(None, None)?;
     }
 

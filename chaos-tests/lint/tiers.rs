@@ -91,3 +91,19 @@ fn the_tests_of_the_product_install_no_package() {
     files.retain(|file| read(file).contains("debian::installed"));
     assert!(files.is_empty(), "use debian::program or debian::file, which only unpack: {files:#?}");
 }
+
+/// CI runs as root, and would not notice that a test is no longer left out for other users.
+#[test]
+fn unit_tests_that_need_root_are_named_by_their_current_modules() {
+    let prefix = Regex::new(r#""([\w:]+)::tests\b"#).unwrap();
+    let mut modules = Vec::new();
+    for file in super::sources().iter().filter(|file| file.ends_with("src/lib.rs")) {
+        let source = read(file);
+        let list = source.split_once("sandbox!(").map_or("", |(_, rest)| rest);
+        modules
+            .extend(prefix.captures_iter(list).map(|found| file.with_file_name(found[1].replace("::", "/"))));
+    }
+    assert!(!modules.is_empty(), "no `sandbox!` was found");
+    modules.retain(|module| !module.is_dir() && !module.with_extension("rs").is_file());
+    assert!(modules.is_empty(), "`sandbox!` names modules that do not exist: {modules:#?}");
+}

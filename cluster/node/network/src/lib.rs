@@ -48,8 +48,8 @@ pub mod trace;
 
 #[cfg(test)]
 test_support::sandbox!(
-    "drift::tests::a_part_is_damaged_from" => "use the kernel's netlink interfaces",
-    "nft::features::tests::the_kernel" => "create a network namespace",
+    "kernel::drift::tests::a_part_is_damaged_from" => "use the kernel's netlink interfaces",
+    "kernel::nft::features::tests::the_kernel" => "create a network namespace",
     "proxy::random::tests" => "create a network namespace",
     "overlay::wireguard::tests::families_of_generic_netlink" => "use the kernel's netlink interfaces",
 );

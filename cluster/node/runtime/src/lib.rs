@@ -47,7 +47,7 @@ mod wire;
 test_support::sandbox!(
     "cgroup::tests::cgroups_work_with_only_cgroup_v2" => "create cgroups",
     "cgroup::tests::processes_that_enter" => "create cgroups",
-    "image::implied::tests::implied_directories_get" => "set the owners of unpacked files",
+    "image::layer::implied::tests::implied_directories_get" => "set the owners of unpacked files",
     "image::layer::tests::" => "set the owners of unpacked files",
     "image::store::tests::" => "set the owners of unpacked files",
     "tree::tests::mounted_files_are_not_removed" => "mount a file system",

@@ -70,7 +70,7 @@ async fn send_heartbeats(client: &mut ApiClient) -> Result<()> {
     }
 }
 
-/// Watches the node's pods. A busy kube-apiserver ends watches that fall behind; a new one begins with all bound pods.
+/// Watches the node's pods. A server may end a watch at any time; a new one begins with all bound pods.
 async fn watch_pods(target: &Target) -> Result<()> {
     let mut client = ApiClient::connect(target, 0).await?;
     let path = format!("{}?watch=1&fieldSelector=spec.nodeName%3D{NODE}", pods());

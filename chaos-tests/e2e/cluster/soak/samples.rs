@@ -62,7 +62,7 @@ impl Measure {
             Self::Rules => "words in the rules of nftables",
             Self::Interfaces => "interfaces and routes",
             Self::Objects => "objects",
-            Self::RequestTime => "shortest time of a request, ms",
+            Self::RequestTime => "median time of a request, ms",
         }
     }
 }
@@ -224,22 +224,23 @@ fn metrics(soak: &Soak, host: &str) -> String {
     })
 }
 
-/// More work for each request also slows the fastest one. Other load on the machine mostly slows the rest.
 fn measure_requests(soak: &Soak, add: &mut impl FnMut(Measure, &str, f64)) {
-    let shortest = |request: &dyn Fn(usize)| {
+    let median = |request: &dyn Fn(usize)| {
         let time = |n| {
             let began = Instant::now();
             request(n);
             began.elapsed()
         };
-        (0..TIMED_REQUESTS).map(time).min().expect("several requests").as_secs_f64() * 1e3
+        let mut times: Vec<_> = (0..TIMED_REQUESTS).map(time).collect();
+        times.sort();
+        times[TIMED_REQUESTS / 2].as_secs_f64() * 1e3
     };
     let path = "/api/v1/namespaces/shop/configmaps/settings";
-    add(Measure::RequestTime, "get", shortest(&|_| drop(soak.admin.get(path))));
+    add(Measure::RequestTime, "get", median(&|_| drop(soak.admin.get(path))));
     add(
         Measure::RequestTime,
         "patch",
-        shortest(&|n| drop(soak.admin.patch(path, &json!({"data": {"n": n.to_string()}})))),
+        median(&|n| drop(soak.admin.patch(path, &json!({"data": {"n": n.to_string()}})))),
     );
-    add(Measure::RequestTime, "list of pods", shortest(&|_| drop(soak.admin.list("/api/v1/pods"))));
+    add(Measure::RequestTime, "list of pods", median(&|_| drop(soak.admin.list("/api/v1/pods"))));
 }

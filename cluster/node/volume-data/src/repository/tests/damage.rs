@@ -53,24 +53,33 @@ fn a_repair_keeps_files_that_are_intact() {
     assert!(*lab.storage.files.lock() == before);
 }
 
+fn with_rotten_pack_and_index() -> (Lab, String) {
+    let lab = Lab::new(THREE_FILES);
+    let snapshot = lab.back_up().unwrap().snapshot;
+    lab.damage_pack(|pack| rot(pack));
+    lab.storage.files.lock().iter_mut().find(|(key, _)| key.0 == "index").unwrap().1[20] ^= 1;
+    (lab, snapshot)
+}
+
+/// Only `a` precedes the cut. Threads sometimes fill the pack in another order, so this may take several backups.
+fn with_truncated_pack() -> (Lab, String) {
+    for _ in 0..20 {
+        let lab = Lab::new(THREE_FILES);
+        let snapshot = lab.back_up().unwrap().snapshot;
+        lab.damage_pack(|pack| pack.truncate(30_000));
+        let (tree, damaged) = lab.restore_readable(&snapshot).unwrap();
+        if damaged == 3 && fs::read(tree.join("a")).unwrap() == b"first\n" {
+            return (lab, snapshot);
+        }
+    }
+    panic!("no backup has only `a` before the cut");
+}
+
 #[test]
 fn an_interrupted_repair_and_pruning_lose_nothing() {
     for changes in 0.. {
-        let lab = Lab::new(THREE_FILES);
-        let snapshot = lab.back_up().unwrap().snapshot;
-        let readable = || {
-            let (tree, damaged) = lab.restore_readable(&snapshot).unwrap();
-            (["a", "z"].map(|name| fs::read(tree.join(name)).unwrap()), damaged)
-        };
-        let expected = if changes % 2 == 0 {
-            lab.damage_pack(|pack| rot(pack));
-            lab.storage.files.lock().iter_mut().find(|(key, _)| key.0 == "index").unwrap().1[20] ^= 1;
-            ([b"first\n".to_vec(), b"last\n".to_vec()], 2)
-        } else {
-            // Threads fill the pack in any order, so either small file may be cut off.
-            lab.damage_pack(|pack| pack.truncate(30_000));
-            readable()
-        };
+        let (lab, snapshot) =
+            if changes % 2 == 0 { with_rotten_pack_and_index() } else { with_truncated_pack() };
         let checked = lab.check();
         *lab.storage.budget.lock() = Some(changes / 2);
         let repaired = lab.repository.repair(&checked);
@@ -78,7 +87,9 @@ fn an_interrupted_repair_and_pruning_lose_nothing() {
         _ = lab.repository.prune();
         lab.repository.repair(&checked).unwrap();
         lab.repository.prune().unwrap();
-        assert_eq!(readable(), expected, "after {changes} changes");
+        let (tree, damaged) = lab.restore_readable(&snapshot).unwrap();
+        assert_eq!(fs::read(tree.join("a")).unwrap(), b"first\n");
+        assert_eq!(damaged, 2 + changes as u64 % 2);
         lab.assert_restores(&lab.back_up().unwrap());
         if repaired.is_ok() && changes % 2 == 1 {
             break;

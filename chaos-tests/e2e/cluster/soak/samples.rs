@@ -22,9 +22,11 @@ const STORE_LOG: &str = "store/wal";
 const MAX_STORE_LOG_BYTES: u64 = 512 << 20;
 /// A node records the end of its last 1,000 volumes as empty files in this directory. A month has fewer, so they are not counted.
 const KEPT_VOLUMES: &str = "local-volumes/.kept";
-/// The number of retained logs depends on the time since their last collection, and would hide a small leak. So only overdue ones count.
-const RETAINED_LOGS: &str = "pod-logs/.retained";
-const LOGS_ARE_OVERDUE_AFTER: Duration = Duration::from_secs(300);
+/// The number of retained logs and of unused images depends on the time since their last collection. That would hide a small leak,
+/// or look like one. So only the overdue entries of these directories count.
+const COLLECTED: [&str; 5] =
+    ["pod-logs/.retained", "images/layers", "images/blobs/sha256", "images/digests", "images/implied"];
+const OVERDUE_AFTER: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Measure {
@@ -191,7 +193,8 @@ fn disk_usage(dir: &Path) -> (usize, u64) {
                 continue;
             };
             let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(metadata.ctime().unsigned_abs());
-            if dir.ends_with(RETAINED_LOGS) && changed + LOGS_ARE_OVERDUE_AFTER > SystemTime::now() {
+            let is_collected = COLLECTED.iter().any(|name| dir.ends_with(name));
+            if is_collected && changed + OVERDUE_AFTER > SystemTime::now() {
                 continue;
             }
             files += usize::from(metadata.len() > 0 || !dir.ends_with(KEPT_VOLUMES));

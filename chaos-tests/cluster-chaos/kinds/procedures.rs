@@ -1,5 +1,7 @@
 //! Procedures from the manual: a restore, rotations of keys, an upgrade.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -57,20 +59,36 @@ pub fn restore(injection: &Injection) -> Result<()> {
     let servers = &cluster.hosts.servers;
     stop_and_wait(cluster, servers, Signal::KILL)?;
     output(Command::new("cp").arg("-a").arg(cluster.dir(&servers[0]).join("pki")).arg(&keys))?;
+    let backups = |server: &str| cluster.dir(server).join("backups");
+    // It is on the server's disk. A copy from another one would be lost in a later power cut.
+    let aside = |server: &str| cluster.dir(server).join("lost+found");
     for server in servers {
-        output(Command::new("find").arg(cluster.dir(server)).args([
-            "-mindepth",
-            "1",
-            "!",
-            "-name",
-            "lost+found",
-            "-delete",
-        ]))?;
+        move_volume_backups(&backups(server), &aside(server))?;
+        let others = ["-mindepth", "1", "!", "-path", "*/lost+found*", "-delete"];
+        output(Command::new("find").arg(cluster.dir(server)).args(others))?;
     }
     admin(cluster, &["snapshot", "restore", &snapshot, "--pki", &keys])?;
+    for server in servers {
+        move_volume_backups(&aside(server), &backups(server))?;
+    }
     let program = cluster.program.lock().clone();
     lab::up(&program, &cluster.root, &[])?;
     servers.iter().try_for_each(|server| cluster.start(server))
+}
+
+/// Moves the backups of volumes to another directory. A restored server that has lost them refuses to make new ones.
+fn move_volume_backups(from: &Path, to: &Path) -> Result<()> {
+    if !from.try_exists()? {
+        return Ok(());
+    }
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("volumes-") {
+            fs::create_dir_all(to)?;
+            fs::rename(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
 }
 
 /// Begins a rotation, which goes on during later faults. The command fails without the API, and during another rotation.

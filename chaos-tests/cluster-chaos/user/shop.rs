@@ -21,6 +21,9 @@ const FINAL_ERRORS: [&str; 5] =
 /// Headings of the objects that are lost for good, and of all that an attempt has not restored.
 const LOST: &str = "Cannot be restored:";
 const NOT_RESTORED: &str = "Not restored:";
+const BLOCKED: &str = "Blocked:";
+/// Advice for a claim whose data is lost. The user follows it.
+const EMPTY_VOLUME: &str = "With --partial, its pods start on an empty volume";
 
 pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
     // After a round that has left the namespace incomplete, the next one has a new namespace.
@@ -44,7 +47,8 @@ pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
     let is_admitted = [LOST, NOT_RESTORED]
         .into_iter()
         .flat_map(|heading| section(&printed, heading))
-        .any(|line| line.contains("persistentvolumeclaims/"));
+        .any(|line| line.contains("persistentvolumeclaims/"))
+        || printed.contains(EMPTY_VOLUME);
     if missing.is_empty() {
         missing = user.until("wait for the restored pod", || match check_writes(user, &name) {
             Err(_) if is_admitted && lacks_data(user, &name)? => Ok(vec!["a volume".to_owned()]),
@@ -104,17 +108,21 @@ fn undo(user: &User<'_>, name: &str) -> Result<String> {
     let Setting { cluster, journal, clock, .. } = user.setting;
     let mut servers = cluster.hosts.servers.iter().cycle();
     let mut printed = String::new();
+    let mut is_partial = false;
     user.until("undo the deletion", || {
         let mut command = Command::new("timeout");
         command.arg(PATIENCE.to_string()).arg(cluster.program.lock().path.clone());
         command
             .args(["undo", "namespace", name, "--yes", "--data-dir"])
-            .arg(cluster.dir(servers.next().expect("a server")));
+            .arg(cluster.dir(servers.next().expect("a server")))
+            .args(is_partial.then_some("--partial"));
         let Err(error) = output(&mut command) else { return Ok(()) };
         let text = error.to_string();
         for line in section(&text, NOT_RESTORED) {
             journal.event(clock.now(), format!("the undo of {name} has not restored {}", line.trim()));
         }
+        is_partial =
+            matches!(Vec::from_iter(section(&text, BLOCKED))[..], [line] if line.ends_with(EMPTY_VOLUME));
         printed += &text;
         if is_final(&text) { Ok(()) } else { Err(error) }
     })?;
@@ -132,7 +140,7 @@ fn section<'a>(printed: &'a str, heading: &'a str) -> impl Iterator<Item = &'a s
 /// Returns whether a repetition cannot help: the undo is refused for good, or only lost objects are missing.
 fn is_final(printed: &str) -> bool {
     let [lost, not_restored, blocked] =
-        [LOST, NOT_RESTORED, "Blocked:"].map(|heading| section(printed, heading).count());
+        [LOST, NOT_RESTORED, BLOCKED].map(|heading| section(printed, heading).count());
     let is_rest_restored = not_restored == lost || !printed.contains("To restore:");
     FINAL_ERRORS.iter().any(|part| printed.contains(part)) || (lost > 0 && blocked == 0 && is_rest_restored)
 }

@@ -2,7 +2,7 @@
 //! one user affects the others.
 //!
 //! The machine divides its cores evenly among executing requests, like a runtime with many short tasks. Times are
-//! of the order of those in `docs/reference/performance.md`: a read takes 60 us of CPU, a write 150 us and then the time of the quorum's disks,
+//! of the order of those of the benchmark `api`: a read takes 60 us of CPU, a write 150 us and then the time of the quorum's disks,
 //! which write everything that is waiting in 1 ms and then start again. A list of 1 MB takes 1.3 ms. The network
 //! round trip takes 0.3 ms.
 

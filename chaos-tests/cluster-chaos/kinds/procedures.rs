@@ -60,7 +60,7 @@ pub fn restore(injection: &Injection) -> Result<()> {
     stop_and_wait(cluster, servers, Signal::KILL)?;
     output(Command::new("cp").arg("-a").arg(cluster.dir(&servers[0]).join("pki")).arg(&keys))?;
     let backups = |server: &str| cluster.dir(server).join("backups");
-    // It is on the server's disk. A copy from another one would be lost in a later power cut.
+    // The backups stay on the server's disk: an unsynced copy from elsewhere would be lost in a power cut.
     let aside = |server: &str| cluster.dir(server).join("lost+found");
     for server in servers {
         move_volume_backups(&backups(server), &aside(server))?;

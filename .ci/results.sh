@@ -39,7 +39,8 @@ run_and_record() {
     local outcome=passed tested log=$results_dir/$commit/$1.log
     echo "+ $1"
     tested=$(current_commit)
-    measure "step_${1//-/_}" > >(tee "$log.running") 2>&1
+    # This shell opens the log, because a short step can end before `tee` has started.
+    measure "step_${1//-/_}" 4>"$log.running" > >(tee /dev/fd/4) 2>&1 4>&-
     mv "$log.running" "$log"
     [ "$(current_commit)" = "$tested" ] || tested=${tested%-modified}-modified
     [ "${status:?}" -eq 0 ] || outcome=FAILED

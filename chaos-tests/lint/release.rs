@@ -6,10 +6,12 @@ use std::process::Command;
 use test_support::{root, run};
 
 /// Three steps that print their names. While files ask for it, the first edits the checkout, the second fails, and the third ends the script.
+/// As on a busy machine, `tee` starts only when its step has ended.
 const SCRIPT: &str = r#"set -euo pipefail
 . "$0/.ci/steps.sh"
 . "$0/.ci/results.sh"
-step_one() { echo one >>../ran; [ ! -e ../edit ] || touch file; }
+tee() { command tee "$@" <<<"$(cat)"; }
+step_one() { echo one >>../ran; echo output; [ ! -e ../edit ] || touch file; }
 step_two() { echo two >>../ran; [ ! -e ../fail ]; true; }
 step_the_last() { echo last >>../ran; [ ! -e ../stop ] || kill -9 $$; }
 for name in $(remaining_steps one two the-last); do run_and_record "$name"; done
@@ -42,5 +44,9 @@ fn only_steps_that_have_passed_on_the_same_commit_are_skipped() {
         let steps = std::fs::read_to_string(dir.path().join("ran")).unwrap();
         assert_eq!(steps.trim().replace('\n', " "), ran, "{change}: {output:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains(table), "{change}: {output:?}");
+        run(&mut shell(
+            dir.path(),
+            "for log in ../trireme-release/*/one.log; do grep -qx output $log || exit; done",
+        ));
     }
 }

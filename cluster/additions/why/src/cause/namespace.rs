@@ -4,8 +4,8 @@ use anyhow::Result;
 use kube::api::ListParams;
 
 use super::answer::Answer;
-use super::failover;
 use super::objects::{Object, Objects, POD, text};
+use super::pod;
 
 pub fn examine(objects: &Objects, namespace: &Object) -> Result<Answer> {
     if !namespace.is_deleting() {
@@ -22,7 +22,7 @@ pub fn examine(objects: &Objects, namespace: &Object) -> Result<Answer> {
     }
     if message("NamespaceContentRemaining").is_some_and(|remaining| remaining.contains(" pods. has")) {
         let pods = objects.list(POD, namespace.name(), &ListParams::default())?;
-        if let Some(answer) = failover::first_unconfirmed(objects, &pods)? {
+        if let Some(answer) = pod::first_stopping(objects, &pods)? {
             return Ok(answer.via(namespace));
         }
     }

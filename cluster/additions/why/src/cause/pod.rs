@@ -22,6 +22,16 @@ pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
     Ok(own)
 }
 
+/// Returns the answer for one of the deleted pods that their nodes have yet to stop.
+pub fn first_stopping(objects: &Objects, pods: &[Object]) -> Result<Option<Answer>> {
+    if let Some(answer) = failover::first_unconfirmed(objects, pods)? {
+        return Ok(Some(answer));
+    }
+    let is_stopping =
+        |pod: &&Object| pod.is_deleting() && !pod.has_ended() && pod["spec"]["nodeName"].is_string();
+    pods.iter().find(is_stopping).map(|pod| examine(objects, pod)).transpose()
+}
+
 fn by_own_state(objects: &Objects, pod: &Object) -> Result<Answer> {
     let status = &pod["status"];
     if let Some(answer) =

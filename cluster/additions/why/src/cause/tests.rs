@@ -111,7 +111,7 @@ fn an_unfinished_rollout_and_a_waiting_roll_are_named() {
 }
 
 #[test]
-fn a_terminating_pod_on_an_unreachable_node_is_named_by_all_that_waits_for_it() {
+fn a_terminating_pod_is_named_by_all_that_waits_for_it() {
     const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/shop/deployments/a";
     let deleted = |finalizers: Value| json!({"name": "a", "namespace": "shop", "deletionTimestamp": FAILED_AT, "finalizers": finalizers});
     let pods =
@@ -138,10 +138,18 @@ fn a_terminating_pod_on_an_unreachable_node_is_named_by_all_that_waits_for_it() 
         ),
     ] {
         let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
-        let objects = json!({path: object, "/api/v1/nodes/a": node,
+        let mut objects = json!({path: object, "/api/v1/nodes/a": node,
             "/api/v1/namespaces/a/pods": pods, "/api/v1/namespaces/shop/pods": pods});
-        let found = describe(kind, objects);
+        let found = describe(kind, objects.clone());
         assert!(found.contains("may still run there") && found.contains("out-of-service"), "{found}");
+        if object["metadata"]["deletionTimestamp"].is_string() {
+            objects["/api/v1/nodes/a"]["status"]["conditions"][0]["status"] = json!("True");
+            let found = describe(kind, objects);
+            assert!(
+                found.contains("its containers may take until") && !found.contains("finalizer"),
+                "{found}"
+            );
+        }
     }
 }
 

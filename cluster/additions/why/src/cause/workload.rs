@@ -51,7 +51,7 @@ fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
     })
 }
 
-/// Returns the answer for a terminating pod on an unreachable node, if a foreground deletion or a rollout waits for its end.
+/// Returns the answer for a terminating pod for which a foreground deletion waits, or a rollout if its node is unreachable.
 fn awaited_pod(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
     let is_in_foreground =
         items(&workload["metadata"]["finalizers"]).any(|name| name == "foregroundDeletion");
@@ -61,7 +61,8 @@ fn awaited_pod(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
     if !is_in_foreground && !is_recreating {
         return Ok(None);
     }
-    failover::first_unconfirmed(objects, &selected(objects, POD, workload)?)
+    let first = if is_in_foreground { pod::first_stopping } else { failover::first_unconfirmed };
+    first(objects, &selected(objects, POD, workload)?)
 }
 
 /// Returns the answer for the first of the pods that is held up.

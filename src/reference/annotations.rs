@@ -4,7 +4,7 @@ use super::page::{header, row};
 
 const INTRODUCTION: &str = "# Annotations
 
-These annotations select what Trireme adds to Kubernetes. A key that only resembles one of them gets a warning.
+These annotations select what Trireme adds to Kubernetes. A key that only resembles one of them gets a warning, and so does a misspelled choice such as `True`.
 Trireme writes the other keys of the domain `trireme.io` itself: do not change them.
 
 ";
@@ -13,7 +13,11 @@ pub fn page() -> String {
     let mut page = INTRODUCTION.to_owned() + &header(&["annotation", "on", "values", "effect"]);
     for setting in api::annotations::SETTINGS {
         let link = format!("[`{}`](../{})", setting.key, setting.page);
-        page += &row(&[&link, setting.objects, setting.values, setting.effect]);
+        let values = match setting.choices {
+            [] => setting.values.to_owned(),
+            choices => format!("`{}`", choices.join("`, `")),
+        };
+        page += &row(&[&link, setting.objects, &values, setting.effect]);
     }
     page
 }

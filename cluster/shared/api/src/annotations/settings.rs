@@ -1,4 +1,4 @@
-//! The annotations that users set. The warnings for misspelled keys and `docs/reference/annotations.md` are made from this table.
+//! The annotations that users set. The warnings for misspellings and `docs/reference/annotations.md` are made from this table.
 
 // A table of facts.
 
@@ -8,22 +8,32 @@ pub struct Setting {
     pub effect: &'static str,
     /// The objects that may have it.
     pub objects: &'static str,
+    /// Describes the values, unless `choices` lists them.
     pub values: &'static str,
+    /// The known values, if others get a warning.
+    pub choices: &'static [&'static str],
     /// The page that explains it, relative to `docs`.
     pub page: &'static str,
 }
 
 macro_rules! settings {
-    ($(#[doc = $effect:literal] $name:ident = $key:literal on $objects:literal is $values:literal see $page:literal;)*) => {
+    ($(#[doc = $effect:literal] $name:ident = $key:literal on $objects:literal is $($values:literal)? $([$($choice:literal),*])? see $page:literal;)*) => {
         $(#[doc = $effect] pub const $name: &str = $key;)*
 
-        pub const SETTINGS: &[Setting] = &[$(Setting { key: $key, effect: $effect.trim_ascii(), objects: $objects, values: $values, page: $page }),*];
+        pub const SETTINGS: &[Setting] = &[$(Setting {
+            key: $key,
+            effect: $effect.trim_ascii(),
+            objects: $objects,
+            values: concat!($($values)?),
+            choices: &[$($($choice),*)?],
+            page: $page,
+        }),*];
     };
 }
 
 settings! {
     /// Orders and renews its certificates.
-    ACME = "trireme.io/acme" on "Ingress, Gateway" is "`true`"
+    ACME = "trireme.io/acme" on "Ingress, Gateway" is ["true", "false"]
         see "network/gateways.md#certificates-by-acme";
     /// Runs a command after the pause of a backup.
     AFTER_BACKUP = "trireme.io/after-backup" on "Pod" is "a shell line, or a JSON array"
@@ -31,8 +41,8 @@ settings! {
     /// Lets ExternalName Services of these namespaces lead a proxy to it.
     ALLOW_EXTERNAL_NAME_FROM = "trireme.io/allow-external-name-from" on "Service" is "namespaces with commas, or `*`"
         see "network/gateways.md#namespaces";
-    /// Schedules backups of local volumes.
-    BACKUP = "trireme.io/backup" on "claim, Namespace, StorageClass" is "`true`, `live`, `false`"
+    /// Schedules backups of local volumes. An unknown value counts as `true`.
+    BACKUP = "trireme.io/backup" on "claim, Namespace, StorageClass" is ["true", "live", "false"]
         see "workloads/volume-backups.md";
     /// Chooses where the commands of a backup run.
     BACKUP_HOOK_CONTAINER = "trireme.io/backup-hook-container" on "Pod" is "the name of a container"
@@ -62,10 +72,10 @@ settings! {
     FENCE_BY_TOLERATION = "trireme.io/fence-by-toleration" on "the Namespace `kube-system`" is "`true`, `false`"
         see "operate/upgrade.md#fencing";
     /// Asks for fencing, or declines it.
-    FENCING = "trireme.io/fencing" on "Pod, Namespace" is "`true`, `false`"
+    FENCING = "trireme.io/fencing" on "Pod, Namespace" is ["true", "false"]
         see "operate/failures.md#ask-for-fencing";
-    /// Decides whether the node keeps the data of a deleted local volume.
-    KEEP_DATA = "trireme.io/keep-data" on "claim, PersistentVolume, StorageClass" is "`true`; any other value erases"
+    /// Decides whether the node keeps the data of a deleted local volume. An unknown value counts as `false`.
+    KEEP_DATA = "trireme.io/keep-data" on "claim, PersistentVolume, StorageClass" is ["true", "false"]
         see "workloads/volumes.md#data-of-deleted-volumes";
     /// Moves a local volume when its node is drained.
     MOVE_ON_DRAIN = "trireme.io/move-on-drain" on "claim, Namespace, StorageClass" is "any value but `false`"
@@ -77,7 +87,7 @@ settings! {
     RESTORE_DATA = "trireme.io/restore-data" on "PersistentVolume" is "`requested`, `copy-requested`"
         see "workloads/volumes.md#data-of-deleted-volumes";
     /// Restores the readable part of a damaged backup.
-    RESTORE_PARTIAL = "trireme.io/restore-partial" on "a new claim" is "`true`"
+    RESTORE_PARTIAL = "trireme.io/restore-partial" on "a new claim" is ["true", "false"]
         see "workloads/volume-backups.md#restore-or-move";
     /// Rolls the pods when one of their ConfigMaps or Secrets changes.
     ROLL_ON_CHANGE = "trireme.io/roll-on-change" on "Deployment, StatefulSet, DaemonSet" is "`true`, `false`"
@@ -92,9 +102,9 @@ settings! {
     SIMULATED = "trireme.io/simulated" on "Node, in envtest" is "`true`"
         see "workloads/envtest.md#controllers-and-nodes";
     /// Says what the size of a local volume's claim means.
-    VOLUME_SIZE = "trireme.io/volume-size" on "StorageClass" is "`advisory`, `reserved`, `enforced`"
+    VOLUME_SIZE = "trireme.io/volume-size" on "StorageClass" is ["advisory", "reserved", "enforced"]
         see "workloads/volumes.md#sizes";
     /// `false` stops its containers without waiting until nodes and gateways have stopped sending to it.
-    WAIT_FOR_PROXIES = "trireme.io/wait-for-proxies" on "Pod" is "`true`, `false`"
+    WAIT_FOR_PROXIES = "trireme.io/wait-for-proxies" on "Pod" is ["true", "false"]
         see "workloads/rollouts.md";
 }

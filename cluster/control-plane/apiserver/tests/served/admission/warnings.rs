@@ -155,5 +155,10 @@ async fn ignored_fields_cause_warnings() {
         response.headers["warning"],
         "299 - \"trireme.io/backups: no effect: did you mean trireme.io/backup?\""
     );
+    let misspelled = json!({"metadata": {"annotations": {"trireme.io/wait-for-proxies": "False"}}});
+    assert_eq!(
+        admin.merge(&format!("{pods}/b"), &misspelled).await.headers["warning"],
+        "299 - \"trireme.io/wait-for-proxies: unknown value: write exactly one of true, false\""
+    );
     assert!(!has_warning(&admin.merge(&format!("{pods}/b"), &label).await), "only once");
 }

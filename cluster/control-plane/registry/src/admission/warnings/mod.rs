@@ -3,5 +3,5 @@
 pub(crate) mod cluster_policies;
 pub(crate) mod dns_config;
 pub(crate) mod ignored_fields;
-pub(crate) mod misspelled_keys;
+pub(crate) mod misspellings;
 pub(crate) mod unserved;

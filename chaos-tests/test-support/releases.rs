@@ -5,8 +5,8 @@ use std::process::Command;
 
 use crate::{root, run};
 
-/// Release 0.4.
-const COMMIT: &str = "f1791b0bcd71493a2243545782893b2f3afc6911";
+/// Release 0.5.
+const COMMIT: &str = "5236e21de1975f584d2506b55a8c8e7ef422afa0";
 
 /// Returns the path of the program, which is built once for each machine.
 pub fn previous() -> PathBuf {
@@ -47,11 +47,6 @@ fn build(dir: &Path) -> PathBuf {
     let mut cargo = crate::cargo();
     cargo.current_dir(dir).env("CARGO_TARGET_DIR", dir.join("target")).env("CARGO_INCREMENTAL", "0");
     cargo.env("CARGO_BUILD_BUILD_DIR", crate::profile_dir().join("..")).env("TRIREME_COMMIT", &COMMIT[..7]);
-    // The program runs for minutes only, so optimising its store would not pay.
-    cargo.args(["build", "--locked", "--config=profile.dev.package.trireme-store.opt-level=0"]);
-    // Its packages have a prefix, so the profile misses them.
-    cargo
-        .args(["api", "base"].map(|name| format!("--config=profile.dev.package.trireme-{name}.opt-level=1")));
-    run(cargo.args(["--package", "trireme"]));
+    run(cargo.args(["build", "--locked", "--package", "trireme"]));
     dir.join("target/debug/trireme")
 }

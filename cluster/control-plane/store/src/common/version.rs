@@ -9,10 +9,10 @@ pub use base::Version;
 /// Key of the object with the cluster version. No key of the API starts without a slash.
 pub(crate) const CLUSTER_VERSION_KEY: &str = "cluster-version";
 
-/// Returns the cluster version that members of a release need. 0.3 to 0.5 have the formats of 0.2.
+/// Returns the cluster version that members of a release need. 0.3 to 0.6 have the formats of 0.2.
 pub(crate) fn required_by(release: Version) -> Version {
     match release {
-        Version { major: 0, minor: 3..=5 } => Version { major: 0, minor: 2 },
+        Version { major: 0, minor: 3..=6 } => Version { major: 0, minor: 2 },
         other => other,
     }
 }

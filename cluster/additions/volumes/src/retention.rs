@@ -29,9 +29,14 @@ impl Retention {
     /// Keeps a month.
     pub const DEFAULT: Retention = Retention([12, 24, 31, 0, 0]);
 
-    /// Returns the retention that only counts backups.
-    pub fn from_count(count: usize) -> Retention {
-        Retention([0; 5]).with_last(count)
+    /// Returns the retention of a server with `--backup-retention COUNT`. The count changes only the rule `last`, and never
+    /// leaves a target without rules by age, unless it leaves no room for them.
+    #[must_use]
+    pub fn with_count(self, count: usize) -> Retention {
+        let has_only_count = self.0[1..] == [0; 4];
+        let with_ages = Retention::DEFAULT.with_last(count);
+        let is_smaller = with_ages.0[0] < count.min(self.0[0]);
+        if has_only_count && !is_smaller { with_ages } else { self.with_last(count) }
     }
 
     #[must_use]
@@ -124,6 +129,19 @@ mod tests {
         }
         for invalid in ["", "12", "last=0", "last=-1", "yearly=1", "last=1,last=2", "last=150,daily=51"] {
             assert!(invalid.parse::<Retention>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn a_count_changes_only_the_rule_last() {
+        for (stored, count, expected) in [
+            ("last=12,hourly=24,daily=31", 20, "last=20,hourly=24,daily=31"),
+            ("last=12,hourly=24,daily=31", 500, "last=145,hourly=24,daily=31"),
+            ("monthly=6", 3, "last=3,monthly=6"),
+            ("last=20", 20, "last=20,hourly=24,daily=31"),
+            ("last=180", 180, "last=180"),
+        ] {
+            assert_eq!(stored.parse::<Retention>().unwrap().with_count(count).to_string(), expected);
         }
     }
 

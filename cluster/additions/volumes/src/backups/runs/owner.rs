@@ -55,8 +55,7 @@ async fn challenge(site: &Site, lock: &Lock) -> Result<(), VolumeError> {
 async fn retention(site: &Site, label: &Label) -> Result<Retention, VolumeError> {
     match (site.volumes.retention, label.retention, site.volumes.count) {
         (Some(retention), ..) | (None, Some(retention), None) => Ok(retention),
-        (None, Some(stored), Some(count)) => Ok(stored.with_last(count)),
-        (None, None, Some(count)) => Ok(Retention::from_count(count)),
+        (None, stored, Some(count)) => Ok(stored.unwrap_or(Retention::DEFAULT).with_count(count)),
         (None, None, None) => {
             let mut counts = HashMap::<String, usize>::new();
             for file in site.root()?.below("catalog").walk().await? {

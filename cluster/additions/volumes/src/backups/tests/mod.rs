@@ -83,7 +83,8 @@ impl Server {
             ..Membership::default()
         }));
         let shared = membership.clone();
-        let mut site = testing::site(&api, ("s1", target), Some(2), move || shared.lock().clone());
+        let mut site = testing::site(&api, ("s1", target), None, move || shared.lock().clone());
+        site.volumes.retention = Some("last=2".parse().unwrap());
         site.worker = Worker::Program(["sed", r#"s/.*/{"Done":{}}/;q"#]);
         let site = Arc::new(site);
         site.synced().await;

@@ -45,7 +45,7 @@ fn pins_origins_and_damaged_backups_take_no_place_of_others() {
         ..Backup::default()
     });
     let expired = crate::backups::runs::deletion::expired(
-        Retention::from_count(1),
+        "last=1".parse::<Retention>().unwrap(),
         &Vec::from_iter(&backups),
         &["origin".to_owned()].into(),
     );

@@ -187,11 +187,29 @@ fn with_tips(error: clap::Error, words: &[OsString]) -> clap::Error {
     tips::correct(error, &names.join(" "))
 }
 
+fn with_valid_paths(matches: clap::ArgMatches) -> Result<clap::ArgMatches, clap::Error> {
+    let commands = std::iter::successors(Some(&matches), |outer| Some(outer.subcommand()?.1));
+    for (command, id) in commands.flat_map(|command| command.ids().map(move |id| (command, id))) {
+        for path in
+            command.try_get_many::<std::path::PathBuf>(id.as_str()).ok().flatten().into_iter().flatten()
+        {
+            crate::support::config::check_path(path).map_err(|error| {
+                clap::Error::raw(
+                    ErrorKind::InvalidValue,
+                    format!("invalid path {}: {error}\n", path.display()),
+                )
+            })?;
+        }
+    }
+    Ok(matches)
+}
+
 impl Arguments {
     /// Parses a command line, which begins with the name of the program.
     pub fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
         help::with_groups(Self::command())
             .try_get_matches_from(words)
+            .and_then(with_valid_paths)
             .and_then(|mut matches| Self::from_arg_matches_mut(&mut matches))
             .map_err(|error| with_advice(&error, words).unwrap_or_else(|| with_tips(error, words)))
     }

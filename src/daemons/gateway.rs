@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use api::formats::settings::switch;
 use gateway::proxy;
 
 /// Options of `trireme gateway`.
@@ -24,7 +25,7 @@ pub struct Options {
     #[arg(long, value_name = "IP")]
     bind_address: Option<IpAddr>,
     /// Write a line of JSON for each request to standard output.
-    #[arg(long, env = "TRIREME_ACCESS_LOG", value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(long, env = "TRIREME_ACCESS_LOG", value_name = "BOOL", value_parser = switch, default_value_t = true, action = clap::ArgAction::Set)]
     access_log: bool,
     /// Number of threads [default: one per CPU, at most 8].
     #[arg(long, env = "TRIREME_THREADS", value_name = "N")]

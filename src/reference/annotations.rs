@@ -4,7 +4,10 @@ use super::page::{header, row};
 
 const INTRODUCTION: &str = "# Annotations
 
-These annotations select what Trireme adds to Kubernetes. A key that only resembles one of them gets a warning, and so does a misspelled choice such as `True`.
+These annotations select what Trireme adds to Kubernetes. The servers refuse an unknown value, a key that only resembles one of these, and a label in
+place of the annotation. `true` and `false` have the [usual spellings](configuration.md#values).
+
+An object that an earlier release has stored keeps its value. If that is unknown, the data is kept, backed up, moved and protected.
 Trireme writes the other keys of the domain `trireme.io` itself: do not change them.
 
 ";
@@ -13,11 +16,7 @@ pub fn page() -> String {
     let mut page = INTRODUCTION.to_owned() + &header(&["annotation", "on", "values", "effect"]);
     for setting in api::annotations::SETTINGS {
         let link = format!("[`{}`](../{})", setting.key, setting.page);
-        let values = match setting.choices {
-            [] => setting.values.to_owned(),
-            choices => format!("`{}`", choices.join("`, `")),
-        };
-        page += &row(&[&link, setting.objects, &values, setting.effect]);
+        page += &row(&[&link, setting.objects, &setting.values.description(), setting.effect]);
     }
     page
 }

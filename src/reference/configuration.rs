@@ -13,6 +13,18 @@ const INTRODUCTION: &str = "# Configuration files
 
 All keys of the YAML files for `trireme server --config FILE` and `trireme agent --config FILE`. Options on the command line
 override the file. See [Configure](../start/install.md#configure).
+
+## Values
+
+Flags, files and annotations read a type in the same way, and refuse every other value.
+
+| type | values |
+| --- | --- |
+| boolean | `true`, `t`, `yes`, `y`, `on` or `1`; `false`, `f`, `no`, `n`, `off` or `0`. Case is ignored |
+| size | bytes, with the suffixes of Kubernetes: `512Mi`, `2G`. Docker's `512m` is refused, and so is a limit of a few bytes |
+| DURATION | numbers with the units `ms`, `s`, `m` (minutes), `h` and `d`, such as `1d12h` |
+| SCHEDULE | a cron expression with five fields, in UTC; a duration of at least `1m`; or `off` |
+| TARGET | an absolute path, or `s3://BUCKET/PREFIX`. Mount the directory of another machine first |
 ";
 
 pub fn page() -> String {
@@ -44,6 +56,9 @@ fn value_type(arg: &Arg) -> String {
     let more_integers = [TypeId::of::<usize>(), TypeId::of::<i64>()];
     if is_boolean(arg) {
         return "boolean".to_owned();
+    }
+    if arg.get_value_names().is_some_and(|names| names == ["SIZE"]) {
+        return "size".to_owned();
     }
     let name = if integers.iter().chain(&more_integers).any(|integer| id == *integer) {
         "integer"

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result};
 use async_trait::async_trait;
 use backup::{Storage, Target};
 use futures::TryStreamExt;
@@ -13,11 +13,10 @@ use observe::logs::archive::{Archive, Directory, MAX_SEGMENT_BYTES};
 
 /// Opens the archive. Nothing is read or written yet: an unavailable archive must not keep a process from starting.
 pub fn open(text: &str) -> Result<Arc<dyn Archive>> {
-    match text.parse() {
-        Ok(Target::Directory(path)) => Ok(Arc::new(Directory(path))),
-        Ok(target) => Ok(Arc::new(Bucket { target, clients: Mutex::default() })),
-        Err(_) => Err(anyhow!("invalid --log-archive {text:?}: must be a directory or s3://BUCKET/PREFIX")),
-    }
+    Ok(match text.parse().context("--log-archive")? {
+        Target::Directory(path) => Arc::new(Directory(path)),
+        target => Arc::new(Bucket { target, clients: Mutex::default() }),
+    })
 }
 
 /// Time for which a client and its connections are used. The next one reads the credentials again.

@@ -115,7 +115,7 @@ pub async fn list(location: Option<&str>, target: &connect::Target, format: Outp
 
 /// Returns the backups in a directory or bucket, newest first.
 async fn stored(location: &str) -> Result<Vec<Backup>> {
-    let target: Target = location.parse()?;
+    let target = Target::from_argument(location)?;
     if let Target::Directory(path) = &target
         && !path.exists()
     {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::formats::settings::switch;
 use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -72,7 +73,7 @@ pub struct Rotate {
     ])]
     finish: bool,
     /// Print the phases until the new keys sign. With `=false`, return immediately; the rotation continues [default: true].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     wait: Option<bool>,
     /// Alias of `--wait=false`.
     #[arg(long, hide = true)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use agent::{ImageGcPolicy, ImageSettings, Verification};
 use anyhow::{Context, Result, bail};
+use api::formats::settings::switch;
 use serde::Deserialize;
 
 use host::user_settings::registries;
@@ -39,7 +40,7 @@ pub struct ImageOptions {
     #[arg(long, value_name = "N")]
     max_parallel_image_pulls: Option<u16>,
     /// Pull one image at a time [default: true, unless --max-parallel-image-pulls is above 1].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     serialize_image_pulls: Option<bool>,
     /// CredentialProviderConfig of the kubelet: a file, or a directory of such files.
     #[arg(long, value_name = "PATH")]
@@ -158,18 +159,16 @@ impl ImageOptions {
                  which must not exceed 100"
             );
         }
-        let age = |text: &Option<String>| {
-            let parse = |text: &str| {
-                api::formats::duration::parse(text)
-                    .with_context(|| format!("invalid duration {text:?}: must be like 2m or 48h"))
-            };
-            text.as_deref().map(parse).transpose()
+        let age = |option: &'static str, text: &Option<String>| {
+            text.as_deref().map(terminal::duration::parse).transpose().context(option)
         };
         Ok(ImageGcPolicy {
             high_percent,
             low_percent,
-            minimum_age: age(&self.minimum_image_ttl_duration)?.unwrap_or(default.minimum_age),
-            maximum_age: age(&self.image_maximum_gc_age)?.filter(|age| !age.is_zero()),
+            minimum_age: age("--minimum-image-ttl-duration", &self.minimum_image_ttl_duration)?
+                .unwrap_or(default.minimum_age),
+            maximum_age: age("--image-maximum-gc-age", &self.image_maximum_gc_age)?
+                .filter(|age| !age.is_zero()),
             shared_disk: self.image_gc_shared_disk,
         })
     }

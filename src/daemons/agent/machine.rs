@@ -7,6 +7,7 @@ use std::time::Duration;
 use agent::{AgentConfig, CloudProvider, Eviction, EvictionOptions, IdPrefix, ShutdownGrace};
 use anyhow::{Context, Result, bail};
 use api::formats::quantity::Quantity;
+use api::formats::settings::{duration, plausible_size, size, switch};
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
 
@@ -41,13 +42,13 @@ pub struct MachineOptions {
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     kube_reserved: Vec<String>,
     /// Throttle pods and containers at their CPU limits [default: true].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     cpu_cfs_quota: Option<bool>,
     /// Kill one process of a container that is out of memory, instead of all. Cgroup v1 always does [default: false].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     single_process_oom_kill: Option<bool>,
     /// Start a new node without the cgroup controllers cpu, memory or pids. Their limits have no effect then [default: false].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_missing_cgroups: Option<bool>,
     /// Longest back-off before the restart of a container, from 1s to 5m [default: 5m].
     #[arg(long, value_name = "DURATION")]
@@ -89,7 +90,7 @@ pub struct MachineOptions {
     #[arg(long, value_name = "DIR")]
     pub(super) pod_logs_dir: Option<PathBuf>,
     /// Size at which a container's log file is rotated [default: 10Mi].
-    #[arg(long, value_name = "AMOUNT")]
+    #[arg(long, value_name = "SIZE")]
     container_log_max_size: Option<String>,
     /// Maximum number of log files per container, at least 2 [default: 5].
     #[arg(long, value_name = "N")]
@@ -184,7 +185,7 @@ impl MachineOptions {
 
     fn status_refresh(&self) -> Result<Option<std::time::Duration>> {
         let Some(text) = &self.node_status_report_frequency else { return Ok(None) };
-        match api::formats::duration::parse(text) {
+        match duration(text).ok() {
             // kubeadm writes 0s for the default.
             Some(interval) if interval.is_zero() => Ok(None),
             Some(interval) if interval.as_secs() >= 10 => Ok(Some(interval)),
@@ -194,7 +195,7 @@ impl MachineOptions {
 
     fn max_restart_delay_s(&self) -> Result<Option<u32>> {
         let Some(text) = &self.max_container_restart_period else { return Ok(None) };
-        match api::formats::duration::parse(text).map(|period| period.as_secs()) {
+        match duration(text).ok().map(|period| period.as_secs()) {
             Some(seconds @ 1..=300) => Ok(Some(seconds as u32)),
             _ => bail!("invalid --max-container-restart-period {text:?}: must be from 1s to 5m"),
         }
@@ -236,11 +237,10 @@ impl MachineOptions {
 
     fn logs(&self, limits: &mut runtime::LogLimits) -> Result<()> {
         if let Some(text) = &self.container_log_max_size {
-            let size = Quantity::parse(text).ok().map(|q| q.value()).filter(|size| *size > 0);
-            let size = size.with_context(|| {
-                format!("invalid --container-log-max-size {text:?}: must be a size such as 10Mi")
-            })?;
-            limits.max_bytes = size as u64;
+            let bytes =
+                size(text).and_then(|bytes| plausible_size(bytes, 4)).context("--container-log-max-size")?;
+            anyhow::ensure!(bytes > 0, "invalid --container-log-max-size {text:?}: must be above 0");
+            limits.max_bytes = bytes;
         }
         if let Some(files) = self.container_log_max_files {
             if files < 2 {
@@ -252,15 +252,11 @@ impl MachineOptions {
     }
 
     fn shutdown(&self) -> Result<ShutdownGrace> {
-        let parse = |text: &Option<String>| -> Result<Duration> {
-            let Some(text) = text else { return Ok(Duration::ZERO) };
-            api::formats::duration::parse(text).with_context(|| {
-                format!("invalid shutdown grace period {text:?}: must be a duration such as 30s")
-            })
-        };
+        let parse = |text: &Option<String>| text.as_deref().map_or(Ok(Duration::ZERO), duration);
         let grace = ShutdownGrace {
-            total: parse(&self.shutdown_grace_period)?,
-            critical: parse(&self.shutdown_grace_period_critical_pods)?,
+            total: parse(&self.shutdown_grace_period).context("--shutdown-grace-period")?,
+            critical: parse(&self.shutdown_grace_period_critical_pods)
+                .context("--shutdown-grace-period-critical-pods")?,
         };
         if grace.critical > grace.total {
             bail!("--shutdown-grace-period-critical-pods must not exceed --shutdown-grace-period");
@@ -275,11 +271,16 @@ fn parse_reserved(option: &str, entries: &[String]) -> Result<[u64; 3]> {
     for text in entries {
         let invalid = || format!("invalid {option} {text:?}: must be RESOURCE=AMOUNT, such as memory=500Mi");
         let (name, value) = text.split_once('=').with_context(invalid)?;
-        let amount = Quantity::parse(value).ok().filter(|q| !q.is_negative()).with_context(invalid)?;
+        let millis = || Quantity::parse(value).ok().and_then(|cores| cores.milli_value().try_into().ok());
+        let bytes = || {
+            size(value)
+                .and_then(|bytes| plausible_size(bytes, 64))
+                .with_context(|| format!("{option} {name}"))
+        };
         match name {
-            "cpu" => cpu = amount.milli_value() as u64,
-            "memory" => memory = amount.value() as u64,
-            "ephemeral-storage" => disk = amount.value() as u64,
+            "cpu" => cpu = millis().with_context(invalid)?,
+            "memory" => memory = bytes()?,
+            "ephemeral-storage" => disk = bytes()?,
             other => bail!("invalid {option} {text:?}: {other:?} is not cpu, memory or ephemeral-storage"),
         }
     }

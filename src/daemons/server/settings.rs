@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api::formats::settings::plausible_size;
 use base::Secret;
 use ipnet::IpNet;
 
@@ -108,6 +109,9 @@ impl Settings {
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
         let ports = flags.service_node_port_range.clone().or(file.service_node_port_range);
         let timeout = flags.request_timeout.clone().or(file.request_timeout);
+        let quota = flags.quota_backend_bytes.or(file.quota_backend_bytes);
+        let quota =
+            quota.map(|bytes| plausible_size(bytes, 1024)).transpose().context("--quota-backend-bytes")?;
         let join = merge(&flags.join, &file.join);
         let (advertise_address, detected_address) =
             advertise_address(flags.advertise_address.or(file.advertise_address), pods[0], &data_dir, &join)?;
@@ -122,12 +126,10 @@ impl Settings {
             audit,
             max_requests,
             eviction: flags.eviction.resolve(&file.eviction)?,
-            quota_backend_bytes: flags.quota_backend_bytes.or(file.quota_backend_bytes),
+            quota_backend_bytes: quota,
             name: flags.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             backup: flags.backup.resolve(&file.backup, &data_dir)?,
-            history: flags
-                .history
-                .resolve(&file.history, flags.quota_backend_bytes.or(file.quota_backend_bytes))?,
+            history: flags.history.resolve(&file.history, quota)?,
             observability: flags.observability.resolve(&file.observability)?,
             manifests_dir: flags
                 .manifests_dir
@@ -264,7 +266,8 @@ fn node_ports(text: &str) -> Result<RangeInclusive<u16>> {
 }
 
 fn request_timeout(text: &str) -> Result<Duration> {
-    api::formats::duration::parse(text)
+    terminal::duration::parse(text)
+        .ok()
         .filter(|timeout| !timeout.is_zero())
         .with_context(|| format!("invalid --request-timeout {text:?}: must be a duration such as 300s"))
 }

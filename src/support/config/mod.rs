@@ -21,6 +21,15 @@ pub fn read<T: clap::Args + DeserializeOwned + Default>(path: Option<&Path>) -> 
     parse(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 
+/// Refuses a path that begins with `~`, which would become a directory of that name.
+pub fn check_path(path: &Path) -> Result<()> {
+    ensure!(
+        !path.starts_with("~"),
+        "only a shell replaces ~, at the beginning of a word: write the whole path"
+    );
+    Ok(())
+}
+
 /// Checks the options with which a machine joins a cluster. `role`: that of its token.
 pub fn check_join(urls: &[String], token: Option<&Secret>, role: &str) -> Result<()> {
     for url in urls {

@@ -1,7 +1,11 @@
 //! Reads the configuration file of a server or an agent. A key may stand at the top level or in its section, and be spelt as
 //! its flag; a value may be written as on the command line.
 
-use anyhow::{Result, bail};
+use std::any::TypeId;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, anyhow, bail};
+use api::formats::settings::{size, switch};
 use base::config_file::{self, Content, Entry, Node, Unusable, closest, is_same_key};
 use clap::{ArgAction, Args};
 use serde::de::DeserializeOwned;
@@ -81,13 +85,33 @@ fn checked<T: DeserializeOwned>(key: &Key, entry: &Entry) -> Result<Option<Entry
             Entry { key: key.name.clone(), line: entry.line, value: Node { line: entry.line, content } };
         document(&[(key, entry.clone())]).read::<T>().map(|_| Some(entry))
     };
-    let content = as_flag_takes_it(key, &entry.value);
+    let content =
+        match parsed(key, &entry.value).map_err(|reason| Unusable::at(entry.line, reason.to_string()))? {
+            Some(text) => Content::Plain(text),
+            None => as_flag_takes_it(key, &entry.value),
+        };
     // serde reads the keys of flattened options before it knows their types.
     check(content.clone()).or_else(|error| match content {
         Content::Plain(text) => check(Content::Quoted(text)).or(Err(error)),
         Content::Quoted(text) => check(Content::Plain(text)).or(Err(error)),
         _ => Err(error),
     })
+}
+
+/// Applies the parser of the flag to a switch or a size, and checks a path. Returns the value in the spelling of YAML.
+fn parsed(key: &Key, value: &Node) -> Result<Option<String>> {
+    let Some(text) = value.text() else { return Ok(None) };
+    let is_switch = key.flag.get_value_parser().type_id() == TypeId::of::<bool>();
+    let is_size = key.flag.get_value_names().is_some_and(|names| names == ["SIZE"]);
+    if key.flag.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+        super::check_path(Path::new(text))?;
+    }
+    let parsed = match (is_switch, is_size) {
+        (true, _) => switch(text).map(|value| value.to_string()),
+        (_, true) => size(text).map(|bytes| bytes.to_string()),
+        _ => return Ok(None),
+    };
+    parsed.map(Some).map_err(|error| anyhow!(error.reason))
 }
 
 /// Splits values at commas, or joins them, as the flag does.

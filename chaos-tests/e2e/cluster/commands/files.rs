@@ -8,6 +8,14 @@ const TOKEN: &str =
 
 const SERVER: &[(&str, &str)] = &[
     ("backupSchedule: off", VALID),
+    ("backupSchedule: 0 0 31 2 *", "a time that occurs"),
+    ("backupTarget: nas:/backups", "must be an absolute path or s3://"),
+    ("logArchive: ~/logs", "must be an absolute path or s3://"),
+    ("dataDir: ~/server", "write the whole path"),
+    ("historyMaxBytes: 8Mi\nconsole: 0\nanonymousAuth: No\nnodeStartupGracePeriod: 1d", VALID),
+    ("historyMaxBytes: 64", "must be at least 64Ki"),
+    ("quotaBackendBytes: 512m", "line 2: quotaBackendBytes: must be whole bytes"),
+    ("console: disabled", "must be true or false"),
     ("tls-san: [a.example]", VALID),
     ("encryption-provider-config: encryption.yaml", VALID),
     ("tlsSan: a.example, b.example\n---\n", VALID),
@@ -20,6 +28,11 @@ const SERVER: &[(&str, &str)] = &[
 
 const AGENT: &[(&str, &str)] = &[
     ("upstreamDns: [192.0.2.53]", VALID),
+    ("imageMaximumGcAge: 7d\ncontainerLogMaxSize: 20Mi\nlogRetentionSize: 0", VALID),
+    ("logRetentionSize: 512m", "must be whole bytes"),
+    ("containerLogMaxSize: 10", "must be at least 4Ki"),
+    ("systemReserved: [memory=500m]", "must be whole bytes"),
+    ("evictionHard: [memory.available<100m]", "must be whole bytes"),
     ("systemReserved: [cpu=1m]\nmachine:", VALID),
     ("nodeLabels: ['disk=ssd,zone=a']", VALID),
     ("node-labels: {disk: ssd}", VALID),

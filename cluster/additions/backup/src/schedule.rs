@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use api::formats::settings;
 use croner::Cron;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -28,7 +29,7 @@ pub enum Schedule {
 /// Reason why a schedule is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "invalid schedule {text:?}: must be a cron expression such as \"0 */6 * * *\", an interval of at least 1m such as 12h, or off"
+    "invalid schedule {text:?}: must be a cron expression with five fields and a time that occurs, such as \"0 */6 * * *\", an interval of at least 1m such as 12h, or off"
 )]
 pub struct InvalidSchedule {
     text: String,
@@ -39,18 +40,17 @@ impl FromStr for Schedule {
 
     fn from_str(text: &str) -> Result<Schedule, InvalidSchedule> {
         let invalid = || InvalidSchedule { text: text.to_owned() };
-        if text == "off" {
+        if settings::switch(text) == Ok(false) {
             return Ok(Schedule::Off);
         }
-        let days = |text: &str| text.strip_suffix('d')?.parse::<u32>().ok();
-        let days = days(text).map(|days| SignedDuration::from_hours(24 * i64::from(days)));
-        let interval =
-            api::formats::duration::parse(text).and_then(|d| SignedDuration::try_from(d).ok()).or(days);
-        if let Some(interval) = interval {
+        if let Ok(interval) = settings::duration(text) {
+            let interval = SignedDuration::try_from(interval).map_err(|_| invalid())?;
             return (interval >= MIN_INTERVAL).then_some(Schedule::Every(interval)).ok_or_else(invalid);
         }
-        let cron = Cron::from_str(text).map_err(|_| invalid())?;
-        Ok(Schedule::Cron(Box::new(cron)))
+        let schedule = Schedule::Cron(Box::new(Cron::from_str(text).map_err(|_| invalid())?));
+        // A sixth field means seconds to some programs, and years to others.
+        let is_clear = text.split_whitespace().count() <= 5;
+        (is_clear && schedule.after(Timestamp::UNIX_EPOCH).is_some()).then_some(schedule).ok_or_else(invalid)
     }
 }
 
@@ -111,13 +111,17 @@ mod tests {
             ("12h", Some("04T19:15")),
             ("90m", Some("04T08:45")),
             ("2d", Some("06T07:15")),
+            ("1d12h", Some("05T19:15")),
             ("off", None),
+            ("Off", None),
         ];
         for (text, expected) in cases {
             let schedule: Schedule = text.parse().unwrap();
             assert_eq!(schedule.after(time("04T07:15")), expected.map(time), "{text}");
         }
-        for invalid in ["", "daily", "5s", "0h", "-6h", "61 * * * *", "* * *", "6"] {
+        for invalid in
+            ["", "daily", "5s", "0h", "-6h", "61 * * * *", "* * *", "6", "on", "0 0 31 2 *", "0 0 3 * * *"]
+        {
             assert!(invalid.parse::<Schedule>().is_err(), "{invalid}");
         }
     }

@@ -173,7 +173,7 @@ impl<O: Objects> Drain<'_, O> {
         let class = self.objects.object(CLASS, "", class_of_volume(volume))?.unwrap_or_default();
         let values = [&claim, &namespace, &class]
             .map(|object| object["metadata"]["annotations"][MOVE_ON_DRAIN].as_str());
-        Ok(values.into_iter().flatten().next().is_some_and(|value| value != "false"))
+        Ok(values.into_iter().flatten().next().is_some_and(|value| !api::annotations::is_off(value)))
     }
 
     fn has_pod(&self, volume: &PersistentVolume) -> Result<bool, O::Error> {

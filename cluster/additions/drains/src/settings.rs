@@ -8,7 +8,7 @@ use api::meta;
 pub fn is_enabled(deployment: &Value, namespace: &Value, by_default: bool) -> Result<bool, String> {
     for (kind, object) in [("Deployment", deployment), ("namespace", namespace)] {
         if let Some(value) = object["metadata"]["annotations"][REPLACE_BEFORE_EVICTION].as_str() {
-            return value.parse().map_err(|_| {
+            return api::formats::settings::switch(value).map_err(|_| {
                 format!("the annotation {REPLACE_BEFORE_EVICTION} of its {kind} must be true or false, not {value:?}")
             });
         }
@@ -54,7 +54,8 @@ mod tests {
             (None, Some("true"), false, Some(true)),
             (Some("false"), Some("true"), true, Some(false)),
             (Some("true"), Some("false"), false, Some(true)),
-            (Some("yes"), None, true, None),
+            (Some("Yes"), None, false, Some(true)),
+            (Some("always"), None, true, None),
         ] {
             let found = is_enabled(&object(deployment), &object(namespace), cluster);
             assert_eq!(found.ok(), expected, "{deployment:?} {namespace:?} {cluster}");

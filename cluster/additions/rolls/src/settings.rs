@@ -74,7 +74,7 @@ impl Rules {
             native => rules.is_native = native.is_some(),
         }
         if let Some(text) = annotation(meta, PAUSE_PERIOD) {
-            rules.pause = api::formats::duration::parse(text);
+            rules.pause = api::formats::settings::duration(text).ok();
             if rules.pause.is_none() {
                 rules.problems.push(format!("{PAUSE_PERIOD} must be a duration such as 5m, not {text:?}"));
             }
@@ -117,16 +117,10 @@ impl Rules {
         self.by_kind.iter().all(KindRules::is_empty)
     }
 
-    /// Reads a boolean in the spellings of Go.
     fn flag(&mut self, meta: &ObjectMeta, key: &str) -> Option<bool> {
-        match annotation(meta, key)? {
-            "true" | "True" | "TRUE" | "t" | "T" | "1" => Some(true),
-            "false" | "False" | "FALSE" | "f" | "F" | "0" => Some(false),
-            other => {
-                self.problems.push(format!("{key} must be true or false, not {other:?}"));
-                None
-            }
-        }
+        let text = annotation(meta, key)?;
+        let parsed = api::formats::settings::switch(text);
+        parsed.inspect_err(|error| self.problems.push(format!("{key} {}, not {text:?}", error.reason))).ok()
     }
 }
 
@@ -271,7 +265,7 @@ mod tests {
     #[test]
     fn invalid_annotations_are_reported() {
         for (key, value, expected) in [
-            (ROLL_ON_CHANGE, "yes", "must be true or false, not \"yes\""),
+            (ROLL_ON_CHANGE, "auto", "must be true or false, not \"auto\""),
             (AUTO, "", "must be true or false"),
             (PAUSE_PERIOD, "5", "must be a duration"),
             (NAMED[0], "a,*", "invalid entry \"*\""),

@@ -50,7 +50,7 @@ pub(super) struct Source {
 impl Source {
     /// Reads an object of the caches.
     pub fn from_cached(object: &DynamicObject) -> Self {
-        let is_set = |key| annotation(&object.metadata, key) == Some("true");
+        let is_set = |key| annotation(&object.metadata, key).is_some_and(api::annotations::is_on);
         Self {
             hash: object.data.as_str().unwrap_or_default().to_owned(),
             revision: revision_of(&object.metadata),

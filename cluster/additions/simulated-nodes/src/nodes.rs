@@ -106,7 +106,9 @@ impl Simulation {
     }
 
     fn simulated_node(&self, name: &str) -> Option<std::sync::Arc<Node>> {
-        self.nodes.get("", name).filter(|node| node.annotations().contains_key(SIMULATED))
+        self.nodes.get("", name).filter(|node| {
+            node.annotations().get(SIMULATED).is_some_and(|value| api::annotations::is_on(value))
+        })
     }
 
     async fn reconcile_node(&self, key: &ObjectKey) -> kube::Result<()> {

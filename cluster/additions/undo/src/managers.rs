@@ -5,9 +5,9 @@
 use api::json::{Value, ensure, items, json, text};
 
 /// Changes existing objects, and deletes the pods of a swap.
-pub(crate) const UNDO: &str = "trireme-undo";
+pub(crate) const UNDO: &str = api::well_known::UNDO_MANAGER;
 /// Creates objects, with the old UID as a suffix. An object that still has this manager is unfinished.
-pub const RESTORE: &str = "trireme-restore";
+pub const RESTORE: &str = api::well_known::RESTORE_MANAGER;
 /// Deletes claims for a swap of volumes.
 pub(crate) const SWAP: &str = "trireme-swap";
 /// Deletes the objects of a failed restore.

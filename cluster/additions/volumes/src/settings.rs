@@ -1,15 +1,10 @@
 //! The annotations that users set, and the decision whether a claim gets backups.
 
-use std::time::Duration;
-
-use api::annotations::BACKUP;
+use api::annotations::{BACKUP, is_off, is_word};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use rules::volume_transfer::is_local;
-
-/// Longest pause or hook. Other backups of the node wait meanwhile.
-pub const LONGEST: Duration = Duration::from_secs(300);
 
 /// The backups that a claim gets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,13 +32,13 @@ impl Mode {
         let value = value.or_else(|| namespace?.annotations().get(BACKUP));
         match (value.or_else(|| class?.annotations().get(BACKUP)).map(String::as_str), veto(namespace, class))
         {
-            (None | Some("false"), _) => Mode::Off,
+            (value, _) if value.is_none_or(is_off) => Mode::Off,
             (_, Some(reason)) => Mode::Skipped(reason),
             _ if !is_local(volume) => {
                 Mode::Skipped("its volume is not of the built-in provisioner".to_owned())
             }
-            (Some("live"), _) => Mode::Live,
-            // A typing error must lose no data.
+            (Some(value), _) if is_word(value, "live") => Mode::Live,
+            // A stored value that is not understood must lose no data.
             _ => Mode::Consistent,
         }
     }
@@ -61,13 +56,8 @@ pub fn veto(namespace: Option<&Namespace>, class: Option<&StorageClass>) -> Opti
     ];
     let (kind, _) = owners
         .into_iter()
-        .find(|(_, all)| all.and_then(|all| all.get(BACKUP)).is_some_and(|own| own == "false"))?;
+        .find(|(_, all)| all.and_then(|all| all.get(BACKUP)).is_some_and(|value| is_off(value)))?;
     Some(format!("its {kind} has {BACKUP}=false"))
-}
-
-/// Parses the value of [`BACKUP_MAX_PAUSE`] or [`BACKUP_HOOK_TIMEOUT`].
-pub fn parse_limit(text: &str) -> Option<Duration> {
-    api::formats::duration::parse(text.trim()).filter(|time| !time.is_zero() && *time <= LONGEST)
 }
 
 #[cfg(test)]
@@ -82,6 +72,10 @@ mod tests {
         for (values, provisioner, expected) in [
             (["", "", ""], LOCAL_PROVISIONER, "Off"),
             (["", "", "yes"], LOCAL_PROVISIONER, "Consistent"),
+            (["", "False", ""], LOCAL_PROVISIONER, "Off"),
+            (["True", "False", ""], LOCAL_PROVISIONER, "its namespace has"),
+            (["daily", "", ""], LOCAL_PROVISIONER, "Consistent"),
+            (["Live", "", ""], LOCAL_PROVISIONER, "Live"),
             (["live", "true", ""], LOCAL_PROVISIONER, "Live"),
             (["false", "true", "true"], LOCAL_PROVISIONER, "Off"),
             (["true", "false", ""], LOCAL_PROVISIONER, "its namespace has"),

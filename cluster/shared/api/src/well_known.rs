@@ -9,6 +9,11 @@ pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 pub const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 /// API group of Trireme's kinds, and domain of its annotations and labels.
 pub const OWN_GROUP: &str = "trireme.io";
+
+/// Field manager with which `trireme undo` writes earlier content to an object.
+pub const UNDO_MANAGER: &str = "trireme-undo";
+/// Beginning of the field managers with which it creates deleted objects again.
+pub const RESTORE_MANAGER: &str = "trireme-restore";
 pub const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 pub const LEGACY_TOKEN_ISSUER: &str = "kubernetes/serviceaccount";
 pub const SLICE_CONTROLLER: &str = "endpointslice-controller.k8s.io";

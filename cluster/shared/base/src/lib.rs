@@ -7,7 +7,7 @@
 //! - [`clock`]: time since the boot, also on a clock that a time daemon cannot slew; [`StepDetector`]: steps of the wall clock
 //! - [`CompactBytes`]: bytes that share their memory with similar ones
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
-//! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
+//! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system; [`switch`]: true and false
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
 //! - [`tasks`]: long-running tasks by name
 //! - [`Version`]: the releases that may run in one cluster
@@ -24,6 +24,7 @@ pub mod lease_heartbeats;
 mod log_limit;
 pub mod panics;
 mod secret;
+pub mod switch;
 pub mod system_file;
 pub mod tasks;
 mod version;

@@ -3,10 +3,9 @@
 //! A volume outlives its claim and perhaps its class, so it inherits their annotation. Inherited values name their origin and
 //! follow it while the claim exists. Any other value on a volume is an administrator's, and stays.
 
-pub const BY_CLAIM: &str = "false-by-claim";
-pub const BY_CLASS: &str = "false-by-class";
+pub use api::annotations::{ERASED_BY_CLAIM as BY_CLAIM, ERASED_BY_CLASS as BY_CLASS};
 
-/// Returns whether the data is kept. The volume's annotation overrides that of its class.
+/// Returns whether the data is kept, as it is for a value that is not understood. The volume's annotation overrides that of its class.
 pub fn is_kept(of_volume: Option<&str>, of_class: Option<&str>) -> bool {
     !erases(of_volume.or(of_class))
 }
@@ -27,5 +26,5 @@ pub fn inherited<'v>(
 }
 
 fn erases(value: Option<&str>) -> bool {
-    value.is_some_and(|value| value != "true")
+    value.is_some_and(api::annotations::erases_data)
 }

@@ -63,7 +63,7 @@ pub enum SpaceError {
 impl SizePolicy {
     /// Returns the policy for new volumes of a class. Other provisioners count their space themselves.
     pub fn from_class(class: &StorageClass) -> Result<Self, SpaceError> {
-        match class.annotations().get(VOLUME_SIZE).map(String::as_str) {
+        match class.annotations().get(VOLUME_SIZE).map(|value| value.to_lowercase()).as_deref() {
             _ if class.provisioner != LOCAL_PROVISIONER => Ok(Self::Advisory),
             Some("advisory") => Ok(Self::Advisory),
             None | Some("reserved") => Ok(Self::Reserved),
@@ -85,7 +85,7 @@ pub fn claim_bytes(claim: &PersistentVolumeClaim) -> u64 {
 
 /// Returns the quota that every directory of the volume gets; `None` if its size is not enforced.
 pub fn quota_bytes(volume: &PersistentVolume) -> Option<u64> {
-    (volume.annotations().get(VOLUME_SIZE)? == ENFORCED).then(|| volume_bytes(volume))
+    api::annotations::is_word(volume.annotations().get(VOLUME_SIZE)?, ENFORCED).then(|| volume_bytes(volume))
 }
 
 /// Returns the bytes that the node's local volumes can have in total; `None` if it publishes none.

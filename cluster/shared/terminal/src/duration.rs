@@ -2,17 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-
-/// Parses a duration in Go's format (`90s`, `1h30m`) or in days (`7d`).
-pub fn parse(text: &str) -> Result<Duration> {
-    let days = |text: &str| text.strip_suffix('d')?.parse::<u64>().ok()?.checked_mul(86_400);
-    let parsed = api::formats::duration::parse(text).or_else(|| days(text).map(Duration::from_secs));
-    parsed.with_context(|| format!("invalid duration {text:?}: must be like 90s, 15m, 1h30m, 24h or 7d"))
-}
+use api::formats::settings::InvalidValue;
+pub use api::formats::settings::duration as parse;
 
 /// Parses a number of seconds, or a duration, which is rounded up to seconds.
-pub fn parse_seconds(text: &str) -> Result<u64> {
+pub fn parse_seconds(text: &str) -> Result<u64, InvalidValue> {
     text.parse().or_else(|_| parse(text).map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0)))
 }
 
@@ -43,9 +37,6 @@ mod tests {
         {
             let parsed = parse(text).unwrap();
             assert_eq!((parsed.as_secs(), format(parsed).as_str()), (seconds, formatted));
-        }
-        for invalid in ["", "5", "h", "5w", "-1h", "99999999999999999999d"] {
-            assert!(parse(invalid).is_err(), "{invalid}");
         }
         assert_eq!(format(Duration::ZERO), "0s");
     }

@@ -76,15 +76,15 @@ fn webhook(flags: &Options, file: &Options) -> Result<Option<WebhookConfig>> {
 struct Truncate {
     backend: &'static str,
     enabled: Option<bool>,
-    event: Option<usize>,
-    batch: Option<usize>,
+    event: Option<u64>,
+    batch: Option<u64>,
 }
 
 /// Merges the options; flags override the file. As in Kubernetes, sizes are validated even if truncation is disabled.
 fn truncation([flags, file]: [Truncate; 2]) -> Result<Option<Truncation>> {
     let default = Truncation::default();
-    let event = flags.event.or(file.event).unwrap_or(default.max_event_bytes);
-    let batch = flags.batch.or(file.batch).unwrap_or(default.max_batch_bytes);
+    let event = flags.event.or(file.event).map_or(Ok(default.max_event_bytes), usize::try_from)?;
+    let batch = flags.batch.or(file.batch).map_or(Ok(default.max_batch_bytes), usize::try_from)?;
     let name = format!("--audit-{}-truncate-max", flags.backend);
     if event == 0 {
         bail!("{name}-event-size must be a positive number");

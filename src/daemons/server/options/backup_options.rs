@@ -23,7 +23,7 @@ pub struct BackupOptions {
     /// Number of backups to keep: of the cluster, and as the rule `last` of each volume [default: 12].
     #[arg(long, value_name = "N")]
     backup_retention: Option<usize>,
-    /// Directory for backups, or s3://BUCKET/PREFIX [default: backups in the data directory].
+    /// Absolute path of the directory for backups, or s3://BUCKET/PREFIX [default: backups in the data directory].
     #[arg(long, value_name = "TARGET")]
     backup_target: Option<String>,
     /// Public key that backups are encrypted with, required outside of the data directory. `trireme admin snapshot

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
+use api::formats::settings::switch;
 use apiserver::DefaultTolerations;
 use controllers::NodeMonitoring;
 use serde::{Deserialize, Serialize};
@@ -45,14 +46,14 @@ pub struct EvictionOptions {
     default_unreachable_toleration_seconds: Option<u32>,
     /// Fence pods that must not run twice, and replace them when their node fails, unless they or their namespace have the
     /// annotation trireme.io/fencing=false [default: false; true in a cluster that was created before release 0.4].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, default_missing_value = "true")]
     fence_by_default: Option<bool>,
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all [default: 12500].
     #[arg(long, value_name = "N")]
     terminated_pod_gc_threshold: Option<usize>,
     /// Start the replacement of a Deployment's pod before its eviction, unless the Deployment or its namespace has the
     /// annotation trireme.io/replace-before-eviction=false [default: false].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, default_missing_value = "true")]
     replace_before_eviction: Option<bool>,
 }
 
@@ -154,12 +155,7 @@ impl EvictionOptions {
 }
 
 fn duration(option: &str, text: Option<&str>) -> Result<Option<Duration>> {
-    let Some(text) = text else { return Ok(None) };
-    let parsed =
-        api::formats::duration::parse(text).map(|duration| duration.min(api::formats::duration::LONGEST));
-    parsed
-        .map(Some)
-        .ok_or_else(|| anyhow!("invalid {option} {text:?}: must be a duration such as 40s or 1m30s"))
+    text.map(terminal::duration::parse).transpose().with_context(|| option.to_owned())
 }
 
 fn rate(option: &str, given: Option<f64>, default: f64) -> Result<f64> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use api::formats::settings::{plausible_size, size};
 use serde::{Deserialize, Serialize};
 use undo::HistoryLimits;
 
@@ -20,8 +21,8 @@ pub struct HistoryOptions {
     /// Time for which changes and deleted objects are kept; 0s disables the history [default: 7d].
     #[arg(long, value_name = "DURATION")]
     history_retention: Option<String>,
-    /// Size limit of the history in bytes, at most a sixteenth of that of the store; 0 disables the history and deletes it [default: 67108864].
-    #[arg(long, value_name = "BYTES")]
+    /// Size limit of the history, at most a sixteenth of that of the store; 0 disables the history and deletes it [default: 64Mi].
+    #[arg(long, value_name = "SIZE", value_parser = size)]
     history_max_bytes: Option<u64>,
 }
 
@@ -37,8 +38,9 @@ impl HistoryOptions {
         let quota =
             quota.filter(|bytes| *bytes > 0).unwrap_or_else(|| store::Limits::of_this_machine().total_bytes);
         let allowed = quota / STORE_DIVISOR;
+        let given = self.history_max_bytes.or(file.history_max_bytes).map(|bytes| plausible_size(bytes, 64));
         let max_bytes =
-            self.history_max_bytes.or(file.history_max_bytes).unwrap_or(defaults.max_bytes.min(allowed));
+            given.transpose().context("--history-max-bytes")?.unwrap_or(defaults.max_bytes.min(allowed));
         ensure!(
             max_bytes <= allowed,
             "--history-max-bytes must be at most {allowed}, a sixteenth of the store: lower it, or raise --quota-backend-bytes"
@@ -59,6 +61,7 @@ mod tests {
         };
         assert_eq!(resolve(None, 8 << 30), Some(64 << 20));
         assert_eq!(resolve(None, 16 << 20), Some(1 << 20));
+        assert_eq!(resolve(Some(64), 8 << 30), None);
         assert_eq!(resolve(Some(2 << 20), 16 << 20), None);
     }
 }

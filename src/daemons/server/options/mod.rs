@@ -15,6 +15,7 @@ pub(crate) mod switches;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use api::formats::settings::{size, switch};
 use base::Secret;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -117,7 +118,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) verify_kubelet_certificates: bool,
     /// Accept the last certificate of a node after its expiry while the Node exists, so that the node can renew it [default: true].
-    #[arg(long, help_heading = ACCESS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = ACCESS, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) renew_expired_node_certificates: Option<bool>,
     /// Directory of manifests to apply, and to keep applied [default: `manifests` in the data directory].
     #[arg(long, value_name = "DIR")]
@@ -200,7 +201,7 @@ pub struct Options {
     #[arg(long, help_heading = ACCESS, value_name = "FILE")]
     pub(super) oidc_ca_file: Option<String>,
     /// Accept requests without credentials, as the user system:anonymous [default: true].
-    #[arg(long, help_heading = ACCESS, value_name = "BOOL")]
+    #[arg(long, help_heading = ACCESS, value_name = "BOOL", value_parser = switch)]
     pub(super) anonymous_auth: Option<bool>,
     /// Kubeconfig of the webhook that authenticates bearer tokens (TokenReview).
     #[arg(long, help_heading = ACCESS, value_name = "FILE")]
@@ -230,11 +231,11 @@ pub struct Options {
     pub(super) service_account_max_token_expiration: Option<String>,
     /// Extend the lifetime of the service account tokens in pods to one year, for clients that read the token file
     /// only once [default: true].
-    #[arg(long, help_heading = TOKENS, value_name = "BOOL")]
+    #[arg(long, help_heading = TOKENS, value_name = "BOOL", value_parser = switch)]
     pub(super) service_account_extend_token_expiration: Option<bool>,
     /// Total size of all objects at which the store refuses writes that add data. Set the same value on all servers
     /// [default: a third of the memory available to this server, at least 256 MiB, at most 8 GiB].
-    #[arg(long, help_heading = STORE, value_name = "BYTES")]
+    #[arg(long, help_heading = STORE, value_name = "SIZE", value_parser = size)]
     pub(super) quota_backend_bytes: Option<u64>,
     /// Maximum number of concurrent read requests. Its sum with --max-mutating-requests-inflight is shared by all
     /// priority levels [default of the sum: 32 per core, at least 64].
@@ -266,14 +267,14 @@ pub struct Options {
     pub(super) audit_log_mode: Option<String>,
     /// Truncate audit events above the maximum size: remove their objects, and drop events that are still too large
     /// [default: false].
-    #[arg(long, help_heading = AUDIT, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = AUDIT, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) audit_log_truncate_enabled: Option<bool>,
-    /// Maximum size of an audit event in bytes, if truncation is enabled [default: 102400].
-    #[arg(long, help_heading = AUDIT, value_name = "BYTES")]
-    pub(super) audit_log_truncate_max_event_size: Option<usize>,
-    /// Maximum size in bytes of audit events written together, if truncation is enabled [default: 10485760].
-    #[arg(long, help_heading = AUDIT, value_name = "BYTES")]
-    pub(super) audit_log_truncate_max_batch_size: Option<usize>,
+    /// Maximum size of an audit event, if truncation is enabled [default: 102400].
+    #[arg(long, help_heading = AUDIT, value_name = "SIZE", value_parser = size)]
+    pub(super) audit_log_truncate_max_event_size: Option<u64>,
+    /// Maximum size of audit events written together, if truncation is enabled [default: 10485760].
+    #[arg(long, help_heading = AUDIT, value_name = "SIZE", value_parser = size)]
+    pub(super) audit_log_truncate_max_batch_size: Option<u64>,
     /// Kubeconfig of the webhook that receives audit events.
     #[arg(long, help_heading = AUDIT, value_name = "FILE")]
     pub(super) audit_webhook_config_file: Option<PathBuf>,
@@ -288,14 +289,14 @@ pub struct Options {
     pub(super) audit_webhook_batch_max_size: Option<usize>,
     /// Truncate audit events above the maximum size: remove their objects, and drop events that are still too large.
     /// Split batches above the maximum size [default: false].
-    #[arg(long, help_heading = AUDIT, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, help_heading = AUDIT, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) audit_webhook_truncate_enabled: Option<bool>,
-    /// Maximum size of an audit event in bytes, if truncation is enabled [default: 102400].
-    #[arg(long, help_heading = AUDIT, value_name = "BYTES")]
-    pub(super) audit_webhook_truncate_max_event_size: Option<usize>,
-    /// Maximum size of a batch in bytes, if truncation is enabled [default: 10485760].
-    #[arg(long, help_heading = AUDIT, value_name = "BYTES")]
-    pub(super) audit_webhook_truncate_max_batch_size: Option<usize>,
+    /// Maximum size of an audit event, if truncation is enabled [default: 102400].
+    #[arg(long, help_heading = AUDIT, value_name = "SIZE", value_parser = size)]
+    pub(super) audit_webhook_truncate_max_event_size: Option<u64>,
+    /// Maximum size of a batch, if truncation is enabled [default: 10485760].
+    #[arg(long, help_heading = AUDIT, value_name = "SIZE", value_parser = size)]
+    pub(super) audit_webhook_truncate_max_batch_size: Option<u64>,
     /// Maximum time in seconds to wait for a batch to fill; the flag also accepts a duration such as 30s [default: 30].
     #[arg(long, help_heading = AUDIT, value_name = "SECONDS", value_parser = terminal::duration::parse_seconds)]
     pub(super) audit_webhook_batch_max_wait: Option<u64>,

@@ -1,6 +1,7 @@
 //! Options of `trireme server` for the console, the log archive and tracing.
 
 use anyhow::Result;
+use api::formats::settings::switch;
 use serde::{Deserialize, Serialize};
 
 #[derive(clap::Args, Clone, Debug, Default, Serialize, Deserialize)]
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[command(next_help_heading = "Console, logs and traces")]
 pub(crate) struct ObservabilityOptions {
     /// Serve the web console at /console [default: true].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     console: Option<bool>,
     /// Name of the cluster on each page of the console. It is visible without signing in [default: only its address].
     #[arg(long, value_name = "NAME")]

@@ -37,7 +37,9 @@ pub enum Target {
 
 /// Reason why a target is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid backup target {text:?}: must be a directory or s3://BUCKET/PREFIX")]
+#[error(
+    "invalid target {text:?}: must be an absolute path or s3://BUCKET/PREFIX. Mount the directory of another machine first"
+)]
 pub struct InvalidTarget {
     text: String,
 }
@@ -49,7 +51,10 @@ impl FromStr for Target {
         let invalid = || InvalidTarget { text: text.to_owned() };
         match text.strip_prefix(S3_SCHEME) {
             Some(path) => BucketUrl::parse(path).map(Target::S3).ok_or_else(invalid),
-            None if text.is_empty() || text.contains("://") => Err(invalid()),
+            // Two slashes begin the name of an SMB share.
+            None if !text.starts_with('/') || text.starts_with("//") || text.contains("://") => {
+                Err(invalid())
+            }
             None => std::path::absolute(text).map(Target::Directory).map_err(|_| invalid()),
         }
     }
@@ -78,6 +83,18 @@ pub enum Storage {
 }
 
 impl Target {
+    /// Parses the argument of a command that reads a target. It may also be a path in the current directory.
+    ///
+    /// # Errors
+    /// It is invalid, or names another machine.
+    pub fn from_argument(text: &str) -> Result<Target, InvalidTarget> {
+        let first = text.split('/').next().unwrap_or_default();
+        if first.is_empty() || first.contains(':') {
+            return text.parse();
+        }
+        std::path::absolute(text).map(Target::Directory).map_err(|_| InvalidTarget { text: text.to_owned() })
+    }
+
     /// Splits the path or URL of one backup into its target and its name.
     ///
     /// # Errors
@@ -94,7 +111,7 @@ impl Target {
         if name.is_empty() {
             return Err(invalid());
         }
-        Ok((parent.parse().map_err(|_| invalid())?, name.to_owned()))
+        Ok((Target::from_argument(parent).map_err(|_| invalid())?, name.to_owned()))
     }
 
     /// Opens the target. Credentials for S3 are read each time, so that changed ones are used.
@@ -195,6 +212,14 @@ mod tests {
             ("s3://bucket/a//b", None),
             ("https://bucket/a", None),
             ("", None),
+            ("s3:s3.example.com/bucket", None),
+            ("s3:/bucket", None),
+            ("sftp:user@nas:/backups", None),
+            ("nas:/backups", None),
+            ("//nas/backups", None),
+            ("file:///backups", None),
+            ("~/backups", None),
+            ("backups", None),
         ] {
             let parsed = text.parse::<Target>().ok().map(|target| target.to_string());
             assert_eq!(parsed.as_deref(), expected, "{text}");

@@ -39,7 +39,7 @@ pub struct Request {
 }
 
 pub fn is_requested(metadata: &ObjectMeta) -> bool {
-    annotation(metadata, ACME) == Some("true")
+    annotation(metadata, ACME).is_some_and(api::annotations::is_on)
 }
 
 /// Returns the value of the label [`ACME`]. Certificates are ordered again when the server changes.
@@ -111,8 +111,8 @@ fn check(
     let none = BTreeMap::new();
     let settings = map.as_ref().and_then(|map| map.data.as_ref()).unwrap_or(&none);
     let directory = settings.get("directory").filter(|url| url.starts_with("https://"));
-    let Some(directory) =
-        directory.filter(|_| settings.get("agreeToTerms").is_some_and(|value| value == "true"))
+    let Some(directory) = directory
+        .filter(|_| settings.get("agreeToTerms").is_some_and(|value| api::annotations::is_on(value)))
     else {
         let (namespace, name) = SETTINGS;
         return Err(format!(

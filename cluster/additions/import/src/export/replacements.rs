@@ -87,7 +87,9 @@ pub(super) fn advice(object: &Value, is_builtin: bool) -> impl Iterator<Item = &
         let mut annotations = ["metadata.annotations", "spec.template.metadata.annotations"]
             .into_iter()
             .flat_map(|path| members(object, path));
-        !is_copy && annotations.any(|(key, value)| key == name && *value != "false")
+        !is_copy
+            && annotations
+                .any(|(key, value)| key == name && !value.as_str().is_some_and(api::annotations::is_off))
     };
     let version = text(object, "apiVersion");
     let is_prerelease = is_builtin && (version.contains("alpha") || version.contains("beta"));

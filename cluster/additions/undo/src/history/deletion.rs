@@ -188,7 +188,7 @@ pub(super) fn lifetime(object: &Value, deleted: &str) -> u64 {
 /// Returns whether the data of a volume may outlast its deletion.
 fn leaves_data(volume: &Value) -> bool {
     let is_erased = has(volume, "spec.csi")
-        || volume["metadata"]["annotations"][KEEP_DATA].as_str().is_some_and(|value| value != "true");
+        || volume["metadata"]["annotations"][KEEP_DATA].as_str().is_some_and(api::annotations::erases_data);
     !is_erased || text(volume, "spec.persistentVolumeReclaimPolicy") == "Retain"
 }
 

@@ -15,7 +15,9 @@ const COMPONENTS: [&str; 2] = [api::user::CONTROLLER_MANAGER, "system:kube-sched
 
 /// Returns whether an object has the annotation that asks for protection.
 pub(super) fn is_annotated(object: &Value) -> bool {
-    object["metadata"]["annotations"][DELETE_PROTECTION].as_str().is_some_and(|value| value != "false")
+    object["metadata"]["annotations"][DELETE_PROTECTION]
+        .as_str()
+        .is_some_and(|value| !api::annotations::is_off(value))
 }
 
 /// Returns whether the object at a store key is protected. A deletion that has begun cannot be stopped.
@@ -113,6 +115,8 @@ mod tests {
             ("/core/configmaps/n/a", "true", true, true, false),
             ("/core/configmaps/n/a", "", false, true, false),
             ("/core/configmaps/n/a", "false", false, false, false),
+            ("/core/configmaps/n/a", "False", false, false, false),
+            ("/core/configmaps/n/a", "flase", false, false, true),
             ("/core/pods/n/a", "true", false, true, true),
             ("/batch/jobs/n/a", "true", false, true, false),
             ("/batch/jobs/n/a", "true", true, true, true),

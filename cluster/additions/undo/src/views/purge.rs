@@ -214,7 +214,7 @@ fn claims_to_be_deleted(view: &View, info: &RequestInfo, deletions: &[Entry]) ->
         let is_garbage =
             !owners.is_empty() && owners.iter().all(|owner| deleted.contains(text(owner, "uid")));
         if (is_terminating || is_garbage)
-            && annotation(&claim, DELETE_PROTECTION).is_none_or(|value| value == "false")
+            && annotation(&claim, DELETE_PROTECTION).is_none_or(api::annotations::is_off)
         {
             claims.push(claim);
         }

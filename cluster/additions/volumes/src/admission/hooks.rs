@@ -4,33 +4,14 @@
 //! permissions to patch a pod, to write its status and to bind it all change annotations, and do not suffice.
 
 use api::Status;
-use api::json::{Value, get};
-use registry::admission::{Attributes, METADATA};
+use api::json::Value;
+use registry::admission::Attributes;
 use registry::authorization::{self, Target};
 
-use crate::settings::parse_limit;
-use api::annotations::{
-    AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
-};
+use api::annotations::{AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BEFORE_BACKUP};
 
 /// The annotations that select code to run.
 const HOOKS: [&str; 3] = [BEFORE_BACKUP, AFTER_BACKUP, BACKUP_HOOK_CONTAINER];
-const DURATIONS: [&str; 2] = [BACKUP_MAX_PAUSE, BACKUP_HOOK_TIMEOUT];
-
-/// Adds a `Warning` header for each new duration of a pod or template that nodes refuse.
-pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
-    let Some(notes) = attributes.notes().filter(|_| attributes.subresource().is_empty()) else { return };
-    for (path, key) in METADATA.into_iter().flat_map(|path| DURATIONS.map(|key| (path, key))) {
-        let Some(text) = get(object, path)["annotations"][key].as_str() else { continue };
-        if parse_limit(text).is_none()
-            && attributes.old.is_none_or(|old| get(old, path)["annotations"][key].as_str() != Some(text))
-        {
-            notes.warn(format!(
-                "{key}: must be a duration above 0 and of at most 5m, or backups of the pod's volumes fail"
-            ));
-        }
-    }
-}
 
 fn hooks(object: &Value) -> [Option<&str>; 3] {
     HOOKS.map(|key| object["metadata"]["annotations"][key].as_str())

@@ -28,8 +28,4 @@ impl AdmissionExtension for VolumeAdmission {
             _ => None,
         }
     }
-
-    fn warn(&self, attributes: &Attributes<'_>, object: &Value) {
-        hooks::warn(attributes, object);
-    }
 }

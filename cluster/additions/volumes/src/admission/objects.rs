@@ -48,7 +48,7 @@ fn invalid(resource: &str, object: &Value) -> Option<&'static str> {
     let spec = &object["spec"];
     let is_name =
         |field: &Value| field.as_str().is_some_and(|name| api::formats::names::subdomain(name).is_empty());
-    let is_absolute = |target: &str| target.starts_with('/') || target.starts_with("s3://");
+    let is_target = |target: &str| target.parse::<backup::Target>().is_ok();
     // An empty name, as from an unset variable of a template, must not select the default.
     let backup = &spec["restore"]["backupName"];
     match resource {
@@ -65,7 +65,7 @@ fn invalid(resource: &str, object: &Value) -> Option<&'static str> {
             Some("spec.restore.takeBack excludes spec.restore.backupName")
         }
         "backuptargets" if text(object, "metadata.name").contains('.') => Some("the name must have no dot"),
-        "backuptargets" if !spec["target"].as_str().is_some_and(is_absolute) => {
+        "backuptargets" if !spec["target"].as_str().is_some_and(is_target) => {
             Some("spec.target must be an absolute path or s3://BUCKET/PREFIX")
         }
         "backuptargets" if !is_name(&spec["cluster"]) => {

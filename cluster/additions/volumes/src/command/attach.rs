@@ -22,7 +22,7 @@ use api::well_known::SYSTEM_NAMESPACE;
 #[derive(clap::Args, Debug)]
 pub struct AttachOptions {
     /// The other cluster's --backup-target. This command and the servers must be able to read it.
-    #[arg(value_name = "TARGET")]
+    #[arg(value_name = "TARGET", value_parser = Target::from_argument)]
     place: Target,
     /// File with the private key of its backups, if they are encrypted.
     #[arg(long, value_name = "FILE")]

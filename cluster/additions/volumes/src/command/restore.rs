@@ -1,7 +1,7 @@
 //! `trireme volume restore CLAIM`: in the place of its data, or into a new claim.
 
 use anyhow::{Context, Result, bail, ensure};
-use api::annotations::{BACKUP, MOVE_ON_DRAIN, RESTORE_PARTIAL};
+use api::annotations::{BACKUP, MOVE_ON_DRAIN, RESTORE_PARTIAL, Values};
 use client::Api;
 use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
@@ -139,6 +139,10 @@ fn new_claim(
 ) -> Result<PersistentVolumeClaim> {
     let mut annotations = original.map(|claim| claim.annotations().clone()).unwrap_or_default();
     annotations.retain(|key, _| [BACKUP, MOVE_ON_DRAIN, api::annotations::KEEP_DATA].contains(&key.as_str()));
+    // Admission refuses an unknown value in a new claim. In a stored one, each of these is on.
+    for value in annotations.values_mut().filter(|value| !Values::SwitchOr("live").accepts(value)) {
+        "true".clone_into(value);
+    }
     Ok(serde_json::from_value(serde_json::json!({
         "metadata": {"name": name, "annotations": annotations},
         "spec": {

@@ -19,9 +19,9 @@ use runtime::{ContainerState, Runtime};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::settings::parse_limit;
 use api::annotations::{
-    AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP,
+    AFTER_BACKUP, BACKUP_HOOK_CONTAINER, BACKUP_HOOK_TIMEOUT, BACKUP_MAX_PAUSE, BEFORE_BACKUP, backup_limit,
+    command,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,9 +42,8 @@ pub struct PodSettings {
 
 impl PodSettings {
     pub fn from_pod(pod: &Pod) -> io::Result<PodSettings> {
-        let duration = |key: &str| annotation(pod, key, "a duration of at most 5m", parse_limit);
-        let command =
-            |key: &str| annotation(pod, key, "a command line or a JSON array of strings", parse_command);
+        let duration = |key: &str| annotation(pod, key, "a duration of at most 5m", backup_limit);
+        let command = |key: &str| annotation(pod, key, "a command line or a JSON array of strings", command);
         let spec = spec::spec(pod);
         let names =
             || spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|c| c.name.clone());
@@ -71,15 +70,6 @@ fn annotation<T>(
     let invalid =
         || io::Error::other(format!("annotation {key} of pod {} must be {expected}", spec::display(pod)));
     pod.annotations().get(key).map(|text| parse(text.trim()).ok_or_else(invalid)).transpose()
-}
-
-fn parse_command(text: &str) -> Option<Vec<String>> {
-    // A line that also ends with a bracket may be a mistyped array, which would succeed as a test of the shell.
-    let begins_with_test = (text.starts_with("[ ") || text.starts_with("[[ ")) && !text.ends_with(']');
-    if text.starts_with('[') && !begins_with_test {
-        return serde_json::from_str::<Vec<String>>(text).ok().filter(|words| !words.is_empty());
-    }
-    Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), text.to_owned()])
 }
 
 /// Runs the hooks of backups. All methods block.

@@ -17,7 +17,7 @@ use volume_data::tree::{Control, Mirrored, Pass, Progress, mirror};
 
 use super::hooks::{BackupHooks, PodSettings};
 use super::job::Job;
-use crate::settings::LONGEST;
+use api::annotations::LONGEST_BACKUP_LIMIT;
 use api::annotations::{BACKUP, BACKUP_MAX_PAUSE};
 
 /// Passes before the pause are repeated until one is this short, or their number is reached.
@@ -54,7 +54,7 @@ impl Stager {
         let pods = self.pods(job)?;
         check_pause(last_pass, pods.iter().map(|pod| pod.max_pause).min())?;
         let (copy, pause) = self.hooks.around(&job.directory, &pods, || {
-            let until = Instant::now() + LONGEST;
+            let until = Instant::now() + LONGEST_BACKUP_LIMIT;
             layout.paused.lock().push((dir.clone(), until));
             let outcome = self.exact_pass(job, stage, until);
             layout.paused.lock().retain(|(other, _)| *other != dir);

@@ -68,7 +68,8 @@ impl Controller for Claims {
             self.recorder.event_for(&*claim, EventType::Warning, "ProvisioningFailed", message);
             return Ok(Some(RECHECK));
         };
-        let is_partial = claim.annotations().get(RESTORE_PARTIAL).is_some_and(|value| value == "true");
+        let is_partial =
+            claim.annotations().get(RESTORE_PARTIAL).is_some_and(|value| api::annotations::is_on(value));
         Transfer { is_partial, ..Transfer::new(&volume, Source::Backup(backup), Timestamp::now()) }
             .write(&mut volume);
         match Api::<PersistentVolume>::all(self.client.clone()).create(&PostParams::default(), &volume).await

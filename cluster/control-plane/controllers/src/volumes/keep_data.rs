@@ -98,6 +98,9 @@ mod tests {
         for (own, of_claim, of_class, expected) in [
             ("", "false", Some("true"), BY_CLAIM),
             (BY_CLAIM, "", Some(""), ""),
+            ("", "False", Some("True"), BY_CLAIM),
+            (BY_CLAIM, "True", Some(""), ""),
+            (BY_CLASS, "keep", Some("flase"), ""),
             (BY_CLAIM, "true", Some("false"), BY_CLASS),
             (BY_CLASS, "true", None, BY_CLASS),
             (BY_CLASS, "", Some(""), ""),

@@ -35,9 +35,6 @@ pub trait AdmissionExtension: Debug + Sync {
         None
     }
 
-    /// Adds warnings about an admitted object.
-    fn warn(&self, _attributes: &Attributes<'_>, _object: &Value) {}
-
     /// Checks the deletion of one object. May add preconditions and operations to its transaction.
     fn check_deletion<'a>(
         &self,

@@ -37,7 +37,6 @@ pub use plugins::event_limits::EventLimits;
 pub use plugins::images::ImagePolicy;
 pub use plugins::optional::ClusterTolerations;
 pub use plugins::tolerations::DefaultTolerations;
-pub use warnings::misspellings::METADATA;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -197,8 +196,6 @@ impl Admission {
         plugins::quota::check(&self.plugins.limited_resources, attributes, object, additions)?;
         warnings::unserved::warn(attributes, object);
         warnings::ignored_fields::warn(attributes, object);
-        warnings::misspellings::warn(attributes, object);
-        self.plugins.extensions.iter().for_each(|extension| extension.warn(attributes, object));
         Ok(())
     }
 

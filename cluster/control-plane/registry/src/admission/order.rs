@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 
 use super::attributes::Attributes;
 use super::checks::{
-    admin_access, claim_status, cluster_settings, escalation, service_addresses, service_families,
+    admin_access, claim_status, cluster_settings, escalation, own_annotations, service_addresses,
+    service_families,
 };
 use super::configured::policy;
 use super::enabled::Plugin as Name;
@@ -293,6 +294,7 @@ const PLUGINS: &[Plugin] = &[
         cluster_settings::is_target,
         Step::Validate(|_, a, namespace, _| cluster_settings::check(a, namespace)),
     ),
+    always(own_annotations::is_target, Step::Validate(|_, a, object, _| own_annotations::check(a, object))),
     always(
         dns_config::is_target,
         Step::Validate(|_, a, config_map, _| {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::formats::settings::switch;
 use api::json::Value;
 use api::{Resource, ResourceSet};
 
@@ -108,11 +109,8 @@ fn keys_of(resource: &Resource) -> [String; 4] {
 /// Returns the key as [`keys_of`] writes it, and the value.
 fn parse_entry(builtin: &ResourceSet, entry: &str) -> Result<(String, bool), String> {
     let (key, value) = entry.split_once('=').unwrap_or((entry, ""));
-    let is_enabled = match value.trim().to_lowercase().as_str() {
-        "" | "true" => true,
-        "false" => false,
-        _ => return Err("the value must be true or false".to_owned()),
-    };
+    let is_enabled =
+        value.trim().is_empty() || switch(value).map_err(|error| format!("the value {}", error.reason))?;
     let key = key.trim();
     let core = key.strip_prefix("api/").unwrap_or(key);
     let key = if core == "v1" || core.starts_with("v1/") { format!("/{core}") } else { key.to_owned() };

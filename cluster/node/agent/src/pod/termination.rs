@@ -45,7 +45,7 @@ fn needs_proxy_wait(state: &PodState) -> bool {
     let status = state.pod.status.as_ref();
     let choice = metadata.annotations.as_ref().and_then(|all| all.get(WAIT_FOR_PROXIES));
     metadata.deletion_grace_period_seconds.is_some_and(|grace_s| grace_s > 0)
-        && choice.is_none_or(|choice| choice != "false")
+        && choice.is_none_or(|choice| !api::annotations::is_off(choice))
         && status.and_then(|status| conditions::find(status, "Ready")).is_some_and(|c| c.status == "True")
         && may_serve(state)
 }

@@ -1,10 +1,12 @@
-//! Trireme's own annotations. `settings` has those that users set, and this file those that several components share.
+//! Trireme's own annotations. `settings` has those that users set, `values` their types, and this file those that several components share.
 
 pub mod other_products;
 pub mod reserved_addresses;
 mod settings;
+mod values;
 
 pub use settings::*;
+pub use values::*;
 
 /// On a workload: digests of the ConfigMaps and Secrets that the pods of its template have started with.
 pub const CONFIGURATION_DIGESTS: &str = "trireme.io/configuration-digests";
@@ -24,6 +26,11 @@ pub const EXTRA_REPLICA_FOR: &str = "trireme.io/extra-replica-for";
 
 /// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers.
 pub const LOCAL_TIME_ZONE: &str = "Local";
+
+/// Value of [`KEEP_DATA`] that a volume has inherited from its claim.
+pub const ERASED_BY_CLAIM: &str = "false-by-claim";
+/// Value of [`KEEP_DATA`] that a volume has inherited from its class.
+pub const ERASED_BY_CLASS: &str = "false-by-class";
 
 /// Value of [`RESTORE_DATA`] until the node has answered.
 pub const DATA_REQUESTED: &str = "requested";

@@ -26,7 +26,7 @@ pub fn parse_signed(text: &str) -> Option<SignedDuration> {
     nanoseconds(text, unit).map(SignedDuration::from_nanos)
 }
 
-fn unit(name: &str) -> Option<i64> {
+pub(super) fn unit(name: &str) -> Option<i64> {
     Some(match name {
         "ns" => 1,
         // Both Unicode characters for micro.

@@ -1,4 +1,5 @@
-//! Formats of single values: names, durations, quantities, base64, PEM and regular expressions.
+//! Formats of single values: names, durations, quantities, base64, PEM and regular expressions. `settings` parses
+//! the values of Trireme's own options.
 
 pub mod amounts;
 pub mod byte_string;
@@ -8,3 +9,4 @@ pub mod names;
 pub mod pattern;
 pub mod pem;
 pub mod quantity;
+pub mod settings;

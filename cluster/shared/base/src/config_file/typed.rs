@@ -96,13 +96,9 @@ impl Unusable {
     }
 }
 
-/// The booleans of YAML 1.1, which Kubernetes reads.
+/// Returns the boolean that plain text is in YAML 1.1, which Kubernetes reads. Go's further spellings are text or numbers there.
 fn boolean(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "y" | "on" => Some(true),
-        "false" | "no" | "n" | "off" => Some(false),
-        _ => None,
-    }
+    if ["0", "1", "t", "T", "f", "F"].contains(&text) { None } else { crate::switch::parse(text) }
 }
 
 fn visit_number<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value, Unusable> {
@@ -162,7 +158,7 @@ impl<'de> de::Deserializer<'de> for &Node {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unusable> {
-        match self.text().and_then(boolean) {
+        match self.text().and_then(crate::switch::parse) {
             Some(value) => visitor.visit_bool(value),
             None => self.deserialize_any(visitor),
         }

@@ -149,16 +149,15 @@ async fn ignored_fields_cause_warnings() {
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert!(!has_warning(&admin.merge(&format!("{pods}/a"), &label).await), "only once");
     assert!(!has_warning(&admin.post(pods, &pod("b", &json!({}))).await));
-    let misspelled = json!({"metadata": {"annotations": {"trireme.io/backups": "true"}}});
-    let response = admin.merge(&format!("{pods}/b"), &misspelled).await;
-    assert_eq!(
-        response.headers["warning"],
-        "299 - \"trireme.io/backups: no effect: did you mean trireme.io/backup?\""
-    );
-    let misspelled = json!({"metadata": {"annotations": {"trireme.io/wait-for-proxies": "False"}}});
-    assert_eq!(
-        admin.merge(&format!("{pods}/b"), &misspelled).await.headers["warning"],
-        "299 - \"trireme.io/wait-for-proxies: unknown value: write exactly one of true, false\""
-    );
-    assert!(!has_warning(&admin.merge(&format!("{pods}/b"), &label).await), "only once");
+    for (key, value, expected) in [
+        ("trireme.io/backups", "true", "did you mean the annotation trireme.io/backup?"),
+        ("trireme.io/wait-for-proxies", "never", "Invalid value: \"never\": must be true or false"),
+    ] {
+        let patch = json!({"metadata": {"annotations": {key: value}}});
+        let refusal = admin.merge(&format!("{pods}/b"), &patch).await.expect(422);
+        assert!(refusal["message"].as_str().unwrap().ends_with(expected), "{refusal}");
+        // Undo can bring back what an earlier release has accepted, and that blocks no later change.
+        admin.merge(&format!("{pods}/b?fieldManager=trireme-undo"), &patch).await.expect(200);
+        admin.merge(&format!("{pods}/b"), &json!({"metadata": {"labels": {"c": value}}})).await.expect(200);
+    }
 }

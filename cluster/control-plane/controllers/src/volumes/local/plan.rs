@@ -220,7 +220,8 @@ pub(super) fn new_volume(
         annotate(&mut metadata, VOLUME_SIZE, ENFORCED);
     }
     // Ephemeral volumes cannot be restored without their pod, but a protected claim outlives its pod.
-    let is_protected = annotation(&claim.metadata, DELETE_PROTECTION).is_some_and(|value| value != "false");
+    let is_protected =
+        annotation(&claim.metadata, DELETE_PROTECTION).is_some_and(|value| !api::annotations::is_off(value));
     if !is_protected && controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
         annotate(&mut metadata, KEEP_DATA, "false");
     }

@@ -1,72 +1,120 @@
-//! Warnings about misspelled keys and values of Trireme's settings. Such a setting would silently protect nothing, or erase data.
+//! Refuses Trireme's annotations if they are not understood: an unknown value, a misspelled key, or a label in their place.
+//! Such a setting would silently protect nothing.
+//!
+//! Invariant: what is stored already blocks nothing. Its object can be updated, and components can copy or restore it.
 
-use api::annotations::{KEEP_DATA, SETTINGS};
+use api::annotations::{ACME, SETTINGS};
 use api::json::{Value, get, items, members};
-use api::well_known::OWN_GROUP;
+use api::well_known::{OWN_GROUP, RESTORE_MANAGER, UNDO_MANAGER};
+use api::{FieldError, Status};
 use base::config_file::closest;
 
 use crate::admission::Attributes;
 
 /// Key that nodes set, and that resembles `volume-size`.
 const VOLUME_SPACE: &str = "volume-space";
-/// Beginning of the values of `keep-data` that a controller passes on to a volume.
-const INHERITED: &str = "false-by-";
-/// Paths of the metadata of an object and of its templates.
-pub const METADATA: [&str; 4] = [
-    "metadata",
-    "spec.template.metadata",
-    "spec.jobTemplate.metadata",
-    "spec.jobTemplate.spec.template.metadata",
-];
+/// Paths of an object and of its templates.
+const TEMPLATES: [&str; 5] =
+    ["", "template.", "spec.template.", "spec.jobTemplate.", "spec.jobTemplate.spec.template."];
+/// Bounds the work for an object with very many keys of Trireme.
+const MAX_KEYS: usize = 256;
 
-/// Adds a `Warning` header for each misspelling that the object has and `old` did not.
-pub(crate) fn warn(attributes: &Attributes<'_>, object: &Value) {
-    let (Some(notes), "") = (attributes.notes(), attributes.subresource()) else { return };
-    // The limit bounds the work for an object with very many such keys.
-    for key in keys(object).filter(|key| key.starts_with("trireme")).take(64) {
-        if let Some(name) = intended(key)
-            && attributes.old.is_none_or(|old| keys(old).all(|old_key| old_key != key))
-        {
-            notes.warn(format!("{key}: no effect: did you mean {OWN_GROUP}/{name}?"));
-        }
-        if let Some(choices) = missed_choices(key, object, attributes.old) {
-            notes.warn(format!("{key}: unknown value: write exactly one of {}", choices.join(", ")));
-        }
+/// An annotation or a label whose key begins like those of Trireme.
+struct Entry<'o> {
+    /// Path of its metadata.
+    path: String,
+    metadata: &'o Value,
+    is_label: bool,
+    key: &'o str,
+    value: &'o str,
+}
+
+/// Returns whether the request has new input, and no copy of a stored object or of a static pod.
+pub(crate) fn is_target(attributes: &Attributes<'_>) -> bool {
+    let user = &attributes.write.user.name;
+    let is_copy = |manager: &str| manager == UNDO_MANAGER || manager.starts_with(RESTORE_MANAGER);
+    user != api::user::CONTROLLER_MANAGER
+        && !user.starts_with("system:node:")
+        && attributes.write.request.is_some_and(|request| !is_copy(&request.field_manager))
+}
+
+pub(crate) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    let errors = new_errors(object, attributes.old);
+    let kind = attributes.kind();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Status::invalid(kind.group, kind.kind, attributes.name, errors))
     }
 }
 
-fn all_metadata(object: &Value) -> impl Iterator<Item = &Value> {
-    let of_claims = items(object, "spec.volumeClaimTemplates").iter().map(|claim| get(claim, "metadata"));
-    METADATA.map(|path| get(object, path)).into_iter().chain(of_claims)
+fn new_errors(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut invalid: Vec<_> =
+        entries(object).into_iter().filter_map(|entry| Some((entry.error()?, entry))).collect();
+    if !invalid.is_empty() {
+        let stored = old.map(entries).unwrap_or_default();
+        invalid.retain(|(_, entry)| {
+            !stored.iter().any(|old| old.text() == entry.text() && old.error().is_some())
+        });
+    }
+    invalid.into_iter().map(|(error, _)| error).collect()
 }
 
-fn keys(object: &Value) -> impl Iterator<Item = &String> {
-    all_metadata(object)
-        .flat_map(|metadata| members(metadata, "annotations").chain(members(metadata, "labels")))
-        .map(|(key, _)| key)
+fn entries(object: &Value) -> Vec<Entry<'_>> {
+    let mut found = Vec::new();
+    let mut add = |metadata, path: &dyn Fn() -> String| {
+        for (field, is_label) in [("annotations", false), ("labels", true)] {
+            let ours = members(metadata, field).filter(|(key, _)| key.starts_with("trireme"));
+            found.extend(ours.take(MAX_KEYS - found.len()).map(|(key, value)| Entry {
+                path: path(),
+                metadata,
+                is_label,
+                key,
+                value: value.as_str().unwrap_or_default(),
+            }));
+        }
+    };
+    for prefix in TEMPLATES {
+        let template = prefix.split_terminator('.').fold(object, |parent, name| &parent[name]);
+        add(&template["metadata"], &|| format!("{prefix}metadata"));
+        for (at, claim) in items(template, "spec.volumeClaimTemplates").iter().enumerate() {
+            add(&claim["metadata"], &|| format!("{prefix}spec.volumeClaimTemplates[{at}].metadata"));
+        }
+        for (at, volume) in items(template, "spec.volumes").iter().enumerate() {
+            let path = "ephemeral.volumeClaimTemplate.metadata";
+            add(get(volume, path), &|| format!("{prefix}spec.volumes[{at}].{path}"));
+        }
+    }
+    found
 }
 
-fn values<'o>(object: &'o Value, key: &'o str) -> impl Iterator<Item = &'o str> {
-    all_metadata(object).filter_map(move |metadata| get(metadata, "annotations").get(key)?.as_str())
+impl Entry<'_> {
+    fn text(&self) -> (bool, &str, &str) {
+        (self.is_label, self.key, self.value)
+    }
+
+    fn error(&self) -> Option<FieldError> {
+        let Entry { path, key, value, .. } = self;
+        let field = format!("{path}.{}[{key}]", if self.is_label { "labels" } else { "annotations" });
+        let Some(setting) = SETTINGS.iter().find(|setting| setting.key == *key) else {
+            let detail = format!("unknown key: did you mean the annotation {OWN_GROUP}/{}?", intended(key)?);
+            return Some(FieldError::forbidden(field, detail));
+        };
+        if self.is_label {
+            // Secrets have the key of ACME as a label. Beside its annotation, a label only serves selectors.
+            let is_misplaced = *key != ACME && self.metadata["annotations"][*key].is_null();
+            return is_misplaced.then(|| FieldError::forbidden(field, "has an effect only as an annotation"));
+        }
+        let detail = || format!("must be {}", setting.values.description().replace('`', ""));
+        (!setting.values.accepts(value)).then(|| FieldError::invalid(field, *value, detail()))
+    }
 }
 
-/// Returns the known values of the annotation `key`, if the object has another one that `old` did not have.
-fn missed_choices(key: &str, object: &Value, old: Option<&Value>) -> Option<&'static [&'static str]> {
-    let choices = SETTINGS.iter().find(|setting| setting.key == key && !setting.choices.is_empty())?.choices;
-    let is_known =
-        |value: &str| choices.contains(&value) || (key == KEEP_DATA && value.starts_with(INHERITED));
-    let unknown = values(object, key).find(|value| !is_known(value))?;
-    old.is_none_or(|old| values(old, key).all(|value| value != unknown)).then_some(choices)
-}
-
-/// Returns the setting of which `key` is a misspelling.
+/// Returns the name of the setting of which `key` is a misspelling.
 fn intended(key: &str) -> Option<&'static str> {
-    let (domain, name) = key.split_once('/')?;
-    let settings = || SETTINGS.iter().filter_map(|setting| Some(setting.key.split_once('/')?.1));
-    if domain == OWN_GROUP && (settings().any(|setting| setting == name) || name == VOLUME_SPACE) {
-        return None;
-    }
-    closest(domain, [OWN_GROUP]).and_then(|_| closest(name, settings()))
+    let (domain, name) = key.split_once('/').filter(|(_, name)| *name != VOLUME_SPACE)?;
+    let names = SETTINGS.iter().filter_map(|setting| Some(setting.key.split_once('/')?.1));
+    closest(domain, [OWN_GROUP]).and_then(|_| closest(name, names))
 }
 
 #[cfg(test)]
@@ -74,12 +122,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keys_that_resemble_a_setting_are_reported() {
+    fn only_keys_that_resemble_a_setting_are_misspellings() {
         for (key, expected) in [
             ("trireme.io/keep-date", Some("keep-data")),
             ("trireme.io/moveOnDrain", Some("move-on-drain")),
             ("trireme.com/fencing", Some("fencing")),
-            ("trireme.io/keep-data", None),
             ("trireme.io/fences", None),
             ("trireme.io/volume-space", None),
             ("trireme.io/restored-claims", None),
@@ -91,29 +138,44 @@ mod tests {
     }
 
     #[test]
-    fn only_new_unknown_values_of_annotations_are_reported() {
+    fn only_new_settings_that_are_not_understood_are_refused() {
         const OWN: &str = r#"{"metadata": {"annotations": ENTRY}}"#;
         const LABEL: &str = r#"{"metadata": {"labels": ENTRY}}"#;
+        const BOTH: &str = r#"{"metadata": {"labels": ENTRY, "annotations": ENTRY}}"#;
         const CLAIM: &str = r#"{"spec": {"volumeClaimTemplates": [{"metadata": {"annotations": ENTRY}}]}}"#;
-        for (place, name, value, old, is_reported) in [
-            (OWN, "keep-data", "True", None, true),
-            (OWN, "keep-data", "True", Some("true"), true),
-            (OWN, "keep-data", "True", Some("True"), false),
-            (OWN, "keep-data", "false", None, false),
+        const EPHEMERAL: &str = r#"{"spec": {"jobTemplate": {"spec": {"template": {"spec": {"volumes": [
+            {"ephemeral": {"volumeClaimTemplate": {"metadata": {"annotations": ENTRY}}}}]}}}}}}"#;
+        for (place, name, value, old, is_refused) in [
+            (OWN, "keep-data", "True", None, false),
+            (OWN, "keep-data", "ture", None, true),
+            (OWN, "keep-data", "ture", Some("true"), true),
+            (OWN, "keep-data", "ture", Some("ture"), false),
             (OWN, "keep-data", "false-by-claim", None, false),
+            (OWN, "keep-data", "false-by-me", None, true),
             (OWN, "backup", "false-by-claim", None, true),
-            (OWN, "backup", "live", None, false),
-            (CLAIM, "backup", "off", None, true),
+            (OWN, "backup", "Live", None, false),
+            (OWN, "backups", "true", None, true),
+            (OWN, "backups", "true", Some("true"), false),
+            (OWN, "delete-protection", "", None, true),
+            (OWN, "volume-size", "hard", None, true),
+            (OWN, "backup-max-pause", "30", None, true),
+            (OWN, "backup-hook-timeout", "6m", None, true),
+            (OWN, "before-backup", r#"["sync""#, None, true),
+            (OWN, "allow-external-name-from", "a, b", None, false),
+            (OWN, "allow-external-name-from", "a;b", None, true),
             (OWN, "shared-address", "any text", None, false),
+            (CLAIM, "backup", "daily", None, true),
+            (EPHEMERAL, "keep-data", "never", None, true),
+            (LABEL, "backup", "true", None, true),
+            (BOTH, "backup", "true", None, false),
             (LABEL, "acme", "an-issuer", None, false),
         ] {
-            let key = format!("trireme.io/{name}");
             let object = |value: &str| {
-                let text = place.replace("ENTRY", &format!("{{{key:?}: {value:?}}}"));
+                let text = place.replace("ENTRY", &format!("{{\"trireme.io/{name}\": {value:?}}}"));
                 api::json::parse(text.as_bytes()).unwrap()
             };
-            let found = missed_choices(&key, &object(value), old.map(object).as_ref());
-            assert_eq!(found.is_some(), is_reported, "{place}: {key}={value}, before {old:?}");
+            let errors = new_errors(&object(value), old.map(object).as_ref());
+            assert_eq!(!errors.is_empty(), is_refused, "{place}: {name}={value}, before {old:?}");
         }
     }
 }

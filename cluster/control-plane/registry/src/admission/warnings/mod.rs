@@ -3,5 +3,4 @@
 pub(crate) mod cluster_policies;
 pub(crate) mod dns_config;
 pub(crate) mod ignored_fields;
-pub(crate) mod misspellings;
 pub(crate) mod unserved;

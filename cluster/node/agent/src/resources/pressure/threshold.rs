@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::formats::quantity::Quantity;
+use api::formats::settings;
 
 /// Eviction signal: a monitored resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -88,11 +88,7 @@ impl Amount {
                 false => Err(format!("{text:?} is not between 0% and 100%")),
             };
         }
-        match Quantity::parse(text) {
-            Ok(quantity) if !quantity.is_negative() => Ok(Amount::Units(quantity.value() as u64)),
-            Ok(_) => Err(format!("{text:?} is negative")),
-            Err(_) => Err(format!("{text:?} is neither an amount like 100Mi nor a percentage")),
-        }
+        settings::size(text).map(Amount::Units).map_err(|error| format!("{error}, or a percentage"))
     }
 
     /// Converts to units for a given capacity.
@@ -180,9 +176,7 @@ impl EvictionOptions {
     /// Names the invalid setting.
     pub fn read(&self) -> Result<Eviction, String> {
         let reclaim = pairs(&self.minimum_reclaim, '=', Amount::parse)?;
-        let duration = |text: &str| {
-            api::formats::duration::parse(text).ok_or_else(|| format!("{text:?} is not a duration like 90s"))
-        };
+        let duration = |text: &str| settings::duration(text).map_err(|error| error.to_string());
         let grace = pairs(&self.soft_grace, '=', duration)?;
         let mut eviction = Eviction { max_grace_s: self.max_grace_s, ..Eviction::default() };
         if let Some(text) = &self.transition {

@@ -23,11 +23,11 @@ pub fn is_markdown(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "md")
 }
 
-/// Returns the README and all pages in `docs`.
+/// Returns the README, the changelog and all pages in `docs`.
 pub fn pages() -> Vec<PathBuf> {
     let mut pages = files_below(&root().join("docs"));
     pages.retain(|path| is_markdown(path));
-    pages.push(root().join("README.md"));
+    pages.extend(["README.md", "CHANGELOG.md"].map(|name| root().join(name)));
     pages
 }
 

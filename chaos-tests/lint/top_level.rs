@@ -9,6 +9,7 @@ const ALLOWED: &[&str] = &[
     "Cargo.lock",
     "LICENSE",
     "README.md",
+    "CHANGELOG.md",
     "src",
     "cluster",
     "benches",

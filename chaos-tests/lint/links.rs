@@ -89,7 +89,8 @@ fn pages_named_in_messages_comments_and_shipped_files_exist() {
 fn the_index_lists_every_page_by_a_unique_file_name() {
     let index = read(&root().join("docs/README.md"));
     let mut names = BTreeSet::new();
-    for page in pages().iter().filter(|page| !page.ends_with("README.md") && !page.ends_with("CHANGELOG.md")) {
+    for page in pages().iter().filter(|page| !page.ends_with("README.md") && !page.ends_with("CHANGELOG.md"))
+    {
         let name = page.file_name().unwrap().to_str().unwrap();
         let path = page.strip_prefix(root().join("docs")).unwrap();
         let entry = format!("[{name}]({})", path.display());

@@ -142,17 +142,19 @@ pub struct PinOptions<C: Connection> {
 impl<C: Connection> PinOptions<C> {
     async fn run(&self, is_pinned: bool) -> Result<()> {
         let (client, inventory) = self.scope.read(Some(&self.claim), false).await?;
-        require_this_release(&client).await?;
+        require_recent_release(&client).await?;
         verify::pin(&client, inventory.named_backup(self.backup.as_deref())?, is_pinned).await
     }
 }
 
 /// Refuses a server that would drop or ignore a request.
-async fn require_this_release(client: &kube::Client) -> Result<()> {
+async fn require_recent_release(client: &kube::Client) -> Result<()> {
     let version = client.apiserver_version().await.map_err(api_error)?.git_version;
-    let is_current =
-        api::trireme_version(&version).is_some_and(|release| release >= base::Version::current());
-    ensure!(is_current, "the server runs {version:?}: this command needs servers of this release of Trireme");
+    let release = api::trireme_version(&version);
+    ensure!(
+        release.is_some_and(|release| base::Version::current().check_beside(release).is_ok()),
+        "the server runs {version:?}: this command needs servers of this or the previous release of Trireme"
+    );
     Ok(())
 }
 
@@ -177,12 +179,7 @@ impl<C: Connection> Scope<C> {
         wants_all: bool,
     ) -> Result<(kube::Client, Inventory)> {
         let (client, inventory) = self.read(claim, wants_all).await?;
-        let version = client.apiserver_version().await.map_err(api_error)?.git_version;
-        let release = api::trireme_version(&version);
-        ensure!(
-            release.is_some_and(|release| base::Version::current().check_beside(release).is_ok()),
-            "the server runs {version:?}: this command needs servers of this or the previous release of Trireme"
-        );
+        require_recent_release(&client).await?;
         Ok((client, inventory))
     }
 }
@@ -229,7 +226,7 @@ async fn dispatch<C: Connection>(action: Action<C>) -> Result<()> {
         }
         Action::Verify { claim, backup, all_namespaces, scope } => {
             let (client, inventory) = scope.read(claim.as_deref(), all_namespaces).await?;
-            require_this_release(&client).await?;
+            require_recent_release(&client).await?;
             let named = claim.map(|_| inventory.named_backup(backup.as_deref())).transpose()?;
             verify::verify(&client, &inventory, named).await
         }
@@ -237,7 +234,7 @@ async fn dispatch<C: Connection>(action: Action<C>) -> Result<()> {
         Action::Unpin(options) => options.run(false).await,
         Action::Attach { options, target } => {
             let client = target.client()?;
-            require_this_release(&client).await?;
+            require_recent_release(&client).await?;
             attach::run(&client, &options).await
         }
     }

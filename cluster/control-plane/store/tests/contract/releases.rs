@@ -138,7 +138,7 @@ async fn a_cluster_of_this_release_can_go_back_to_the_previous_one() {
     })
     .await;
     cluster.kill(0).await;
-    cluster.releases = vec!["0.4.0"];
+    cluster.releases = vec!["0.5.0"];
     cluster.open(0).await;
     apply(cluster.store(0), create("/a", "v")).await.expect("written");
     cluster.shutdown().await;

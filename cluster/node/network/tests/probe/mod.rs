@@ -28,7 +28,7 @@ fn pair() -> Lab {
             "metadata": {"name": "n2", "annotations": {"trireme.io/network": settings.to_string()}},
             "spec": {"podCIDRs": ["10.244.2.0/24"]},
             "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}],
-                "nodeInfo": {"containerRuntimeVersion": "trireme://0.4.0"}}}),
+                "nodeInfo": {"containerRuntimeVersion": "trireme://0.5.0"}}}),
     );
     let agent = lab.nodes[1].namespace.run(|| TcpListener::bind("0.0.0.0:10250").unwrap());
     std::thread::spawn(move || agent.incoming().for_each(drop));

@@ -65,7 +65,7 @@ pub(crate) struct Checkpoint {
 }
 
 /// State after a log entry.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Root {
     /// Last applied entry.
     pub applied: Option<LogId>,
@@ -87,25 +87,6 @@ pub(crate) struct Root {
     pub checkpoints: Vector<Checkpoint>,
     /// Expiry time of the next object that expires.
     pub next_expiry_ms: Option<u64>,
-}
-
-impl Default for Root {
-    fn default() -> Self {
-        Root {
-            applied: None,
-            membership: StoredMembership::default(),
-            revision: 0,
-            clock_ms: 0,
-            objects: OrdMap::new(),
-            bytes: 0,
-            history: Vector::new(),
-            history_bytes: 0,
-            history_ms: 0,
-            oldest_revision: 0,
-            checkpoints: Vector::new(),
-            next_expiry_ms: None,
-        }
-    }
 }
 
 impl Root {

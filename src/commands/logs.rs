@@ -234,6 +234,8 @@ fn format(Entry { time, namespace, pod, container, text, .. }: &Entry) -> String
 
 /// Lines come from other users' programs: their control characters do not reach the terminal.
 fn printable(text: &str) -> String {
-    text.trim_end_matches('\r')
-        .replace(|character: char| character.is_control() && character != '\t', "\u{fffd}")
+    text.trim_end_matches('\r').replace(
+        |character: char| terminal::output::controls_layout(character) && character != '\t',
+        "\u{fffd}",
+    )
 }

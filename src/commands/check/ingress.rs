@@ -79,7 +79,7 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn print(report: &Report) {
     // Values of any user of the cluster.
-    let line = |text: String| println!("{}", text.trim_end().replace(char::is_control, " "));
+    let line = |text: String| println!("{}", text.trim_end().replace(terminal::output::controls_layout, " "));
     line(report.object.clone());
     for finding in &report.findings {
         let effect = json!(finding.effect);

@@ -268,7 +268,7 @@ impl fmt::Display for Object {
 
 /// Replaces control characters: messages come from other users and programs, and go to a terminal.
 pub fn printable(text: &str) -> String {
-    text.trim().replace(char::is_control, " ")
+    text.trim().replace(terminal::output::controls_layout, " ")
 }
 
 /// Removes colours and control characters from a line, and shortens it. Its indentation remains.
@@ -282,7 +282,7 @@ fn log_line(line: &str) -> String {
     if let Some((end, _)) = plain.char_indices().nth(LOG_LINE_CHARACTERS) {
         plain.replace_range(end.., "...");
     }
-    plain.replace(char::is_control, " ")
+    plain.replace(terminal::output::controls_layout, " ")
 }
 
 /// Returns a string, or an empty one for other values.

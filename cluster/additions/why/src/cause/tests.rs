@@ -256,6 +256,7 @@ fn a_failed_trial_is_named_for_the_node_and_its_pods() {
 fn a_crash_has_its_last_lines_if_the_user_may_read_them() {
     for (log, expected) in [
         (json!("\x1b[1;31mpanic\x1b[0m\n  at\x07main\n"), "--previous\n  | panic\n  |   at main"),
+        (json!("a\u{202e}b\n"), "--previous\n  | a b"),
         (json!("é".repeat(400)), "é..."),
         (json!(""), "Its log is empty\n"),
         (json!(403), "code 3 (restarts: 2). Its log is not shown: you may not get pods/log\n"),

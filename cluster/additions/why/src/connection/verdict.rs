@@ -90,7 +90,11 @@ pub fn answer(question: &Question, pods: &[&Pod], caveats: Vec<String>) -> Resul
         }
     }
     lines.extend(report.notes.into_iter().chain(caveats));
-    Ok(lines.iter().map(|line| line.replace(char::is_control, " ")).collect::<Vec<_>>().join("\n"))
+    Ok(lines
+        .iter()
+        .map(|line| line.replace(terminal::output::controls_layout, " "))
+        .collect::<Vec<_>>()
+        .join("\n"))
 }
 
 impl Verdict {

@@ -157,7 +157,7 @@ fn commands_find_the_objects(lab: &Lab) {
         assert_contains(&trireme(lab, &["undo", "rolebinding", name, "--yes"]), &["Restored:"]);
         assert_eq!(lab.admin.get(&path(BINDINGS, name))["roleRef"]["name"], name);
         assert_contains(
-            &trireme(lab, &["history", "rolebinding", name, "--purge"]),
+            &trireme(lab, &["history", "rolebinding", name, "--purge", "--yes"]),
             &["entries from the history"],
         );
     }

@@ -105,7 +105,9 @@ pub fn erased_data(lab: &Lab) {
     lab.delete_namespace("erased");
     lab.settled_volumes();
     assert!(is_on_a_node("to-be-purged"));
-    lab.admin.succeeds("history namespace/erased --purge");
+    let unconfirmed = lab.admin.run("history namespace/erased --purge");
+    assert!(!unconfirmed.status.success() && is_on_a_node("to-be-purged"), "{unconfirmed:?}");
+    lab.admin.succeeds("history namespace/erased --purge --yes");
     assert!(!is_on_a_node("to-be-purged"));
     lab.refuses("erased", &format!("undo pv/{volume} --yes"), &[]);
 }

@@ -126,6 +126,6 @@ export async function deleted({namespace, signal}) {
     failure => { [error.textContent, rows.hidden] = [`Cannot list the deleted objects: ${failure.message}`, true]; });
   await load();
   return [h('div.bar', null, h('h1', null, 'Recently deleted'), h('span.grow'), filter, h('button', {onclick: load}, 'Refresh')),
-    h('p.muted', null, 'Objects that you may list. Those that were deleted with their namespace or owner come back with it.',
+    h('p.muted', null, 'Objects that you may list, and whose history you may read. Those that were deleted with their namespace or owner come back with it.',
       namespace && ' Clear the namespace above to see deleted namespaces.'), period, error, report, rows];
 }

@@ -65,7 +65,7 @@ pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, 
 pub use registry::served::runtime_config::RuntimeConfig;
 pub use registry::webhook::WebhookCredentials;
 pub use reply::{ApiBody, BoxError};
-pub use request::{PURGED, Query, RequestInfo, View};
+pub use request::{HISTORY, Query, RequestInfo, View};
 pub use routes::meta::console::serve as serve_console;
 pub use routes::non_resource_routes;
 pub use server::{Apiserver, StartError, check_files, start};

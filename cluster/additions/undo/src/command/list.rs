@@ -19,6 +19,9 @@ pub struct Options<C: Connection> {
     /// Delete the history of the object; of a namespace, also that of its contents. Erase the kept data of its deleted volumes.
     #[arg(long, requires = "object")]
     purge: bool,
+    /// Purge without asking.
+    #[arg(long, short, requires = "purge")]
+    yes: bool,
     /// Output format. JSON and YAML contain the values of Secrets.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -38,6 +41,9 @@ pub fn run<C: Connection>(options: &Options<C>) -> Result<()> {
         }
         let object = options.selection.object(&cluster, &options.object)?;
         if options.purge {
+            if !options.yes {
+                confirm_purge(&object)?;
+            }
             purge(&cluster, &object).await
         } else {
             print_changes(&cluster, &object, options).await
@@ -91,11 +97,17 @@ async fn print_deleted<C: Connection>(cluster: &Cluster, options: &Options<C>) -
     };
     let list = cluster.send("GET", &path, None).await.map_err(error)?;
     let deleted = items(&list, "items");
+    if let Some(count @ 1..) = list["withheld"].as_u64() {
+        let count = counted(count, "deleted object", "deleted objects");
+        eprintln!("Not shown: {count}. You may not get the subresource history, such as configmaps/history.");
+    }
     if options.output.is_structured() {
         return options.output.print(&deleted);
     }
     if deleted.is_empty() {
-        println!("No deleted objects are recorded.");
+        if list["withheld"].as_u64().unwrap_or(0) == 0 {
+            println!("No deleted objects are recorded.");
+        }
         print_reach(&list);
         return Ok(());
     }
@@ -121,6 +133,17 @@ fn print_reach(list: &Value) {
         };
         println!("The history reaches back to {}.{reason}", printable(since));
     }
+}
+
+fn confirm_purge(object: &ObjectName) -> Result<()> {
+    let scope = match object.namespace.as_str() {
+        _ if object.is_namespace() => " and of all objects in it".to_owned(),
+        "" => String::new(),
+        namespace => format!(" in the namespace {namespace}"),
+    };
+    println!("{}", printable(&format!("This erases the history of {object}{scope}.")));
+    println!("It also erases the kept data of the volumes that were deleted with it. Neither can be undone.");
+    terminal::confirm::ask("purge")
 }
 
 async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {

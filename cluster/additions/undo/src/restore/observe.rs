@@ -102,11 +102,12 @@ async fn read_namespace(cluster: &Cluster, name: &str) -> Result<Option<Namespac
     let review = json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview" });
     let review =
         cluster.send("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", Some(&review)).await?;
-    Ok(Some(Namespace::new(
-        object,
-        &entries(cluster, &name).await?,
-        text(&review, "status.userInfo.username"),
-    )))
+    let history = match entries(cluster, &name).await {
+        // The history only proves that this namespace continues a deleted one.
+        Err(status) if status.code == 403 => Vec::new(),
+        history => history?,
+    };
+    Ok(Some(Namespace::new(object, &history, text(&review, "status.userInfo.username"))))
 }
 
 async fn read_volume(

@@ -8,13 +8,14 @@ use crate::history::{self, History, cascade, with_gaps};
 use api::json::{Value, json, set};
 use api::status::qualified;
 use api::{Status, User};
-use apiserver::{PURGED, RequestInfo, ViewRequest};
+use apiserver::{HISTORY, RequestInfo, ViewRequest};
 use registry::authorization::{Attributes, Authorizer, Target};
 use registry::request::offload;
 use registry::served::ServedCell;
 use registry::storage::View;
 
-/// Verb of [`Access`] for the permission to delete the subresource [`PURGED`].
+/// Verbs of [`Access`] for the permissions to get and to delete the subresource [`HISTORY`].
+const READ: &str = "read";
 pub(super) const PURGE: &str = "purge";
 /// Maximum length of the list of deleted objects.
 const MAX_DELETED: usize = 500;
@@ -23,14 +24,13 @@ pub(super) const SEARCH_BYTES: usize = 8 << 20;
 
 /// Returns the changes of an object, the newest first.
 pub async fn list(history: &History, request: &ViewRequest<'_>) -> Result<Value, Status> {
-    let view = enabled_view(history, request).await?;
-    let key = object_key(&request.writer.served, &view, request.info)?;
+    let (view, key) = readable_object(history, request).await?;
     let mut access = Access::new(request.authorizer, &view, request.user);
     let mut items = Vec::new();
     let found = offload::run(SEARCH_BYTES, || with_gaps(&view, &key));
     let reach = history.reach(&view, &found);
     for (entry, contents) in found {
-        if !access.is_of_earlier_namespace(&entry) || access.allows("get", &entry).await? {
+        if !access.is_of_earlier_namespace(&entry) || access.may_read(&entry).await? {
             items.push(access.with_origin(contents, &entry));
         }
     }
@@ -40,14 +40,13 @@ pub async fn list(history: &History, request: &ViewRequest<'_>) -> Result<Value,
 /// Returns the objects that were deleted with an object, at the revision in the query. Those that the user may not read are
 /// only counted, as are those that the garbage collector has yet to delete.
 pub async fn deletion(history: &History, request: &ViewRequest<'_>) -> Result<Value, Status> {
-    let view = enabled_view(history, request).await?;
-    let key = object_key(&request.writer.served, &view, request.info)?;
+    let (view, key) = readable_object(history, request).await?;
     let revision = request.query.number("revision")?;
     let missing = || Status::failure(404, "NotFound", "the history has no deletion with this revision");
     let is_wanted = |entry: &Entry| entry.key().verb == "delete" && Some(entry.revision()) == revision;
     let root = entries::of_object(&view, &key).into_iter().find(is_wanted).ok_or_else(missing)?;
     let mut access = Access::new(request.authorizer, &view, request.user);
-    if !access.allows("get", &root).await? {
+    if !access.may_read(&root).await? {
         return Err(missing());
     }
     let mut items = Vec::new();
@@ -58,7 +57,7 @@ pub async fn deletion(history: &History, request: &ViewRequest<'_>) -> Result<Va
     });
     for entry in found {
         let key = entry.key();
-        if access.allows("get", &entry).await? {
+        if access.may_read(&entry).await? {
             items.push(with_object(access.with_origin(entry.contents(), &entry), &entry));
         } else {
             *withheld.entry(qualified(key.resource, key.group)).or_default() += 1;
@@ -67,13 +66,17 @@ pub async fn deletion(history: &History, request: &ViewRequest<'_>) -> Result<Va
     Ok(json!({ "items": items, "withheld": withheld, "pending": pending }))
 }
 
-/// Returns the deleted objects that the user may list.
+/// Returns the deleted objects that the user may list. Those whose history the user may not read are only counted.
 pub async fn deleted(history: &History, request: &ViewRequest<'_>) -> Result<Value, Status> {
     let view = enabled_view(history, request).await?;
     let mut access = Access::new(request.authorizer, &view, request.user);
-    let mut items = Vec::new();
+    let (mut items, mut withheld) = (Vec::new(), 0);
     for entry in offload::run(SEARCH_BYTES, || history::deleted(&view, &request.info.namespace)) {
         if items.len() < MAX_DELETED && access.allows("list", &entry).await? {
+            if !access.allows(READ, &entry).await? {
+                withheld += 1;
+                continue;
+            }
             let (user, time) = entry.user_and_time();
             let mut item = json!({ "revision": entry.revision(), "user": user, "time": time });
             if entry.successor(&view).is_some() {
@@ -83,13 +86,13 @@ pub async fn deleted(history: &History, request: &ViewRequest<'_>) -> Result<Val
         }
     }
     let reach = history.reach(&view, &[]);
-    Ok(json!({ "items": items, "reach": reach }))
+    Ok(json!({ "items": items, "withheld": withheld, "reach": reach }))
 }
 
 /// Runs `trireme undo` for the console.
 pub(super) async fn undo(history: &History, request: &ViewRequest<'_>) -> Result<Value, Status> {
     let info = request.info;
-    object_key(&request.writer.served, &enabled_view(history, request).await?, info)?;
+    readable_object(history, request).await?;
     let body = request.body().await?;
     let client = client::in_process(request.begin_examination()?);
     let namespace = if is_for_namespace(info) { "" } else { &info.namespace };
@@ -97,6 +100,16 @@ pub(super) async fn undo(history: &History, request: &ViewRequest<'_>) -> Result
     // In a task of its own: a restore continues if the user disconnects.
     let outcome = tokio::spawn(crate::plan::serve(client, object, &body)).await;
     outcome.map_err(|error| Status::internal(error.to_string()))?
+}
+
+/// Returns the state and the key of the object in the path, if the user may read its history.
+async fn readable_object(history: &History, request: &ViewRequest<'_>) -> Result<(View, String), Status> {
+    let info = request.info;
+    let view = enabled_view(history, request).await?;
+    let key = object_key(&request.writer.served, &view, info)?;
+    let attributes = attributes([READ, &info.group, &info.resource, &info.namespace, &info.name]);
+    request.authorizer.authorize(request.user, &attributes).await?.required(request.user, &attributes)?;
+    Ok((view, key))
 }
 
 async fn enabled_view(history: &History, request: &ViewRequest<'_>) -> Result<View, Status> {
@@ -164,6 +177,11 @@ impl<'a> Access<'a> {
             || (verb != "list" && self.decide([verb, key.group, key.resource, namespace, key.name]).await?))
     }
 
+    /// Returns whether the user may get the entry's object, and its history.
+    async fn may_read(&mut self, entry: &Entry) -> Result<bool, Status> {
+        Ok(self.allows("get", entry).await? && self.allows(READ, entry).await?)
+    }
+
     /// Marks the contents of an entry that is of an earlier namespace.
     fn with_origin(&self, mut contents: Value, entry: &Entry) -> Value {
         if self.is_of_earlier_namespace(entry) {
@@ -177,14 +195,17 @@ impl<'a> Access<'a> {
         if let Some(known) = self.decisions.get(&owned) {
             return Ok(*known);
         }
-        let [verb, group, resource, namespace, name] = request;
-        let target = Target::resource(group, resource, namespace, name);
-        let attributes = match verb {
-            PURGE => Attributes { verb: "delete", target: target.with("v1", PURGED) },
-            _ => Attributes { verb, target },
-        };
-        let is_allowed = self.authorizer.authorize(self.user, &attributes).await?.is_allowed();
+        let is_allowed = self.authorizer.authorize(self.user, &attributes(request)).await?.is_allowed();
         self.decisions.insert(owned, is_allowed);
         Ok(is_allowed)
+    }
+}
+
+fn attributes([verb, group, resource, namespace, name]: [&str; 5]) -> Attributes<'_> {
+    let target = Target::resource(group, resource, namespace, name);
+    match verb {
+        READ => Attributes { verb: "get", target: target.with("v1", HISTORY) },
+        PURGE => Attributes { verb: "delete", target: target.with("v1", HISTORY) },
+        _ => Attributes { verb, target },
     }
 }

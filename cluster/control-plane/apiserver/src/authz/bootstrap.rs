@@ -1004,6 +1004,17 @@ pub(super) const ROLES: &[Role] = &[
         aggregates: "",
         rules: &[Rule::of("get list", "metrics.k8s.io", "nodes pods")],
     },
+    // Reading a history also needs the permission for its object. A purge of these two kinds erases no data of a volume.
+    Role {
+        namespace: "",
+        name: "trireme:history",
+        aggregate_to: "admin",
+        aggregates: "",
+        rules: &[
+            Rule::of("get", "*", "*/history"),
+            Rule::of("delete", "core", "configmaps/history secrets/history"),
+        ],
+    },
     // Permissions of controllers that kube-controller-manager does not have: in Kubernetes, the API server runs them.
     Role {
         namespace: "",

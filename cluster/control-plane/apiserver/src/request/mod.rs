@@ -15,7 +15,7 @@ pub(crate) use negotiate::{MediaType, Negotiated, Representation, ResponseKind, 
 pub(crate) use open_requests::{Limit, OpenRequests, Permit};
 pub use query::Query;
 pub(crate) use query::VersionMatch;
-pub use view::{PURGED, View};
+pub use view::{HISTORY, View};
 
 use registry::authorization::{Attributes, Decision, Target};
 use registry::request::context::RequestContext;

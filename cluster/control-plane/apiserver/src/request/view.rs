@@ -1,8 +1,10 @@
 //! Paths of views, and the requests for objects that they are authorized as.
 
-/// Subresource whose deletion authorizes a purge. The permission to delete the object cannot: a purge passes no admission,
-/// on which the limits of nodes and the policies of administrators rely.
-pub const PURGED: &str = "history";
+/// Subresource with the permissions for the history. The permission to read an object does not cover its earlier versions. That to
+/// delete it cannot authorize a purge, which passes no admission: the limits of nodes and the policies of administrators rely on that.
+///
+/// A read is first authorized and audited as one of the object, so that an audit policy for `secrets` covers their old values.
+pub const HISTORY: &str = "history";
 
 /// A view of objects: see `views/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +67,7 @@ fn parse_history<'p>(method: &str, segments: &[&'p str]) -> Option<(View, &'p st
         _ => return None,
     };
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
-    let subresource = if view == View::Purge { PURGED } else { "" };
+    let subresource = if view == View::Purge { HISTORY } else { "" };
     Some((view, namespace, [group, resource, name, subresource]))
 }
 

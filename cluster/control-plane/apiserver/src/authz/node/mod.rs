@@ -91,7 +91,7 @@ fn opinion(node: &str, attributes: &Attributes<'_>) -> Opinion {
         return Opinion::Rules;
     };
     match (*group, *resource) {
-        _ if *subresource == crate::request::PURGED => no_opinion(""),
+        _ if *subresource == crate::request::HISTORY => no_opinion(""),
         ("", "secrets") => read(Kind::Secret, attributes),
         ("", "configmaps") => read(Kind::ConfigMap, attributes),
         ("", "persistentvolumeclaims") if *subresource == "status" => update_status(attributes),

@@ -40,9 +40,9 @@ pub(crate) async fn serve(
     permitted: AuthorizedRequest,
     api: ApiService,
 ) -> Result<Reply, Status> {
-    let has_other_objects = !matches!(view, View::Logs | View::Usage | View::History | View::Data);
-    // The requests for other objects would have all permissions of the impersonated user.
-    if has_other_objects && permitted.request.stage_results.impersonation_constraint.get().is_some() {
+    let needs_other_permissions = !matches!(view, View::Logs | View::Usage | View::Data);
+    // The later checks would find all permissions of the impersonated user.
+    if needs_other_permissions && permitted.request.stage_results.impersonation_constraint.get().is_some() {
         let message = "this path is not available with constrained impersonation";
         return Err(Status::failure(403, "Forbidden", message));
     }

@@ -77,7 +77,7 @@ async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old
     let admin = cluster.admin();
     let jane = cluster.user("jane", &[]);
     let secrets = "/api/v1/namespaces/shop/secrets";
-    create_namespace_for_jane(&admin, "shop", &["configmaps", "namespaces", "nodes"]).await;
+    create_namespace_for_jane(&admin, "shop", &["configmaps", "namespaces", "nodes", "*/history"]).await;
     admin.post(secrets, &secret("old", "of the first tenant", "a")).await.expect(201);
     admin.post(secrets, &secret("gone", "x", "a")).await.expect(201);
     admin.delete(&format!("{secrets}/gone")).await.expect(200);
@@ -87,7 +87,6 @@ async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old
     {
         jane.get(&format!("{VIEWS}/shop/{path}")).await.expect(code);
     }
-    jane.delete(&format!("{VIEWS}/shop/secrets/old/history")).await.expect(403);
     assert_eq!(jane.get(&format!("{VIEWS}/shop/deleted")).await.expect(200)["items"], json!([]));
 
     admin.delete("/api/v1/namespaces/shop").await.expect(200);
@@ -107,12 +106,52 @@ async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn of_the_default_roles_only_admin_sees_removed_values() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    for name in ["replaced", "gone"] {
+        let map = json!({"metadata": {"name": name}, "data": {"password": "pasted"}});
+        admin.post(MAPS, &map).await.expect(201);
+    }
+    admin.merge(&format!("{MAPS}/replaced"), &json!({"data": {"password": "none"}})).await.expect(200);
+    admin.delete(&format!("{MAPS}/gone")).await.expect(200);
+    let revision = entries(&admin, "default/configmaps/gone").await[0]["revision"].clone();
+    let maps = format!("{VIEWS}/default/configmaps");
+    for (role, code) in [("view", 403), ("edit", 403), ("admin", 200)] {
+        let binding = json!({"metadata": {"name": role}, "subjects": [{"kind": "User", "name": role}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role}});
+        let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+        admin.post(bindings, &binding).await.expect(201);
+        let user = cluster.user(role, &["system:authenticated"]);
+        user.until_code(&format!("{MAPS}/replaced"), 200).await;
+        for answer in [
+            user.get(&format!("{maps}/replaced/history")).await,
+            user.get(&format!("{maps}/gone/history")).await,
+            user.get(&format!("{maps}/gone/deletion?revision={revision}")).await,
+            user.post(&format!("{maps}/replaced/undo"), &json!({"dryRun": true})).await,
+        ] {
+            let body = answer.expect(code).to_string();
+            assert!(
+                body.contains(if code == 200 { "pasted" } else { "configmaps/history" }),
+                "{role}: {body}"
+            );
+        }
+        let deleted = user.get(&format!("{VIEWS}/default/deleted")).await.expect(200);
+        assert_eq!(deleted.to_string().contains("gone"), code == 200, "{role}: {deleted}");
+        assert_eq!(deleted["withheld"], u64::from(code != 200));
+        user.delete(&format!("{VIEWS}/default/persistentvolumeclaims/db/history")).await.expect(403);
+        user.delete(&format!("{maps}/replaced/history")).await.expect(code);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_purge_needs_a_permission_of_its_own() {
     let cluster = Cluster::start().await;
     let (admin, jane) = (cluster.admin(), cluster.user("jane", &[]));
     create_namespace_for_jane(&admin, "shop", &["secrets", "namespaces/history", "configmaps/history"]).await;
     admin.post("/api/v1/namespaces/shop/secrets", &secret("db", "x", "a")).await.expect(201);
-    jane.until_code(&format!("{VIEWS}/shop/secrets/db/history"), 200).await;
+    jane.until_code("/api/v1/namespaces/shop/secrets/db", 200).await;
     let refusal = jane.delete(&format!("{VIEWS}/shop/secrets/db/history")).await.expect(403);
     assert!(
         refusal["message"].as_str().unwrap().contains(r#"cannot delete resource "secrets/history""#),

@@ -109,8 +109,10 @@ async fn impersonation_can_be_limited_to_some_requests() {
     );
     get(pods, "eve").await.expect(403);
     let why = "/trireme/v1/namespaces/default/pods/missing/why";
-    let refused = get(why, "bob").await.expect(403);
-    assert_eq!(refused["message"], "this path is not available with constrained impersonation");
+    for path in [why, "/trireme/v1/namespaces/default/pods/missing/history"] {
+        let refused = get(path, "bob").await.expect(403);
+        assert_eq!(refused["message"], "this path is not available with constrained impersonation");
+    }
     for (name, code) in [("bob", 404), ("eve", 403)] {
         admin.request(http::Method::GET, why, &[("impersonate-user", name)], "").await.expect(code);
     }

@@ -48,8 +48,10 @@ pub async fn run() {
     let copy = path(name);
     std::fs::copy(host.data_dir().join("backups").join(name), &copy).expect("a copy");
     drop(server);
-    std::fs::remove_dir_all(host.data_dir()).expect("deleted");
-    host.snapshot_ok(&["restore", &copy, "--data-dir", &data_dir]);
+    let old = dir.path().join("server.old");
+    std::fs::rename(host.data_dir(), &old).expect("moved");
+    check_copy_without_key(&host, &copy, &old);
+    host.snapshot_ok(&["restore", &path(&format!("server.old/backups/{name}")), "--data-dir", &data_dir]);
 
     // An S3 service, which gets only encrypted backups.
     let public_key = host.snapshot_ok(&["create-key", &key_file]);
@@ -84,6 +86,29 @@ pub async fn run() {
     drop(server);
 
     check_damaged_backup(&host, dir.path(), &content, &key_file);
+}
+
+/// Checks that a copy of a default backup gives away no key, and what restores it. `old` is the data directory that had it.
+fn check_copy_without_key(host: &Host, copy: &str, old: &Path) {
+    let content = String::from_utf8_lossy(&std::fs::read(copy).expect("the copy")).into_owned();
+    let path = |name: &str| old.join(name).display().to_string();
+    let read = |name: &str| std::fs::read_to_string(path(name)).expect("a file");
+    for name in ["pki/ca.key", "pki/peer-ca.key", "backup.key"] {
+        assert!(!content.contains(read(name).lines().nth(1).expect("a key")), "the backup has {name}");
+    }
+    assert!(!content.contains("PRIVATE KEY"));
+    for arguments in [&["verify", copy][..], &["restore", copy, "--data-dir", &path("refused")]] {
+        let refused = host.snapshot(arguments);
+        let names_the_key = String::from_utf8_lossy(&refused.stderr).contains("backup.key");
+        assert!(!refused.status.success() && names_the_key, "{refused:?}");
+    }
+    host.snapshot_ok(&["create-key", &path("other.key")]);
+    std::fs::write(path("both.key"), read("other.key") + &read("backup.key")).expect("written");
+    assert!(!host.snapshot(&["verify", copy, "--key-file", &path("other.key")]).status.success());
+    host.snapshot_ok(&["restore", copy, "--data-dir", &path("by-key"), "--key-file", &path("both.key")]);
+    assert_eq!(read("by-key/pki/ca.key"), read("pki/ca.key"));
+    host.snapshot_ok(&["restore", copy, "--data-dir", &path("by-pki"), "--pki", &path("pki")]);
+    host.snapshot_ok(&["restore", copy, "--data-dir", &path("bare"), "--new-keys"]);
 }
 
 /// Checks that a damaged file is refused, and leaves nothing behind.

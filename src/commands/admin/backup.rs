@@ -83,6 +83,7 @@ async fn request_cluster(client: client::kube::Client, id: &str) -> Result<()> {
         (None, None) => bail!("the cluster reported no backup"),
         (None, Some(backup)) => {
             println!("Saved {} in {} ({}).", backup.name, backup.location, size(backup.bytes));
+            backup.key_advice().inspect(|advice| eprintln!("{advice}"));
             Ok(())
         }
     }

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::AsyncReadExt;
 use store::files::offline::{self, SnapshotSummary};
@@ -13,6 +13,9 @@ use super::connect::Target;
 use super::new_cluster::{Keys, NewCluster, now_ms};
 use terminal::output::OutputFormat;
 use terminal::requests::{api_error, request};
+
+const WITHOUT_KEY_FILE: &str = "If that file is lost, set --pki to a server's directory `pki`. If that is lost, too, \
+    --new-keys restores all objects but Secrets";
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
@@ -92,7 +95,10 @@ pub fn run(action: &Action) -> Result<()> {
 async fn verify(backup: &str, key_file: Option<&PathBuf>) -> Result<()> {
     let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
+    let unsealed = reader.require_unsealed();
     let summary = ::backup::offline::read_snapshot(reader, backup, offline::verify).await?;
+    unsealed
+        .with_context(|| format!("the objects in {backup} are intact, but a restore would lack the keys"))?;
     println!("{backup} is valid.");
     print_summary(&summary);
     println!("  keys      {}", if ca.is_some() { "included" } else { "not included" });
@@ -174,10 +180,14 @@ fn print_summary(summary: &SnapshotSummary) {
 async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys: &Keys) -> Result<()> {
     let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
+    let lacks_keys = ca.is_none() || reader.require_unsealed().is_err();
     let encryption_config =
         reader.header.as_ref().and_then(|header| header.encryption_provider_config.clone());
     let new = match &reader.header {
-        Some(header) if keys.is_default() => NewCluster::with_keys(data_dir, &header.pki)?,
+        Some(header) if keys.is_default() => {
+            reader.require_unsealed().map_err(|error| anyhow!("{error}. {WITHOUT_KEY_FILE}"))?;
+            NewCluster::with_keys(data_dir, &header.pki)?
+        }
         _ => NewCluster::prepare(data_dir, keys)?,
     };
     let store = new.store();
@@ -189,7 +199,7 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
     println!("Restored to {}.", data_dir.display());
     print_summary(&summary);
     print_ca(ca.as_deref().filter(|_| keys.is_default()));
-    if ca.is_none() {
+    if lacks_keys {
         println!(
             "\nDecrypting Secrets requires the encryption keys of the old cluster (encryption-keys.json in its directory \
              pki, or its KMS plugin)."

@@ -60,7 +60,10 @@ pub fn remove_server(dir: &Path, purge: bool) -> Result<Vec<PathBuf>> {
     let recovered = entries(dir)?
         .into_iter()
         .filter(|path| STORE_COPIES.iter().any(|prefix| name(path).starts_with(prefix)));
-    remove(dir, recovered.chain(SERVER.map(|name| dir.join(name))), purge)
+    let left = remove(dir, recovered.chain(SERVER.map(|name| dir.join(name))), purge)?;
+    // The key stays as long as there may be backups that need it.
+    let key = dir.join(backup::cluster_key::KEY_FILE_NAME);
+    if purge || left == [key.clone()] { remove(dir, std::iter::once(key), false) } else { Ok(left) }
 }
 
 /// Removes an agent's data and the logs of its pods. Returns the entries that are left.
@@ -140,7 +143,7 @@ mod tests {
     fn data_of_users_needs_a_purge_and_unknown_files_always_stay() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path();
-        for file in ["store/log", "pki/ca.key", "backups/b", "store.bak/p"] {
+        for file in ["store/log", "pki/ca.key", "backups/b", "backup.key", "store.bak/p"] {
             std::fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
             std::fs::write(dir.join(file), "x").unwrap();
         }
@@ -149,7 +152,7 @@ mod tests {
             left.sort();
             left
         };
-        assert_eq!(left(false), [dir.join("backups"), dir.join("store.bak")]);
+        assert_eq!(left(false), [dir.join("backup.key"), dir.join("backups"), dir.join("store.bak")]);
         assert_eq!(left(true), [dir.join("store.bak")]);
     }
 

@@ -20,7 +20,8 @@ fn describe(record: &Record) -> Vec<String> {
         let time = failure.at.strftime("%F %H:%M UTC");
         format!("Backup failed: {time}, on {}: {}", failure.server, failure.reason)
     });
-    success.into_iter().chain(failure).collect()
+    let advice = record.last_success.as_ref().and_then(|backup| backup.key_advice());
+    success.into_iter().chain(advice).chain(failure).collect()
 }
 
 #[cfg(test)]

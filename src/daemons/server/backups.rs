@@ -37,6 +37,8 @@ impl Backups {
             retention: retention.unwrap_or(DEFAULT_RETENTION),
             target,
             public_key,
+            key_file: std::path::absolute(settings.data_dir.join(backup::cluster_key::KEY_FILE_NAME))?,
+            seed: pki.encryption_seed(),
             pki: settings.data_dir.join("pki"),
             encryption_provider_config: settings.encryption_provider_config.clone(),
             registry: registry.clone(),

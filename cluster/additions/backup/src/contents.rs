@@ -6,15 +6,21 @@
 //! TRSNAP...                                 see `cluster/control-plane/store/src/files/snapshot/format.rs`
 //! ```
 //!
-//! The snapshot has checksums of its own, and a mark at its end.
+//! The snapshot has checksums of its own, and a mark at its end. Unless the whole file is encrypted, `pki` has only the
+//! certificates, and `sealedKeys` the rest, in the format of age and in Base64. Releases up to 0.5 wrote all keys to `pki`.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
+
+use crate::encryption::{DecryptError, Encryptor, PrivateKey, PublicKey, decrypt};
 
 /// First bytes of a backup that is not encrypted.
 pub const MAGIC: &[u8] = b"trireme-backup ";
@@ -34,6 +40,9 @@ pub struct Header {
     /// File of `--encryption-provider-config`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_provider_config: Option<String>,
+    /// The two fields above, encrypted. While it is set, they have no keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_keys: Option<String>,
 }
 
 /// Reads the files of a directory `pki`, except hidden ones, for example of an editor.
@@ -72,6 +81,26 @@ pub enum HeaderError {
 }
 
 impl Header {
+    /// Encrypts the keys. The certificates stay readable: they identify the cluster.
+    pub(crate) fn seal(&mut self, key: &PublicKey) -> io::Result<()> {
+        let plain = serde_json::to_vec(&(&self.pki, self.encryption_provider_config.take()))?;
+        let mut encryptor = Encryptor::new(key)?;
+        self.sealed_keys = Some(BASE64.encode([encryptor.push(&plain), encryptor.finish()].concat()));
+        self.pki.retain(|name, text| name.ends_with(".crt") && !text.contains("PRIVATE KEY"));
+        Ok(())
+    }
+
+    /// Decrypts the keys, if they are sealed. Errors contain a [`DecryptError`].
+    pub(crate) async fn unseal(&mut self, keys: &[PrivateKey]) -> io::Result<()> {
+        let Some(sealed) = &self.sealed_keys else { return Ok(()) };
+        let sealed = BASE64.decode(sealed).map_err(|_| io::Error::other(DecryptError::Damaged))?;
+        let content = decrypt(futures::stream::iter([Ok(sealed.into())]).boxed(), keys).await?;
+        let plain = content.map_ok(Vec::from).try_concat().await?;
+        (self.pki, self.encryption_provider_config) = serde_json::from_slice(&plain)?;
+        self.sealed_keys = None;
+        Ok(())
+    }
+
     /// Returns the lines before the snapshot.
     ///
     /// # Errors
@@ -118,6 +147,7 @@ mod tests {
             server: "server-1".to_owned(),
             pki: BTreeMap::from([("ca.key".to_owned(), "-----BEGIN\nx\n".to_owned())]),
             encryption_provider_config: None,
+            sealed_keys: None,
         };
         let text = header.encode().unwrap();
         let whole = [text.as_slice(), b"TRSNAP\n\n"].concat();

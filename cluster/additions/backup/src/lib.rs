@@ -7,19 +7,20 @@
 //! - The server that leads the store makes the backups. The others know the result from the record in the API.
 //! - A backup appears under its name after it was written to the disk or the bucket, read back and compared. Only then
 //!   are expired ones deleted.
-//! - Without a public key, keys are written only to the data directory of the server, which has them already. The caller
-//!   ensures this with [`requires_key`].
+//! - No backup has the cluster's keys in plain text. Without a public key, they are sealed with a key in the data directory.
+//!   The other objects are readable then, so the caller ensures with [`requires_key`] that such backups stay in that directory.
 //! - A problem with backups never affects the server: disk space for the store stays free, and memory use does not
 //!   depend on the size of the store.
 //!
 //! # Files, in layers: each imports only those above it
-//! - `schedule.rs`: when a backup is due; `name.rs`: file names and retention; `contents.rs`: format
-//! - `encryption.rs`: encryption for a public key
+//! - `schedule.rs`: when a backup is due; `name.rs`: file names and retention
 //! - `storage/`: directories and S3
+//! - `encryption/`: encryption for a public key; `cluster_key.rs`: the key that is used without one; `contents.rs`: format
 //! - `reader.rs`, `writer.rs`: streams from and to a target
 //! - `record.rs`: the public record and requests; `metrics.rs`
 //! - `runner.rs`: makes the backups
 
+pub mod cluster_key;
 mod contents;
 mod encryption;
 mod metrics;
@@ -40,16 +41,63 @@ pub use runner::{Options, cluster_namespace, run};
 pub use schedule::{Facts, InvalidSchedule, Schedule, next_backup};
 pub use storage::{Content, InvalidTarget, Storage, StorageError, StoredFile, Target, Upload};
 
+use std::path::{Component, Path, PathBuf};
+
 /// Returns true if backups in `target` must be encrypted: those outside of the server's data directory.
 #[must_use]
-pub fn requires_key(target: &Target, data_dir: &std::path::Path) -> bool {
+pub fn requires_key(target: &Target, data_dir: &Path) -> bool {
     match target {
-        Target::Directory(path) => {
-            let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-            // The data directory itself can contain `..`, for example `--data-dir ../server`.
-            let relative = path.strip_prefix(&data_dir);
-            !relative.is_ok_and(|path| path.components().all(|part| part.as_os_str() != ".."))
-        }
+        Target::Directory(path) => !resolve(path, 0).starts_with(resolve(data_dir, 0)),
         Target::S3(_) => true,
+    }
+}
+
+/// Resolves `..` and symbolic links, also where the path or the target of a link does not exist yet.
+fn resolve(path: &Path, depth: usize) -> PathBuf {
+    /// As in Linux, where a longer chain is an error.
+    const MAX_LINKS: usize = 40;
+    let mut resolved = PathBuf::new();
+    for part in std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components() {
+        if part == Component::ParentDir {
+            resolved.pop();
+            continue;
+        }
+        resolved = match std::fs::read_link(resolved.join(part)) {
+            Ok(link) if depth < MAX_LINKS => resolve(&resolved.join(link), depth + 1),
+            _ => resolved.join(part),
+        };
+    }
+    resolved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_decide_whether_a_target_is_in_the_data_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        ["data", "nas"].iter().for_each(|dir| std::fs::create_dir(path(dir)).unwrap());
+        for (link, target) in
+            [("data/out", "../nas"), ("data/unmounted", "../gone/b"), ("data/in", "new"), ("alias", "data")]
+        {
+            std::os::unix::fs::symlink(target, path(link)).unwrap();
+        }
+        for (target, is_outside) in [
+            ("data/backups", false),
+            ("data/in/a", false),
+            ("alias/backups", false),
+            ("data/out", true),
+            ("data/out/a", true),
+            ("data/out/../b", true),
+            ("data/unmounted", true),
+            ("data/new/../../nas", true),
+        ] {
+            for data_dir in ["data", "alias", "nas/../data"] {
+                let found = requires_key(&Target::Directory(path(target)), &path(data_dir));
+                assert_eq!(found, is_outside, "{target} in {data_dir}");
+            }
+        }
     }
 }

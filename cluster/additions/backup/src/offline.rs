@@ -12,25 +12,33 @@ use host::private_files;
 use registry::encryption::{KEY_FILE, Vault, VaultConfig};
 use store::OpenError;
 
+use crate::cluster_key::KEY_FILE_NAME;
 use crate::{PrivateKey, Reader, Target};
 
-/// Opens a backup or snapshot: a path, or an S3 URL.
+/// Opens a backup or snapshot: a path, or an S3 URL. Without `key_file`, it uses that of the data directory in which the backup is.
 pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
-    let key = match key_file {
-        Some(path) => {
-            let text = std::fs::read(path)
-                .and_then(base::config_file::decode)
-                .with_context(|| format!("read {}", path.display()))?;
-            Some(PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())?)
-        }
-        None => None,
-    };
+    let keys = key_file.map(|path| read_key_file(path)).transpose()?.unwrap_or_default();
     let (target, name) = Target::of_file(backup)?;
     let content = target.open()?.read(&name).await?;
-    Reader::open(content, key).await.with_context(|| backup.to_owned())
+    let mut reader = Reader::open(content, &keys).await.with_context(|| backup.to_owned())?;
+    if let (Some(header), Target::Directory(dir)) = (&mut reader.header, &target) {
+        // These files may be of other clusters. If none fits, the keys stay sealed, and a command that needs them fails.
+        let dir = dir.canonicalize().with_context(|| backup.to_owned())?;
+        let files = dir.ancestors().filter_map(|dir| read_key_file(&dir.join(KEY_FILE_NAME)).ok());
+        drop(header.unseal(&Vec::from_iter(files.flatten())).await);
+    }
+    Ok(reader)
 }
 
-/// Returns the encryption keys of a backup. A snapshot has none, so its encrypted objects cannot be read.
+/// Returns all private keys in a file.
+pub fn read_key_file(path: &Path) -> Result<Vec<PrivateKey>> {
+    let text = std::fs::read(path)
+        .and_then(base::config_file::decode)
+        .with_context(|| format!("read {}", path.display()))?;
+    PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())
+}
+
+/// Returns the encryption keys of a backup. A snapshot or a sealed backup has none, so its encrypted objects cannot be read.
 pub fn vault_of(reader: &Reader) -> Result<Arc<Vault>> {
     match &reader.header {
         Some(header) => open_vault(&header.pki, header.encryption_provider_config.as_ref()),

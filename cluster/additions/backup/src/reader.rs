@@ -30,6 +30,11 @@ pub enum ReadError {
         "the file is not encrypted, although --key-file is set. If you expect that and trust the file, omit --key-file"
     )]
     NotEncrypted,
+    /// The keys of the cluster are needed, and are still encrypted.
+    #[error(
+        "the cluster's keys in the backup are encrypted: set --key-file to the file backup.key from the data directory of any of its servers"
+    )]
+    Sealed,
     /// Decryption failed.
     #[error(transparent)]
     Decrypt(DecryptError),
@@ -54,38 +59,54 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Reads the beginning of a backup.
+    /// Reads the beginning of a backup. Without `keys`, the cluster's keys in its header stay sealed.
     ///
     /// # Errors
-    /// It is damaged, or not encrypted for `key`.
-    pub async fn open(content: Content, key: Option<PrivateKey>) -> Result<Reader, ReadError> {
+    /// It is damaged, or not encrypted for one of `keys`.
+    pub async fn open(content: Content, keys: &[PrivateKey]) -> Result<Reader, ReadError> {
         let mut reader = Reader { content: content.fuse().boxed(), ready: Vec::new(), header: None };
         while reader.ready.len() < MAGIC_BYTES && reader.read_more().await? {}
-        let is_plain = [SNAPSHOT_MAGIC, contents::MAGIC].iter().any(|magic| reader.ready.starts_with(magic));
-        if is_plain && key.is_some() {
-            return Err(ReadError::NotEncrypted);
-        }
-        if reader.ready.starts_with(encryption::MAGIC.as_bytes()) {
+        let is_encrypted = reader.ready.starts_with(encryption::MAGIC.as_bytes());
+        if is_encrypted {
+            if keys.is_empty() {
+                return Err(ReadError::KeyRequired);
+            }
             let start = futures::stream::iter([Ok(std::mem::take(&mut reader.ready).into())]);
-            let key = key.ok_or(ReadError::KeyRequired)?;
-            reader.content = encryption::decrypt(start.chain(reader.content).boxed(), &key).await?;
+            reader.content = encryption::decrypt(start.chain(reader.content).boxed(), keys).await?;
             while reader.ready.len() < MAGIC_BYTES && reader.read_more().await? {}
         }
-        if reader.ready.starts_with(SNAPSHOT_MAGIC) {
-            return Ok(reader);
+        reader.read_header().await?;
+        if !keys.is_empty() && !is_encrypted {
+            let sealed = reader.header.as_mut().filter(|header| header.sealed_keys.is_some());
+            sealed.ok_or(ReadError::NotEncrypted)?.unseal(keys).await?;
         }
-        if !reader.ready.starts_with(contents::MAGIC) {
+        Ok(reader)
+    }
+
+    async fn read_header(&mut self) -> Result<(), ReadError> {
+        if self.ready.starts_with(SNAPSHOT_MAGIC) {
+            return Ok(());
+        }
+        if !self.ready.starts_with(contents::MAGIC) {
             return Err(ReadError::Format);
         }
         loop {
-            if let Some((header, length)) = Header::decode(&reader.ready)? {
-                reader.header = Some(header);
-                reader.ready.drain(..length);
-                return Ok(reader);
+            if let Some((header, length)) = Header::decode(&self.ready)? {
+                self.header = Some(header);
+                self.ready.drain(..length);
+                return Ok(());
             }
-            if !reader.read_more().await? {
+            if !self.read_more().await? {
                 return Err(HeaderError::Damaged.into());
             }
+        }
+    }
+
+    /// Fails if the backup has the cluster's keys, but they are still encrypted.
+    pub fn require_unsealed(&self) -> Result<(), ReadError> {
+        match &self.header {
+            Some(Header { sealed_keys: Some(_), .. }) => Err(ReadError::Sealed),
+            _ => Ok(()),
         }
     }
 

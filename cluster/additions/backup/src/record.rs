@@ -46,6 +46,19 @@ pub struct Success {
     pub location: String,
     pub bytes: u64,
     pub duration_ms: u64,
+    /// The server's file that decrypts the cluster's keys in the backup, unless it was encrypted for a public key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<String>,
+}
+
+impl Success {
+    /// Returns a sentence about the file that users have to keep.
+    pub fn key_advice(&self) -> Option<String> {
+        let file = self.key_file.as_ref()?;
+        Some(format!(
+            "A copy of a backup needs the key {file}, which is the same on all servers: keep it in a safe place."
+        ))
+    }
 }
 
 /// The last failed backup.
@@ -223,6 +236,7 @@ mod tests {
             location: String::new(),
             bytes: 1,
             duration_ms: 1,
+            key_file: None,
         };
         let failure = Failure { at: at(5), server: "s".into(), reason: "full".into() };
         for (last_success, expected) in [(None, true), (Some(4), true), (Some(6), false)] {
@@ -249,6 +263,7 @@ mod tests {
                 location: String::new(),
                 bytes: 1,
                 duration_ms: 1,
+                key_file: None,
             });
             assert!(record.current_failure().is_none());
             record.set_failure(Failure {

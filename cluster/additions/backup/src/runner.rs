@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster_key;
 use crate::contents::{Header, read_keys};
 use crate::encryption::PublicKey;
 use crate::metrics::Metrics;
@@ -27,7 +28,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(600);
 const API_RETRY: Duration = Duration::from_secs(5);
 
 /// Settings of the backups of one server.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Options {
     /// Name of this server.
     pub server: String,
@@ -37,6 +38,9 @@ pub struct Options {
     pub target: Target,
     /// Encrypts the backups.
     pub public_key: Option<PublicKey>,
+    /// File for the key that is used without a public key, and the secret of the cluster from which that is derived.
+    pub key_file: PathBuf,
+    pub seed: [u8; 32],
     /// Directory with the cluster's keys.
     pub pki: PathBuf,
     pub encryption_provider_config: Option<PathBuf>,
@@ -50,6 +54,8 @@ enum BackupError {
     Store(#[from] store::ReadError),
     #[error("cannot read the keys: {0}")]
     Keys(std::io::Error),
+    #[error("cannot encrypt the keys: {0}")]
+    Seal(std::io::Error),
     #[error(transparent)]
     Write(#[from] WriteError),
     #[error(transparent)]
@@ -120,6 +126,10 @@ impl Runner {
         let cache = Cache::builder(maps).named(record::CONFIG_MAP).start();
         cache.synced().await;
         let cluster = cluster_namespace(&self.client).await;
+        // Each server has the file from its start, so that it can be copied before the first backup.
+        if let Err(error) = self.sealing_key().await {
+            tracing::warn!(%error, "cannot store the key of backups");
+        }
         let mut changes = cache.changes();
         let mut leadership = self.store.leadership();
         let mut leading_since: Option<Timestamp> = None;
@@ -222,7 +232,10 @@ impl Runner {
         let storage = target.open()?;
         let snapshot = self.store.snapshot().await?;
         // After the snapshot was taken: servers store a new key before objects are encrypted with it.
-        let header = self.header(at)?;
+        let mut header = self.header(at)?;
+        if let Some(key) = self.sealing_key().await.map_err(BackupError::Seal)? {
+            header.seal(&key).map_err(BackupError::Seal)?;
+        }
         let expected_bytes = record.last_success.as_ref().map_or(0, |success| success.bytes);
         let state_bytes = self.store.status().bytes;
         let upload = storage.create(&name, expected_bytes, state_bytes).await?;
@@ -232,9 +245,20 @@ impl Runner {
             Target::Directory(path) => format!("{server}:{}", path.display()),
             Target::S3(_) => target.to_string(),
         };
-        let success = Success { at, name, location, bytes, duration_ms };
+        let key_file = header.sealed_keys.map(|_| self.options.key_file.display().to_string());
+        let success = Success { at, name, location, bytes, duration_ms, key_file };
         let (stored, deleted) = self.delete_expired(&storage, cluster_uid, &success).await;
         Ok(Finished { success, stored, deleted })
+    }
+
+    /// Returns the key for the cluster's keys; `None` if the whole backup is encrypted.
+    async fn sealing_key(&self) -> std::io::Result<Option<PublicKey>> {
+        match &self.options {
+            Options { public_key: Some(_), .. } => Ok(None),
+            Options { seed, key_file, .. } => {
+                cluster_key::ensure(&self.client, seed, key_file).await.map(Some)
+            }
+        }
     }
 
     fn header(&self, created_at: Timestamp) -> Result<Header, BackupError> {
@@ -245,6 +269,7 @@ impl Runner {
             server: server.clone(),
             pki: read_keys(pki).map_err(BackupError::Keys)?,
             encryption_provider_config: config.map_err(BackupError::Keys)?,
+            sealed_keys: None,
         })
     }
 

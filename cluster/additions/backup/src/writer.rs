@@ -84,7 +84,7 @@ mod tests {
         storage: &Storage,
         key: Option<PrivateKey>,
     ) -> Result<(Option<Header>, Vec<u8>), ReadError> {
-        let mut reader = Reader::open(storage.read(NAME).await.unwrap(), key).await?;
+        let mut reader = Reader::open(storage.read(NAME).await.unwrap(), key.as_slice()).await?;
         let mut snapshot = Vec::new();
         while let Some(bytes) = reader.next().await? {
             snapshot.extend(bytes);
@@ -101,6 +101,7 @@ mod tests {
             server: "s".to_owned(),
             pki: BTreeMap::from([("ca.key".to_owned(), "planted-key".to_owned())]),
             encryption_provider_config: None,
+            sealed_keys: None,
         };
         let snapshot: Vec<u8> =
             b"TRSNAP\0".iter().copied().chain((0..300_000).map(|i| (i % 251) as u8)).collect();
@@ -124,7 +125,7 @@ mod tests {
         assert!(matches!(read(&storage, None).await, Err(ReadError::KeyRequired)));
         assert!(read(&storage, Some(PrivateKey::generate())).await.is_err());
         std::fs::write(&path, &stored[..stored.len() - 1000]).unwrap();
-        assert!(read(&storage, PrivateKey::from_file_text(&text).ok()).await.is_err());
+        assert!(read(&storage, PrivateKey::from_file_text(&text).unwrap().pop()).await.is_err());
         // A stream that fails leaves no file.
         std::fs::remove_file(&path).unwrap();
         let failing = stream::iter([Ok(Bytes::from_static(b"TRSNAP\0")), Err(io::Error::other("stopped"))]);

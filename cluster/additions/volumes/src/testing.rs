@@ -53,6 +53,8 @@ pub fn site(
         retention: 1,
         target: Target::Directory(target.to_owned()),
         public_key: None,
+        key_file: target.join("key"),
+        seed: [1; 32],
         pki: target.to_owned(),
         encryption_provider_config: None,
         registry: prometheus::Registry::new(),

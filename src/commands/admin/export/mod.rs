@@ -80,7 +80,9 @@ async fn read(options: &Options) -> Result<(View, BTreeMap<String, String>)> {
     let reader = ::backup::offline::open(&source, options.key_file.as_ref()).await?;
     let keys = match (&options.pki, &reader.header) {
         (Some(dir), _) => ::backup::read_keys(dir)?,
-        (None, Some(header)) => header.pki.clone(),
+        (None, Some(header)) => {
+            reader.require_unsealed().map(|()| header.pki.clone()).context(source.clone())?
+        }
         (None, None) => {
             bail!("{source} is a snapshot without keys: set --pki to the directory `pki` of a server")
         }

@@ -27,7 +27,7 @@ pub struct BackupOptions {
     #[arg(long, value_name = "TARGET")]
     backup_target: Option<String>,
     /// Public key that backups are encrypted with, required outside of the data directory. `trireme admin snapshot
-    /// create-key` creates it [default: not encrypted].
+    /// create-key` creates it [default: only the cluster's keys are encrypted, with backup.key in the data directory].
     #[arg(long, value_name = "KEY")]
     backup_public_key: Option<String>,
     /// Backups of each volume to keep, by the rules last, hourly, daily, weekly and monthly. It is stored in the target
@@ -68,8 +68,8 @@ impl BackupOptions {
         let public_key = key.map(|key| key.parse()).transpose().context("--backup-public-key")?;
         if public_key.is_none() && backup::requires_key(&target, data_dir) {
             bail!(
-                "--backup-target {target} requires --backup-public-key: backups contain the cluster's private keys, and must \
-                 be encrypted outside of the data directory. `trireme admin snapshot create-key FILE` creates a key"
+                "--backup-target {target} requires --backup-public-key: it is outside of the data directory, or a link \
+                 that leaves it, and backups must be encrypted there. `trireme admin snapshot create-key FILE` creates a key"
             );
         }
         let rules = self.volume_backup_retention.as_ref().or(file.volume_backup_retention.as_ref());

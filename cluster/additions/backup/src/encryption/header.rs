@@ -33,11 +33,12 @@ pub fn write(file_key: &FileKey, recipient: &PublicKey) -> Option<String> {
 }
 
 /// Returns the file key. Stanzas of other types and for other keys are skipped.
-pub fn read(header: &[u8], key: &PrivateKey) -> Result<FileKey, DecryptError> {
+pub fn read(header: &[u8], keys: &[PrivateKey]) -> Result<FileKey, DecryptError> {
     let header = str::from_utf8(header).ok().filter(|text| text.starts_with(MAGIC));
     let (signed, mac) = header.and_then(|text| text.rsplit_once(' ')).ok_or(DecryptError::Damaged)?;
     let mut stanzas = signed.split("\n-> ").skip(1);
-    let file_key = stanzas.find_map(|stanza| open_stanza(stanza, key)).ok_or(DecryptError::WrongKey)?;
+    let file_key = stanzas.find_map(|stanza| keys.iter().find_map(|key| open_stanza(stanza, key)));
+    let file_key = file_key.ok_or(DecryptError::WrongKey)?;
     let mac = BASE64.decode(mac.trim_end_matches('\n')).map_err(|_| DecryptError::Damaged)?;
     hmac::verify(&mac_key(&file_key), signed.as_bytes(), &mac).map_err(|_| DecryptError::Damaged)?;
     Ok(file_key)

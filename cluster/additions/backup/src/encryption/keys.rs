@@ -49,16 +49,21 @@ impl PrivateKey {
     /// Creates a random key.
     #[must_use]
     pub fn generate() -> PrivateKey {
-        PrivateKey(random::<32>().into())
+        PrivateKey::from_bytes(random())
     }
 
-    /// Reads the first key in the text of a key file, which may have comments.
+    /// Reads the keys in the text of a key file, which may have comments.
     ///
     /// # Errors
     /// There is none.
-    pub fn from_file_text(text: &str) -> Result<PrivateKey, InvalidKey> {
-        let bytes = text.lines().find_map(|line| decode(PRIVATE_PREFIX, line));
-        bytes.map(|bytes| PrivateKey(bytes.into())).ok_or(InvalidKey::Private)
+    pub fn from_file_text(text: &str) -> Result<Vec<PrivateKey>, InvalidKey> {
+        let keys = text.lines().filter_map(|line| decode(PRIVATE_PREFIX, line));
+        let keys = Vec::from_iter(keys.map(PrivateKey::from_bytes));
+        if keys.is_empty() { Err(InvalidKey::Private) } else { Ok(keys) }
+    }
+
+    pub(crate) fn from_bytes(bytes: [u8; 32]) -> PrivateKey {
+        PrivateKey(bytes.into())
     }
 
     /// Returns the text of the key file.

@@ -36,7 +36,7 @@ const HEADER_BYTES: u64 = 1 << 20;
 pub enum DecryptError {
     /// The file key is encrypted for other keys.
     #[error(
-        "the backup is encrypted for another key: set --key-file to the private key of its --backup-public-key"
+        "the backup is encrypted for another key: set --key-file to the private key of its --backup-public-key, or without one to the backup.key of its servers"
     )]
     WrongKey,
     /// A part was changed, or the end is missing.
@@ -110,9 +110,9 @@ impl Encryptor {
 }
 
 /// Returns the decrypted content. Errors, also those of the stream, are the storage's, or contain a [`DecryptError`].
-pub async fn decrypt(content: Content, key: &PrivateKey) -> io::Result<Content> {
+pub async fn decrypt(content: Content, keys: &[PrivateKey]) -> io::Result<Content> {
     let mut file = StreamReader::new(content.fuse());
-    let file_key = header::read(&read_header(&mut file).await?, key).map_err(io::Error::other)?;
+    let file_key = header::read(&read_header(&mut file).await?, keys).map_err(io::Error::other)?;
     let mut salt = Vec::new();
     (&mut file).take(16).read_to_end(&mut salt).await?;
     let chunks = Chunks::new(&file_key, &salt.try_into().map_err(|_| damaged())?);
@@ -171,7 +171,8 @@ mod tests {
     async fn open(file: &[u8], key: &PrivateKey) -> Result<Vec<u8>, DecryptError> {
         let parts: Vec<_> = file.chunks(4097).map(|part| Ok(part.to_vec().into())).collect();
         let read = async {
-            decrypt(futures::stream::iter(parts).boxed(), key).await?.map_ok(Vec::from).try_concat().await
+            let keys = [PrivateKey::generate(), key.clone()];
+            decrypt(futures::stream::iter(parts).boxed(), &keys).await?.map_ok(Vec::from).try_concat().await
         };
         read.await.map_err(|error: io::Error| error.downcast().unwrap())
     }
@@ -222,7 +223,10 @@ mod tests {
             "57486b726c4271410a494506fea6d0e1bcadb02c5aa4f1028a53def06c21af161b41b565674377427c7312ee5e7b6587",
             "b155572ea6c591",
         )).unwrap();
-        assert_eq!(open(&file, &PrivateKey::from_file_text(KEY).unwrap()).await.unwrap(), b"written by 0.4");
+        assert_eq!(
+            open(&file, &PrivateKey::from_file_text(KEY).unwrap()[0]).await.unwrap(),
+            b"written by 0.4"
+        );
     }
 
     #[test]
@@ -232,7 +236,8 @@ mod tests {
 
     #[test]
     fn keys_have_the_text_of_age() {
-        let key = PrivateKey::from_file_text(KEY).unwrap();
+        let file = PrivateKey::generate().to_file_text() + KEY;
+        let key = &PrivateKey::from_file_text(&file).unwrap()[1];
         assert!(key.to_file_text().lines().all(|line| KEY.contains(line)));
         assert_eq!(key.public().to_string().parse(), Ok(key.public()));
         assert_eq!("age1x".parse::<PublicKey>(), Err(InvalidKey::Public));
@@ -248,7 +253,10 @@ mod tests {
             "4978526e65465a375556304d6d54336c352b5059634c380a63eb7a6d4c3008f81f72741d24d8a005911063d60d6d4185",
             "e3df6983ef571deecb5ae1bf2a6a648d52e824c443e9",
         )).unwrap();
-        assert_eq!(open(&file, &PrivateKey::from_file_text(KEY).unwrap()).await.unwrap(), b"written by 0.2");
+        assert_eq!(
+            open(&file, &PrivateKey::from_file_text(KEY).unwrap()[0]).await.unwrap(),
+            b"written by 0.2"
+        );
     }
 
     #[tokio::test]

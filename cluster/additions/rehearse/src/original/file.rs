@@ -11,8 +11,7 @@ use registry::storage::View;
 
 use super::{Original, secrets};
 
-const UNREADABLE: &str =
-    "These objects cannot be decrypted or decoded, so the copy lacks them (see --encryption-provider-config)";
+const UNREADABLE: &str = "These objects cannot be decrypted or decoded, so the copy lacks them (see --key-file and --encryption-provider-config)";
 
 /// Files with the keys of the original.
 pub struct Keys<'a> {

@@ -14,6 +14,7 @@ pub(super) async fn read_namespace(
     namespace: &str,
 ) -> Result<Deleted> {
     let reader = backup::offline::open(path, key_file).await?;
+    reader.require_unsealed().with_context(|| path.to_owned())?;
     let vault = backup::offline::vault_of(&reader)?;
     let saved_at = reader.header.as_ref().map(|header| header.created_at);
     let view = View::from_snapshot(

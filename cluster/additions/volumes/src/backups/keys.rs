@@ -5,18 +5,16 @@
 
 use std::time::Duration;
 
+use backup::cluster_key::{ROOT_FIELD as FIELD, ROOT_SECRET as SECRET, derive, initial_root};
 use client::Api;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ObjectMeta, PostParams};
-use ring::hmac;
 use tokio::sync::watch;
 
 use crate::error::VolumeError;
 use api::well_known::SYSTEM_NAMESPACE;
 
-const SECRET: &str = "trireme-volume-backups";
-const FIELD: &str = "key";
 const RETRY: Duration = Duration::from_secs(5);
 
 pub(super) struct Keys {
@@ -26,13 +24,9 @@ pub(super) struct Keys {
     rotations: watch::Receiver<u64>,
 }
 
-fn derive(key: &[u8], purpose: &str) -> Vec<u8> {
-    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), purpose.as_bytes()).as_ref().to_vec()
-}
-
 impl Keys {
     pub fn new(client: kube::Client, seed: &[u8], rotations: watch::Receiver<u64>) -> Keys {
-        let initial = derive(seed, "trireme volume backups 1");
+        let initial = initial_root(seed).to_vec();
         Keys { secrets: Api::namespaced(client, SYSTEM_NAMESPACE), initial, rotations }
     }
 

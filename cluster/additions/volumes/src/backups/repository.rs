@@ -62,7 +62,7 @@ pub(super) async fn write_password(
 /// Returns the passwords of the repositories with backups in the directory of a cluster, by volume.
 pub async fn read_passwords(
     root: &Storage,
-    key: Option<&PrivateKey>,
+    keys: &[PrivateKey],
 ) -> Result<BTreeMap<String, Vec<u8>>, VolumeError> {
     let mut passwords = BTreeMap::new();
     for entry in root.below("catalog").walk().await? {
@@ -75,13 +75,13 @@ pub async fn read_passwords(
             repository.get(PLAIN_PASSWORD, None).await?
         } else {
             let encrypted = repository.read(ENCRYPTED_PASSWORD).await?;
-            decrypt(encrypted, key).await.ok_or_else(|| VolumeError::Password(volume.to_owned()))?
+            decrypt(encrypted, keys).await.ok_or_else(|| VolumeError::Password(volume.to_owned()))?
         };
         passwords.insert(volume.to_owned(), password);
     }
     Ok(passwords)
 }
 
-async fn decrypt(encrypted: Content, key: Option<&PrivateKey>) -> Option<Vec<u8>> {
-    Some(backup::decrypt(encrypted, key?).await.ok()?.try_collect::<Vec<_>>().await.ok()?.concat())
+async fn decrypt(encrypted: Content, keys: &[PrivateKey]) -> Option<Vec<u8>> {
+    Some(backup::decrypt(encrypted, keys).await.ok()?.try_collect::<Vec<_>>().await.ok()?.concat())
 }

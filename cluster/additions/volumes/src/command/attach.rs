@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail, ensure};
-use backup::{PrivateKey, Storage, Target};
+use anyhow::{Result, bail, ensure};
+use backup::{Storage, Target};
 use client::Api;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -46,14 +46,9 @@ pub(super) async fn run(client: &kube::Client, options: &AttachOptions) -> Resul
         [&cluster, &name].iter().all(|own| api::formats::names::subdomain(own).is_empty()),
         "invalid name {name:?} or cluster {cluster:?}"
     );
-    let key = options.key_file.as_ref().map(|path| -> Result<PrivateKey> {
-        let text = std::fs::read(path)
-            .and_then(base::config_file::decode)
-            .with_context(|| format!("read {}", path.display()))?;
-        PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())
-    });
-    let passwords =
-        read_passwords(&storage.below(&format!("volumes-{cluster}")), key.transpose()?.as_ref()).await?;
+    let keys =
+        options.key_file.as_deref().map(backup::offline::read_key_file).transpose()?.unwrap_or_default();
+    let passwords = read_passwords(&storage.below(&format!("volumes-{cluster}")), &keys).await?;
     ensure!(!passwords.is_empty(), "{} has no volume backups of the cluster {cluster}", options.place);
     let spec = TargetSpec {
         target: options.place.to_string(),

@@ -75,7 +75,7 @@ impl Archive for Directory {
             // Without its parent, the shared file system is probably not mounted.
             std::fs::create_dir(&dir).or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })?;
             let temporary = dir.join(format!(".{name}.new"));
-            let staged = StagedFile::with_temporary_path(&dir.join(name), &temporary, FileMode::Ordinary)?;
+            let staged = StagedFile::with_temporary_path(&dir.join(name), &temporary, FileMode::Private)?;
             staged.file().write_all(&bytes)?;
             staged.commit(Durability::Durable)
         };

@@ -27,6 +27,7 @@ const CI: &[&str] = &[
     "laptop::",
     "names::",
     "passive::",
+    "rehearse::free_text_",
     "rehearse::seeded_",
     "rehearse::stuck_",
     "sandbox::",

@@ -239,3 +239,11 @@ fn printable(text: &str) -> String {
         "\u{fffd}",
     )
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_line_cannot_control_the_terminal_or_reverse_its_text() {
+        assert_eq!(super::printable("a\x1b\u{202e}\tb\r"), "a\u{fffd}\u{fffd}\tb");
+    }
+}

@@ -43,7 +43,8 @@ pub fn run(Options { rehearsal, target }: Options) -> Result<()> {
         let name = target.selected_context()?.unwrap_or(&endpoints.urls[0]).to_owned();
         Ok(Source { client: client::connect(endpoints)?, name, namespace })
     };
-    std::process::exit(rehearse::command::run(&rehearsal, connect, serve)?)
+    let filter = crate::support::release::sharing_filter();
+    std::process::exit(rehearse::command::run(&rehearsal, connect, serve, filter)?)
 }
 
 fn serve(copy: Arc<CopyServer>) -> Result<()> {

@@ -43,7 +43,7 @@ pub enum Action {
     Verify {
         /// Path or S3 URL.
         backup: String,
-        /// File with the private key of an encrypted backup.
+        /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
     },
@@ -54,7 +54,7 @@ pub enum Action {
         /// Data directory for the new server.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
-        /// File with the private key of an encrypted backup.
+        /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
         #[command(flatten)]

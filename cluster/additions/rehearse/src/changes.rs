@@ -85,6 +85,27 @@ impl Changes {
         true
     }
 
+    /// Lets the filter learn the names of the objects that messages can be about: those of the namespaces with writes or refusals.
+    pub fn teach(&self, filter: &mut sharing::Filter) {
+        let mut namespaces = BTreeSet::from([String::new()]);
+        for object in self.written("/") {
+            [&object.old, &object.last].into_iter().for_each(|version| filter.learn(version));
+            namespaces.insert(api::meta::namespace(&object.last).to_owned());
+        }
+        for (target, refusal) in self.refused_to_command.iter().chain(&self.refused_to_controllers) {
+            filter.learn(&refusal.created);
+            refusal.fields.iter().for_each(|field| filter.learn_name(field));
+            namespaces.insert(target.namespace.clone());
+        }
+        for object in self.after.range("/", None).filter(|object| import::is_object_key(&object.key)) {
+            // The key of an object in a namespace is /GROUP/RESOURCE/NAMESPACE/NAME.
+            let namespace = object.key.splitn(4, '/').nth(3).and_then(|name| name.split_once('/'));
+            if namespaces.contains(namespace.map_or("", |(namespace, _)| namespace)) {
+                filter.learn(&parse(&object));
+            }
+        }
+    }
+
     /// Returns the written objects whose keys begin with a prefix.
     pub fn written<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = Versions<'a>> {
         let keys = self.by_key.range(prefix.to_owned()..).take_while(move |(key, _)| key.starts_with(prefix));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use rustix::process::Pid;
+use sharing::Filter;
 use tokio::runtime::Runtime;
 
 use crate::copy::{ClusterCopy, Serve};
@@ -33,7 +34,7 @@ pub struct Options {
     /// Copy a file instead of a running cluster: a backup of Trireme, also in S3, a snapshot of etcd, or the database of k3s.
     #[arg(long, value_name = "FILE")]
     from: Option<String>,
-    /// File with the private key of an encrypted backup.
+    /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
     #[arg(long, value_name = "FILE", requires = "from")]
     key_file: Option<PathBuf>,
     /// File of the same option of kube-apiserver, if that has encrypted objects in the snapshot.
@@ -64,14 +65,19 @@ pub struct Source {
 
 /// Rehearses, prints the report, and returns the exit status. Calls `connect` inside a tokio runtime, unless a file is copied.
 /// The caller must end the process, in which the server of the copy keeps running.
-pub fn run(options: &Options, connect: impl FnOnce() -> Result<Source>, serve: Serve) -> Result<i32> {
+pub fn run(
+    options: &Options,
+    connect: impl FnOnce() -> Result<Source>,
+    serve: Serve,
+    filter: Filter,
+) -> Result<i32> {
     child::check(&options.command)?;
     ensure!(
         std::env::var_os("HELM_DRIVER").is_none_or(|driver| driver != "sql"),
         "Helm would write to its real database: unset HELM_DRIVER"
     );
     let progress = ProgressBar::no_length();
-    let rehearsed = rehearse(options, connect, serve, &progress);
+    let rehearsed = rehearse(options, connect, serve, filter, &progress);
     progress.finish_and_clear();
     let report = rehearsed?;
     let separator = if options.output == Format::Text { "\n" } else { "" };
@@ -90,6 +96,7 @@ fn rehearse(
     options: &Options,
     connect: impl FnOnce() -> Result<Source>,
     serve: Serve,
+    mut filter: Filter,
     progress: &ProgressBar,
 ) -> Result<Report> {
     let (mut original, name, namespace) = new_runtime()?.block_on(read(options, connect, progress))?;
@@ -119,9 +126,8 @@ fn rehearse(
     progress.reset();
     show(progress, "Waiting for the effects of the command");
     let changes = runner.come_to_rest()?;
-    let mut report = evaluate(name, &copy, [earlier, changes], &ending);
-    report.unknown.extend(&runner.simulation.notes);
-    Ok(report)
+    [&earlier, &changes].into_iter().for_each(|changes| changes.teach(&mut filter));
+    Ok(evaluate(&name, &copy, [earlier, changes], &ending, &runner.simulation.notes, &filter))
 }
 
 /// Returns the original, its name, and the namespace for the command.

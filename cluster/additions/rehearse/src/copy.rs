@@ -82,7 +82,7 @@ impl ClusterCopy {
         let Original { objects, version, is_trireme, mut unread } = original;
         let imported = import::convert_for_copy(objects)?;
         for (object, reason) in imported.report.unreadable_objects() {
-            unread.notes.add(&format!("{UNCONVERTED} ({reason})"), object);
+            unread.notes.add_error(UNCONVERTED, sharing::name(object), reason);
         }
         let service_cidrs = imported.networks.services.clone();
         anyhow::ensure!(!service_cidrs.is_empty(), "the ServiceCIDR kubernetes of the original has no range");

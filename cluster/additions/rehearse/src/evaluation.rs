@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::well_known::{ROOT_CA_CONFIG_MAP, SYSTEM_NAMESPACE};
+use sharing::Filter;
 
 use crate::changes::{Changes, Effect};
 use crate::copy::ClusterCopy;
@@ -37,14 +38,16 @@ pub fn blind_classes(unread: &Unread) -> impl Iterator<Item = (Class, &'static s
 
 /// Returns the report for the changes before the command, and for those that it has caused.
 pub fn evaluate(
-    original: String,
+    original: &str,
     copy: &ClusterCopy,
     [earlier, mut changes]: [Changes; 2],
     ending: &Ending,
+    simulation_notes: &Notes,
+    filter: &Filter,
 ) -> Report {
     remove_earlier(&mut changes, &earlier);
     let mut unknown = Notes::default();
-    unknown.extend(&copy.unread.notes);
+    [&copy.unread.notes, simulation_notes].into_iter().for_each(|notes| unknown.extend(notes, filter));
     unknown::find(&changes, copy.is_trireme, &mut unknown);
     let requests = copy.requests.lock();
     requests.webhooks.iter().for_each(|webhook| {
@@ -64,15 +67,15 @@ pub fn evaluate(
     let [created, changed, deleted] = [Effect::Created, Effect::Changed, Effect::Deleted]
         .map(|effect| effects.get(&effect).map_or(0, Vec::len));
     Report {
-        original,
+        original: sharing::name(original).to_owned(),
         exit_status: if let Ending::Exited(status) = ending { status.code() } else { None },
         was_stopped: matches!(ending, Ending::Waits),
         has_secret_values: copy.unread.has_secret_values,
         created,
         changed,
         deleted,
-        findings: find(&changes),
-        before_command: BeforeCommand { findings: find(&earlier), notes: describe_start(&earlier) },
+        findings: find(&changes, filter),
+        before_command: BeforeCommand { findings: find(&earlier, filter), notes: describe_start(&earlier) },
         unknown,
     }
 }

@@ -5,6 +5,7 @@
 //!   that the copy tries to open. The copy has new keys, and its directory is removed, also if this process is killed.
 //! - The copy is at rest before the command starts. Its own changes are reported apart.
 //! - The result does not depend on the speed of the machine: simulated pods start only while the control plane is idle.
+//! - A report shows only what the crate `sharing` allows. Every text of the cluster or the command passes it before it enters a message.
 //!
 //! Map, in the order of a rehearsal:
 //! - `command`: the options, and the steps

@@ -30,9 +30,16 @@ pub const WORKLOADS: [[&str; 3]; 7] = [
 /// Name of an object in a report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub struct Name {
+    #[serde(serialize_with = "serialize_name")]
     pub namespace: String,
+    #[serde(serialize_with = "serialize_name")]
     pub kind: String,
+    #[serde(serialize_with = "serialize_name")]
     pub name: String,
+}
+
+fn serialize_name<S: serde::Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(sharing::name(name))
 }
 
 impl Name {
@@ -48,7 +55,9 @@ impl Name {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.namespace.is_empty() { "" } else { "/" };
-        write!(f, "{} {}{separator}{}", self.kind, self.namespace, self.name)
+        let [kind, namespace, name] =
+            [&self.kind, &self.namespace, &self.name].map(|part| sharing::name(part));
+        write!(f, "{kind} {namespace}{separator}{name}")
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::sync::LazyLock;
 
+use regex::Regex;
 use serde::Serialize;
 use terminal::output::controls_layout;
 use terminal::plural::counted;
@@ -64,27 +66,41 @@ pub struct Finding {
 
 /// Sentences, each with the names that complete it.
 #[derive(Default)]
-pub struct Notes(BTreeMap<String, BTreeSet<String>>);
+pub struct Notes {
+    names: BTreeMap<String, BTreeSet<String>>,
+    /// Sentence, name, and the message of an error. They are no part of a report before [`Notes::extend`] has filtered them.
+    errors: BTreeSet<[String; 3]>,
+}
 
 impl Serialize for Notes {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(
-            self.0.iter().map(|(message, names)| serde_json::json!({"message": message, "names": names})),
+            self.names.iter().map(|(message, names)| serde_json::json!({"message": message, "names": names})),
         )
     }
 }
 
 impl Notes {
     pub fn add(&mut self, sentence: &str, name: impl Display) {
-        self.0.entry(sentence.to_owned()).or_default().insert(name.to_string());
+        self.names.entry(sentence.to_owned()).or_default().insert(name.to_string());
     }
 
-    pub fn extend(&mut self, other: &Notes) {
-        other.0.iter().for_each(|(sentence, names)| names.iter().for_each(|name| self.add(sentence, name)));
+    pub fn add_error(&mut self, sentence: &str, name: impl Display, error: impl Display) {
+        self.errors.insert([sentence.to_owned(), name.to_string(), error.to_string()]);
+    }
+
+    pub fn extend(&mut self, other: &Notes, filter: &sharing::Filter) {
+        other
+            .names
+            .iter()
+            .for_each(|(sentence, names)| names.iter().for_each(|name| self.add(sentence, name)));
+        for [sentence, name, error] in &other.errors {
+            self.add(&format!("{sentence} ({})", filter.text(error)), name);
+        }
     }
 
     fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(sentence, names)| {
+        self.names.iter().map(|(sentence, names)| {
             format!("{sentence}: {}", shortened(names.iter().cloned().collect(), MAX_NAMES).join(", "))
         })
     }
@@ -188,7 +204,9 @@ fn escape_markdown(text: &str) -> String {
         _ if controls_layout(character) => " ".to_owned(),
         _ => character.to_string(),
     };
-    text.chars().map(escape).collect()
+    static ADDRESS: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?i):/|www").expect("valid pattern"));
+    // A space without width keeps a bare URL from becoming a link.
+    ADDRESS.replace_all(&String::from_iter(text.chars().map(escape)), "$0&#8203;").into_owned()
 }
 
 #[cfg(test)]
@@ -197,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_message_cannot_change_the_layout() {
-        let message = "is refused:\n\x1b[2J<img> [a](b) @all".to_owned();
+        let message = "is refused:\n\x1b[2J<img> [a](b) @all http://a.example WWW.b.example".to_owned();
         let report = Report {
             original: "prod".to_owned(),
             exit_status: Some(1),
@@ -211,9 +229,11 @@ mod tests {
             unknown: Notes::default(),
         };
         assert!(
-            report.render(Format::Text).contains("\nRefusals\n  Pod a/b is refused:  [2J<img> [a](b) @all\n")
+            report
+                .render(Format::Text)
+                .contains("\nRefusals\n  Pod a/b is refused:  [2J<img> [a](b) @all http:")
         );
-        let expected = "\n### Refusals\n- Pod a/b is refused:  \\[2J&lt;img> \\[a\\](b) @&#8203;all\n";
+        let expected = "\n### Refusals\n- Pod a/b is refused:  \\[2J&lt;img> \\[a\\](b) @&#8203;all http:/&#8203;/a.example WWW&#8203;.b.example\n";
         assert!(report.render(Format::Markdown).contains(expected));
     }
 }

@@ -12,9 +12,6 @@ use crate::objects::{Name, controller_of};
 /// Resources whose writes are no part of a change.
 const BACKGROUND: [&str; 2] = ["events", "leases"];
 
-/// Number of bytes up to which a refusal quotes a value.
-const MAX_VALUE: usize = 60;
-
 /// A write, by the names in its request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
@@ -33,6 +30,8 @@ pub struct Refusal {
     /// The object of a creation; otherwise null.
     pub created: Value,
     pub message: String,
+    /// Paths of the invalid fields.
+    pub fields: Vec<String>,
 }
 
 pub type Refusals = BTreeMap<Target, Refusal>;
@@ -72,8 +71,12 @@ impl Requests {
             refusals.get(&target).is_some_and(|earlier| action != "update" || earlier.body == body);
         match refusal {
             Some(status) => {
-                _ = refusals
-                    .insert(target, Refusal { body: body.to_vec(), created, message: describe(status) })
+                let causes = status.details.iter().flat_map(|details| &details.causes);
+                let fields = causes.map(|cause| cause.field.clone()).collect();
+                refusals.insert(
+                    target,
+                    Refusal { body: body.to_vec(), created, message: describe(status), fields },
+                );
             }
             None if is_repeated && error.is_none_or(|status| status.code == 404) => {
                 _ = refusals.remove(&target)
@@ -133,7 +136,7 @@ fn target_of(Exchange { info, is_remote, body, .. }: &Exchange<'_>, action: &'st
 }
 
 /// Returns the message, with the causes that it lacks, such as the name of a disruption budget. The message of a validation can
-/// quote a whole object with its credentials, so it is made from its causes.
+/// quote a whole object, so it is made from its causes.
 fn describe(status: &Status) -> String {
     let causes = Vec::from_iter(status.details.iter().flat_map(|details| &details.causes));
     if status.code == 422 && causes.iter().any(|cause| !cause.field.is_empty()) {
@@ -147,7 +150,7 @@ fn describe(status: &Status) -> String {
     further.fold(status.message.clone(), |text, cause| format!("{text} {}", cause.message))
 }
 
-/// Removes a long value from `KIND: VALUE: DETAIL`, and the difference that may follow the first line.
+/// Removes the value from `KIND: VALUE: DETAIL`, and the difference that may follow the first line.
 fn without_value(cause: &str) -> String {
     let cause = cause.lines().next().unwrap_or_default();
     let Some((kind, rest)) = cause.split_once(": ").filter(|(_, rest)| rest.starts_with(['{', '[', '"']))
@@ -156,7 +159,6 @@ fn without_value(cause: &str) -> String {
     };
     let mut values = serde_json::Deserializer::from_str(rest).into_iter::<serde::de::IgnoredAny>();
     match values.next() {
-        Some(Ok(_)) if values.byte_offset() <= MAX_VALUE => cause.to_owned(),
         Some(Ok(_)) => format!("{kind}{}", &rest[values.byte_offset()..]),
         _ => kind.to_owned(),
     }
@@ -171,7 +173,7 @@ mod tests {
         let template = format!(r#"Invalid value: {{"env":"{}"}}: field is immutable"#, "hunter2: ".repeat(9));
         for (cause, expected) in [
             (template.as_str(), "Invalid value: field is immutable"),
-            (r#"Invalid value: "A_B": must be lower case"#, r#"Invalid value: "A_B": must be lower case"#),
+            (r#"Invalid value: "A_B": must be lower case"#, "Invalid value: must be lower case"),
             (
                 "Forbidden: pod updates may not change fields\n- hunter2",
                 "Forbidden: pod updates may not change fields",

@@ -23,7 +23,7 @@ pub struct Options {
     /// Directory `pki` of a server. Required for a snapshot and for a running cluster.
     #[arg(long, value_name = "DIR", required_unless_present = "backup")]
     pki: Option<PathBuf>,
-    /// File with the private key of an encrypted backup.
+    /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
     #[arg(long, value_name = "FILE", requires = "backup")]
     key_file: Option<PathBuf>,
     /// Directory of kubeadm's certificates. It receives the cluster's keys, and has the client certificate for etcd.

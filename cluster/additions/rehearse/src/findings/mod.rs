@@ -12,6 +12,8 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use sharing::Filter;
+
 use crate::changes::{Changes, Effect};
 use crate::objects::Name;
 use crate::report::{Class, Finding};
@@ -27,23 +29,23 @@ const DERIVED: [&str; 6] = [
 ];
 
 /// Finds the objects of one class, each with a message.
-type Find = fn(&Changes) -> Vec<(Name, String)>;
+type Find = fn(&Changes, &Filter) -> Vec<(Name, String)>;
 
 const CLASSES: [(Class, Find); 6] = [
-    (Class::Volumes, volumes::find),
-    (Class::Endpoints, endpoints::find),
+    (Class::Volumes, |changes, _| volumes::find(changes)),
+    (Class::Endpoints, |changes, _| endpoints::find(changes)),
     (Class::Pods, pods::find),
     (Class::Refusals, refusals::find),
     (Class::Restarts, restarts::find),
-    (Class::Resources, resources::find),
+    (Class::Resources, |changes, _| resources::find(changes)),
 ];
 
 pub use refusals::remove_earlier;
 
 /// Returns all findings, worst first.
-pub fn find(changes: &Changes) -> Vec<Finding> {
+pub fn find(changes: &Changes, filter: &Filter) -> Vec<Finding> {
     let of_class = |(class, find): (Class, Find)| {
-        find(changes).into_iter().map(move |(object, message)| Finding { class, object, message })
+        find(changes, filter).into_iter().map(move |(object, message)| Finding { class, object, message })
     };
     let mut findings = Vec::from_iter(CLASSES.into_iter().flat_map(of_class));
     findings.sort();

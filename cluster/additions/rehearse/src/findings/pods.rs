@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use api::json::{Value, text};
+use sharing::Filter;
 use terminal::plural::counted;
 
 use crate::changes::Changes;
 use crate::objects::{Name, is_active, is_ready, read, uid};
 
-pub fn find(changes: &Changes) -> Vec<(Name, String)> {
+pub fn find(changes: &Changes, filter: &Filter) -> Vec<(Name, String)> {
     let mut counts = BTreeMap::<(&Name, &str, bool), usize>::new();
     for ((key, stuck_uid), stuck) in &changes.stuck_pods {
         let has_started = |pod: &Value| is_ready(pod) || text(pod, "status.phase") == "Succeeded";
@@ -21,11 +22,12 @@ pub fn find(changes: &Changes) -> Vec<(Name, String)> {
         }
     }
     let describe = |((workload, cause, remains), count): ((&Name, &str, bool), usize)| {
+        let cause = filter.text(cause);
         let end = if remains { "" } else { " until a later step removes it" };
         (workload.clone(), format!("has {}{end}: {cause}", counted(count, "stuck pod", "stuck pods")))
     };
     let running = changes.unrestartable.iter().map(|(workload, cause)| {
-        (workload.clone(), format!("has running pods that could not start again: {cause}"))
+        (workload.clone(), format!("has running pods that could not start again: {}", filter.text(cause)))
     });
     counts.into_iter().map(describe).chain(running).collect()
 }

@@ -1,6 +1,7 @@
 //! Writes that validation, admission, a quota or a disruption budget refuses.
 
 use api::json::{Value, get, text};
+use sharing::Filter;
 
 use crate::changes::Changes;
 use crate::objects::{self, Name, owner_of, read};
@@ -15,7 +16,7 @@ const OWNER_FIELDS: [&str; 5] = [
     "status.currentNumberScheduled",
 ];
 
-pub fn find(changes: &Changes) -> Vec<(Name, String)> {
+pub fn find(changes: &Changes, filter: &Filter) -> Vec<(Name, String)> {
     let describe = |(target, refusal): (&Target, &Refusal)| {
         let object = object_of(changes, target, refusal);
         let name = match text(&object, "kind") {
@@ -29,11 +30,11 @@ pub fn find(changes: &Changes) -> Vec<(Name, String)> {
         let workload = [&changes.after, &changes.before]
             .into_iter()
             .find_map(|view| Some(objects::workload_of(view, &owner_of(view, &object)?)));
-        let (action, message) = (target.action, &refusal.message);
+        let (action, message) = (target.action, filter.text(&refusal.message));
         match workload {
             Some(workload) => (
                 Name::from_object(&workload),
-                format!("is refused the {action} of a {}: {message}", name.kind),
+                format!("is refused the {action} of a {}: {message}", sharing::name(&name.kind)),
             ),
             None => (name, format!("is refused its {action}: {message}")),
         }

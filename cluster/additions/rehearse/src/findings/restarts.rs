@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::json::{Value, get, int, text};
 use api::meta;
+use sharing::Filter;
 use terminal::plural::counted;
 
 use super::template;
@@ -28,7 +29,7 @@ struct Loss {
     disruptions: BTreeSet<String>,
 }
 
-pub fn find(changes: &Changes) -> Vec<(Name, String)> {
+pub fn find(changes: &Changes, filter: &Filter) -> Vec<(Name, String)> {
     let mut losses = BTreeMap::<Name, Loss>::new();
     let mut found = Vec::new();
     for pod in
@@ -43,11 +44,11 @@ pub fn find(changes: &Changes) -> Vec<(Name, String)> {
         } else if images(&pod.old) != images(&pod.new) {
             found.push((
                 Name::from_object(&pod.old),
-                format!("restarts a container: {}", template::differences(&pod.old, &pod.new)),
+                format!("restarts a container: {}", template::differences(filter, &pod.old, &pod.new)),
             ));
         }
     }
-    found.extend(losses.into_iter().map(|(name, loss)| (name, describe(changes, &loss))));
+    found.extend(losses.into_iter().map(|(name, loss)| (name, describe(changes, filter, &loss))));
     found
 }
 
@@ -62,7 +63,7 @@ fn disruption(changes: &Changes, pod: &Versions<'_>) -> Option<String> {
     Some(format!("{cause} {}", text(&pod.old, "spec.nodeName")))
 }
 
-fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss) -> String {
+fn describe(changes: &Changes, filter: &Filter, Loss { workload: old, pods, disruptions }: &Loss) -> String {
     let pods = counted(pods, "pod", "pods");
     let disruptions = Vec::from_iter(disruptions.iter().map(String::as_str)).join(", ");
     let Some([.., prefix]) = WORKLOADS.iter().find(|[_, kind, _]| old["kind"] == *kind) else {
@@ -93,7 +94,7 @@ fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss)
     let causes = [
         (uid(&new) != uid(old)).then(|| "it is deleted and created again".to_owned()),
         changed.map(|changed| {
-            template_cause(changes, meta::namespace(old), [&template_of(old), &template_of(&changed)])
+            template_cause(changes, filter, meta::namespace(old), [&template_of(old), &template_of(&changed)])
         }),
         (!disruptions.is_empty()).then_some(disruptions),
     ];
@@ -106,8 +107,8 @@ fn describe(changes: &Changes, Loss { workload: old, pods, disruptions }: &Loss)
 }
 
 /// Charts keep checksums of their Secrets in annotations, and a placeholder changes such a checksum.
-fn template_cause(changes: &Changes, namespace: &str, [old, new]: [&Value; 2]) -> String {
-    let differences = template::differences(old, new);
+fn template_cause(changes: &Changes, filter: &Filter, namespace: &str, [old, new]: [&Value; 2]) -> String {
+    let differences = template::differences(filter, old, new);
     let secrets = api::pods::references::of(new).secrets;
     match secrets.iter().find(|name| changes.placeholders.contains(&Name::new("Secret", namespace, name))) {
         Some(name) if old["spec"] == new["spec"] => {

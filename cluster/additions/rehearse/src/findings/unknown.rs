@@ -71,9 +71,10 @@ fn simulated(Versions { old, last, .. }: &Versions<'_>) -> Option<String> {
     let provisioner = get(last, "metadata.annotations")[PROVISIONED_BY].as_str();
     let lacked_address = items(old, "status.loadBalancer.ingress").is_empty();
     match text(last, "kind") {
-        "PersistentVolume" if old.is_null() => {
-            Some(format!("The provisioner {} did not run. It is assumed to create", provisioner?))
-        }
+        "PersistentVolume" if old.is_null() => Some(format!(
+            "The provisioner {} did not run. It is assumed to create",
+            sharing::name(provisioner?)
+        )),
         "Service" if last["spec"]["type"] == "LoadBalancer" && lacked_address => {
             Some("A load balancer is assumed for".to_owned())
         }
@@ -81,7 +82,7 @@ fn simulated(Versions { old, last, .. }: &Versions<'_>) -> Option<String> {
             Some("These Jobs succeeded without running, so what they create is missing".to_owned())
         }
         "Pod" if awaits_other_scheduler(last) => {
-            Some(format!("The scheduler {} did not run for", text(last, "spec.schedulerName")))
+            Some(format!("The scheduler {} did not run for", sharing::name(text(last, "spec.schedulerName"))))
         }
         _ => None,
     }
@@ -117,8 +118,8 @@ fn operators(
     {
         found.push(format!(
             "The operator of {} {} did not run, and may restore or replace",
-            text(owner, "kind"),
-            text(owner, "name")
+            sharing::name(text(owner, "kind")),
+            sharing::name(text(owner, "name"))
         ));
     }
     let managers = Vec::from_iter(
@@ -167,5 +168,7 @@ fn add_images(changes: &Changes, notes: &mut Notes) {
     {
         images(&pod).iter().for_each(|image| _ = new.remove(image));
     }
-    new.iter().for_each(|image| notes.add("These new images were not pulled, and may not exist", image));
+    new.iter().for_each(|image| {
+        notes.add("These new images were not pulled, and may not exist", sharing::image(image))
+    });
 }

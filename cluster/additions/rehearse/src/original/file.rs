@@ -33,7 +33,7 @@ pub async fn read(path: &str, keys: &Keys<'_>, wants_secret_values: bool) -> Res
         }
     }
     for key in unreadable {
-        original.unread.notes.add(UNREADABLE, &key);
+        original.unread.notes.add(UNREADABLE, sharing::name(&key));
         original.unread.kinds.extend(kind_of(&key, &original.objects));
     }
     Ok(original)

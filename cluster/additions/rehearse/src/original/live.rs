@@ -169,7 +169,7 @@ impl Lister<'_> {
                 .min_by_key(|(_, resource)| resource.custom.is_some() && !resource.is_storage_version())
             {
                 Some((listed, _)) => chosen.push(listed.clone()),
-                None => self.leave_out(&versions[0], NOT_SERVED),
+                None => self.leave_out(&versions[0]).add(NOT_SERVED, versions[0].name()),
             }
         }
         chosen
@@ -237,16 +237,17 @@ impl Lister<'_> {
                 )
             }
             Err(Failure::Other(error)) if is_required => return Err(error.context("cannot read the cluster")),
-            Err(Failure::Forbidden) => self.leave_out(resource, FORBIDDEN),
+            Err(Failure::Forbidden) => self.leave_out(resource).add(FORBIDDEN, resource.name()),
             Err(Failure::Other(error)) => {
-                self.leave_out(resource, &format!("{FAILED} ({})", error.root_cause()))
+                self.leave_out(resource).add_error(FAILED, resource.name(), error.root_cause())
             }
         }
         Ok(())
     }
 
-    fn leave_out(&mut self, resource: &Listed, reason: &str) {
-        self.original.unread.notes.add(reason, resource.name());
+    /// Returns the notes, which need the reason.
+    fn leave_out(&mut self, resource: &Listed) -> &mut crate::report::Notes {
         self.original.unread.kinds.insert((resource.group.clone(), resource.kind.clone()));
+        &mut self.original.unread.notes
     }
 }

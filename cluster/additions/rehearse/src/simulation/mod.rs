@@ -86,8 +86,8 @@ impl<'a> Simulation<'a> {
         let results = stream::iter(writes)
             .map(|writes| write::send(&self.client, writes))
             .buffer_unordered(CONCURRENCY);
-        for error in results.collect::<Vec<_>>().await.into_iter().filter_map(Result::err) {
-            self.notes.add("The copy has refused these steps of the simulation", error);
+        for (object, error) in results.collect::<Vec<_>>().await.into_iter().filter_map(Result::err) {
+            self.notes.add_error("The copy has refused these steps of the simulation", object, error);
         }
         has_writes
     }
@@ -151,7 +151,7 @@ impl<'a> Simulation<'a> {
     fn finalize(&mut self, key: &str, object: &Value) -> Option<Write> {
         let (finalizer, write) = operators::remove_finalizer(key, object)?;
         self.notes.add(
-            &format!("A controller is assumed to remove the finalizer {finalizer} of"),
+            &format!("A controller is assumed to remove the finalizer {} of", sharing::name(finalizer)),
             Name::from_object(object),
         );
         Some(write)

@@ -90,16 +90,18 @@ fn collection_of(plural: &str, object: &Value) -> String {
 }
 
 /// Sends the writes for one object in their order. If it has changed, it gets another step anyway.
-pub async fn send(client: &kube::Client, writes: Vec<Write>) -> Result<()> {
+pub async fn send(client: &kube::Client, writes: Vec<Write>) -> Result<(), (Name, anyhow::Error)> {
     for Write { object, method, path, content_type, body } in writes {
         let request = http::Request::builder()
             .method(method)
             .uri(path)
             .header(http::header::CONTENT_TYPE, content_type);
-        match client.request_text(request.body(api::json::to_vec(&body))?).await {
+        let request =
+            request.body(api::json::to_vec(&body)).map_err(|error| (object.clone(), error.into()))?;
+        match client.request_text(request).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => break,
-            Err(error) => return Err(anyhow!("{object} ({})", client::error_message(&error))),
+            Err(error) => return Err((object, anyhow!(client::error_message(&error)))),
         }
     }
     Ok(())

@@ -24,7 +24,7 @@ pub struct Options<C: Connection> {
     /// Restore the missing objects of a namespace from this backup: a path or an S3 URL. Lost local volumes come from their own backups.
     #[arg(long, value_name = "BACKUP", conflicts_with = "revision")]
     from_backup: Option<String>,
-    /// File with the private key of an encrypted backup.
+    /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
     #[arg(long, value_name = "FILE", requires = "from_backup")]
     key_file: Option<PathBuf>,
     /// Restore under this name, beside the original. Local volumes are copied.

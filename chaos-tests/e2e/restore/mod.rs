@@ -51,6 +51,7 @@ pub async fn run() {
     let old = dir.path().join("server.old");
     std::fs::rename(host.data_dir(), &old).expect("moved");
     check_copy_without_key(&host, &copy, &old);
+    check_restore_with_new_keys(&old, &copy).await;
     host.snapshot_ok(&["restore", &path(&format!("server.old/backups/{name}")), "--data-dir", &data_dir]);
 
     // An S3 service, which gets only encrypted backups.
@@ -108,7 +109,22 @@ fn check_copy_without_key(host: &Host, copy: &str, old: &Path) {
     host.snapshot_ok(&["restore", copy, "--data-dir", &path("by-key"), "--key-file", &path("both.key")]);
     assert_eq!(read("by-key/pki/ca.key"), read("pki/ca.key"));
     host.snapshot_ok(&["restore", copy, "--data-dir", &path("by-pki"), "--pki", &path("pki")]);
-    host.snapshot_ok(&["restore", copy, "--data-dir", &path("bare"), "--new-keys"]);
+}
+
+/// Checks that a backup whose keys are all lost still gives a working cluster.
+async fn check_restore_with_new_keys(dir: &Path, copy: &str) {
+    let host = Host::new(dir, Vec::new());
+    host.snapshot_ok(&["restore", copy, "--data-dir", &host.data_dir().display().to_string(), "--new-keys"]);
+    let _server = host.start(&[]);
+    let client = objects::connect(&host.create_kubeconfig());
+    let found = objects::all(&client).await;
+    assert!(found.keys().any(|path| path.contains("/configmaps/")), "{:?}", found.keys());
+    let secrets = kube::Api::<k8s_openapi::api::core::v1::Secret>::namespaced(client, "default");
+    let secret = serde_json::json!({"metadata": {"name": "after-the-loss"}, "stringData": {"a": "b"}});
+    secrets
+        .create(&Default::default(), &serde_json::from_value(secret).expect("a Secret"))
+        .await
+        .expect("created");
 }
 
 /// Checks that a damaged file is refused, and leaves nothing behind.

@@ -25,6 +25,11 @@ impl Keys {
     pub fn is_default(&self) -> bool {
         self.pki.is_none() && !self.new_keys
     }
+
+    /// Returns true if the new cluster gets none of the old keys.
+    pub fn are_all_new(&self) -> bool {
+        self.new_keys && self.encryption_keys.is_none()
+    }
 }
 
 /// Data directory of the only member of a new cluster.

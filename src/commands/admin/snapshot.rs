@@ -2,11 +2,12 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::AsyncReadExt;
-use store::files::offline::{self, SnapshotSummary};
+use store::files::offline::{self, ImportedObject, SnapshotSummary};
 
 use super::backup;
 use super::connect::Target;
@@ -180,7 +181,8 @@ fn print_summary(summary: &SnapshotSummary) {
 async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys: &Keys) -> Result<()> {
     let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
-    let lacks_keys = ca.is_none() || reader.require_unsealed().is_err();
+    let is_sealed = reader.require_unsealed().is_err();
+    let has_lost_keys = is_sealed && keys.are_all_new();
     let encryption_config =
         reader.header.as_ref().and_then(|header| header.encryption_provider_config.clone());
     let new = match &reader.header {
@@ -192,14 +194,21 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
     };
     let store = new.store();
     let id = new.id;
-    let restore = move |path: &Path| offline::restore(path, &store, id, now_ms());
+    let restore = move |path: &Path| match has_lost_keys {
+        true => restore_unencrypted(path, &store, id),
+        false => offline::restore(path, &store, id, now_ms()),
+    };
     let summary =
         ::backup::offline::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
     new.finish()?;
     println!("Restored to {}.", data_dir.display());
     print_summary(&summary);
     print_ca(ca.as_deref().filter(|_| keys.is_default()));
-    if lacks_keys {
+    if has_lost_keys {
+        println!(
+            "\nSecrets and other encrypted objects were left out. Create them again, and let the nodes join again."
+        );
+    } else if ca.is_none() || is_sealed {
         println!(
             "\nDecrypting Secrets requires the encryption keys of the old cluster (encryption-keys.json in its directory \
              pki, or its KMS plugin)."
@@ -218,4 +227,31 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
         data_dir.display()
     );
     Ok(())
+}
+
+/// Restores all but the encrypted objects and their keyring. With those, the cluster could neither delete nor create a Secret.
+fn restore_unencrypted(
+    file: &Path,
+    into: &Path,
+    id: store::MemberId,
+) -> Result<SnapshotSummary, store::OpenError> {
+    let view = offline::read(file)?;
+    let is_readable = |object: &store::Object| {
+        !registry::encryption::is_sealed(object) && &*object.key != registry::encryption::KEYRING
+    };
+    let objects = view.range("", None).filter(|object| is_readable(object)).map(|object| {
+        let mut value = object.value.bytes().to_vec();
+        // The store inserts the revision again.
+        let revision =
+            object.splice.map_or(0..0, |digits| digits.at as usize..(digits.at + digits.len.get()) as usize);
+        value.drain(revision);
+        let [labels, fields] = [&object.labels, &object.fields]
+            .map(|pairs| pairs.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+        let ttl = object.expires_ms.map(|at| Duration::from_millis(at.get().saturating_sub(view.clock_ms())));
+        let splice_at = object.splice.map(|digits| digits.at);
+        let put =
+            store::Put { key: object.key.to_string(), value: value.into(), splice_at, labels, fields, ttl };
+        ImportedObject { put, revision: object.revision, create_revision: object.create_revision }
+    });
+    offline::import(objects, view.revision(), view.clock_ms(), into, id, now_ms())
 }

@@ -29,11 +29,11 @@ const NODES_WITH_TASKS: usize = 50;
 /// The kinds of content.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Format {
-    /// Numbers, addresses, and names of the machine's devices, mounts and software.
+    /// Numbers, addresses, and names of checks and of the machine's devices, mounts and software.
     Facts,
     /// The same, with free text in quotes.
     Quoted,
-    Text,
+    Table,
     Log,
     Tasks,
     Metrics,
@@ -66,7 +66,7 @@ const COMMANDS: [(&str, Format, &str); 9] = [
 
 /// Files of the archive, and their paths in the API.
 const REQUESTS: [(&str, Format, &str); 4] = [
-    ("cluster/readyz.txt", Format::Text, "/readyz?verbose"),
+    ("cluster/readyz.txt", Format::Facts, "/readyz?verbose"),
     ("cluster/metrics.txt", Format::Metrics, "/metrics"),
     ("cluster/server-tasks.txt", Format::Tasks, "/trireme/v1/tasks"),
     ("cluster/members.json", Format::Document, "/trireme/v1/members"),
@@ -172,7 +172,7 @@ fn shareable(filter: &Filter, format: Format, content: &str) -> String {
     match format {
         Format::Facts => content.to_owned(),
         Format::Quoted => filter.quoted(content),
-        Format::Text => filter.text(content),
+        Format::Table => filter.table(content),
         Format::Log => filter.log(content),
         Format::Tasks => filter.tasks(content),
         Format::Metrics => filter.metrics(content),
@@ -197,8 +197,8 @@ async fn machine(files: &ConfigFiles) -> Vec<Part> {
         ("machine/version.txt", Format::Facts, own("--version", Vec::new())),
         ("machine/server.log", Format::Log, words(&Unit::Server.log_command(20_000))),
         ("machine/agent.log", Format::Log, words(&Unit::Agent.log_command(20_000))),
-        ("machine/status.txt", Format::Text, own("status", Vec::new())),
-        ("machine/check.txt", Format::Text, own("check", files.arguments())),
+        ("machine/status.txt", Format::Table, own("status", Vec::new())),
+        ("machine/check.txt", Format::Table, own("check", files.arguments())),
         (
             "machine/containers.json",
             Format::Document,
@@ -245,7 +245,7 @@ fn configuration(path: &Path, keys: &[Key]) -> Result<String> {
 async fn cluster(target: &Target) -> Vec<Part> {
     let client = match target.client() {
         Ok(client) => client,
-        Err(error) => return vec![("cluster", Format::Text, Err(error))],
+        Err(error) => return vec![("cluster", Format::Table, Err(error))],
     };
     let requests = REQUESTS.into_iter().chain(LISTS.map(|(file, path)| (file, Format::Objects, path)));
     let mut parts =

@@ -37,10 +37,11 @@ pub(crate) async fn ensure(client: &kube::Client, seed: &[u8], file: &Path) -> i
         text => text.map_err(|error| io::Error::other(format!("{}: {error}", file.display())))?,
     };
     let known = PrivateKey::from_file_text(&text).unwrap_or_default();
-    let stored = match secret {
-        Ok(secret) => secret.and_then(|secret| secret.data?.remove(ROOT_FIELD)),
+    let stored = match (secret, known.last()) {
+        (Ok(secret), _) => secret.and_then(|secret| secret.data?.remove(ROOT_FIELD)),
         // Backups continue while Secrets cannot be decrypted, as in an outage of a KMS.
-        Err(error) => return known.last().map(PrivateKey::public).ok_or_else(|| io::Error::other(error)),
+        (Err(_), Some(last)) => return Ok(last.public()),
+        (Err(_), None) => None,
     };
     let root = stored.map_or_else(|| initial_root(seed).to_vec(), |key| key.0);
     // The passwords of volumes are derived from their names, which have no spaces.

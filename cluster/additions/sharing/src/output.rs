@@ -52,6 +52,8 @@ impl Filter {
         let mut shown = String::new();
         while let Some(field) = FIELD.captures(fields) {
             let value = field.get(3).or(field.get(4)).map_or("", |value| value.as_str());
+            let value =
+                value.strip_prefix("Some(").and_then(|inner| inner.strip_suffix(')')).unwrap_or(value);
             match list::form(Source::Program, "", &field[2]) {
                 Some(form @ (Form::Name | Form::Image))
                     if self.value(form, value) == value || self.literals.contains(value) =>
@@ -65,6 +67,17 @@ impl Filter {
         }
         let rest = fields.trim_start();
         shown + &fields[..fields.len() - rest.len()] + &self.text(rest)
+    }
+
+    /// Returns the shareable version of this program's tables, whose cells are separated by two spaces or more.
+    pub fn table(&self, output: &str) -> String {
+        static CELL: LazyLock<Regex> =
+            LazyLock::new(|| Regex::new(r"[^ \n]+(?: [^ \n]+)*").expect("valid pattern"));
+        let cell = |cell: &Captures<'_>| match self.literals.contains(&cell[0]) {
+            true => cell[0].to_owned(),
+            false => self.text(&cell[0]),
+        };
+        CELL.replace_all(output, cell).into_owned()
     }
 
     /// Returns the shareable version of the lines of `base::tasks::report`.
@@ -92,7 +105,9 @@ impl Filter {
 
     /// Returns the shareable version of metrics in the format of Prometheus. Their labels have names, never free text.
     pub fn metrics(&self, metrics: &str) -> String {
-        replace_quoted(metrics, list::is_name)
+        replace_quoted(metrics, |label| {
+            list::is_name(label) || self.text(label) == label || self.literals.contains(label)
+        })
     }
 
     /// Returns the shareable version of a tool's output that has free text only in quotes, such as the comments of nftables.

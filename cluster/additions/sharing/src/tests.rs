@@ -57,6 +57,7 @@ fn the_output_of_programs_keeps_its_structure() {
         filter.tasks(&format!("{task}\"hook failed hunter2\"")),
         format!("{task}\"hook failed [hidden]\n")
     );
+    assert_eq!(filter.table("Running  web   hunter2\n"), "Running  web   [hidden]\n");
     assert_eq!(filter.metrics(r#"a{b="web",c="x \"y"} 1"#), "a{b=\"web\",c=\"[hidden]\"} 1\n");
     assert_eq!(
         filter.quoted(r#"drop comment "hunter2" "shop/web""#),

@@ -147,7 +147,7 @@ fn plant_in_other_objects(original: &Original) {
     let event = json!({"metadata": {"name": "failed"}, "involvedObject": about, "reason": "Failed", "message": message});
     original.api.create(&format!("{CORE}/events"), &event).unwrap();
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["configmaps"]});
-    let validation = json!({"expression": "false", "messageExpression": "oldObject.data.a"});
+    let validation = json!({"expression": "false", "messageExpression": "string(oldObject.data.a)"});
     let policy = |kind: &str, spec: Value| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "keep-settings"}, "spec": spec});
     original.create(
         "default",

@@ -93,7 +93,10 @@ impl Changes {
             namespaces.insert(api::meta::namespace(&object.last).to_owned());
         }
         for (target, refusal) in self.refused_to_command.iter().chain(&self.refused_to_controllers) {
-            filter.learn(&refusal.created);
+            // An invalid object may have anything in the place of a name.
+            if refusal.fields.is_empty() {
+                filter.learn(&refusal.created);
+            }
             refusal.fields.iter().for_each(|field| filter.learn_name(field));
             namespaces.insert(target.namespace.clone());
         }

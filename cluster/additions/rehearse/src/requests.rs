@@ -72,7 +72,8 @@ impl Requests {
         match refusal {
             Some(status) => {
                 let causes = status.details.iter().flat_map(|details| &details.causes);
-                let fields = causes.map(|cause| cause.field.clone()).collect();
+                let fields =
+                    causes.map(|cause| cause.field.clone()).filter(|field| !field.is_empty()).collect();
                 refusals.insert(
                     target,
                     Refusal { body: body.to_vec(), created, message: describe(status), fields },

@@ -48,10 +48,8 @@ pub async fn run() {
     let copy = path(name);
     std::fs::copy(host.data_dir().join("backups").join(name), &copy).expect("a copy");
     drop(server);
-    let old = dir.path().join("server.old");
-    std::fs::rename(host.data_dir(), &old).expect("moved");
-    check_copy_without_key(&host, &copy, &old);
-    check_restore_with_new_keys(&old, &copy).await;
+    std::fs::rename(host.data_dir(), path("server.old")).expect("moved");
+    check_copy_without_key(&host, &copy, &dir.path().join("server.old")).await;
     host.snapshot_ok(&["restore", &path(&format!("server.old/backups/{name}")), "--data-dir", &data_dir]);
 
     // An S3 service, which gets only encrypted backups.
@@ -90,7 +88,7 @@ pub async fn run() {
 }
 
 /// Checks that a copy of a default backup gives away no key, and what restores it. `old` is the data directory that had it.
-fn check_copy_without_key(host: &Host, copy: &str, old: &Path) {
+async fn check_copy_without_key(host: &Host, copy: &str, old: &Path) {
     let content = String::from_utf8_lossy(&std::fs::read(copy).expect("the copy")).into_owned();
     let path = |name: &str| old.join(name).display().to_string();
     let read = |name: &str| std::fs::read_to_string(path(name)).expect("a file");
@@ -109,6 +107,7 @@ fn check_copy_without_key(host: &Host, copy: &str, old: &Path) {
     host.snapshot_ok(&["restore", copy, "--data-dir", &path("by-key"), "--key-file", &path("both.key")]);
     assert_eq!(read("by-key/pki/ca.key"), read("pki/ca.key"));
     host.snapshot_ok(&["restore", copy, "--data-dir", &path("by-pki"), "--pki", &path("pki")]);
+    check_restore_with_new_keys(old, copy).await;
 }
 
 /// Checks that a backup whose keys are all lost still gives a working cluster.

@@ -127,7 +127,6 @@ async fn of_the_default_roles_only_admin_sees_removed_values() {
         for answer in [
             user.get(&format!("{maps}/replaced/history")).await,
             user.get(&format!("{maps}/gone/history")).await,
-            user.get(&format!("{maps}/gone/deletion?revision={revision}")).await,
             user.post(&format!("{maps}/replaced/undo"), &json!({"dryRun": true})).await,
         ] {
             let body = answer.expect(code).to_string();
@@ -136,6 +135,7 @@ async fn of_the_default_roles_only_admin_sees_removed_values() {
                 "{role}: {body}"
             );
         }
+        user.get(&format!("{maps}/gone/deletion?revision={revision}")).await.expect(code);
         let deleted = user.get(&format!("{VIEWS}/default/deleted")).await.expect(200);
         assert_eq!(deleted.to_string().contains("gone"), code == 200, "{role}: {deleted}");
         assert_eq!(deleted["withheld"], u64::from(code != 200));

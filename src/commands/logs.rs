@@ -234,6 +234,16 @@ fn format(Entry { time, namespace, pod, container, text, .. }: &Entry) -> String
 
 /// Lines come from other users' programs: their control characters do not reach the terminal.
 fn printable(text: &str) -> String {
-    text.trim_end_matches('\r')
-        .replace(|character: char| character.is_control() && character != '\t', "\u{fffd}")
+    text.trim_end_matches('\r').replace(
+        |character: char| terminal::output::controls_layout(character) && character != '\t',
+        "\u{fffd}",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_line_cannot_control_the_terminal_or_reverse_its_text() {
+        assert_eq!(super::printable("a\x1b\u{202e}\tb\r"), "a\u{fffd}\u{fffd}\tb");
+    }
 }

@@ -2,17 +2,21 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::AsyncReadExt;
-use store::files::offline::{self, SnapshotSummary};
+use store::files::offline::{self, ImportedObject, SnapshotSummary};
 
 use super::backup;
 use super::connect::Target;
 use super::new_cluster::{Keys, NewCluster, now_ms};
 use terminal::output::OutputFormat;
 use terminal::requests::{api_error, request};
+
+const WITHOUT_KEY_FILE: &str = "If that file is lost, set --pki to a server's directory `pki`. If that is lost, too, \
+    --new-keys restores all objects but Secrets";
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
@@ -40,7 +44,7 @@ pub enum Action {
     Verify {
         /// Path or S3 URL.
         backup: String,
-        /// File with the private key of an encrypted backup.
+        /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
     },
@@ -51,7 +55,7 @@ pub enum Action {
         /// Data directory for the new server.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
-        /// File with the private key of an encrypted backup.
+        /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
         #[command(flatten)]
@@ -92,7 +96,10 @@ pub fn run(action: &Action) -> Result<()> {
 async fn verify(backup: &str, key_file: Option<&PathBuf>) -> Result<()> {
     let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
+    let unsealed = reader.require_unsealed();
     let summary = ::backup::offline::read_snapshot(reader, backup, offline::verify).await?;
+    unsealed
+        .with_context(|| format!("the objects in {backup} are intact, but a restore would lack the keys"))?;
     println!("{backup} is valid.");
     print_summary(&summary);
     println!("  keys      {}", if ca.is_some() { "included" } else { "not included" });
@@ -174,22 +181,34 @@ fn print_summary(summary: &SnapshotSummary) {
 async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys: &Keys) -> Result<()> {
     let reader = ::backup::offline::open(backup, key_file).await?;
     let ca = ca_hash(&reader)?;
+    let is_sealed = reader.require_unsealed().is_err();
+    let has_lost_keys = is_sealed && keys.are_all_new();
     let encryption_config =
         reader.header.as_ref().and_then(|header| header.encryption_provider_config.clone());
     let new = match &reader.header {
-        Some(header) if keys.is_default() => NewCluster::with_keys(data_dir, &header.pki)?,
+        Some(header) if keys.is_default() => {
+            reader.require_unsealed().map_err(|error| anyhow!("{error}. {WITHOUT_KEY_FILE}"))?;
+            NewCluster::with_keys(data_dir, &header.pki)?
+        }
         _ => NewCluster::prepare(data_dir, keys)?,
     };
     let store = new.store();
     let id = new.id;
-    let restore = move |path: &Path| offline::restore(path, &store, id, now_ms());
+    let restore = move |path: &Path| match has_lost_keys {
+        true => restore_unencrypted(path, &store, id),
+        false => offline::restore(path, &store, id, now_ms()),
+    };
     let summary =
         ::backup::offline::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
     new.finish()?;
     println!("Restored to {}.", data_dir.display());
     print_summary(&summary);
     print_ca(ca.as_deref().filter(|_| keys.is_default()));
-    if ca.is_none() {
+    if has_lost_keys {
+        println!(
+            "\nSecrets and other encrypted objects were left out. Create them again, and let the nodes join again."
+        );
+    } else if ca.is_none() || is_sealed {
         println!(
             "\nDecrypting Secrets requires the encryption keys of the old cluster (encryption-keys.json in its directory \
              pki, or its KMS plugin)."
@@ -208,4 +227,31 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
         data_dir.display()
     );
     Ok(())
+}
+
+/// Restores all but the encrypted objects and their keyring. With those, the cluster could neither delete nor create a Secret.
+fn restore_unencrypted(
+    file: &Path,
+    into: &Path,
+    id: store::MemberId,
+) -> Result<SnapshotSummary, store::OpenError> {
+    let view = offline::read(file)?;
+    let is_readable = |object: &store::Object| {
+        !registry::encryption::is_sealed(object) && &*object.key != registry::encryption::KEYRING
+    };
+    let objects = view.range("", None).filter(|object| is_readable(object)).map(|object| {
+        let mut value = object.value.bytes().to_vec();
+        // The store inserts the revision again.
+        let revision =
+            object.splice.map_or(0..0, |digits| digits.at as usize..(digits.at + digits.len.get()) as usize);
+        value.drain(revision);
+        let [labels, fields] = [&object.labels, &object.fields]
+            .map(|pairs| pairs.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+        let ttl = object.expires_ms.map(|at| Duration::from_millis(at.get().saturating_sub(view.clock_ms())));
+        let splice_at = object.splice.map(|digits| digits.at);
+        let put =
+            store::Put { key: object.key.to_string(), value: value.into(), splice_at, labels, fields, ttl };
+        ImportedObject { put, revision: object.revision, create_revision: object.create_revision }
+    });
+    offline::import(objects, view.revision(), view.clock_ms(), into, id, now_ms())
 }

@@ -23,7 +23,7 @@ pub struct Options {
     /// Directory `pki` of a server. Required for a snapshot and for a running cluster.
     #[arg(long, value_name = "DIR", required_unless_present = "backup")]
     pki: Option<PathBuf>,
-    /// File with the private key of an encrypted backup.
+    /// File with private keys for the backup [default: backup.key of the data directory that the backup is in].
     #[arg(long, value_name = "FILE", requires = "backup")]
     key_file: Option<PathBuf>,
     /// Directory of kubeadm's certificates. It receives the cluster's keys, and has the client certificate for etcd.
@@ -80,7 +80,9 @@ async fn read(options: &Options) -> Result<(View, BTreeMap<String, String>)> {
     let reader = ::backup::offline::open(&source, options.key_file.as_ref()).await?;
     let keys = match (&options.pki, &reader.header) {
         (Some(dir), _) => ::backup::read_keys(dir)?,
-        (None, Some(header)) => header.pki.clone(),
+        (None, Some(header)) => {
+            reader.require_unsealed().map(|()| header.pki.clone()).context(source.clone())?
+        }
         (None, None) => {
             bail!("{source} is a snapshot without keys: set --pki to the directory `pki` of a server")
         }

@@ -11,8 +11,7 @@ use registry::storage::View;
 
 use super::{Original, secrets};
 
-const UNREADABLE: &str =
-    "These objects cannot be decrypted or decoded, so the copy lacks them (see --encryption-provider-config)";
+const UNREADABLE: &str = "These objects cannot be decrypted or decoded, so the copy lacks them (see --key-file and --encryption-provider-config)";
 
 /// Files with the keys of the original.
 pub struct Keys<'a> {
@@ -34,7 +33,7 @@ pub async fn read(path: &str, keys: &Keys<'_>, wants_secret_values: bool) -> Res
         }
     }
     for key in unreadable {
-        original.unread.notes.add(UNREADABLE, &key);
+        original.unread.notes.add(UNREADABLE, sharing::name(&key));
         original.unread.kinds.extend(kind_of(&key, &original.objects));
     }
     Ok(original)

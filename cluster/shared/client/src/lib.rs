@@ -15,6 +15,7 @@
 //! - `connect/` clients over TLS with failover, or in the same process; `machine_probe.rs` probes of the machines of nodes
 //! - `cache/` watch-driven caches; `object.rs` keys, revisions and erased type of objects; `queue.rs` work queues
 //! - `election/` leader election over a Lease, and the client of a leader; `recorder.rs` Events
+//! - `upgrade.rs` annotations that keep what a rule of an earlier release has allowed
 //! - `resource_api.rs` requests for the objects of a resource; `names.rs` names in URLs and selectors
 //! - `codec.rs` JSON decoders and encoders of the kinds, and `requests.rs` requests that use them; `lenient.rs` decoding of objects
 //!   that lack required fields; `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
@@ -32,6 +33,7 @@ mod queue;
 mod recorder;
 mod requests;
 mod resource_api;
+pub mod upgrade;
 
 pub use base::lease_heartbeats::LeaseHeartbeats;
 pub use cache::changes::{Change, Changes};

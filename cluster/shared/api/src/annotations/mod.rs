@@ -22,6 +22,12 @@ pub const REPLACEMENT_REQUESTED: &str = "trireme.io/replacement-requested";
 /// On a pod: the name of the pod on an unreachable node for which it is an extra replica. It preempts no pod.
 pub const EXTRA_REPLICA_FOR: &str = "trireme.io/extra-replica-for";
 
+/// On `kube-system`: unless it is `false`, servers of release 0.5 take a toleration for a request for fencing.
+pub const FENCE_BY_TOLERATION: &str = "trireme.io/fence-by-toleration";
+
+/// On `kube-system` of a cluster from before release 0.4: the release that has annotated its fenced workloads.
+pub const FENCING_UPGRADED: &str = "trireme.io/fencing-upgraded";
+
 /// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers.
 pub const LOCAL_TIME_ZONE: &str = "Local";
 

@@ -38,9 +38,12 @@ settings! {
     /// Runs a command after the pause of a backup.
     AFTER_BACKUP = "trireme.io/after-backup" on "Pod" is "a shell line, or a JSON array"
         see "workloads/volume-backups.md#consistency-and-hooks";
-    /// Lets ExternalName Services of these namespaces lead a proxy to it.
+    /// Lets the `auth-url` of these namespaces lead to these servers, also inside the cluster.
+    ALLOW_AUTH_SERVERS = "trireme.io/allow-auth-servers" on "IngressClass" is "`NAMESPACE/HOST:PORT`, with commas"
+        see "network/gateways.md#services-of-other-namespaces";
+    /// Lets `auth-url` and ExternalName Services of these namespaces lead a proxy to it.
     ALLOW_EXTERNAL_NAME_FROM = "trireme.io/allow-external-name-from" on "Service" is "namespaces with commas, or `*`"
-        see "network/gateways.md#namespaces";
+        see "network/gateways.md#services-of-other-namespaces";
     /// Schedules backups of local volumes. An unknown value counts as `true`.
     BACKUP = "trireme.io/backup" on "claim, Namespace, StorageClass" is ["true", "live", "false"]
         see "workloads/volume-backups.md";
@@ -68,11 +71,8 @@ settings! {
     /// Fences the pods that must not run twice, unless they decline it.
     FENCE_BY_DEFAULT = "trireme.io/fence-by-default" on "the Namespace `kube-system`" is "`true`, `false`"
         see "operate/failures.md#ask-for-fencing";
-    /// Lets a toleration with a time limit ask for fencing.
-    FENCE_BY_TOLERATION = "trireme.io/fence-by-toleration" on "the Namespace `kube-system`" is "`true`, `false`"
-        see "operate/upgrade.md#fencing";
     /// Asks for fencing, or declines it.
-    FENCING = "trireme.io/fencing" on "Pod, Namespace" is ["true", "false"]
+    FENCING = "trireme.io/fencing" on "Pod, workload, Namespace" is ["true", "false"]
         see "operate/failures.md#ask-for-fencing";
     /// Decides whether the node keeps the data of a deleted local volume. An unknown value counts as `false`.
     KEEP_DATA = "trireme.io/keep-data" on "claim, PersistentVolume, StorageClass" is ["true", "false"]
@@ -95,6 +95,9 @@ settings! {
     /// Sets the type of the proxy's Service.
     SERVICE_TYPE = "trireme.io/service-type" on "`spec.infrastructure` of a Gateway" is "a type of Service"
         see "network/gateways.md#operating-a-proxy";
+    /// Lets other namespaces use the hosts of the Ingress, or any host of the class.
+    SHARE_HOSTS_WITH = "trireme.io/share-hosts-with" on "Ingress, IngressClass" is "`NAMESPACE`, `NAMESPACE/HOST` or `*`, with commas"
+        see "network/gateways.md#namespaces";
     /// Shares the address of a load balancer with the Services that have the same text.
     SHARED_ADDRESS = "trireme.io/shared-address" on "Service" is "any text"
         see "network/network.md#load-balancers";

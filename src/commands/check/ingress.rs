@@ -8,7 +8,7 @@ use base::config_file::decode;
 use client::Api;
 use gateway_controller::check::{Effect, Missing, Objects, Report};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{ApiResource, DynamicObject, ListParams};
 use serde_json::json;
 
@@ -72,7 +72,7 @@ pub fn run(options: &Options) -> Result<()> {
         );
     }
     if closed > 0 {
-        bail!("requests would get 503 for {closed} of {}", reports.len());
+        bail!("requests would be refused for {closed} of {}", reports.len());
     }
     Ok(())
 }
@@ -133,10 +133,13 @@ async fn read_cluster(
         (object["apiVersion"], object["kind"]) = (json!(resource.api_version), json!(resource.kind));
         objects.add(object, "").map_err(|error| anyhow!(error))
     };
-    for (resource, is_required) in
-        [(ApiResource::erase::<Ingress>(&()), true), (ApiResource::erase::<Service>(&()), false)]
-    {
-        match api(&resource, listed).list(&ListParams::default()).await {
+    let services = ApiResource::erase::<Service>(&());
+    for (resource, namespace, is_required) in [
+        (ApiResource::erase::<Ingress>(&()), listed, true),
+        (ApiResource::erase::<IngressClass>(&()), None, false),
+        (services.clone(), listed, false),
+    ] {
+        match api(&resource, namespace).list(&ListParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 403 && !is_required => {}
             list => {
                 let list = list.with_context(|| format!("list {}", resource.plural))?;
@@ -151,7 +154,11 @@ async fn read_cluster(
         add(objects, &config_maps, map.with_context(|| format!("read ConfigMap {namespace}/{name}"))?)?;
     }
     for Missing { kind, namespace, name } in objects.check(settings).map_err(|error| anyhow!(error))?.1 {
-        let resource = if kind == "Secret" { &secrets } else { &config_maps };
+        let resource = match kind {
+            "Secret" => &secrets,
+            "Service" => &services,
+            _ => &config_maps,
+        };
         match api(resource, Some(&namespace)).get(&name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {}
             Err(kube::Error::Api(status)) if status.code == 404 => {

@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{ConfigMap, Namespace, Secret, Service},
     discovery::v1::EndpointSlice,
-    networking::v1::Ingress,
+    networking::v1::{Ingress, IngressClass},
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -51,6 +51,7 @@ type ByName<K> = HashMap<(String, String), Arc<K>>;
 #[derive(Default)]
 pub struct Objects {
     ingresses: Vec<Ingress>,
+    classes: Vec<Arc<IngressClass>>,
     pub(crate) services: ByName<Service>,
     /// By the namespace and name of their Service.
     pub(crate) slices: HashMap<(String, String), Vec<Arc<EndpointSlice>>>,
@@ -80,6 +81,7 @@ impl Objects {
         match (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default())
         {
             (_, "Ingress") => self.ingresses.push(typed(&object)?),
+            (_, "IngressClass") => self.classes.push(Arc::new(typed(&object)?)),
             ("v1", "Service") => _ = self.services.insert(key, Arc::new(typed(&object)?)),
             ("v1", "ConfigMap") => _ = self.config_maps.insert(key, Arc::new(typed(&object)?)),
             ("v1", "Secret") => {
@@ -126,10 +128,13 @@ impl Objects {
         }
         // The Ingresses of each class share their hosts.
         let mut classes = BTreeMap::<_, Vec<_>>::new();
-        self.ingresses
-            .iter()
-            .for_each(|ingress| classes.entry(ingress::class_name(ingress)).or_default().push(ingress));
-        for mut ingresses in classes.into_values() {
+        let default = ingress::default_class(&self.classes);
+        for ingress in &self.ingresses {
+            classes.entry(ingress::class_name(ingress).or(default)).or_default().push(ingress);
+        }
+        for (name, mut ingresses) in classes {
+            let object = self.classes.iter().find(|class| class.metadata.name.as_deref() == name);
+            class.read_permissions(object.map_or(&Default::default(), |object| &object.metadata));
             ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
             let cluster = &Cluster::default();
             let owners = &BTreeMap::new();
@@ -168,10 +173,9 @@ fn report(
     for Verdict { key, effect, reason, missing } in verdicts {
         let missing = missing.filter(|missing| !absent.contains(missing));
         let assumed = |missing: &Missing| {
-            (
-                Effect::Works,
-                format!("if {} {}/{} exists and is valid", missing.kind, missing.namespace, missing.name),
-            )
+            let Missing { kind, namespace, name } = missing;
+            let state = if *kind == "Service" { "allows this namespace" } else { "is valid" };
+            (Effect::Works, format!("if {kind} {namespace}/{name} exists and {state}"))
         };
         let (effect, reason) = missing.as_ref().map_or((effect, reason), assumed);
         findings.push(Finding { subject: key, effect, reason });
@@ -190,7 +194,7 @@ fn report(
             }
             // The Ingress that causes it has the finding.
             "HostClosed" => continue,
-            "BackendNotFound" | "RequestsRefused" => Effect::Closes,
+            "BackendNotFound" | "HostReserved" | "RequestsRefused" => Effect::Closes,
             _ => Effect::Ignored,
         };
         findings.push(Finding { subject: "spec".into(), effect, reason });

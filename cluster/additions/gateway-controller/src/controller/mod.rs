@@ -2,6 +2,7 @@
 //!
 //! - `watches`: the caches and their changes; `lookup`: reads them for a plan
 //! - `workloads` and `secrets`: write the objects of proxies; `reports`: writes statuses and events
+//! - before the first plan: `upgrade`
 //! - beside the plans: `endpoints` sends changed endpoints; `acme/` gets certificates
 
 mod acme;
@@ -9,6 +10,7 @@ mod endpoints;
 mod lookup;
 mod reports;
 mod secrets;
+mod upgrade;
 mod watches;
 mod workloads;
 
@@ -130,10 +132,13 @@ impl Controller {
 
     /// Returns the plan, unless planning panicked, and the time that it took.
     async fn plan(&mut self) -> (Option<Planned>, Duration) {
-        let (mut snapshot, lookup) = self.watches.snapshot().await;
         if self.owners.is_none() {
-            self.owners = Some(self.adopt_tables().await);
+            let (snapshot, lookup) = self.watches.snapshot().await;
+            let owners = self.adopt_tables().await;
+            let snapshot = plan::Snapshot { owners, cluster: self.cluster.clone(), ..snapshot };
+            self.owners = Some(upgrade::run(&self.client, &self.watches, snapshot, lookup).await);
         }
+        let (mut snapshot, lookup) = self.watches.snapshot().await;
         (snapshot.failures, snapshot.cluster) = (self.failures.clone(), self.cluster.clone());
         snapshot.owners = self.owners.clone().unwrap_or_default();
         let started = Instant::now();
@@ -198,6 +203,7 @@ impl Controller {
         for removal in &plan.removals {
             is_complete &= reports::succeeded(writer.remove(removal).await, "remove a proxy");
         }
+        is_complete &= upgrade::record_refusals(&self.client, &self.watches, plan).await;
         self.failures = failures;
         self.orders.update(&plan.orders);
         self.reporter.report(plan, &self.watches, next_plan).await && is_complete

@@ -38,7 +38,7 @@ enum Trigger {
 pub struct Watches {
     client: kube::Client,
     pub shared: SharedCaches,
-    classes: Cache<IngressClass>,
+    pub classes: Cache<IngressClass>,
     pub ingresses: Cache<Ingress>,
     pub custom: BTreeMap<Kind, (ApiResource, Cache<DynamicObject>)>,
     pub secrets: Option<Cache<Secret>>,
@@ -108,7 +108,6 @@ impl Watches {
                 ingress_classes: self.classes.list(),
                 ingresses: self.ingresses.list(),
                 custom: self.custom.iter().map(|(kind, (_, cache))| (*kind, cache.list())).collect(),
-                has_older_nodes: self.has_older_nodes(),
                 now: Timestamp::now(),
                 ..Snapshot::default()
             };
@@ -185,12 +184,6 @@ impl Watches {
         let mut lookup = CacheLookup::new(self.shared.clone());
         (lookup.secrets, lookup.config_maps) = (self.secrets.clone(), self.config_maps.clone());
         lookup
-    }
-
-    fn has_older_nodes(&self) -> bool {
-        let nodes = self.shared.nodes.list();
-        let mut versions = nodes.iter().filter_map(|node| api::trireme_version(release(node)?));
-        versions.any(|version| Some(version) < base::Version::parse("0.5"))
     }
 
     /// Returns the release of the nodes, if all have the same.

@@ -42,7 +42,7 @@ impl Writer<'_> {
             secrets.into_iter().zip(written).for_each(|(cache, secret)| cache.record_write(secret));
         }
         metadata.name = Some(name.clone());
-        metadata.annotations = Some([(FORMAT.into(), "2".into())].into());
+        metadata.annotations = Some([(FORMAT.0.into(), FORMAT.1.into())].into());
         let mut data = Data::from([(ROUTES_KEY.into(), ByteString(files.routes.clone()))]);
         if !files.host_ports.is_empty() {
             data.insert(HOST_PORTS_FILE.into(), ByteString(json!(files.host_ports).to_string().into_bytes()));

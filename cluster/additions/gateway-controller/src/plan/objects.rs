@@ -69,8 +69,6 @@ pub struct Snapshot {
     pub failures: BTreeMap<(String, String), String>,
     pub owners: Owners,
     pub cluster: Cluster,
-    /// True while a node of the previous release could run a proxy.
-    pub has_older_nodes: bool,
     pub now: Timestamp,
 }
 

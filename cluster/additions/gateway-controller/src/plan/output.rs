@@ -3,7 +3,10 @@
 use super::{objects::Owners, secrets::Files, status::StatusUpdate, workload::Workload};
 use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
 use serde_json::Value;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Most events of one object, and as many for its certificates.
 pub const WARNINGS: usize = 20;
@@ -15,6 +18,8 @@ pub struct Plan {
     /// The encoded table of each workload.
     pub files: Vec<Result<Files, String>>,
     pub owners: Owners,
+    /// For the proxy of each IngressClass: the hosts and servers that namespaces are refused. No later upgrade allows them.
+    pub refusals: BTreeMap<String, Option<String>>,
     pub removals: Vec<Removal>,
     /// GatewayClass to create.
     pub new_class: Option<Value>,

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, HashSet};
 
 /// Key of the table's file in the Secret.
 pub const ROUTES_KEY: &str = "routes.json.gz";
-/// Annotation of the Secret. Without it, servers of release 0.4 would write a table for much older proxies.
-pub const FORMAT: &str = "trireme.io/table-format";
+/// Annotation of the Secret, and its value. Earlier releases write another one, and their tables have other rules for namespaces.
+pub const FORMAT: (&str, &str) = ("trireme.io/table-format", "3");
 /// The API's limit for the data of a Secret.
 const SECRET_BYTES: usize = 1 << 20;
 /// A table with more JSON is cut into parts. At half of it, the pods are replaced by ones that mount the parts.

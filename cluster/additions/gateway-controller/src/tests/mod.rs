@@ -9,6 +9,7 @@ mod gateways;
 mod ingresses;
 mod lab;
 mod local;
+mod namespaces;
 mod nginx;
 mod objects;
 mod snippets;

@@ -125,7 +125,7 @@ async fn a_host_has_the_server_snippet_of_its_first_ingress() {
     let other =
         ingress("other", "shop.test", ("Prefix", "/other"), "a", &[("server-snippet", "return 302 /;")]);
     let objects = Objects::new("").and([
-        site("shop", &[("server-snippet", own)]),
+        site("shop", &[("server-snippet", own), ("trireme.io/share-hosts-with", "other")]),
         ingress("same", "shop.test", ("Prefix", "/same"), "a", &[("server-snippet", own)]),
         ingress("second", "shop.test", ("Prefix", "/second"), "a", &[("server-snippet", "return 403;")]),
         with(other, "/namespace", json!("other")),

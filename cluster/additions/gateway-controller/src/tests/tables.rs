@@ -24,8 +24,9 @@ fn files_of(objects: &Objects) -> Files {
 
 fn write_secret(objects: &mut Objects, name: &str, data: serde_json::Value) {
     let labels = json!({"trireme.io/gateway": PROXY});
-    let annotations = json!({"trireme.io/table-format": "2"});
-    objects.add(json!({"kind": "Secret", "namespace": "kube-system", "name": name, "labels": labels, "annotations": annotations, "data": data}));
+    objects.add(
+        json!({"kind": "Secret", "namespace": "kube-system", "name": name, "labels": labels, "data": data}),
+    );
 }
 
 /// Returns the number of hosts in the stored table. It must be complete.
@@ -228,8 +229,7 @@ fn with_many_features() -> Objects {
 #[ignore = "ci: builds the previous release from the git history"]
 async fn proxies_of_the_previous_release_serve_the_table() {
     let (objects, _a, _b) = with_backends(with_many_features()).await;
-    let snapshot = crate::plan::Snapshot { has_older_nodes: true, ..objects.snapshot() };
-    let file = table_file(crate::plan::plan(&snapshot, &objects.lookup()).workloads.remove(0).config);
+    let file = table_file(objects.plan().workloads.remove(0).config);
     let address = own_address();
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("routes"), &file).unwrap();
@@ -248,8 +248,8 @@ async fn proxies_of_the_previous_release_serve_the_table() {
             ("GET header.test/", "a HTTP"),
             ("GET tuned.test/", "a HTTP"),
             ("GET added.test/", "x-added: 1"),
-            ("GET script.test/?a=1", "503"),
-            ("GET public.test/", "503"),
+            ("GET script.test/?a=1", "403"),
+            ("GET public.test/?a=1|status-b: 401", "a HTTP"),
             ("GET regex.test/App/x", "GET /x\n"),
             ("GET regex.test/app/secret", "403"),
         ] {

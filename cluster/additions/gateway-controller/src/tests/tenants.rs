@@ -33,7 +33,7 @@ async fn the_root_certificate_and_challenges_of_a_host_stay_with_its_owner() {
     let objects = Objects::new(ACME).certificate("app", "tls", "*.app.test").certificate("tenant", "wild", "*.app.test").and([
         claiming("wild", ["*.app.test", "secure.app.test", "*.example"]),
         claiming("older", ["shop.example"; 3]),
-        ingress("shop", "shop.example", ROOT, "a", &[]),
+        ingress("shop", "shop.example", ROOT, "a", &[("trireme.io/share-hosts-with", "tenant")]),
         secure,
         claiming("newer", ["shop.example"; 3]),
         of_tenant(ingress("slashes", "shop.example", ("ImplementationSpecific", "//"), "b", &[])),
@@ -61,8 +61,8 @@ async fn the_root_certificate_and_challenges_of_a_host_stay_with_its_owner() {
 }
 
 #[tokio::test]
-async fn a_class_reserves_hosts_also_against_older_ingresses_that_are_edited() {
-    let objects = Objects::new("").settings(&[("reserve-hosts", "true")]).and([
+async fn hosts_are_reserved_also_against_older_ingresses_that_are_edited() {
+    let objects = Objects::new("").and([
         of_tenant(site("old", &[])),
         site("shop", &[]),
         ingress("wild", "*.shop.test", ROOT, "a", &[]),

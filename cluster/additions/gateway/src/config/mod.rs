@@ -1,14 +1,13 @@
 //! The routing table of a proxy: the only thing that the controller and the proxies share.
 //!
 //! Its parts refer to each other by index. Proxies of the previous release read it during an upgrade, and refuse
-//! unknown fields, which may be restrictions: omit a new field while it has its default value, and remove it
-//! in `previous_release`.
+//! unknown fields, which may be restrictions: omit a new field while it has its default value, and while
+//! any node has that release.
 //!
 //! - `table`: listeners, rules and upstreams; `filters` and `script`: the actions of rules; `files`: all as files
 
 pub mod files;
 mod filters;
-mod previous_release;
 mod script;
 mod table;
 

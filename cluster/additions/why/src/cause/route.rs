@@ -32,7 +32,9 @@ pub fn examine_ingress(objects: &Objects, ingress: &Object) -> Result<Answer> {
     if let Some(answer) = in_backends(objects, ingress, backends)? {
         return Ok(answer);
     }
-    if let Some(message) = objects.event(ingress, |event| event["reason"] == "RequestsRefused")? {
+    let is_refusal =
+        |event: &Value| event["reason"] == "RequestsRefused" || event["reason"] == "HostReserved";
+    if let Some(message) = objects.event(ingress, is_refusal)? {
         let describe = ingress.kubectl("describe", "");
         let help = format!("This event remains for an hour after a correction. Details: {describe}");
         return Ok(Answer::held_up(ingress, format!("its controller has reported: {message}"), help));

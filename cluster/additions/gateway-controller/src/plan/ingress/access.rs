@@ -39,6 +39,8 @@ pub struct Access<'a> {
 #[derive(Default)]
 pub struct ExternalAuth<'a> {
     url: &'a str,
+    /// The class has chosen the URL, and not the Ingress.
+    is_of_class: bool,
     sign_in: Option<String>,
     method: Option<String>,
     pub headers: Vec<(Name, String)>,
@@ -52,6 +54,8 @@ pub struct Server {
     pub host: String,
     pub port: u16,
     pub has_tls: bool,
+    /// The Ingress has chosen `host`, with a URL of its own or through `$host`.
+    pub is_chosen_by_ingress: bool,
     pub request: AuthRequest,
 }
 
@@ -196,7 +200,8 @@ fn certificate(a: &mut Annotations<'_>) -> Option<ClientCertificate> {
 /// Reads the annotations `PREFIX-url` and so on.
 fn external<'a>(a: &mut Annotations<'a>, prefix: &str, variables: &Variables) -> Option<ExternalAuth<'a>> {
     let name = |rest: &str| format!("{prefix}-{rest}");
-    let plain = |url| ExternalAuth { url, ..ExternalAuth::default() };
+    let is_of_class = !a.has(&name("url"));
+    let plain = |url| ExternalAuth { url, is_of_class, ..ExternalAuth::default() };
     let mut auth =
         a.require(&name("url"), |url| plain(url).server("example.org", true).map(|_| plain(url)))?;
     let method = a.require(&name("method"), one_of(&METHODS.map(|method| (method, method))));
@@ -272,6 +277,7 @@ impl ExternalAuth<'_> {
             host: authority.host().trim_matches(['[', ']']).to_owned(),
             port: url.port_u16().unwrap_or(if has_tls { 443 } else { 80 }),
             has_tls,
+            is_chosen_by_ingress: !self.is_of_class || self.depends_on_host(),
             request: AuthRequest::Fixed { host, target, sign_in, method, headers, script: None },
         })
     }

@@ -51,10 +51,10 @@ pub struct Verdict {
     pub missing: Option<Missing>,
 }
 
-/// A Secret or ConfigMap that was not found.
+/// An object that was not found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Missing {
-    /// `Secret` or `ConfigMap`.
+    /// `Secret`, `ConfigMap`, or the `Service` of `auth-url`.
     pub kind: &'static str,
     /// Its namespace.
     pub namespace: String,

@@ -3,12 +3,14 @@
 //! The proxy reaches the pods of all namespaces. So a name of a user's choice leads to a backend in another namespace only
 //! if that Service or the class allows it, and never to a local address.
 
-use super::{access::Server, annotations::list, backend_protocol::Protocol};
+use super::{
+    access::Server, annotations::list, backend_protocol::Protocol, class::Class, sharing::server_entry,
+};
 use crate::plan::{
     builder::{self, Builder},
     objects::{Cluster, Lookup, annotation, name, namespace},
 };
-use api::annotations::ALLOW_EXTERNAL_NAME_FROM;
+use api::annotations::{ALLOW_AUTH_SERVERS, ALLOW_EXTERNAL_NAME_FROM};
 use gateway::config::is_outside;
 use ipnet::IpNet;
 use k8s_openapi::api::{
@@ -16,12 +18,12 @@ use k8s_openapi::api::{
     networking::v1::ServiceBackendPort,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, net::IpAddr, sync::Arc};
 
 pub struct Backends<'a> {
     pub lookup: &'a dyn Lookup,
     pub cluster: &'a Cluster,
-    pub allows_other_namespaces: bool,
+    pub class: &'a Class,
     /// A measure of the work so far.
     pub ports_read: Cell<usize>,
 }
@@ -84,20 +86,70 @@ impl Backends<'_> {
         upstream.map_err(|error| format!("Service {namespace}/{name} is not allowed as a backend: {error}"))
     }
 
-    /// An authorization server may be in any namespace: clients do not receive its responses.
-    pub fn authorization(&self, builder: &mut Builder, server: &Server) -> Result<usize, String> {
-        self.address(builder, (&server.host, server.port), &[], &Protocol::new(false, server.has_tls))
+    /// Resolves the authorization server of an Ingress in the namespace `from`. It follows the rule of ExternalName.
+    pub fn authorization(&self, builder: &mut Builder, server: &Server, from: &str) -> Result<usize, String> {
+        let protocol = &Protocol::new(false, server.has_tls);
+        let entry = server_entry(&server.host, server.port, from);
+        if !server.is_chosen_by_ingress || self.class.auth_servers.has(&entry) {
+            return self.address(builder, (&server.host, server.port), &[], protocol);
+        }
+        let host = &self.behind_external_name(&server.host);
+        let refused = self.refused_networks(host, from)?;
+        if !refused.is_empty() && self.is_cluster_address(host) {
+            return Err(format!(
+                "{host} is the address of a pod or Service. Use the name of the Service, or have an administrator add {entry} to \
+                 the annotation {ALLOW_AUTH_SERVERS} of the IngressClass"
+            ));
+        }
+        if let Some((namespace, name)) = self.absent_service(host).filter(|(namespace, _)| namespace != from)
+            && !self.class.allows_other_namespaces
+        {
+            return Err(format!(
+                "Service {namespace}/{name} must exist, and have the annotation {ALLOW_EXTERNAL_NAME_FROM}={from}"
+            ));
+        }
+        self.address(builder, (host, server.port), refused, protocol)
     }
 
-    /// Returns the networks that an ExternalName of this namespace must not lead to.
+    /// Returns whether an authorization server is, or may be, inside the cluster and closed to this namespace.
+    pub fn may_refuse(&self, server: &Server, from: &str) -> bool {
+        let host = &self.behind_external_name(&server.host);
+        let is_outside = host.parse::<IpAddr>().is_ok() && !self.is_cluster_address(host);
+        server.is_chosen_by_ingress
+            && !is_outside
+            && self.absent_service(host).is_none()
+            && self.refused_networks(host, from).ok().is_none_or(|refused| !refused.is_empty())
+    }
+
+    /// Returns the name of the Service to which an ExternalName Service leads, and else `host`.
+    fn behind_external_name(&self, host: &str) -> String {
+        let service = self.named(host).map(|(service, _)| service);
+        let target = service.as_deref().and_then(builder::external_name);
+        target.filter(|target| self.named(target).is_some()).unwrap_or(host).to_owned()
+    }
+
+    fn is_cluster_address(&self, host: &str) -> bool {
+        host.parse()
+            .is_ok_and(|address| https::is_remote(address) && !is_outside(address, &self.cluster.networks))
+    }
+
+    /// Returns the namespace and name, if `host` can only be the name of a Service, and that does not exist.
+    pub fn absent_service(&self, host: &str) -> Option<(String, String)> {
+        let (namespace, name, _) = self.service_name(host)?;
+        let has_suffix = host.trim_end_matches('.').split('.').count() > 2;
+        (has_suffix && self.lookup.service(&namespace, &name).is_none()).then_some((namespace, name))
+    }
+
+    /// Returns the networks that a name of this namespace's choice must not lead to.
     fn refused_networks(&self, host: &str, from: &str) -> Result<&[IpNet], String> {
         let target = self
             .named(host)
             .map(|(service, _)| service)
             .filter(|service| builder::external_name(service).is_none());
-        let Some(target) = target.filter(|_| !self.allows_other_namespaces) else {
-            return Ok(if self.allows_other_namespaces { &[] } else { &self.cluster.networks });
-        };
+        if self.class.allows_other_namespaces {
+            return Ok(&[]);
+        }
+        let Some(target) = target else { return Ok(&self.cluster.networks) };
         let mut allowed = list(annotation(&target.metadata, ALLOW_EXTERNAL_NAME_FROM).unwrap_or_default());
         let namespace = namespace(&target.metadata);
         let name = name(&target.metadata);
@@ -111,12 +163,18 @@ impl Backends<'_> {
 
     /// Returns the Service that a DNS name belongs to, and whether the name is its own instead of a pod's.
     fn named(&self, host: &str) -> Option<(Arc<Service>, bool)> {
-        let host = host.trim_end_matches('.');
+        let (namespace, name, is_own) = self.service_name(host)?;
+        Some((self.lookup.service(&namespace, &name)?, is_own))
+    }
+
+    /// Returns the namespace and name of the Service that a DNS name may belong to, and whether it is not that of a pod.
+    fn service_name(&self, host: &str) -> Option<(String, String, bool)> {
+        let host = &*host.trim_end_matches('.').to_ascii_lowercase();
         let short =
             host.strip_suffix(self.cluster.domain.as_str()).and_then(|rest| rest.strip_suffix(".svc."));
         match short.or(host.strip_suffix(".svc")).unwrap_or(host).split('.').collect::<Vec<_>>()[..] {
-            [name, namespace] => Some((self.lookup.service(namespace, name)?, true)),
-            [_, name, namespace] if short.is_some() => Some((self.lookup.service(namespace, name)?, false)),
+            [name, namespace] => Some((namespace.into(), name.into(), true)),
+            [_, name, namespace] if short.is_some() => Some((namespace.into(), name.into(), false)),
             _ => None,
         }
     }
@@ -154,7 +212,17 @@ impl Backends<'_> {
                 is_http2,
                 tls,
             )),
-            Err(_) => Ok(builder.external(format!("{host}:{number}"), refused, is_http2, tls)),
+            Err(_) => {
+                // The short name of a Service without endpoints must not fall through to the public DNS.
+                let host = match self.named(host) {
+                    Some((service, true)) => {
+                        let metadata = &service.metadata;
+                        format!("{}.{}.svc.{}.", name(metadata), namespace(metadata), self.cluster.domain)
+                    }
+                    _ => host.to_owned(),
+                };
+                Ok(builder.external(format!("{host}:{number}"), refused, is_http2, tls))
+            }
         }
     }
 }

@@ -2,15 +2,18 @@
 
 use super::{
     annotations::{Annotations, Effect, Values, boolean, list, number},
+    sharing::Permissions,
     snippets,
 };
 use crate::plan::filters::changeable;
+use api::annotations::{ALLOW_AUTH_SERVERS, SHARE_HOSTS_WITH};
 use gateway::{
     certificates::Certificate,
     config::{self, Gzip, HeaderTemplates},
     text::{Name, Value, quoted},
 };
 use ipnet::IpNet;
+use kube::api::ObjectMeta;
 use std::{net::IpAddr, sync::Arc};
 
 /// Keys that are defaults for the annotations of the same name. So are those that begin with `global-auth-`.
@@ -29,7 +32,11 @@ pub struct Class {
     pub defaults: Values,
     /// True if its own settings may restrict access, and are not supported.
     pub is_closed: bool,
-    pub reserves_hosts: bool,
+    /// Unless it is set, hosts are reserved.
+    pub reserves_hosts: Option<bool>,
+    /// From the annotations of the IngressClass.
+    pub shared_hosts: Permissions,
+    pub auth_servers: Permissions,
     pub allows_other_namespaces: bool,
     pub certificate: Option<Arc<Certificate>>,
     pub blocked: Vec<IpNet>,
@@ -59,6 +66,12 @@ pub fn error_status(text: &str) -> Result<u16, String> {
 }
 
 impl Class {
+    /// Reads the annotations of the IngressClass.
+    pub fn read_permissions(&mut self, metadata: &ObjectMeta) {
+        self.shared_hosts = Permissions::read(metadata, SHARE_HOSTS_WITH);
+        self.auth_servers = Permissions::read(metadata, ALLOW_AUTH_SERVERS);
+    }
+
     /// Returns whether it has restrictions that some Ingresses may lift.
     pub fn has_restrictions(&self) -> bool {
         self.defaults.keys().any(|key| key.ends_with("source-range") || key == "global-auth-url")
@@ -89,7 +102,9 @@ impl Class {
             settings: settings(a),
             defaults: defaults.filter(|(_, value)| !value.is_empty()).collect(),
             is_closed: false,
-            reserves_hosts: a.require("reserve-hosts", boolean).unwrap_or(false),
+            reserves_hosts: a.require("reserve-hosts", boolean),
+            shared_hosts: Permissions::default(),
+            auth_servers: Permissions::default(),
             allows_other_namespaces: a.flag("allow-cross-namespace-resources").unwrap_or(false),
             certificate: a
                 .secret("default-ssl-certificate", Effect::Ignored, |secret| lookup.certificate(secret)),

@@ -158,7 +158,8 @@ impl<'a, 'p> Host<'a, 'p> {
             };
             rules.iter().map(entry)
         });
-        let last = default.or(self.not_found).map(|rule| Entry { rule, ..Entry::default() });
+        let last = if self.has_root() { None } else { default.or(self.not_found) };
+        let last = last.map(|rule| Entry { rule, ..Entry::default() });
         let preamble = self.preamble.map(|rule| Entry { rule, ..Entry::default() });
         preamble.into_iter().chain(self.first.iter().cloned()).chain(entries).chain(last).collect()
     }

@@ -42,7 +42,8 @@ impl<'p> Certificates<'p> {
     }
 
     /// Adds the listeners of port 443. `served` has the hosts of the table, each with the host whose paths it has, and
-    /// whether its clients are asked for certificates.
+    /// whether its clients are asked for certificates. Returns the hosts that get the certificate of another namespace, with
+    /// the position of its Ingress.
     pub fn listen(
         &self,
         builder: &mut Builder,
@@ -50,11 +51,24 @@ impl<'p> Certificates<'p> {
         served: &[(&str, &str, bool)],
         owners: &Owners<'_>,
         default: Option<&Arc<Certificate>>,
-    ) {
+    ) -> Vec<(usize, String)> {
         let mut terminations = HashMap::new();
+        let mut lent = Vec::new();
         let others = self.offered.keys().map(|host| (*host, *host, false));
         for (host, original, asks_clients) in served.iter().copied().chain(others) {
             let chosen = self.choose(host, original, owners, default);
+            let is_chosen =
+                |certificate: Option<&Arc<_>>| certificate.map(Arc::as_ptr) == chosen.map(Arc::as_ptr);
+            let mut offers = [host, hosts::wildcard(host), original, ""]
+                .into_iter()
+                .filter_map(|name| self.offered.get(name));
+            if let Some((_, namespace, position)) =
+                offers.find(|(certificate, ..)| is_chosen(Some(*certificate)))
+                && !is_chosen(default)
+                && !owners.is_free_for(host, namespace)
+            {
+                lent.push((*position, host.to_owned()));
+            }
             let tls = *terminations.entry((chosen.map(Arc::as_ptr), asks_clients)).or_insert_with(|| {
                 let certificates = chosen.iter().map(|certificate| certificate.pair.clone()).collect();
                 builder.termination(Termination {
@@ -65,6 +79,7 @@ impl<'p> Certificates<'p> {
             });
             builder.listen(443, Protocol::Tls, host, Listener { table, tls: Some(tls) });
         }
+        lent
     }
 
     /// Returns the certificate of `host`, which has the paths of `original`. `default` is that of the IngressClass.

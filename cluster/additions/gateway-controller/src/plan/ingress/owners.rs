@@ -1,19 +1,27 @@
-//! The namespace that had each host first. Its Ingresses decide on the host's certificate; a class can also reserve the
-//! host's paths for it.
+//! The namespace that had each host first. The host is reserved for it, unless one of its Ingresses or the class shares it.
 
 use super::{
     annotations::{boolean, peek},
+    class::Class,
     settings::aliases,
+    sharing::{Permissions, host_entry},
 };
-use crate::plan::objects::namespace;
+use crate::plan::objects::{name, namespace};
+use api::annotations::SHARE_HOSTS_WITH;
 use gateway::hosts;
 use k8s_openapi::api::networking::v1::{Ingress, IngressRule};
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    rc::Rc,
+};
 
 pub struct Owners<'a> {
     /// By the key of the host: the namespace, and the position of its oldest Ingress with that host.
     hosts: HashMap<String, (&'a str, usize)>,
-    is_reserving: bool,
+    /// By the key of the host and the namespace: with whom its Ingresses share that host.
+    shares: HashMap<(String, &'a str), Vec<Rc<Permissions>>>,
+    ingresses: &'a [&'a Ingress],
+    class: &'a Class,
 }
 
 pub fn rules(ingress: &Ingress) -> impl Iterator<Item = (&str, &IngressRule)> {
@@ -45,20 +53,26 @@ impl<'a> Owners<'a> {
     /// A namespace keeps its `previous` hosts while it claims them: age alone would let it lose one to an older Ingress that
     /// is edited.
     pub fn new(
-        oldest_first: &[&'a Ingress],
+        oldest_first: &'a [&'a Ingress],
         previous: &BTreeMap<String, String>,
-        is_reserving: bool,
+        class: &'a Class,
     ) -> Self {
+        let mut owners =
+            Self { hosts: HashMap::new(), shares: HashMap::new(), ingresses: oldest_first, class };
         let mut all = Vec::new();
         for (position, ingress) in oldest_first.iter().enumerate() {
-            all.extend(
-                claims(ingress).into_iter().map(|host| (host, namespace(&ingress.metadata), position)),
-            );
+            let namespace = namespace(&ingress.metadata);
+            let shared = Rc::new(Permissions::read(&ingress.metadata, SHARE_HOSTS_WITH));
+            for host in BTreeSet::from_iter(claims(ingress)) {
+                if !shared.is_empty() {
+                    owners.shares.entry((host.clone(), namespace)).or_default().push(shared.clone());
+                }
+                all.push((host, namespace, position));
+            }
         }
         all.sort_by_cached_key(|(host, namespace, _)| {
             previous.get(host).is_none_or(|owner| owner != namespace)
         });
-        let mut owners = Self { hosts: HashMap::new(), is_reserving };
         for (host, namespace, position) in all {
             if owners.may_route(&host, namespace)
                 || previous.get(&host).is_some_and(|owner| owner == namespace)
@@ -83,12 +97,37 @@ impl<'a> Owners<'a> {
     }
 
     pub fn may_route(&self, host: &str, namespace: &str) -> bool {
-        !self.is_reserving || self.is_free_for(host, namespace)
+        let key = if self.hosts.contains_key(host) { host } else { hosts::wildcard(host) };
+        let Some((owner, _)) = self.hosts.get(key).filter(|(owner, _)| *owner != namespace) else {
+            return true;
+        };
+        let of_owner = self.shares.get(&(key.to_owned(), *owner)).into_iter().flatten().map(Rc::as_ref);
+        self.class.reserves_hosts == Some(false)
+            || of_owner.chain([&self.class.shared_hosts]).any(|shared| shared.allows_host(host, namespace))
+    }
+
+    /// Returns why a namespace may not use a host, and the remedy.
+    pub fn refusal(&self, host: &str, from: &str) -> Option<String> {
+        let (owner, position) = self.entry(host)?;
+        if self.may_route(host, from) {
+            return None;
+        }
+        let subject = match host {
+            "" => "The rules without a host are".to_owned(),
+            _ => format!("The host {} is", hosts::name(host)),
+        };
+        Some(format!(
+            "{subject} reserved for namespace {owner}, so this Ingress gets none of those requests. Use another host, or ask the \
+             owner to run: kubectl -n {owner} annotate ingress {} '{SHARE_HOSTS_WITH}={}'",
+            name(&self.ingresses[position].metadata),
+            host_entry(host, from),
+        ))
     }
 
     /// Returns whether an Ingress may provide a certificate for a host, in case the owner has none.
     pub fn may_certify(&self, host: &str, namespace: &str, position: usize) -> bool {
-        self.entry(host)
-            .is_none_or(|(owner, first)| owner == namespace || (position < first && !self.is_reserving))
+        self.entry(host).is_none_or(|(owner, first)| {
+            owner == namespace || (position < first && self.may_route(host, namespace))
+        })
     }
 }

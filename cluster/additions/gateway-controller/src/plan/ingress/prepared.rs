@@ -8,6 +8,7 @@ use super::{
     owners::{self, Owners},
     paths::Path,
     settings::Settings,
+    sharing::host_entry,
 };
 use crate::plan::{
     acme,
@@ -43,6 +44,8 @@ pub struct Prepared<'a> {
     pub certificates: BTreeMap<String, Option<Arc<Certificate>>>,
     /// Reasons and messages of events.
     pub warnings: Vec<(&'static str, String)>,
+    /// Entries for the hosts that it may not use.
+    pub refused_hosts: Vec<String>,
 }
 
 pub struct Preparer<'a, 'o> {
@@ -90,6 +93,7 @@ impl<'a> Preparer<'a, '_> {
             rules: Vec::new(),
             certificates: BTreeMap::new(),
             warnings: Vec::new(),
+            refused_hosts: Vec::new(),
         };
         prepared.warnings.extend(prepared.settings.access.expired_list_warning(self.now));
         prepared.warnings.extend(prepared.settings.snippets().flat_map(|snippet| snippet.warnings.clone()));
@@ -104,12 +108,11 @@ impl<'a> Preparer<'a, '_> {
             ));
         }
         let claims = owners::claims(ingress);
-        for host in claims.iter().filter(|host| !self.owners.may_route(host, namespace)) {
-            let message = format!(
-                "The class reserves the host {} for another namespace. Its rules have no effect",
-                hosts::name(host)
-            );
+        for (host, message) in
+            claims.iter().filter_map(|host| Some((host, self.owners.refusal(host, namespace)?)))
+        {
             prepared.warnings.push(("HostReserved", message));
+            prepared.refused_hosts.push(host_entry(host, namespace));
         }
         let bytes = self.add_certificates(&mut prepared, &claims)
             + patterns.table_bytes()
@@ -206,7 +209,7 @@ impl<'a> Preparer<'a, '_> {
             {
                 _ = auth
                     .server(host, has_tls)
-                    .and_then(|server| backends.authorization(&mut builder, &server));
+                    .and_then(|server| backends.authorization(&mut builder, &server, namespace));
             }
         }
         let mut bytes = backends.ports_read.get();

@@ -4,6 +4,7 @@ use super::{
     class::Class,
     owners,
     settings::read_class,
+    sharing,
     table::{self, Input, Outcome},
 };
 use crate::plan::acme;
@@ -25,9 +26,10 @@ use std::{
 const ADDRESS_SECONDS: i64 = 5;
 /// The same for a Deployment without an available pod.
 const START_SECONDS: i64 = 30;
+const REFUSALS_OF_NAMESPACE: usize = 20;
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
-fn own_classes(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<IngressClass>> {
+pub(super) fn own_classes(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<IngressClass>> {
     snapshot.ingress_classes.iter().filter(|class| {
         class.spec.as_ref().is_some_and(|spec| spec.controller.as_deref() == Some(BUILT_IN_GATEWAY))
             && class.metadata.deletion_timestamp.is_none()
@@ -36,14 +38,18 @@ fn own_classes(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<IngressClass>> 
 
 /// Returns the Ingresses of a class. Those without a class belong to it only if it is the only default.
 fn of_class<'a>(snapshot: &'a Snapshot, class: &'a IngressClass) -> impl Iterator<Item = &'a Arc<Ingress>> {
-    let classes = snapshot.ingress_classes.iter().map(|class| &class.metadata);
-    let defaults: Vec<_> =
-        classes.filter(|class| annotation(class, DEFAULT_ANNOTATION) == Some("true")).collect();
-    let default = if let [only] = defaults[..] { Some(name(only)) } else { None };
+    let default = default_class(&snapshot.ingress_classes);
     snapshot
         .ingresses
         .iter()
         .filter(move |ingress| class_name(ingress).or(default) == Some(name(&class.metadata)))
+}
+
+pub fn default_class(classes: &[Arc<IngressClass>]) -> Option<&str> {
+    let classes = classes.iter().map(|class| &class.metadata);
+    let defaults: Vec<_> =
+        classes.filter(|class| annotation(class, DEFAULT_ANNOTATION) == Some("true")).collect();
+    if let [only] = defaults[..] { Some(name(only)) } else { None }
 }
 
 pub fn class_name(ingress: &Ingress) -> Option<&str> {
@@ -59,8 +65,25 @@ pub fn has_parameters(snapshot: &Snapshot) -> bool {
     own_classes(snapshot).any(|class| class.spec.as_ref().is_some_and(|spec| spec.parameters.is_some()))
 }
 
+pub(super) fn settings(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warning>) -> Class {
+    let mut settings = parameters(class, lookup, warnings);
+    settings.read_permissions(&class.metadata);
+    settings
+}
+
+pub(super) fn proxy_name(class: &IngressClass) -> String {
+    name_for(name(&class.metadata), "ingress")
+}
+
+/// Returns the Ingresses of a class, the oldest first.
+pub(super) fn oldest_first<'a>(snapshot: &'a Snapshot, class: &'a IngressClass) -> Vec<&'a Arc<Ingress>> {
+    let mut ingresses: Vec<_> = of_class(snapshot, class).collect();
+    ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
+    ingresses
+}
+
 /// Reads the ConfigMap that `spec.parameters` names.
-fn settings(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warning>) -> Class {
+fn parameters(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warning>) -> Class {
     let mut warn =
         |reason, message| warnings.push(Warning { object: class.object_ref(&()), reason, message });
     let defaults = || read_class(&BTreeMap::new(), SYSTEM_NAMESPACE, lookup).0;
@@ -103,15 +126,29 @@ fn warnings(ingress: &Ingress, outcome: &Outcome, class: &Class) -> Vec<Warning>
     let of_class = ("RequestsRefused", "All requests get 503: see the events of the IngressClass".to_owned());
     let mut all: Vec<_> = outcome.verdicts.iter().filter_map(|verdict| verdict.event("annotation")).collect();
     all.extend(outcome.warnings.iter().cloned().chain(class.is_closed.then_some(of_class)));
-    all.sort_by_key(|(reason, _)| *reason != "RequestsRefused");
+    all.sort_by_key(|(reason, _)| !["RequestsRefused", "HostReserved"].contains(reason));
     all.dedup();
     all.into_iter().take(WARNINGS).map(|(reason, message)| warning(ingress, reason, message)).collect()
 }
 
+/// Returns the entries that the Ingresses lack. A namespace with many of them stands for all.
+fn refusals(outcomes: &[Outcome], class: &Class) -> Option<String> {
+    let servers = outcomes.iter().flat_map(|outcome| &outcome.auth_servers);
+    let hosts = outcomes.iter().flat_map(|outcome| &outcome.refused_hosts);
+    let mut by_namespace = BTreeMap::<_, BTreeSet<_>>::new();
+    for entry in hosts.chain(servers.filter(|entry| !class.auth_servers.has(entry))) {
+        by_namespace.entry(sharing::namespace_of(entry)).or_default().insert(entry.clone());
+    }
+    let entries = by_namespace.into_iter().flat_map(|(namespace, entries)| {
+        if entries.len() > REFUSALS_OF_NAMESPACE { [namespace.to_owned()].into() } else { entries }
+    });
+    sharing::extended(None, entries.collect())
+}
+
 pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
     for class in own_classes(snapshot) {
-        let proxy = name_for(name(&class.metadata), "ingress");
-        let mut ingresses: Vec<_> = of_class(snapshot, class).collect();
+        let proxy = proxy_name(class);
+        let ingresses = oldest_first(snapshot, class);
         if ingresses.is_empty() {
             // The Service stays: DNS records point to its address.
             if lookup
@@ -122,10 +159,9 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
             }
             continue;
         }
-        ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
         let settings = settings(class, lookup, &mut plan.warnings);
         let none = Arc::default();
-        let (mut config, outcomes) = table::convert(&Input {
+        let (config, outcomes) = table::convert(&Input {
             ingresses: &Vec::from_iter(ingresses.iter().map(|ingress| &***ingress)),
             class: &settings,
             cluster: &snapshot.cluster,
@@ -133,16 +169,8 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
             lookup,
             now: snapshot.now,
         });
-        if snapshot.has_older_nodes {
-            let has_scripts = !config.scripts.is_empty();
-            config.reduce_for_previous_release();
-            plan.warnings.extend(has_scripts.then(|| Warning {
-                object: class.object_ref(&()),
-                reason: "RequestsRefused",
-                message: "Requests that need return, rewrite or if in a snippet get 503 until all nodes are upgraded".into(),
-            }));
-        }
         plan.owners.insert(proxy.clone(), config.owners.clone().into());
+        plan.refusals.insert(proxy.clone(), refusals(&outcomes, &settings));
         let outcomes = || ingresses.iter().zip(&outcomes);
         plan.warnings.extend(outcomes().flat_map(|(ingress, outcome)| warnings(ingress, outcome, &settings)));
         let mut workload =

@@ -1,12 +1,13 @@
 //! Makes the rules of one Ingress.
 
 use super::{
-    annotations::{Effect, Verdict},
+    annotations::{Effect, Missing, Verdict},
     backend_protocol::Protocol,
     backends::Backends,
     class::Class,
     paths::Path,
     prepared::Prepared,
+    sharing::server_entry,
     snippets::Snippet,
     unsupported::NGINX,
 };
@@ -55,6 +56,8 @@ pub struct Rules<'a, 'p> {
     template: Rule,
     pub warnings: Vec<(&'static str, String)>,
     pub closed_by: Option<Verdict>,
+    /// Entries for its authorization servers that may need the permission of the class.
+    pub auth_servers: Vec<String>,
 }
 
 impl<'a, 'p> Rules<'a, 'p> {
@@ -109,6 +112,7 @@ impl<'a, 'p> Rules<'a, 'p> {
             class,
             warnings,
             closed_by: None,
+            auth_servers: Vec::new(),
         }
     }
 
@@ -206,8 +210,12 @@ impl<'a, 'p> Rules<'a, 'p> {
         let key = if auth.depends_on_host() { (host, has_tls) } else { ("", false) };
         let filter = self.external.entry(key).or_insert_with(|| {
             let server = auth.server(host, has_tls);
+            let from = self.prepared.namespace();
+            let refusable = server.iter().filter(|server| self.backends.may_refuse(server, from));
+            self.auth_servers.extend(refusable.map(|server| server_entry(&server.host, server.port, from)));
+            let absent = server.iter().find_map(|server| self.backends.absent_service(&server.host));
             match server
-                .and_then(|server| Ok((self.backends.authorization(builder, &server)?, server.request)))
+                .and_then(|server| Ok((self.backends.authorization(builder, &server, from)?, server.request)))
             {
                 Ok((upstream, mut request)) => {
                     if let AuthRequest::Fixed { script, .. } = &mut request {
@@ -218,7 +226,9 @@ impl<'a, 'p> Rules<'a, 'p> {
                 Err(error) => {
                     let key = format!("{NGINX}auth-url");
                     let reason = format!("is invalid: {error}");
-                    self.closed_by = Some(Verdict { key, effect: Effect::Closes, reason, missing: None });
+                    let missing =
+                        absent.map(|(namespace, name)| Missing { kind: "Service", namespace, name });
+                    self.closed_by = Some(Verdict { key, effect: Effect::Closes, reason, missing });
                     Filter::Refuse(503)
                 }
             }

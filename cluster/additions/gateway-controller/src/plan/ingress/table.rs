@@ -48,15 +48,20 @@ pub struct Outcome {
     pub warnings: Vec<(&'static str, String)>,
     /// Hosts of its `spec.tls` that belong to other namespaces.
     pub foreign_hosts: HashSet<String>,
+    /// Keys of the hosts of other namespaces that get its certificate.
+    pub certified_hosts: Vec<String>,
+    /// Entries for its authorization servers that may need the permission of the class.
+    pub auth_servers: Vec<String>,
+    /// Entries for the hosts that it may not use.
+    pub refused_hosts: Vec<String>,
 }
 
 /// Returns the table, and an outcome for each Ingress.
 pub fn convert(input: &Input<'_>) -> (Config, Vec<Outcome>) {
     let Input { ingresses, class, cluster, lookup, .. } = *input;
-    let owners = Owners::new(ingresses, input.owners, class.reserves_hosts);
+    let owners = Owners::new(ingresses, input.owners, class);
     let regex_hosts = regex_hosts(ingresses, &owners);
-    let allows_other_namespaces = class.allows_other_namespaces;
-    let backends = Backends { lookup, cluster, allows_other_namespaces, ports_read: 0.into() };
+    let backends = Backends { lookup, cluster, class, ports_read: 0.into() };
     let mut preparer = Preparer {
         class,
         backends: &backends,
@@ -143,6 +148,7 @@ impl<'a, 'p> Converter<'a, 'p> {
         let outcome = &mut self.outcomes[prepared.position];
         (outcome.is_served, outcome.verdicts, outcome.warnings) =
             (true, settings.verdicts.clone(), prepared.warnings.clone());
+        outcome.refused_hosts.clone_from(&prepared.refused_hosts);
         let foreign =
             prepared.certificates.keys().filter(|host| !self.owners.is_free_for(host, prepared.namespace()));
         outcome.foreign_hosts = foreign.cloned().collect();
@@ -263,6 +269,9 @@ impl<'a, 'p> Converter<'a, 'p> {
         }
         let outcome = &mut self.outcomes[prepared.position];
         outcome.warnings.append(&mut rules.warnings);
+        if !prepared.settings.is_closed {
+            outcome.auth_servers = rules.auth_servers;
+        }
         if let Some(closing) = rules.closed_by {
             outcome.verdicts.retain(|verdict| verdict.key != closing.key);
             outcome.verdicts.push(closing);
@@ -437,13 +446,14 @@ impl<'a, 'p> Converter<'a, 'p> {
         let served = keys.iter().map(|host| (host.as_str(), originals.get(host).copied().unwrap_or(host)));
         let served: Vec<_> =
             served.map(|(host, original)| (host, original, asking.contains(original))).collect();
-        self.certificates.listen(
+        let lent = self.certificates.listen(
             &mut self.builder,
             table,
             &served,
             self.owners,
             self.class.certificate.as_ref(),
         );
+        lent.into_iter().for_each(|(position, host)| self.outcomes[position].certified_hosts.push(host));
         let owners =
             keys.iter().filter_map(|host| Some((host.clone(), self.owners.of_host(host)?.to_owned())));
         (

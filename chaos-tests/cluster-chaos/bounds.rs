@@ -7,7 +7,6 @@ use faults::fault::Condition::{self, *};
 use faults::fault::{Injected, is_server};
 use faults::schedule::Hosts;
 
-use crate::kinds::UPGRADE;
 use crate::times::Times;
 
 /// Seconds in which a daemon starts or reconnects after its fault, on a busy machine.
@@ -28,8 +27,6 @@ const IMPAIRED_SERVER: &[Condition] =
 pub struct Bounds<'a> {
     pub faults: &'a [Injected],
     pub hosts: &'a Hosts,
-    /// The whole run is on the previous release.
-    pub is_previous_release: bool,
 }
 
 pub fn has(fault: &Injected, conditions: &[Condition]) -> bool {
@@ -64,11 +61,8 @@ impl Bounds<'_> {
 
     /// Returns whether healthy nodes declare the pods of an application as fenced.
     pub fn is_fenced(&self, app: &str) -> bool {
-        let is_older_cluster =
-            self.is_previous_release || self.faults.iter().any(|fault| fault.kind == UPGRADE);
-        let is_requested = app == "fast" || (app == "tolerant" && is_older_cluster);
         let has_witnesses = !self.faults.iter().any(|fault| has(fault, &[Firewalled]));
-        is_requested && has_witnesses
+        app == "fast" && has_witnesses
     }
 
     /// Returns the times in which a node may be not Ready because of its disk.

@@ -111,11 +111,7 @@ impl Trial<'_> {
         let Report { faults, changes, .. } = journal.current();
         let faults: Vec<_> = with_steps(&faults).cloned().collect();
         let history = History {
-            bounds: Bounds {
-                faults: &faults,
-                hosts: &cluster.hosts,
-                is_previous_release: self.is_previous_release,
-            },
+            bounds: Bounds { faults: &faults, hosts: &cluster.hosts },
             runs: &runs,
             writes: &writes,
             changes: &changes,

@@ -11,7 +11,7 @@
 //! | `operator` | pod without an owner | has a short toleration and the claim of `shared`, and is created again as soon as its name is free |
 //! | `member` | StatefulSet | all defaults |
 //! | `fast` | StatefulSet | a short toleration, and the annotation that asks for fencing |
-//! | `tolerant` | StatefulSet | only the toleration: fenced only in a cluster that the previous release has created |
+//! | `tolerant` | StatefulSet | only the toleration, so it is not fenced |
 //! | `job`, `failing` | a new Job every few seconds | indexes that succeed; pods that fail |
 
 use std::path::Path;

@@ -41,14 +41,13 @@ pub fn start(world: &Arc<World>, server: usize, pki: &Pki, quiescent: watch::Rec
         promise_clock: Arc::new(clock::now),
     };
     let identity = format!("s{server}-{}_{server}", clock::now().as_millis());
-    let default_toleration = Duration::from_secs(world.plan.default_toleration_s);
     let config = ServerConfig {
         identity,
         environment,
         pki: pki.clone(),
         quiescent,
         heartbeats: Some(Arc::new(world.relayed.subscribe())),
-        node_monitoring: NodeMonitoring { default_toleration, ..NodeMonitoring::default() },
+        node_monitoring: NodeMonitoring::default(),
     };
     server::start(&world.store, Arc::new(LocalApi { world: world.clone(), server }), config)
 }

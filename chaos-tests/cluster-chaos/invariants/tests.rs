@@ -64,7 +64,7 @@ fn violated_with_ends(
     };
     let (faults, hosts): (Vec<_>, _) = (faults.iter().map(injected).collect(), crate::lab::hosts());
     let history = History {
-        bounds: Bounds { faults: &faults, hosts: &hosts, is_previous_release: false },
+        bounds: Bounds { faults: &faults, hosts: &hosts },
         runs,
         writes,
         changes,
@@ -122,7 +122,7 @@ fn only_fenced_pods_stop_and_only_without_promises() {
         (&[unplugged], "tolerant-0", 70, false),
         (&[unplugged], "tolerant-0", 441, true),
         (&[upgrade], "fast-0", 25, false),
-        (&[upgrade, unplugged], "tolerant-0", 70, true),
+        (&[upgrade, unplugged], "tolerant-0", 70, false),
         (&[upgrade, unplugged], "member-0", 355, false),
         (&[upgrade, unplugged], "db-0", 355, false),
         (&[firewall, outage], "fast-0", 70, false),

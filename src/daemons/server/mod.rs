@@ -434,12 +434,8 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         selection: selection.clone(),
         shared,
         node_monitoring: controllers::NodeMonitoring {
-            // A standalone server stores no default, and behaves like Kubernetes.
-            fence_by_default: settings
-                .eviction
-                .node_monitoring
-                .fence_by_default
-                .or(is_standalone.then_some(false)),
+            // A standalone server stores no settings, so it would look like one of an earlier release.
+            upgrades_fencing: !is_standalone,
             ..settings.eviction.node_monitoring.clone()
         },
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,

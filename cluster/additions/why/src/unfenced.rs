@@ -15,7 +15,7 @@ const WITHDRAWALS: [(Unfenced, &str, &str); 4] = [
     (
         Unfenced::WitnessesUnreachable,
         "no other node responds as a witness",
-        "Open port 10250 between the nodes, and upgrade those before release 0.4: kubectl get nodes -o wide",
+        "Open port 10250 between the nodes: kubectl get nodes -o wide",
     ),
     (
         Unfenced::GuardFailed,
@@ -57,7 +57,7 @@ pub fn missing_fencing(pod: &Pod) -> Option<MissingFencing> {
         Some((_, reason, remedy)) => (*reason, *remedy),
         None => (
             "the node has not declared the fencing",
-            "If this lasts, check that its agent runs release 0.4 or later: kubectl get nodes",
+            "If this lasts, check that its agent runs: kubectl get nodes",
         ),
     };
     Some(MissingFencing { reason: reason.to_owned(), remedy: remedy.to_owned() })

@@ -43,8 +43,8 @@ pub struct EvictionOptions {
     /// wait that long, too [default: 300].
     #[arg(long, value_name = "SECONDS")]
     default_unreachable_toleration_seconds: Option<u32>,
-    /// Fence pods that must not run twice, and replace them when their node fails, unless they or their namespace have the
-    /// annotation trireme.io/fencing=false [default: false; true in a cluster that was created before release 0.4].
+    /// Fence pods that must not run twice, and replace them when their node fails, unless they, their workload or their
+    /// namespace have the annotation trireme.io/fencing=false [default: false].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     fence_by_default: Option<bool>,
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all [default: 12500].
@@ -127,10 +127,8 @@ impl EvictionOptions {
         Ok(NodeMonitoring {
             monitor_grace_period: grace,
             replaces_early: self.default_unreachable_toleration_seconds.is_none(),
-            default_toleration: self
-                .default_unreachable_toleration_seconds
-                .map_or(default.default_toleration, |seconds| Duration::from_secs(seconds.into())),
             fence_by_default: self.fence_by_default,
+            upgrades_fencing: default.upgrades_fencing,
             startup_grace_period: duration(
                 "--node-startup-grace-period",
                 self.node_startup_grace_period.as_deref(),
@@ -207,8 +205,8 @@ mod tests {
             node_monitoring: NodeMonitoring {
                 monitor_grace_period: Some(Duration::from_secs(40)),
                 replaces_early: false,
-                default_toleration: Duration::from_secs(60),
                 fence_by_default: Some(false),
+                upgrades_fencing: false,
                 startup_grace_period: Duration::from_secs(90),
                 eviction_rate: 2.0,
                 secondary_eviction_rate: 0.5,
@@ -245,17 +243,5 @@ mod tests {
             let error = format!("{:#}", resolve(&[flag], file).unwrap_err());
             assert!(error.contains(expected), "{flag} {file}: {error}");
         }
-    }
-
-    #[test]
-    fn controllers_read_the_fencing_default_that_a_new_cluster_stores() {
-        let fences = |namespace: &api::json::Value| {
-            let namespace = api::json::from_value(namespace.clone()).unwrap();
-            (rules::fencing::fences_by_default(&namespace), rules::fencing::fences_by_toleration(&namespace))
-        };
-        let mut namespace = api::json::json!({"metadata": {"name": "kube-system"}});
-        assert_eq!(fences(&namespace), (true, true));
-        registry::admission::initialize_cluster_settings(&mut namespace);
-        assert_eq!(fences(&namespace), (false, false));
     }
 }

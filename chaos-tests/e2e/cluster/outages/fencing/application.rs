@@ -108,6 +108,17 @@ impl<'a> Application<'a> {
         });
     }
 
+    pub fn wait_until_requested(&self) {
+        let is_request = |condition: &Value| {
+            condition["type"] == "trireme.io/FencingRequested" && condition["status"] == "True"
+        };
+        wait::until(&format!("{} asks for fencing", self.name), || {
+            wait::check(self.pod(), |pod| {
+                pod["status"]["conditions"].as_array().into_iter().flatten().any(is_request)
+            })
+        });
+    }
+
     pub fn wait_until_withdrawn(&self) {
         let what = format!("{} has no declaration", self.name);
         wait::until(&what, || wait::check(declared_terms(&self.pod()), Value::is_null));

@@ -19,12 +19,13 @@ const HEALTHY_S: f64 = 3.0;
 pub fn run() {
     let previous = test_support::releases::previous();
     let lab = &Lab::start(previous.clone(), TOLERATION_S, &[]);
-    lab.cluster().k("annotate namespace kube-system trireme.io/fence-by-default=true --overwrite");
+    // As in a cluster that release 0.4 has created.
+    lab.cluster().k("annotate namespace kube-system trireme.io/fence-by-toleration=true --overwrite");
     let in_upgrade = Application::fenced(lab, "in-upgrade", "node-4").start();
     let in_rollback =
         Application::new(lab, "in-rollback", "node-2").with_toleration(LONG_TOLERATION_S).start();
-    let by_default = Application::new(lab, "by-default", "node-2").start();
-    let unfenced = Application::new(lab, "unfenced", "node-1").with_annotation("false").start();
+    let tolerant = Application::new(lab, "tolerant", "node-2").with_toleration(TOLERATION_S).start();
+    let unfenced = Application::new(lab, "unfenced", "node-1").start();
     let [first, second] = ["node-1", "node-3"].map(|node| Application::fenced(lab, node, node).start());
 
     in_upgrade.wait_until_declared();
@@ -36,13 +37,17 @@ pub fn run() {
     lab.wait_for_nodes();
     in_upgrade.observe();
     // They have not restarted, so their shims are still those of the previous release.
-    for application in [&in_rollback, &by_default, &first, &second] {
+    for application in [&in_rollback, &tolerant, &first, &second] {
         application.assert_undisturbed();
         application.wait_until_declared();
     }
+    let annotated =
+        r"get statefulsets -o jsonpath={.items[?(@.metadata.annotations.trireme\.io/fencing)].metadata.name}";
+    assert_eq!(lab.cluster().k(annotated).trim(), "in-rollback tolerant");
 
     let isolated = Fault::unplug(lab.cluster(), &["node-2"]);
-    by_default.wait_until_replaced();
+    tolerant.wait_until_replaced();
+    tolerant.wait_until_requested();
     lab.daemons.program.lock().path = previous;
     replace_agents(lab, "node-2");
     replace_servers(lab);
@@ -52,7 +57,7 @@ pub fn run() {
     lab.wait_for_nodes();
     in_upgrade.observe();
     in_rollback.observe();
-    assert_eq!(by_default.observe().len(), 2, "neither the released pod nor its replacement starts again");
+    assert_eq!(tolerant.observe().len(), 2, "neither the released pod nor its replacement starts again");
     [unfenced, first, second].iter().for_each(Application::assert_undisturbed);
 }
 

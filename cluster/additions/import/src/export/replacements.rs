@@ -54,13 +54,12 @@ const BY_CONTENT: [(Condition, &str); 9] = [
 ];
 
 /// Annotations of an object or its pod template.
-const BY_ANNOTATION: [(&str, &str); 10] = [
+const BY_ANNOTATION: [(&str, &str); 9] = [
     ("trireme.io/configuration-digests", RELOADER),
     (api::annotations::ROLL_ON_CHANGE, RELOADER),
     (api::annotations::DELETE_PROTECTION, "delete protection ends. Write a ValidatingAdmissionPolicy for it"),
     (api::annotations::FENCING, FENCING),
     (api::annotations::FENCE_BY_DEFAULT, FENCING),
-    (api::annotations::FENCE_BY_TOLERATION, FENCING),
     (
         api::annotations::REPLACE_BEFORE_EVICTION,
         "drains evict a pod before it is replaced. Run two replicas with a PodDisruptionBudget",

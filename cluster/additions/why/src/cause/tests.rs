@@ -24,7 +24,7 @@ fn answer(kind: &str, node_ready: &str, conditions: &[Value], events: &[Value]) 
         "/api/v1/pods": {"items": [pod]},
         "/api/v1/namespaces/shop/events": {"items": events},
         "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {
-            "nodeInfo": {"containerRuntimeVersion": "trireme://0.4.0"},
+            "nodeInfo": {"containerRuntimeVersion": concat!("trireme://", env!("CARGO_PKG_VERSION"))},
             "conditions": [{"type": "Ready", "status": node_ready, "lastTransitionTime": FAILED_AT}],
         }},
         "/apis/apps/v1/namespaces/shop/statefulsets/a": {

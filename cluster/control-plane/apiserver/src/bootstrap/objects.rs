@@ -7,7 +7,7 @@ use crate::config::Config;
 /// Plural resource name and object.
 type Batch = Vec<(&'static str, Value)>;
 
-/// Existing namespaces are never updated, so a cluster of an earlier release keeps its defaults for fencing and CronJobs.
+/// Existing namespaces are never updated, so a cluster of an earlier release lacks the settings of a new one.
 pub(super) fn namespaces(cfg: &Config) -> Batch {
     let namespace = |name: &str| {
         let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});

@@ -16,10 +16,10 @@ pub struct NodeMonitoring {
     pub monitor_grace_period: Option<Duration>,
     /// Interchangeable pods with the default toleration get an extra replica after seconds.
     pub replaces_early: bool,
-    /// Toleration for an unreachable node that admission adds to pods.
-    pub default_toleration: Duration,
     /// Default fencing of pods that must not run twice. `None`: the annotation of `kube-system` decides.
     pub fence_by_default: Option<bool>,
+    /// Annotates the workloads that a rule of an earlier release has fenced.
+    pub upgrades_fencing: bool,
     /// Time that a new node has until its first status.
     pub startup_grace_period: Duration,
     /// Number of nodes per second and zone whose pods are evicted, while the zone is healthy.
@@ -50,8 +50,8 @@ impl Default for NodeMonitoring {
         Self {
             monitor_grace_period: None,
             replaces_early: true,
-            default_toleration: DEFAULT_TOLERATION,
             fence_by_default: None,
+            upgrades_fencing: false,
             startup_grace_period: Duration::from_secs(60),
             eviction_rate: 0.1,
             secondary_eviction_rate: 0.01,

@@ -4,12 +4,10 @@ pub mod conditions;
 
 use std::{sync::Arc, time::Duration};
 
-use api::annotations::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING};
+use api::annotations::FENCING;
 use api::well_known::UNREACHABLE_TAINT;
 use base::Version;
-use k8s_openapi::api::core::v1::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint,
-};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint};
 
 use crate::{
     nodes::has_agent,
@@ -55,21 +53,6 @@ pub fn keeps_declarations(node: &Node) -> bool {
     let runtime = info.map_or("", |info| &info.container_runtime_version);
     let release = runtime.strip_prefix("trireme://").and_then(Version::parse);
     has_agent(node) && release.is_none_or(|release| Version::current().check_beside(release).is_ok())
-}
-
-/// Returns whether a cluster fences pods that do not choose, if its servers set no option.
-pub fn fences_by_default(kube_system: &Namespace) -> bool {
-    keeps_earlier_rule(kube_system, FENCE_BY_DEFAULT)
-}
-
-/// Returns whether a cluster takes a pod's own toleration for an unreachable node as a request for fencing.
-pub fn fences_by_toleration(kube_system: &Namespace) -> bool {
-    keeps_earlier_rule(kube_system, FENCE_BY_TOLERATION)
-}
-
-fn keeps_earlier_rule(kube_system: &Namespace, key: &str) -> bool {
-    let choice = kube_system.metadata.annotations.as_ref().and_then(|all| all.get(key));
-    choice.is_none_or(|choice| choice == "true")
 }
 
 /// Returns whether only one node can use the volume, given that `node` does: its pods cannot run elsewhere.
@@ -177,8 +160,8 @@ mod tests {
     fn only_current_agents_keep_declarations() {
         for (runtime, expected) in [
             (concat!("trireme://", env!("CARGO_PKG_VERSION")), true),
-            ("trireme://0.4.0", true),
-            ("trireme://0.3.0", false),
+            ("trireme://0.5.0", true),
+            ("trireme://0.4.0", false),
             ("containerd://1.6.20", false),
         ] {
             let mut node = Node::default();

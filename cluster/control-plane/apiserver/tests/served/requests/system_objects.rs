@@ -47,6 +47,8 @@ async fn a_new_cluster_fences_by_default_only_after_an_explicit_choice() {
     for invalid in ["", "True", "off"] {
         admin.merge(KUBE_SYSTEM, &set(json!(invalid))).await.expect(422);
     }
+    let by_toleration = json!({"metadata": {"annotations": {"trireme.io/fence-by-toleration": "true"}}});
+    admin.merge(KUBE_SYSTEM, &by_toleration).await.expect(422);
     assert_eq!(choice(admin.merge(KUBE_SYSTEM, &set(json!("true"))).await.expect(200)), "true");
     assert_eq!(choice(admin.put(KUBE_SYSTEM, &bare).await.expect(200)), "true");
     cluster.stop().await;

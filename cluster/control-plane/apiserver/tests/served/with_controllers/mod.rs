@@ -4,6 +4,7 @@ mod autoscalers;
 mod combined;
 mod deletions;
 mod devices;
+mod fencing_upgrade;
 mod jobs;
 mod leftovers;
 mod storage_versions;

@@ -1,7 +1,7 @@
 //! The annotations of `kube-system` that select behaviour which has changed between releases.
 //!
-//! A new or imported cluster gets them with the behaviour of Kubernetes. A cluster of an earlier release lacks them, and keeps its
-//! behaviour. So the loss of one would change a running cluster, and it cannot be removed.
+//! A new or imported cluster gets them with the behaviour of Kubernetes. Their absence marks a cluster of an earlier release. So the
+//! loss of one would change a running cluster, or repeat its upgrade, and it cannot be removed.
 
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::json::Value;
@@ -18,10 +18,10 @@ struct Setting {
     validate: fn(String, &str) -> Option<FieldError>,
 }
 
-/// The controllers have the keys of fencing in `rules::fencing`.
+/// Servers of release 0.5 fence more pods unless both keys of fencing are `false`.
 const SETTINGS: &[Setting] = &[
     Setting { key: api::annotations::FENCE_BY_DEFAULT, of_new_cluster: "false", validate: boolean },
-    Setting { key: api::annotations::FENCE_BY_TOLERATION, of_new_cluster: "false", validate: boolean },
+    Setting { key: api::annotations::FENCE_BY_TOLERATION, of_new_cluster: "false", validate: only_false },
     Setting { key: CRON_TIME_ZONE, of_new_cluster: LOCAL_TIME_ZONE, validate: time_zone },
 ];
 
@@ -44,10 +44,12 @@ pub(crate) fn is_target(attributes: &Attributes<'_>) -> bool {
 
 /// Restores the stored values in an update that lacks them.
 pub(crate) fn keep(attributes: &Attributes<'_>, namespace: &mut Value) {
-    for setting @ Setting { key, .. } in SETTINGS {
-        let stored = attributes.old.and_then(|old| setting.value(old));
-        let Some(stored) = stored.filter(|_| setting.value(namespace).is_none()) else { continue };
-        namespace["metadata"]["annotations"][*key] = stored.into();
+    for key in SETTINGS.iter().map(|setting| setting.key).chain([api::annotations::FENCING_UPGRADED]) {
+        let stored = attributes.old.and_then(|old| old["metadata"]["annotations"][key].as_str());
+        let Some(stored) = stored.filter(|_| namespace["metadata"]["annotations"][key].is_null()) else {
+            continue;
+        };
+        namespace["metadata"]["annotations"][key] = stored.into();
         if let Some(notes) = attributes.notes() {
             notes.warn(format!("the annotation {key} cannot be removed, and keeps the value {stored}"));
         }
@@ -77,6 +79,12 @@ impl Setting {
 fn boolean(field: String, value: &str) -> Option<FieldError> {
     let values = ["false", "true"];
     (!values.contains(&value)).then(|| FieldError::not_supported(field, value, values))
+}
+
+fn only_false(field: String, value: &str) -> Option<FieldError> {
+    let detail =
+        format!("a toleration cannot ask for fencing: use the annotation {}", api::annotations::FENCING);
+    (value != "false").then(|| FieldError::invalid(field, value, detail))
 }
 
 fn time_zone(field: String, value: &str) -> Option<FieldError> {

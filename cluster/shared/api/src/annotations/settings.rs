@@ -36,9 +36,12 @@ settings! {
     /// Runs a command after the pause of a backup.
     AFTER_BACKUP = "trireme.io/after-backup" on "Pod" is (Command)
         see "workloads/volume-backups.md#consistency-and-hooks";
-    /// Lets ExternalName Services of these namespaces lead a proxy to it.
+    /// Lets the `auth-url` of these namespaces lead to these servers, also inside the cluster.
+    ALLOW_AUTH_SERVERS = "trireme.io/allow-auth-servers" on "IngressClass" is (Text("`NAMESPACE/HOST:PORT`, with commas"))
+        see "network/gateways.md#services-of-other-namespaces";
+    /// Lets `auth-url` and ExternalName Services of these namespaces lead a proxy to it.
     ALLOW_EXTERNAL_NAME_FROM = "trireme.io/allow-external-name-from" on "Service" is (Namespaces)
-        see "network/gateways.md#namespaces";
+        see "network/gateways.md#services-of-other-namespaces";
     /// Schedules backups of local volumes.
     BACKUP = "trireme.io/backup" on "claim, Namespace, StorageClass" is (SwitchOr("live"))
         see "workloads/volume-backups.md";
@@ -66,11 +69,8 @@ settings! {
     /// Fences the pods that must not run twice, unless they decline it.
     FENCE_BY_DEFAULT = "trireme.io/fence-by-default" on "the Namespace `kube-system`" is (Switch)
         see "operate/failures.md#ask-for-fencing";
-    /// Lets a toleration with a time limit ask for fencing.
-    FENCE_BY_TOLERATION = "trireme.io/fence-by-toleration" on "the Namespace `kube-system`" is (Switch)
-        see "operate/upgrade.md#fencing";
     /// Asks for fencing, or declines it.
-    FENCING = "trireme.io/fencing" on "Pod, Namespace" is (Switch)
+    FENCING = "trireme.io/fencing" on "Pod, workload, Namespace" is (Switch)
         see "operate/failures.md#ask-for-fencing";
     /// Decides whether the node keeps the data of a deleted local volume.
     KEEP_DATA = "trireme.io/keep-data" on "claim, PersistentVolume, StorageClass" is (InheritedSwitch)
@@ -93,6 +93,9 @@ settings! {
     /// Sets the type of the proxy's Service.
     SERVICE_TYPE = "trireme.io/service-type" on "`spec.infrastructure` of a Gateway" is (OneOf(&["LoadBalancer", "NodePort", "ClusterIP"]))
         see "network/gateways.md#operating-a-proxy";
+    /// Lets other namespaces use the hosts of the Ingress, or any host of the class.
+    SHARE_HOSTS_WITH = "trireme.io/share-hosts-with" on "Ingress, IngressClass" is (Text("`NAMESPACE`, `NAMESPACE/HOST` or `*`, with commas"))
+        see "network/gateways.md#namespaces";
     /// Shares the address of a load balancer with the Services that have the same text.
     SHARED_ADDRESS = "trireme.io/shared-address" on "Service" is (Text("any text"))
         see "network/network.md#load-balancers";

@@ -78,7 +78,9 @@ impl SchedulingLoop {
         } else if pod.requests.is_below(&old.requests) {
             self.offers.offer(old_node, &self.queue);
         }
-        if placement(&old) != placement(&pod) || old.labels != pod.labels {
+        // As in Kubernetes, a preemptor waits for the end of its victims, although spread constraints do not count them any more.
+        let is_victim = self.cluster.preempted.contains(uid);
+        if (placement(&old) != placement(&pod) && !is_victim) || old.labels != pod.labels {
             [&old, &pod].into_iter().for_each(|version| self.wake_related(version, "AssignedPodUpdate"));
         }
     }

@@ -193,6 +193,25 @@ async fn pods_are_woken_when_the_pod_in_their_way_leaves_or_shrinks() {
 }
 
 #[tokio::test]
+async fn a_pod_that_preempts_for_a_spread_constraint_waits_for_the_end_of_its_victim() {
+    let mut scheduling = with_nodes(&["n1", "n2"]).await;
+    let web = json!({ "app": "web" });
+    let victim = pod("v", json!({ "labels": web, "spec": { "nodeName": "n1" } }));
+    scheduling.put(&victim);
+    scheduling.put(&pod("f", json!({ "cpu": "4", "priority": 99, "spec": { "nodeName": "n2" } })));
+    let spread = json!({ "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": { "matchLabels": web } });
+    let spec = json!({ "topologySpreadConstraints": [spread] });
+    scheduling.put(&pod("a", json!({ "cpu": "1", "priority": 9, "labels": web, "spec": spec })));
+    assert_eq!(scheduling.binding("a").await, "");
+    assert!(scheduling.cluster.preempted.contains("v-uid"));
+    scheduling.put(&pod("v", json!({ "labels": web, "terminating": true, "spec": { "nodeName": "n1" } })));
+    assert_eq!(scheduling.binding("a").await, "");
+    scheduling.delete(&victim);
+    assert_eq!(scheduling.binding("a").await, "a");
+}
+
+#[tokio::test]
 async fn a_gang_is_bound_when_its_group_exists_and_enough_pods_fit() {
     let mut scheduling = with_nodes(&["n1", "n2"]).await;
     let member =

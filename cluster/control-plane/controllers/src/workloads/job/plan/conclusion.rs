@@ -152,8 +152,12 @@ impl Step<'_> {
         if !self.active.is_empty() || self.status.terminating.unwrap_or(0) > 0 {
             return;
         }
+        // As in Kubernetes, whose API refuses an end without a start, a suspended Job ends only when it is resumed.
+        if self.status.start_time.is_none() && self.spec.completions != Some(0) {
+            return;
+        }
         self.set(statement, "True", reason, message);
-        // The API requires a start that is not after the end, also if the Job was suspended or a clock went back.
+        // The API requires a start that is not after the end, also if a clock went back.
         let start = self.status.start_time.as_ref().map_or(self.now, |start| start.0);
         self.status.start_time = time(start);
         match outcome {

@@ -535,6 +535,24 @@ fn a_suspension_completes_a_work_queue_with_a_success() {
 }
 
 #[test]
+fn a_suspended_job_ends_only_when_it_is_resumed() {
+    let suspended = json!({ "type": "Suspended", "status": "True", "reason": "JobSuspended" });
+    for (mut spec, phase, end) in [
+        (json!({ "backoffLimit": 0 }), "Failed", "Failed=True:BackoffLimitExceeded"),
+        (json!({}), "Succeeded", "Complete=True:CompletionsReached"),
+    ] {
+        for is_suspended in [true, false] {
+            spec["suspend"] = is_suspended.into();
+            let job = job(spec.clone(), json!({ "conditions": [suspended] }));
+            let found = conditions(&decide(&job, &[member("a", phase, true)], 0));
+            assert_eq!(found.contains(&end.to_owned()), !is_suspended, "{found:?}");
+        }
+    }
+    let empty = job(json!({ "suspend": true, "completions": 0 }), json!({}));
+    assert!(conditions(&decide(&empty, &[], 0)).contains(&"Complete=True:CompletionsReached".to_owned()));
+}
+
+#[test]
 fn long_names_keep_the_index() {
     let mut job = job(json!({ "completionMode": "Indexed" }), json!({}));
     job.metadata.name = Some("w".repeat(60));

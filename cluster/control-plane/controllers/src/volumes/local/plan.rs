@@ -102,7 +102,7 @@ pub(super) enum VolumeStep {
     Finish {
         remove: bool,
     },
-    /// The volume was created again: give it the finalizer, before its directory is back.
+    /// The volume was replaced or created again: give it the finalizer, before its directory is back or it is deleted.
     Adopt,
     /// Ask the node for the data of the deleted volume, or for a copy.
     Restore,
@@ -116,6 +116,11 @@ pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
     let phase = volume.status.as_ref().and_then(|s| s.phase.as_deref());
     let is_reclaimed = reclaim_policy(volume) == "Delete";
     if volume.metadata.deletion_timestamp.is_none() {
+        // The directory of another name may belong to another volume.
+        let has_own_directory = directory_name(volume) == Some(name(&volume.metadata));
+        if is_ours && has_own_directory && !is_held(volume) {
+            return VolumeStep::Adopt;
+        }
         if is_ours && phase == Some("Released") && is_reclaimed {
             return VolumeStep::Delete;
         }
@@ -434,6 +439,20 @@ mod tests {
             volume.metadata.deletion_timestamp = Some(object(json!(START)));
             assert_eq!(plan_volume(&volume), VolumeStep::Finish { remove: expected.is_some() }, "{answer}");
             assert!(expected.is_none_or(|query| query == deletion_query(&volume, None)), "{answer}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_volume_gets_its_finalizer_back_unless_it_has_the_directory_of_another() {
+        for (path, phase, expected) in [
+            ("/volumes/pvc-u-x", "Bound", VolumeStep::Adopt),
+            ("/volumes/pvc-u-x", "Released", VolumeStep::Adopt),
+            ("/volumes/pvc-other", "Bound", VolumeStep::None),
+        ] {
+            let claim = a_claim(json!({}), json!({}));
+            let mut volume = new_volume(&claim, &class("WaitForFirstConsumer"), &node(), path.into());
+            volume.status = Some(object(json!({ "phase": phase })));
+            assert_eq!(plan_volume(&without_finalizer(&volume)), expected, "{path} {phase}");
         }
     }
 

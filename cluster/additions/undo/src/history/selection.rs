@@ -90,7 +90,7 @@ pub(super) fn is_component(user: &str) -> bool {
         || user.starts_with("system:node:")
 }
 
-/// Returns whether a field manager may be a part of the cluster. Most built-in controllers send no name.
+/// Returns whether a field manager may be a part of the cluster. Before 0.6, most built-in controllers had no name.
 pub(super) fn is_component_manager(manager: &str) -> bool {
     matches!(
         manager,

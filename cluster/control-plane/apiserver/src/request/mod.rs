@@ -211,11 +211,18 @@ impl Request {
             && self.headers.contains_key(http::header::UPGRADE)
     }
 
-    /// Returns the default field manager: the program name in the User-Agent.
-    pub(crate) fn default_field_manager(&self) -> String {
+    /// Returns the default field manager: the program name in the User-Agent. The cluster's own components send none, and get the
+    /// names that they have in Kubernetes: imported objects have those, and GitOps tools ignore fields by them.
+    pub(crate) fn default_field_manager(&self, user: &api::User) -> String {
         let agent = self.header(http::header::USER_AGENT);
-        let name = agent.split('/').next().unwrap_or_default();
-        if name.is_empty() { "unknown".to_owned() } else { name.chars().take(128).collect() }
+        let name = match (agent.split('/').next().unwrap_or_default(), user.name.as_str()) {
+            ("", api::user::CONTROLLER_MANAGER) => "kube-controller-manager",
+            ("", "system:kube-scheduler") => "kube-scheduler",
+            ("", _) if user.node().is_some() => "kubelet",
+            ("", _) => "unknown",
+            (program, _) => program,
+        };
+        name.chars().take(128).collect()
     }
 }
 

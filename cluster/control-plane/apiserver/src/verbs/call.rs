@@ -137,7 +137,7 @@ impl Call {
     /// Field manager of the request (`fieldManager`, or the default from the user agent).
     pub(crate) fn field_manager(&self) -> String {
         match self.request.query.get("fieldManager") {
-            "" => self.request.default_field_manager(),
+            "" => self.request.default_field_manager(&self.user),
             named => named.to_owned(),
         }
     }

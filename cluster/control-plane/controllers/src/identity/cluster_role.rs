@@ -10,6 +10,9 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kube::api::{Patch, PatchParams};
 use std::{sync::Arc, time::Duration};
 
+/// Field manager of the rules, as in Kubernetes.
+const MANAGER: &str = "clusterrole-aggregation-controller";
+
 pub(crate) async fn run(context: ControllerContext) {
     let roles = context.caches.cluster_roles.clone();
     // Any role may be part of any aggregated role.
@@ -36,9 +39,8 @@ impl Controller for ClusterRoleAggregationController {
             let patch = serde_json::json!({ "metadata": { "resourceVersion": role.metadata.resource_version },
                 "rules": rules });
             let api: Api<ClusterRole> = Api::all(self.context.client.clone());
-            roles.record_write(
-                api.patch(name(&role.metadata), &PatchParams::default(), &Patch::Merge(patch)).await?,
-            );
+            let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
+            roles.record_write(api.patch(name(&role.metadata), &params, &Patch::Merge(patch)).await?);
         }
         Ok(None)
     }

@@ -152,3 +152,21 @@ async fn a_cron_job_cleans_up_while_its_next_job_is_refused() {
     until(|| admin.get(&path), |answer| answer.code == 200 && !answer.text.contains(LAST_RUN)).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_components_manage_fields_under_their_names_in_kubernetes() {
+    let cluster = Cluster::start().await;
+    let _components = (cluster.start_controllers(), cluster.start_scheduler());
+    let admin = cluster.admin();
+    let mut template = pod("");
+    template["spec"]["nodeName"].take();
+    admin.post(JOBS, &json!({"metadata": {"name": "j"}, "spec": {"template": template}})).await.expect(201);
+    let has_managers = |list: &Value| {
+        let entries = list["items"][0]["metadata"]["managedFields"].as_array().into_iter().flatten();
+        entries
+            .map(|entry| &entry["manager"])
+            .eq(&[json!("kube-controller-manager"), json!("kube-scheduler")])
+    };
+    until(|| admin.get(PODS), |pods| has_managers(&pods.body)).await;
+    cluster.stop().await;
+}

@@ -1,7 +1,6 @@
 //! Admission of new objects, as far as controllers depend on it.
 
 use api::json::{Value, items, json, set};
-use api::kinds::api_objects::custom_resource_definition::FINALIZER;
 use api::status::Cause;
 use api::well_known::UNREACHABLE_TAINT;
 use api::{Status, meta};
@@ -31,7 +30,6 @@ pub fn admit(store: &Store, target: &Target, object: &mut Value) -> Result<(), S
         "customresourcedefinitions" => {
             let conditions =
                 ["NamesAccepted", "Established"].map(|kind| json!({"type": kind, "status": "True"}));
-            set(object, "metadata.finalizers", vec![FINALIZER]);
             set(object, "status.conditions", conditions.to_vec());
             set(object, "status.acceptedNames", object["spec"]["names"].clone());
         }

@@ -17,6 +17,18 @@ scenarios:
       - {expect: widgets, count: 0}
       - {create: widgets/new, with: *widget}
 
+  - name: dependents-of-custom-resources
+    controllers: [custom-resources, garbage-collector]
+    steps:
+      - {create: customresourcedefinitions/widgets.example.com, with: *widgets}
+      - {create: widgets/a, with: *widget}
+      - create: secrets/of-a
+        with: {metadata: {ownerReferences: [{apiVersion: example.com/v1, kind: Widget, name: a, uid: $uid widgets/a}]}}
+        wait: 1
+      - {delete: customresourcedefinitions/widgets.example.com}
+      - {expect: customresourcedefinitions, count: 0}
+      - {expect: secrets, count: 0}
+
   - name: storage-version-migrator
     controllers: [storage-version-migrator]
     ignore: ["storageversionmigrations:status.resourceVersion"]

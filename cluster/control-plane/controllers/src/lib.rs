@@ -121,6 +121,18 @@ struct Inputs {
     /// Leadership, while the Lease is renewed in time.
     confirmed: watch::Receiver<Option<Leadership>>,
     heartbeats: Heartbeats,
+    dependents: gc::Dependents,
+}
+
+impl Inputs {
+    /// Returns whether the controller of this name runs.
+    fn runs(&self, name: &str) -> bool {
+        self.is_chosen(name) && self.options.selection.runs(name)
+    }
+
+    fn is_chosen(&self, name: &str) -> bool {
+        self.environment.only.as_ref().is_none_or(|only| only.iter().any(|chosen| chosen == name))
+    }
 }
 
 /// Starts a controller. Boxed: the code that runs a task is compiled once and not for each controller.
@@ -146,7 +158,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
         Box::pin(services::load_balancer::run(context, inputs.options.load_balancer_addresses.clone()))
     }),
     ("namespace", |context, _| Box::pin(namespaces::deletion::run(context))),
-    ("garbage-collector", |context, _| Box::pin(gc::run(context))),
+    ("garbage-collector", |context, inputs| Box::pin(gc::run(context, inputs.dependents.clone()))),
     ("service-account", |context, _| Box::pin(identity::service_account::run_accounts(context))),
     ("root-ca", |context, inputs| {
         Box::pin(identity::service_account::run_root_ca(context, inputs.options.pki.clone()))
@@ -194,7 +206,10 @@ const CONTROLLERS: &[(&str, Start)] = &[
     }),
     ("token-cleaner", |context, _| Box::pin(identity::token_cleaner::run(context))),
     ("legacy-token-cleaner", |context, _| Box::pin(identity::legacy_token_cleaner::run(context))),
-    ("custom-resources", |context, _| Box::pin(api_objects::custom_resources::run(context))),
+    ("custom-resources", |context, inputs| {
+        let dependents = inputs.runs("garbage-collector").then(|| inputs.dependents.clone());
+        Box::pin(api_objects::custom_resources::run(context, dependents))
+    }),
     ("admission-policies", |context, _| Box::pin(api_objects::admission_policies::run(context))),
     ("flow-control", |context, _| Box::pin(api_objects::flow_control::run(context))),
     ("storage-migration", |context, _| Box::pin(api_objects::storage_migration::run(context))),
@@ -236,7 +251,7 @@ pub fn run_for_api(
         let synced = futures::future::join(caches.flow_schemas.synced(), caches.priority_levels.synced());
         if stop.run_until_cancelled(synced).await.is_some() {
             let context = ControllerContext { client, caches, metrics, stop };
-            let definitions = api_objects::custom_resources::run(context.clone());
+            let definitions = api_objects::custom_resources::run(context.clone(), None);
             tokio::join!(
                 definitions,
                 api_objects::flow_control::run(context.clone()),
@@ -270,8 +285,13 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     let heartbeats =
         Heartbeats::start(&caches, relayed, grace, environment.promise_clock.clone(), shutdown.clone());
     let elector = Elector::start(client.clone(), config, shutdown.clone());
-    let inputs =
-        Inputs { options: Arc::new(options), environment, confirmed: elector.confirmed(), heartbeats };
+    let inputs = Inputs {
+        options: Arc::new(options),
+        environment,
+        confirmed: elector.confirmed(),
+        heartbeats,
+        dependents: gc::Dependents::default(),
+    };
     run_while_leading(elector.leadership(), shutdown, |held, stop| {
         let client = with_epoch(&client, &held);
         let context = ControllerContext { client, caches: caches.clone(), metrics: metrics.clone(), stop };
@@ -284,7 +304,7 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
 /// Runs fencing, and the node lifecycle controller and fast failover while the Lease is renewed in time. When this server cannot write, nodes
 /// may be unable to send heartbeats, too: that time does not count against them.
 async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
-    let Inputs { options, environment, confirmed, heartbeats } = inputs;
+    let Inputs { options, environment, confirmed, heartbeats, .. } = inputs;
     let monitoring = &options.node_monitoring;
     let zones = Arc::default();
     let write_limit = node::late_agents::WriteLimit::default();
@@ -325,15 +345,12 @@ async fn run_term(context: ControllerContext, held: Leadership, inputs: &Inputs)
     if context.stop.run_until_cancelled(context.caches.caught_up(held.since_revision)).await.is_none() {
         return;
     }
-    let only = inputs.environment.only.as_ref();
-    let is_chosen = |name: &str| only.is_none_or(|only| only.iter().any(|chosen| chosen == name));
-    let chosen =
-        CONTROLLERS.iter().filter(|(name, _)| is_chosen(name) && inputs.options.selection.runs(name));
+    let chosen = CONTROLLERS.iter().filter(|(name, _)| inputs.runs(name));
     let context_of =
         |name| accounts::account_of(name).map_or(context.clone(), |account| context.acting_as(account));
     let mut tasks: JoinSet<()> =
         chosen.map(|(name, start)| named(name, start(context_of(*name), inputs))).collect();
-    let external = inputs.options.external.iter().filter(|controller| is_chosen(controller.name));
+    let external = inputs.options.external.iter().filter(|controller| inputs.is_chosen(controller.name));
     tasks.extend(external.map(|controller| named(controller.name, (controller.run)(context.clone()))));
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {

@@ -11,6 +11,7 @@ use crate::{
     },
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
+    gc::Dependents,
 };
 use api::kinds::api_objects::custom_resource_definition::{FINALIZER, is_served};
 use client::{Api, ObjectKey};
@@ -34,7 +35,8 @@ const CONCURRENT_DELETIONS: usize = 16;
 const RETRY: Duration = Duration::from_millis(250);
 const LONGEST_RETRY: Duration = Duration::from_secs(15);
 
-pub(crate) async fn run(context: ControllerContext) {
+/// `dependents` is `None` if no garbage collector runs.
+pub(crate) async fn run(context: ControllerContext, dependents: Option<Dependents>) {
     let definitions = context.caches.definitions.clone();
     // A deleted or changed definition may have had the names of another one.
     let keys = mapped_keys(&context.caches.definitions, move |change| {
@@ -42,11 +44,12 @@ pub(crate) async fn run(context: ControllerContext) {
         let rejected = rejected.map(|other| ObjectKey::from_object(&*other));
         rejected.chain([change.key.clone()]).collect::<Vec<_>>()
     });
-    run_controller(context.clone(), DefinitionController { context }, vec![keys]).await;
+    run_controller(context.clone(), DefinitionController { context, dependents }, vec![keys]).await;
 }
 
 struct DefinitionController {
     context: ControllerContext,
+    dependents: Option<Dependents>,
 }
 
 impl Controller for DefinitionController {
@@ -72,6 +75,9 @@ impl Controller for DefinitionController {
                 }
                 if !self.delete_all(&resource).await? {
                     return Ok(Some(retry_delay(&definition, Timestamp::now())));
+                }
+                if let Some(dependents) = &self.dependents {
+                    dependents.collected(&resource.group, &resource.kind).await;
                 }
                 self.remove_finalizer(&definition).await?;
             }

@@ -53,6 +53,11 @@ impl Item {
         !self.owners.is_empty() || self.deleting
     }
 
+    /// Returns whether the object has an owner of this kind, and is not being deleted.
+    pub fn depends_on_kind(&self, group: &str, kind: &str) -> bool {
+        !self.deleting && self.owners.iter().any(|owner| owner.kind == kind && group_of(owner) == group)
+    }
+
     /// Returns the reference to the object for events.
     pub fn reference(&self) -> ObjectReference {
         ObjectReference {
@@ -70,6 +75,10 @@ impl Item {
         let owners = now.owner_references.iter().flatten().map(|owner| &owner.uid);
         uid(now) == self.uid && owners.eq(self.owners.iter().map(|owner| &owner.uid))
     }
+}
+
+pub(crate) fn group_of(owner: &OwnerReference) -> &str {
+    owner.api_version.rsplit_once('/').map_or("", |(group, _)| group)
 }
 
 /// Origin of an object: the number of a watch, and that of its newest list at the time.
@@ -133,6 +142,12 @@ impl Graph {
 
     pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Item> {
         self.dependents.get(uid).into_iter().flatten().filter_map(|uid| self.get(uid))
+    }
+
+    /// Returns the uids of the items that [depend on a kind](Item::depends_on_kind).
+    pub fn owned_by_kind(&self, group: &str, kind: &str) -> Vec<String> {
+        let owned = self.items.iter().filter(|(_, (item, _))| item.depends_on_kind(group, kind));
+        owned.map(|(uid, _)| uid.clone()).collect()
     }
 
     /// Adds or updates an item; returns the items to reconcile.

@@ -4,6 +4,7 @@
 //! It watches every resource, including custom ones. The API server sends only changes of owners, finalizers and deletion:
 //! see [`client::CacheBuilder::ownership_only`].
 
+mod dependents;
 mod graph;
 mod graph_updater;
 mod plan;
@@ -21,7 +22,8 @@ use crate::{
 };
 use base::panics;
 use client::{Api, EventType, Queue, Recorder};
-use graph::{Graph, Item};
+pub(crate) use dependents::Dependents;
+use graph::{Graph, Item, group_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions, PropagationPolicy};
 use parking_lot::Mutex;
@@ -61,7 +63,7 @@ struct Collector {
     releases_owners: Arc<AtomicBool>,
 }
 
-pub(crate) async fn run(context: ControllerContext) {
+pub(crate) async fn run(context: ControllerContext, dependents: Dependents) {
     let collector = Collector {
         client: context.client.clone(),
         graph: Arc::default(),
@@ -82,9 +84,11 @@ pub(crate) async fn run(context: ControllerContext) {
         }
         watches.wait_for_objects(started + RELEASE_TIMEOUT).await;
         collector.releases_owners.store(true, Relaxed);
+        dependents.graph.send_replace(Some(collector.graph.clone()));
         watches.follow_resources().await;
     };
     stopped.run_until_cancelled(collect).await;
+    dependents.graph.send_replace(None);
     collector.queue.close();
     tasks.shutdown().await;
 }
@@ -197,7 +201,7 @@ impl Collector {
     }
 
     fn resource_of(&self, owner: &OwnerReference) -> Option<Discovered> {
-        let group = owner.api_version.rsplit_once('/').map_or("", |(group, _)| group);
+        let group = group_of(owner);
         let resources = self.resources.lock();
         resources.iter().find(|r| r.resource.group == group && r.resource.kind == owner.kind).cloned()
     }

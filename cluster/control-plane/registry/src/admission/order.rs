@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 
 use super::attributes::Attributes;
 use super::checks::{
-    admin_access, claim_status, cluster_settings, escalation, service_addresses, service_families,
+    admin_access, claim_status, cluster_settings, escalation, left_objects, service_addresses,
+    service_families,
 };
 use super::configured::policy;
 use super::enabled::Plugin as Name;
@@ -113,6 +114,13 @@ const PLUGINS: &[Plugin] = &[
         }),
     ),
     always(unreadable::needs_definitions, Step::Validate(|_, a, _, _| unreadable::check_definitions(a))),
+    always(
+        |a| a.target() == ("apiextensions.k8s.io", "customresourcedefinitions", "") && creates(a),
+        Step::Validate(|_, a, definition, additions| {
+            left_objects::check(a, definition, additions);
+            Ok(())
+        }),
+    ),
     plugin(Name::LimitRanger, new_pods, Step::Mutate(|_, a, pod| limit_range::mutate(a.write, a.view, pod))),
     plugin(
         Name::LimitRanger,

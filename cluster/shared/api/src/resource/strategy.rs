@@ -87,6 +87,11 @@ pub trait Strategy: Send + Sync {
         None
     }
 
+    /// Returns the finalizer that an object gets when its deletion begins.
+    fn deletion_finalizer(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Updates an object that is being marked as deleted (a namespace's phase).
     fn prepare_delete(&self, _r: &Resource, _object: &mut Value, _ctx: &Ctx) {}
 

@@ -221,7 +221,7 @@ fn mark(r: &Resource, object: &mut Value, at: Timestamp, seconds: i64, deleting:
     }
 }
 
-/// Adds and removes the finalizers for the requested propagation policy.
+/// Adds the kind's own finalizer, and adds and removes those for the requested propagation policy.
 fn set_finalizers(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     let had = |wanted| texts(object, "metadata.finalizers").any(|f| f == wanted);
     let (orphan, foreground) = match (options.orphan_dependents, options.propagation_policy.as_deref()) {
@@ -237,6 +237,9 @@ fn set_finalizers(resource: &Resource, object: &mut Value, options: &DeleteOptio
         .filter(|f| *f != ORPHAN && *f != FOREGROUND)
         .map(Value::from)
         .collect();
+    if !meta::is_deleting(object) {
+        finalizers.extend(resource.strategy.deletion_finalizer().filter(|name| !had(*name)).map(Value::from));
+    }
     if orphan {
         finalizers.push(ORPHAN.into());
     }

@@ -109,3 +109,20 @@ fn preconditions_and_options() {
         "DeleteOptions.meta.k8s.io \"\" is invalid: propagationPolicy: Invalid value: \"Orphan\": orphanDependents and deletionPropagation cannot be both set"
     );
 }
+
+#[test]
+fn a_definition_gets_its_finalizer_once_when_its_deletion_begins() {
+    const DEFINITIONS: &str = "apiextensions.k8s.io/v1/customresourcedefinitions";
+    const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+    for (finalizers, expected) in [
+        (Value::Null, json!([CLEANUP])),
+        (json!([CLEANUP]), json!([CLEANUP])),
+        (json!(["example.com/hold"]), json!(["example.com/hold", CLEANUP])),
+    ] {
+        let definition = json!({"metadata": {"name": "boats.example.com", "finalizers": finalizers}});
+        let mut marked = updated(delete(DEFINITIONS, &definition, "{gracePeriodSeconds: 0}"));
+        assert_eq!(marked["metadata"]["finalizers"], expected);
+        marked["metadata"]["finalizers"] = json!(["example.com/hold"]);
+        assert_eq!(delete(DEFINITIONS, &marked, "{}"), Deletion::Pending);
+    }
+}

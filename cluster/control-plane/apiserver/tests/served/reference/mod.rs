@@ -75,8 +75,8 @@ impl Server {
             responses.push(summary(&response, &before[verb]));
         }
         if before.len() > 1 {
-            self.call(Method::PATCH, &own, &json!({"metadata": {"finalizers": null}})).await;
             self.call(Method::DELETE, &format!("{own}?propagationPolicy=Background"), &Value::Null).await;
+            self.call(Method::PATCH, &own, &json!({"metadata": {"finalizers": null}})).await;
         }
         responses
     }

@@ -2,6 +2,7 @@
 
 mod autoscalers;
 mod combined;
+mod definitions;
 mod deletions;
 mod devices;
 mod jobs;

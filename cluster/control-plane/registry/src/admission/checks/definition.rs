@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use api::ResourceSet;
 use api::json::{Value, json};
-use api::kinds::api_objects::custom_resource_definition::FINALIZER;
 
 use crate::served::DEFINITIONS;
 use crate::storage::View;
@@ -46,13 +45,6 @@ pub(crate) fn complete(
     let stored = stored_versions(&definition["spec"]["versions"], &status["storedVersions"]);
     definition["status"] =
         json!({"conditions": conditions.list, "acceptedNames": decided.names, "storedVersions": stored});
-    if old.is_none() {
-        match definition["metadata"]["finalizers"].as_array_mut() {
-            Some(list) if list.iter().any(|f| f == FINALIZER) => {}
-            Some(list) => list.push(FINALIZER.into()),
-            None => definition["metadata"]["finalizers"] = json!([FINALIZER]),
-        }
-    }
 }
 
 /// Status conditions that are being updated.

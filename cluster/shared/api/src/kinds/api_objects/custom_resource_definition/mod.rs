@@ -94,6 +94,10 @@ impl Strategy for Definition {
         found
     }
 
+    fn deletion_finalizer(&self) -> Option<&'static str> {
+        Some(FINALIZER)
+    }
+
     fn prepare_delete(&self, _r: &Resource, object: &mut Value, ctx: &Ctx) {
         let condition = json!({
             "type": "Terminating", "status": "True", "reason": "InstanceDeletionInProgress",

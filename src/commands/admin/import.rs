@@ -39,7 +39,9 @@ pub fn run(options: &Options) -> Result<()> {
     let old_keys = options.encryption_provider_config.as_deref().map(OldKeys::read).transpose()?;
     let unusable = || format!("{} cannot be imported", options.file.display());
     let rows = import::read(&options.file).with_context(unusable)?;
-    let imported = import::convert(rows, &old_keys.unwrap_or_default(), jiff::Timestamp::now());
+    // kubeadm runs the controllers in a container without a time zone, and k3s runs them on the machine.
+    let zone = if keys.is_k3s { registry::admission::machine_time_zone() } else { "UTC".to_owned() };
+    let imported = import::convert(rows, &old_keys.unwrap_or_default(), &zone, jiff::Timestamp::now());
     let imported = imported.with_context(unusable)?;
     let notes = notes(&imported, &keys.without_key, &options.data_dir);
     let new = NewCluster::with_imported_keys(&options.data_dir, keys)?;
@@ -61,6 +63,12 @@ fn notes(imported: &Imported, without_key: &[String], data_dir: &Path) -> String
             "\nWarning: the CA {certificate} has no private key. Certificates that it issued are not accepted."
         );
     }
+    notes += &format!(
+        "\nCronJobs without timeZone run in the time zone {}. If the old controllers had another one, annotate the namespace \
+         kube-system with {}=ZONE in the old cluster, and import it again.",
+        imported.cron_time_zone,
+        api::annotations::CRON_TIME_ZONE
+    );
     let (ranges, sizes) = imported.networks.flags();
     notes += &format!(
         "\n{}\nStart the server with: trireme server --data-dir {}{ranges}{sizes}\nOther servers join it with empty data \

@@ -10,6 +10,7 @@
 //! - `decrypt`: values that the old API server encrypted
 //! - `rules`: excluded objects and old API versions; `definition`: CustomResourceDefinitions; `objects`: conversion to the
 //!   objects of the new cluster
+//! - `on_read`: fields that kube-apiserver derives when it reads old objects; `k3s`: finalizers of its controllers
 //! - `report`: excluded and unreadable objects
 //! - `export`: the other direction
 
@@ -20,9 +21,11 @@ mod decrypt;
 mod definition;
 mod etcd;
 pub mod export;
+mod k3s;
 mod kine;
 mod networks;
 mod objects;
+mod on_read;
 mod report;
 mod row;
 mod rules;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use api::json::{Value, json, set, text};
+use api::well_known::SYSTEM_NAMESPACE;
 use api::writes::conversion;
 use api::writes::steps::{default, prepare_create};
 use api::{Ctx, Resource, ResourceSet, Status, User, protobuf};
@@ -24,6 +25,7 @@ use super::networks::Networks;
 use super::report::Report;
 use super::row::{PREFIX, Row, Rows};
 use super::rules::{current_version, excluded, excluded_key};
+use super::{k3s, on_read};
 
 const PROTOBUF: &[u8] = b"k8s\0";
 /// Keys with the ranges of Services, of the first and the second family.
@@ -40,6 +42,8 @@ pub struct Imported {
     pub networks: Networks,
     /// Latest time in an object, in milliseconds since the Unix epoch.
     pub newest_ms: u64,
+    /// Time zone of CronJobs that name none.
+    pub cron_time_zone: String,
 }
 
 /// A decoded value.
@@ -50,15 +54,17 @@ struct Found {
     create_revision: u64,
 }
 
-/// Converts all rows.
+/// Converts all rows. `zone` is the time zone of the old controllers; an annotation of `kube-system` overrides it.
 ///
 /// # Errors
 /// Values are encrypted with keys that `keys` does not contain.
-pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
+pub fn convert(rows: Rows, keys: &OldKeys, zone: &str, now: Timestamp) -> Result<Imported> {
     let Rows { rows, revision: newest_revision, verified } = rows;
     let mut report = Report::default();
-    let (found, ranges) = decode_all(rows, keys, &mut report)?;
-    let imported = convert_all(found, &ranges, newest_revision, report, |object| excluded(object, now))?;
+    let (mut found, ranges) = decode_all(rows, keys, &mut report)?;
+    k3s::remove_finalizers(found.iter_mut().map(|found| &mut found.object).collect());
+    let imported =
+        convert_all(found, &ranges, zone, newest_revision, report, |object| excluded(object, now))?;
     Ok(Imported { verified, ..imported })
 }
 
@@ -93,27 +99,29 @@ pub fn convert_for_copy(objects: Vec<Value>) -> Result<Imported> {
     let newest_revision = found.iter().map(|found| found.revision).max().unwrap_or(1);
     let is_excluded =
         |object: &Value| if object["kind"] == "Pod" { None } else { excluded(object, Timestamp::UNIX_EPOCH) };
-    convert_all(found, &[], newest_revision, Report::default(), is_excluded)
+    convert_all(found, &[], "UTC", newest_revision, Report::default(), is_excluded)
 }
 
 /// `excluded` returns the reason for leaving an object out.
 fn convert_all(
     found: Vec<Found>,
     ranges: &[String],
+    zone: &str,
     newest_revision: u64,
     mut report: Report,
     excluded: impl Fn(&Value) -> Option<&'static str>,
 ) -> Result<Imported> {
     let facts = Facts::of(&found, ranges);
-    let mut converter = Converter::new(&found);
+    let mut converter = Converter::new(&found, zone);
     let mut objects = Vec::with_capacity(found.len());
-    for Found { object, key, revision, create_revision } in found {
+    for Found { mut object, key, revision, create_revision } in found {
         let kind = object["kind"].as_str().unwrap_or_default().to_owned();
         if let Some(reason) = excluded(&object) {
             report.leave_out(&kind, reason);
             continue;
         }
         report.note_foreign(&object);
+        on_read::complete(&mut object, &facts.networks.services);
         match converter.put(object) {
             Ok(put) => objects.push(ImportedObject { put, revision, create_revision }),
             Err(reason) => report.unreadable(&key, reason),
@@ -132,7 +140,15 @@ fn convert_all(
     let new = |put| ImportedObject { put, revision: newest_revision, create_revision: newest_revision };
     objects.extend(missing.into_iter().map(new));
     let Facts { networks, newest_ms } = facts;
-    Ok(Imported { objects, revision: newest_revision, verified: false, report, networks, newest_ms })
+    Ok(Imported {
+        objects,
+        revision: newest_revision,
+        verified: false,
+        report,
+        networks,
+        newest_ms,
+        cron_time_zone: converter.cron_time_zone,
+    })
 }
 
 /// Decodes all values. Also returns the ranges from which kube-apiserver allocates the addresses of Services.
@@ -160,17 +176,24 @@ fn decode_all(rows: Vec<Row>, keys: &OldKeys, report: &mut Report) -> Result<(Ve
 
 /// Decodes the protobuf or JSON form of an object.
 fn decode(value: &[u8]) -> Result<Value, String> {
+    let mut stored_version = String::new();
+    let mut current = |version: &str, kind: &str| {
+        stored_version = version.to_owned();
+        current_version(version, kind)
+    };
+    let mut object: Value;
     if value.starts_with(PROTOBUF) {
-        let json = protobuf::to_json_as(value, current_version).map_err(|status| status.message)?;
-        return serde_json::from_slice(&json).map_err(|error| error.to_string());
+        let json = protobuf::to_json_as(value, current).map_err(|status| status.message)?;
+        object = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+    } else {
+        object = serde_json::from_slice(value).map_err(|error| format!("not an object: {error}"))?;
+        if let Some(version) = current(text(&object, "apiVersion"), text(&object, "kind")) {
+            object["apiVersion"] = version.into();
+        }
+        object = to_v1(object);
     }
-    let mut object: Value =
-        serde_json::from_slice(value).map_err(|error| format!("not an object: {error}"))?;
-    let text = |field: &str| object[field].as_str().unwrap_or_default();
-    if let Some(version) = current_version(text("apiVersion"), text("kind")) {
-        object["apiVersion"] = version.into();
-    }
-    Ok(to_v1(object))
+    on_read::keep_meaning(&stored_version, &mut object);
+    Ok(object)
 }
 
 /// Settings of the old cluster that its objects show.
@@ -230,10 +253,11 @@ struct Converter {
     reservations: Vec<Put>,
     /// Keys of definitions with objects in several versions.
     mixed: BTreeSet<String>,
+    cron_time_zone: String,
 }
 
 impl Converter {
-    fn new(found: &[Found]) -> Self {
+    fn new(found: &[Found], zone: &str) -> Self {
         let mut resource_set = ResourceSet::builtin();
         let ip_addresses =
             resource_set.get("networking.k8s.io", "v1", "ipaddresses").expect("a built-in kind");
@@ -246,7 +270,14 @@ impl Converter {
                 definitions.insert(name.to_owned(), object.clone());
             }
         }
-        Self { resource_set, definitions, ip_addresses, reservations: Vec::new(), mixed: BTreeSet::new() }
+        Self {
+            resource_set,
+            definitions,
+            ip_addresses,
+            reservations: Vec::new(),
+            mixed: BTreeSet::new(),
+            cron_time_zone: zone.to_owned(),
+        }
     }
 
     /// Returns the stored form of an object.
@@ -272,6 +303,10 @@ impl Converter {
         default(&stored, &mut object);
         if kind == "Namespace" {
             registry::admission::initialize_cluster_settings(&mut object);
+        }
+        if kind == "Namespace" && name == SYSTEM_NAMESPACE {
+            self.cron_time_zone =
+                registry::admission::initialize_time_zone(&mut object, &self.cron_time_zone);
         }
         if kind == "Service" {
             self.reservations.extend(reservations(&self.ip_addresses, &object, &ctx())?);

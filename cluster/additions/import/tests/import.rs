@@ -21,7 +21,7 @@ fn convert(dir: &Path, file: &str) -> Imported {
     // Soon after the fixtures were made.
     let now = "2026-12-23T05:09:00Z".parse().unwrap();
     let keys = OldKeys::read(&dir.join("encryption.yaml")).unwrap();
-    import::convert(import::read(&dir.join(file)).unwrap(), &keys, now).unwrap()
+    import::convert(import::read(&dir.join(file)).unwrap(), &keys, "America/New_York", now).unwrap()
 }
 
 /// Returns an object as a server sends it.
@@ -40,11 +40,11 @@ fn objects_are_those_that_the_old_api_server_returned() {
     let dir = fixtures();
     let expected = std::fs::read(dir.path().join("objects.json")).unwrap();
     let mut expected: Vec<Value> = serde_json::from_slice(&expected).unwrap();
-    // The only additions: pods stay unfenced, and CronJobs follow the server's time zone, as on Kubernetes.
+    // The only additions: pods stay unfenced, and CronJobs keep their time zone.
     let system = expected.iter_mut().find(|object| identity(object) == "Namespace -/kube-system").unwrap();
     system["metadata"]["annotations"]["trireme.io/fence-by-default"] = "false".into();
     system["metadata"]["annotations"]["trireme.io/fence-by-toleration"] = "false".into();
-    system["metadata"]["annotations"]["trireme.io/cron-time-zone"] = "Local".into();
+    system["metadata"]["annotations"]["trireme.io/cron-time-zone"] = "America/New_York".into();
     for file in ["snapshot.db", "state.db"] {
         let imported = convert(dir.path(), file);
         let objects: BTreeMap<String, Value> =
@@ -86,8 +86,12 @@ fn an_export_has_the_keys_of_etcd_and_is_imported_as_the_same_objects() {
         objects.sort_by(|a, b| a.0.cmp(&b.0));
         objects
     };
-    let first = objects(convert(dir.path(), "snapshot.db"));
+    let mut first = objects(convert(dir.path(), "snapshot.db"));
     let exported = import::export(first.clone(), Timestamp::now());
+    // Kubernetes has no time zone of the cluster.
+    for (_, cron) in first.iter_mut().filter(|(_, object)| object["kind"] == "CronJob") {
+        api::json::set_default(cron, "spec.timeZone", "America/New_York");
+    }
     let original = import::read(&dir.path().join("snapshot.db")).unwrap();
     for (key, _) in &exported.rows {
         assert!(original.rows.iter().any(|row| row.key == *key), "etcd had no key {key}");
@@ -95,7 +99,10 @@ fn an_export_has_the_keys_of_etcd_and_is_imported_as_the_same_objects() {
     let row =
         |(key, value): (String, String)| Row { key, value: value.into(), revision: 1, create_revision: 1 };
     let rows = Rows { rows: exported.rows.into_iter().map(row).collect(), revision: 1, verified: true };
-    assert_eq!(objects(import::convert(rows, &OldKeys::default(), Timestamp::now()).unwrap()), first);
+    assert_eq!(
+        objects(import::convert(rows, &OldKeys::default(), "America/New_York", Timestamp::now()).unwrap()),
+        first
+    );
 }
 
 #[test]
@@ -169,7 +176,7 @@ fn encrypted_values_require_the_configuration_of_the_old_api_server() {
     let dir = fixtures();
     let rows = || import::read(&dir.path().join("snapshot.db")).unwrap();
     let error = |keys: &OldKeys| {
-        let converted = import::convert(rows(), keys, Timestamp::now());
+        let converted = import::convert(rows(), keys, "UTC", Timestamp::now());
         format!("{:#}", converted.err().expect("refused"))
     };
     assert!(error(&OldKeys::default()).contains("set --encryption-provider-config"));
@@ -219,9 +226,113 @@ fn custom_resources_that_only_a_webhook_can_convert_keep_their_version() {
         };
         let rows = vec![row("definition", &definition(conversion), 3), row("widget", &widget, 5)];
         let rows = Rows { rows, revision: 9, verified: true };
-        let imported = import::convert(rows, &OldKeys::default(), Timestamp::now()).unwrap();
+        let imported =
+            import::convert(rows, &OldKeys::default(), "America/New_York", Timestamp::now()).unwrap();
         let [definition, widget] = &imported.objects[..] else { panic!("{}", imported.report) };
         assert_eq!(served(widget).unwrap()["apiVersion"], expected);
         assert_eq!((definition.revision, widget.revision), (definition_revision, 5));
     }
+}
+
+#[test]
+fn cron_jobs_keep_their_time_zone_in_both_directions() {
+    const ZONE: &str = "trireme.io/cron-time-zone";
+    for (annotation, expected) in [(None, "UTC"), (Some("Mars"), "UTC"), (Some("Asia/Tokyo"), "Asia/Tokyo")] {
+        let annotations = annotation.map_or(json!({}), |zone| json!({ZONE: zone}));
+        let system = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system", "annotations": annotations}});
+        let cron = |name: &str, spec: Value| json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"namespace": "a", "name": name}, "spec": spec});
+        let objects = [
+            system,
+            cron("plain", json!({"schedule": "@daily"})),
+            cron("field", json!({"schedule": "@daily", "timeZone": "Europe/Oslo"})),
+            cron("prefix", json!({"schedule": "TZ=Europe/Oslo @daily"})),
+        ];
+        let imported = import_objects(&objects);
+        assert_eq!(imported.cron_time_zone, expected);
+        let stored = imported.objects.iter().map(|object| (object.put.key.clone(), served(object).unwrap()));
+        let stored = Vec::from_iter(stored);
+        assert_eq!(stored[0].1["metadata"]["annotations"][ZONE], expected);
+
+        let rows = import::export(stored, Timestamp::now()).rows;
+        let exported: Vec<Value> = rows.iter().map(|(_, text)| serde_json::from_str(text).unwrap()).collect();
+        assert!(exported[0]["metadata"]["annotations"][ZONE].is_null(), "it would mislead the next import");
+        let zones = Vec::from_iter(exported[1..].iter().map(|cron| cron["spec"]["timeZone"].as_str()));
+        assert_eq!(zones, [(expected != "UTC").then_some(expected), Some("Europe/Oslo"), None]);
+    }
+}
+
+#[test]
+fn an_empty_selector_of_an_old_budget_still_selects_no_pod() {
+    for (version, is_empty) in [("policy/v1beta1", false), ("policy/v1", true)] {
+        let budget = json!({"apiVersion": version, "kind": "PodDisruptionBudget",
+            "metadata": {"namespace": "a", "name": "b"}, "spec": {"maxUnavailable": 0, "selector": {}}});
+        let budget = served(&import_objects(&[budget]).objects[0]).unwrap();
+        assert_eq!(budget["spec"]["selector"] == json!({}), is_empty, "{budget}");
+    }
+}
+
+/// The expected values are those that kube-apiserver 1.36.2 returns for these stored objects.
+#[test]
+fn old_services_and_claims_get_the_fields_that_kubernetes_derives() {
+    let selector = json!({"app": "a"});
+    let source = json!({"kind": "PersistentVolumeClaim", "name": "x"});
+    for (kind, spec, expected) in [
+        (
+            "Service",
+            json!({"clusterIP": "10.96.3.3"}),
+            json!({"clusterIPs": ["10.96.3.3"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"}),
+        ),
+        (
+            "Service",
+            json!({"clusterIP": "None", "selector": selector}),
+            json!({"clusterIPs": ["None"], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"}),
+        ),
+        (
+            "Service",
+            json!({"clusterIP": "None"}),
+            json!({"ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}),
+        ),
+        (
+            "Service",
+            json!({"type": "ExternalName", "internalTrafficPolicy": "Cluster"}),
+            json!({"internalTrafficPolicy": null, "ipFamilies": null}),
+        ),
+        ("PersistentVolumeClaim", json!({"dataSource": source}), json!({"dataSourceRef": source})),
+    ] {
+        let old = json!({"apiVersion": "v1", "kind": kind, "metadata": {"namespace": "a", "name": "b"}, "spec": spec});
+        let new = served(&import_objects(&[old]).objects[0]).unwrap();
+        for (field, value) in expected.as_object().unwrap().iter() {
+            assert_eq!(&new["spec"][field.as_str()], value, "{field} of {new}");
+        }
+    }
+}
+
+#[test]
+fn no_deletion_waits_for_the_controllers_inside_k3s() {
+    let balancer = "service.kubernetes.io/load-balancer-cleanup";
+    let rancher = "wrangler.cattle.io/node-remove-controller";
+    let service = |name: &str| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "a", "name": name, "finalizers": [balancer]}});
+    let of_node = ["wrangler.cattle.io/managed-etcd-controller", rancher, "wrangler.cattle.io/node"];
+    let labels = json!({"svccontroller.k3s.cattle.io/svcnamespace": "a", "svccontroller.k3s.cattle.io/svcname": "traefik"});
+    let imported = import_objects(&[
+        service("traefik"),
+        service("of-a-cloud"),
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "finalizers": of_node}}),
+        json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"namespace": "kube-system", "name": "svclb", "labels": labels}}),
+    ]);
+    let finalizers =
+        imported.objects[..3].iter().map(|object| served(object).unwrap()["metadata"]["finalizers"].clone());
+    assert_eq!(Vec::from_iter(finalizers), [Value::Null, json!([balancer]), json!([rancher])]);
+}
+
+/// Imports a cluster of kubeadm that has only these objects.
+fn import_objects(objects: &[Value]) -> Imported {
+    let row = |object: &Value| Row {
+        key: "/registry/any".to_owned(),
+        value: object.to_string().into(),
+        revision: 1,
+        create_revision: 1,
+    };
+    let rows = Rows { rows: objects.iter().map(row).collect(), revision: 1, verified: true };
+    import::convert(rows, &OldKeys::default(), "UTC", Timestamp::now()).unwrap()
 }

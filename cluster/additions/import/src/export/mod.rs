@@ -7,7 +7,9 @@ mod replacements;
 use std::collections::BTreeSet;
 
 use api::ResourceSet;
-use api::json::{Value, remove, text};
+use api::annotations::CRON_TIME_ZONE;
+use api::json::{Value, remove, set_default, text};
+use api::kinds::time_zones;
 use jiff::Timestamp;
 
 use crate::networks::Networks;
@@ -48,7 +50,8 @@ pub fn is_object_key(key: &str) -> bool {
 }
 
 /// Converts objects, each with its key in the store.
-pub fn export(objects: Vec<(String, Value)>, now: Timestamp) -> Exported {
+pub fn export(mut objects: Vec<(String, Value)>, now: Timestamp) -> Exported {
+    move_time_zone_to_cron_jobs(&mut objects);
     let networks = Networks::of(objects.iter().map(|(_, object)| object), &[]);
     let resource_set = ResourceSet::builtin();
     let builtin: BTreeSet<String> =
@@ -78,6 +81,25 @@ pub fn export(objects: Vec<(String, Value)>, now: Timestamp) -> Exported {
         rows.push((format!("{PREFIX}{}/{name}", directory(resource, is_builtin)), value));
     }
     Exported { rows, report, networks }
+}
+
+/// Names the cluster's time zone in the CronJobs that follow it, because kubeadm runs them in UTC.
+fn move_time_zone_to_cron_jobs(objects: &mut [(String, Value)]) {
+    let Some((_, system)) = objects.iter_mut().find(|(key, _)| key == "/core/namespaces/kube-system") else {
+        return;
+    };
+    let zone = system["metadata"]["annotations"][CRON_TIME_ZONE].as_str().unwrap_or_default().to_owned();
+    if time_zones::find(&zone).is_none() {
+        return;
+    }
+    if let Some(annotations) = system["metadata"]["annotations"].as_object_mut() {
+        annotations.remove(CRON_TIME_ZONE);
+    }
+    for (_, cron) in objects.iter_mut().filter(|(key, _)| key.starts_with("/batch/cronjobs/")) {
+        if zone != "UTC" && !text(cron, "spec.schedule").contains("TZ") {
+            set_default(cron, "spec.timeZone", zone.as_str());
+        }
+    }
 }
 
 /// Splits a key into `GROUP/PLURAL` and `[NAMESPACE/]NAME`.

@@ -44,7 +44,7 @@ const BY_CONTENT: [(Condition, &str); 9] = [
          Complete it, or delete it before the export",
     ),
     (
-        |object| object["metadata"]["annotations"][CRON_TIME_ZONE].as_str().is_some_and(|zone| zone != "UTC"),
+        |object| object["metadata"]["annotations"][CRON_TIME_ZONE].is_string(),
         "CronJobs without timeZone follow UTC under kubeadm. Set that field",
     ),
     (

@@ -14,6 +14,9 @@ pub(super) fn namespaces(cfg: &Config) -> Batch {
         if !cfg.is_standalone {
             registry::admission::initialize_cluster_settings(&mut object);
         }
+        if !cfg.is_standalone && name == api::well_known::SYSTEM_NAMESPACE {
+            registry::admission::initialize_time_zone(&mut object, &registry::admission::machine_time_zone());
+        }
         ("namespaces", object)
     };
     ["default", "kube-system", "kube-public", "kube-node-lease"].map(namespace).to_vec()

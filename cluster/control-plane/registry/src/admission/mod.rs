@@ -26,7 +26,7 @@ mod unreadable;
 mod warnings;
 
 pub use attributes::{Attributes, kind_of};
-pub use checks::cluster_settings::initialize_cluster_settings;
+pub use checks::cluster_settings::{initialize_cluster_settings, initialize_time_zone, machine_time_zone};
 pub use config::AdmissionConfig;
 pub use configured::{CONFIGURATIONS, ConfiguredCell};
 pub(crate) use expected_namespace::with_expected_namespace;

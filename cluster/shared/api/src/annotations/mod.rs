@@ -22,7 +22,7 @@ pub const REPLACEMENT_REQUESTED: &str = "trireme.io/replacement-requested";
 /// On a pod: the name of the pod on an unreachable node for which it is an extra replica. It preempts no pod.
 pub const EXTRA_REPLICA_FOR: &str = "trireme.io/extra-replica-for";
 
-/// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers.
+/// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers. That server replaces it by the zone's name.
 pub const LOCAL_TIME_ZONE: &str = "Local";
 
 /// Value of [`RESTORE_DATA`] until the node has answered.

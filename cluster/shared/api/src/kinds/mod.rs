@@ -22,7 +22,7 @@ mod workloads;
 pub(crate) use api_objects::custom_resource::{custom_resources, has_same_resources};
 pub use network::service::validate_service_addresses;
 pub use pod_spec::qos_class;
-pub use workloads::cron_job::{CronSchedule, CronTimes};
+pub use workloads::cron_job::{CronSchedule, CronTimes, time_zones};
 pub use workloads::pod_template::default_pod_template;
 
 use builtin::Builtin;

@@ -43,6 +43,8 @@ pub struct ImportedKeys {
     files: KeyFiles,
     /// CAs without a private key: certificates that they issued are not accepted.
     pub without_key: Vec<String>,
+    /// Set for the keys of k3s, and not for those of kubeadm.
+    pub is_k3s: bool,
 }
 
 impl ImportedKeys {
@@ -51,7 +53,8 @@ impl ImportedKeys {
     /// # Errors
     /// A file is missing or damaged, or contains no usable key.
     pub fn read(dir: &Path) -> Result<Self, PkiError> {
-        let layout = if dir.join(K3S.authorities[0]).exists() { K3S } else { KUBEADM };
+        let is_k3s = dir.join(K3S.authorities[0]).exists();
+        let layout = if is_k3s { K3S } else { KUBEADM };
         let mut without_key = Vec::new();
         let mut pair = |name: &str| read_authorities(&dir.join(name), &mut without_key);
         let mut ca_cert = String::new();
@@ -76,7 +79,7 @@ impl ImportedKeys {
             front_proxy_ca_cert,
             front_proxy_ca_key,
         };
-        Ok(Self { files, without_key })
+        Ok(Self { files, without_key, is_k3s })
     }
 
     /// Stores the keys in `dir`, as the keys of a new cluster.

@@ -66,8 +66,13 @@ async fn the_cron_jobs_of_a_new_cluster_have_the_time_zone_of_the_server() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
     let set = |value: Value| json!({"metadata": {"annotations": {ZONE: value}}});
+    let zone = |namespace: &Value| namespace["metadata"]["annotations"][ZONE].as_str().unwrap().to_owned();
+    let first = zone(&admin.get(KUBE_SYSTEM).await.expect(200));
+    let now = jiff::Timestamp::now();
+    let offset = jiff::tz::TimeZone::get(&first).expect("the name of a zone").to_offset(now);
+    assert_eq!(offset, jiff::tz::TimeZone::system().to_offset(now));
     for (value, expected) in
-        [(Value::Null, "Local"), (json!("Asia/Tokyo"), "Asia/Tokyo"), (json!("UTC"), "UTC")]
+        [(Value::Null, first.as_str()), (json!("Asia/Tokyo"), "Asia/Tokyo"), (json!("Local"), "Local")]
     {
         let namespace = admin.merge(KUBE_SYSTEM, &set(value)).await.expect(200);
         assert_eq!(namespace["metadata"]["annotations"][ZONE], expected);
@@ -75,5 +80,8 @@ async fn the_cron_jobs_of_a_new_cluster_have_the_time_zone_of_the_server() {
     for invalid in ["", "local", "Mars"] {
         admin.merge(KUBE_SYSTEM, &set(json!(invalid))).await.expect(422);
     }
+    // `Local` would shift the schedules when a server in another zone leads.
+    let _controllers = cluster.start_controllers();
+    crate::support::until(|| admin.get(KUBE_SYSTEM), |namespace| zone(&namespace.body) == first).await;
     cluster.stop().await;
 }

@@ -1,5 +1,6 @@
 //! CronJobs: create a Job at each scheduled time.
 
+mod cluster_zone;
 mod plan;
 mod times;
 
@@ -15,13 +16,13 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, keys_of_changes, mapped_keys, run_controller},
 };
-use api::annotations::CRON_TIME_ZONE;
 use api::well_known::SYSTEM_NAMESPACE;
 use client::{Api, EventType, ObjectKey, Recorder};
+use cluster_zone::named_zone;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{CronJob, CronJobStatus, Job},
-    core::v1::{Namespace, ObjectReference},
+    core::v1::ObjectReference,
 };
 use kube::{
     Resource, ResourceExt,
@@ -47,16 +48,9 @@ pub(crate) async fn run(context: ControllerContext, default_zone: &'static str) 
         affected.iter().map(|cron| ObjectKey::from_object(&**cron)).collect::<Vec<_>>()
     });
     let sources = vec![changed_keys(&context.caches.cron_jobs), jobs, zones];
-    run_controller(
-        context.clone(),
-        CronJobController { context, recorder, default_zone, clock: WallClock::from_now() },
-        sources,
-    )
-    .await;
-}
-
-fn named_zone(namespace: &Namespace) -> Option<&str> {
-    namespace.annotations().get(CRON_TIME_ZONE).map(String::as_str)
+    let controller =
+        CronJobController { context: context.clone(), recorder, default_zone, clock: WallClock::from_now() };
+    tokio::join!(run_controller(context.clone(), controller, sources), cluster_zone::run(context));
 }
 
 struct CronJobController {

@@ -2,7 +2,7 @@
 
 use crate::common::objects::creation_time;
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
-use api::kinds::{CronSchedule, CronTimes};
+use api::kinds::{CronSchedule, CronTimes, time_zones};
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;
@@ -27,12 +27,11 @@ pub(super) type ScheduleError = (&'static str, String);
 pub(super) fn time_zone(cron: &CronJob, default: &str) -> Result<TimeZone, ScheduleError> {
     let (source, name) = match cron.spec.time_zone.as_deref() {
         Some(name) => ("timeZone", name),
-        // As in Go, a machine without a time zone has UTC.
-        None if default == LOCAL_TIME_ZONE => return Ok(TimeZone::try_system().unwrap_or(TimeZone::UTC)),
+        None if default == LOCAL_TIME_ZONE => return Ok(time_zones::of_machine()),
         None => (CRON_TIME_ZONE, default),
     };
-    TimeZone::get(name)
-        .map_err(|_| ("UnknownTimeZone", format!("invalid {source}: {name:?}: unknown time zone {name}")))
+    time_zones::find(name)
+        .ok_or_else(|| ("UnknownTimeZone", format!("invalid {source}: {name:?}: unknown time zone {name}")))
 }
 
 /// Returns the times of `cron` since its last run, or since its creation. A time zone in its schedule overrides `zone`.
@@ -52,7 +51,9 @@ pub(super) fn scheduled_times(
         CronTimes::Every(interval) => times_of_interval(interval, last_run, deadline, now),
         CronTimes::Fields(fields) => {
             let zone = match schedule.time_zone {
-                Some(name) => TimeZone::get(&name).map_err(|error| unparseable(error.to_string()))?,
+                Some(name) => {
+                    time_zones::find(&name).ok_or_else(|| unparseable(format!("unknown time zone {name}")))?
+                }
                 None => zone.clone(),
             };
             let fields = Cron::from_str(&fields).map_err(|error| unparseable(error.to_string()))?;

@@ -5,9 +5,9 @@
 
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::json::Value;
+use api::kinds::time_zones;
 use api::well_known::SYSTEM_NAMESPACE;
 use api::{FieldError, Status};
-use jiff::tz::TimeZone;
 
 use crate::admission::Attributes;
 
@@ -35,6 +35,19 @@ pub fn initialize_cluster_settings(namespace: &mut Value) {
             namespace["metadata"]["annotations"][setting.key] = setting.of_new_cluster.into();
         }
     }
+}
+
+/// Gives `zone` to the CronJobs of a new cluster, unless its namespace `kube-system` names a valid zone. Returns the one that applies.
+pub fn initialize_time_zone(system: &mut Value, zone: &str) -> String {
+    let stored = system["metadata"]["annotations"][CRON_TIME_ZONE].as_str();
+    let zone = stored.filter(|name| time_zones::find(name).is_some()).unwrap_or(zone).to_owned();
+    system["metadata"]["annotations"][CRON_TIME_ZONE] = zone.as_str().into();
+    zone
+}
+
+/// Returns the setting for the time zone of this machine: its name, if it has one.
+pub fn machine_time_zone() -> String {
+    time_zones::name_of(&time_zones::of_machine()).unwrap_or_else(|| LOCAL_TIME_ZONE.to_owned())
 }
 
 /// Includes the subresources, which can change annotations, too.
@@ -80,7 +93,7 @@ fn boolean(field: String, value: &str) -> Option<FieldError> {
 }
 
 fn time_zone(field: String, value: &str) -> Option<FieldError> {
-    let is_known = TimeZone::get(value).is_ok_and(|zone| zone.iana_name() == Some(value));
+    let is_known = time_zones::find(value).is_some();
     let detail = format!("must be {LOCAL_TIME_ZONE}, or a time zone such as UTC or Europe/Berlin");
     (value != LOCAL_TIME_ZONE && !is_known).then(|| FieldError::invalid(field, value, detail))
 }

@@ -1,6 +1,7 @@
 //! CronJob.
 
 mod schedule;
+pub mod time_zones;
 
 pub use schedule::{CronSchedule, CronTimes};
 
@@ -141,8 +142,7 @@ fn time_zone(zone: &str, errors: &mut Errors) {
     } else if zone.eq_ignore_ascii_case("local") {
         let detail = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         errors.invalid(PATH, zone, detail);
-    } else if !jiff::tz::TimeZone::get(zone).is_ok_and(|known| known.iana_name() == Some(zone)) {
-        // The lookup ignores case, which Kubernetes does not.
+    } else if time_zones::find(zone).is_none() {
         errors.invalid(PATH, zone, format!("unknown time zone {zone}"));
     }
 }

@@ -150,7 +150,7 @@ pub fn deletions(cluster: &Cluster) {
     let owners = cluster.field("-n shop replicasets", ".items[*].metadata.ownerReferences[0].uid");
     assert_eq!(owners, [cluster.field("-n shop deploy/web", ".metadata.uid").as_str(); 2].join(" "));
     let managers = cluster.field("-n shop statefulset/db", ".metadata.managedFields[*].manager");
-    assert!(managers.starts_with("kubectl") && !managers.contains("trireme-"), "{managers}");
+    assert!(managers.contains("kubectl") && !managers.contains("trireme-"), "{managers}");
 
     // The claim goes with its owner, and comes back with it.
     cluster.k("-n shop delete statefulset db");

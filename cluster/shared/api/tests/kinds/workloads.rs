@@ -154,6 +154,9 @@ fn jobs_select_their_own_pods() {
     let path = "batch/v1/jobs";
     let body = "{metadata: {name: j}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: i}]}}}}";
     let job = create(path, body).unwrap();
+    let metadata = json!({"name": "j", "resourceVersion": "7"});
+    let replaced = update(path, None, &job, |new| new["metadata"] = metadata).unwrap();
+    assert_eq!(replaced["metadata"]["labels"]["job-name"], "j");
     let uid = "00000000-0000-0000-0000-000000000001";
     assert_eq!(job["spec"]["selector"], json!({"matchLabels": {"batch.kubernetes.io/controller-uid": uid}}));
     assert_eq!(

@@ -50,8 +50,8 @@ struct Job;
 impl Strategy for Job {
     fn default(&self, _r: &Resource, object: &mut Value) {
         default_spec(object, "spec");
-        // A new job gets them later, with the generated labels.
-        if has(object, "metadata.uid") {
+        // A new job gets them later, with the generated labels. The manifest of a replacement has no uid.
+        if has(object, "metadata.uid") || has(object, "metadata.resourceVersion") {
             default_labels(object);
         }
         set_default(object, "spec.completionMode", "NonIndexed");

@@ -215,7 +215,7 @@ impl RequiredConstraint<'_> {
     }
 }
 
-fn own_constraints(pod: &PodInfo) -> &[TopologySpreadConstraint] {
+pub(crate) fn own_constraints(pod: &PodInfo) -> &[TopologySpreadConstraint] {
     pod.spec().topology_spread_constraints.as_deref().unwrap_or_default()
 }
 

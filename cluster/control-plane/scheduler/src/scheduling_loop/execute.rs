@@ -237,7 +237,7 @@ impl SchedulingLoop {
                     self.metrics.observe_attempt("scheduled", pod.scheduler_name(), began.elapsed())
                 }
                 Action::Volumes(_) | Action::Claims(_) => self.queue.claims_written(pod.uid(), now),
-                Action::Preemption(_) => self.queue.retry_with_backoff(pod.uid(), now),
+                Action::Preemption(victims) => self.on_preempted(&pod, &victims),
             };
         };
         let step = self.revert(&action, caches);

@@ -4,7 +4,10 @@ use super::SchedulingLoop;
 use crate::{
     config::Config,
     plugin_set::{Plugin, PluginSet},
-    plugins::{pod_affinity::are_related, topology_spread::may_count},
+    plugins::{
+        pod_affinity::are_related,
+        topology_spread::{may_count, own_constraints},
+    },
     queue::{Event, QueueState},
     state::{
         columns::NodeId,
@@ -122,6 +125,20 @@ impl SchedulingLoop {
         // Its gang may have become too small for the room that it keeps.
         if let Some(group) = queued.pod.group() {
             self.queue.wake_group(&group, Instant::now(), "UnschedulablePodDelete");
+        }
+    }
+
+    /// Queues a pod whose victims were deleted. If they counted for its spread constraints, it waits until one of them is gone.
+    pub(super) fn on_preempted(&mut self, pod: &PodInfo, victims: &[Arc<PodInfo>]) {
+        let waits = self.cluster.nominated_node(pod.uid()).is_some()
+            && !own_constraints(pod).is_empty()
+            && victims.iter().any(|victim| may_count(pod, victim))
+            && victims.iter().all(|victim| self.cluster.preempted.contains(victim.uid()));
+        if waits {
+            let plugins = [Plugin::PodTopologySpread, Plugin::NodeResourcesFit, Plugin::DefaultPreemption];
+            self.queue.wait(pod.uid(), plugins.into_iter().collect(), Instant::now());
+        } else {
+            self.queue.retry_with_backoff(pod.uid(), Instant::now());
         }
     }
 

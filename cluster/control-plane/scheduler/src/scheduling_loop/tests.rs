@@ -202,9 +202,11 @@ async fn a_pod_that_preempts_for_a_spread_constraint_waits_for_the_end_of_its_vi
     let spread = json!({ "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": { "matchLabels": web } });
     let spec = json!({ "topologySpreadConstraints": [spread] });
-    scheduling.put(&pod("a", json!({ "cpu": "1", "priority": 9, "labels": web, "spec": spec })));
+    let preemptor = pod("a", json!({ "cpu": "1", "priority": 9, "labels": web, "spec": spec }));
+    scheduling.put(&preemptor);
     assert_eq!(scheduling.binding("a").await, "");
     assert!(scheduling.cluster.preempted.contains("v-uid"));
+    scheduling.on_preempted(&preemptor, std::slice::from_ref(&victim));
     scheduling.put(&pod("v", json!({ "labels": web, "terminating": true, "spec": { "nodeName": "n1" } })));
     assert_eq!(scheduling.binding("a").await, "");
     scheduling.delete(&victim);

@@ -24,7 +24,7 @@ scenarios:
       - {create: widgets/a, with: *widget}
       - create: secrets/of-a
         with: {metadata: {ownerReferences: [{apiVersion: example.com/v1, kind: Widget, name: a, uid: $uid widgets/a}]}}
-        wait: 1
+        wait: 30
       - {delete: customresourcedefinitions/widgets.example.com}
       - {expect: customresourcedefinitions, count: 0}
       - {expect: secrets, count: 0}

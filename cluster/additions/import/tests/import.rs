@@ -271,11 +271,11 @@ fn an_empty_selector_of_an_old_budget_still_selects_no_pod() {
     }
 }
 
-/// The expected values are those that kube-apiserver 1.36.2 returns for these stored objects.
+/// kube-apiserver 1.36.2 returns these values for such stored objects.
 #[test]
 fn old_services_and_claims_get_the_fields_that_kubernetes_derives() {
     let selector = json!({"app": "a"});
-    let source = json!({"kind": "PersistentVolumeClaim", "name": "x"});
+    let source = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "x"});
     for (kind, spec, expected) in [
         (
             "Service",

@@ -445,8 +445,8 @@ mod tests {
     #[test]
     fn a_replaced_volume_gets_its_finalizer_back_unless_it_has_the_directory_of_another() {
         for (path, phase, expected) in [
-            ("/volumes/pvc-u-x", "Bound", VolumeStep::Adopt),
-            ("/volumes/pvc-u-x", "Released", VolumeStep::Adopt),
+            ("/volumes/pvc-u", "Bound", VolumeStep::Adopt),
+            ("/volumes/pvc-u", "Released", VolumeStep::Adopt),
             ("/volumes/pvc-other", "Bound", VolumeStep::None),
         ] {
             let claim = a_claim(json!({}), json!({}));

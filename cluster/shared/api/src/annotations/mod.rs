@@ -30,7 +30,7 @@ pub const FENCE_BY_TOLERATION: &str = "trireme.io/fence-by-toleration";
 /// On `kube-system` of a cluster from before release 0.4: the release that has annotated its fenced workloads.
 pub const FENCING_UPGRADED: &str = "trireme.io/fencing-upgraded";
 
-/// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers.
+/// Value of [`CRON_TIME_ZONE`] for the time zone of the server that runs the controllers. That server replaces it by the zone's name.
 pub const LOCAL_TIME_ZONE: &str = "Local";
 
 /// Value of [`KEEP_DATA`] that a volume has inherited from its claim.

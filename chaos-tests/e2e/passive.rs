@@ -66,6 +66,40 @@ pub fn run() {
     until("an active server applies manifests", || api.get("/api/v1/namespaces/applied"));
     let namespaces = until("the namespaces", || api.get("/api/v1/namespaces")).to_string();
     assert!(!namespaces.contains("ignored"), "{namespaces}");
+    jobs_run_once(&api, &first.data_dir().join("manifests"));
+}
+
+/// A Job runs once for each version of its file. The ConfigMap after it shows that the file was applied again.
+fn jobs_run_once(api: &Api, dir: &Path) {
+    const JOB: &str = "/apis/batch/v1/namespaces/shop/jobs/migrate";
+    const MARKER: &str = "/api/v1/namespaces/shop/configmaps/marker";
+    let write = |image: &str| {
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": image}]});
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "migrate", "namespace": "shop"},
+            "spec": {"template": {"spec": pod}}});
+        let marker = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "marker", "namespace": "shop"},
+            "data": {"image": image}});
+        std::fs::write(dir.join("job.yaml"), format!("{job}\n---\n{marker}")).expect("a file");
+        until("the file is applied", || {
+            check(api.get(MARKER).unwrap_or_default(), |map| map["data"]["image"] == image)
+        });
+    };
+    for image in ["first", "second"] {
+        write(image);
+        until("the Job of this version exists", || {
+            check(api.get(JOB).unwrap_or_default(), |job| {
+                job["spec"]["template"]["spec"]["containers"][0]["image"] == image
+                    && faults::api::items(job, "/metadata/finalizers").is_empty()
+            })
+        });
+    }
+    // As its TTL would.
+    api.delete(JOB).expect("deleted");
+    let status = || api.get(JOB).err().as_ref().and_then(status_code);
+    until("the Job is gone", || check(status(), |code| *code == Some(404)));
+    api.delete(MARKER).expect("deleted");
+    write("second");
+    assert_eq!(status(), Some(404));
 }
 
 fn write_manifest(dir: &Path, namespace: &str) {

@@ -4,21 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
-use api::json::Value;
+use anyhow::{Context, Result, bail};
 use client::{EventType, Recorder};
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
-use kube::discovery::{self, Scope};
 use tokio::time::Instant;
 
 use crate::files::Stamp;
+use crate::objects::{FIELD_MANAGER, Failures, Kinds};
+use crate::record::{Entry, Version};
+use crate::runs;
 use terminal::errors;
 
 /// Interval at which the directory is read. A file is applied when it has not changed for one interval.
 const POLL: Duration = Duration::from_secs(1);
 /// Interval at which a file is applied again, and the longest delay after a failure.
 const REAPPLY: Duration = Duration::from_secs(60);
-const FIELD_MANAGER: &str = "trireme-manifests";
 
 /// State of one file.
 struct Tracked {
@@ -100,82 +99,27 @@ async fn apply_file(
 ) -> Result<String> {
     let text = tokio::fs::read(&path).await.and_then(base::config_file::decode).context("read the file")?;
     let objects = crate::files::parse(&text)?;
-    crate::record::claim(client, name, crate::record::Entry::new(&text, stamp.modified, server)).await?;
+    let mut kinds = Kinds::new(client);
+    let copy = Entry::new(&text, stamp.modified, server);
+    let version = Version::new(client, name, &copy);
+    let claim = version.claim(copy).await?;
+    if let Some(claim) = claim {
+        let earlier = runs::find_earlier(&mut kinds, &objects, claim.origin).await?;
+        version.record(claim, earlier).await?;
+    }
+    let mut failures = Failures::default();
+    for object in &objects {
+        let result = match runs::runs_once(object) {
+            true => runs::start_once(&mut kinds, object, &version).await,
+            false => kinds.apply(object, FIELD_MANAGER).await,
+        };
+        failures.add(object, result);
+    }
     let foreign = objects.iter().find_map(api::annotations::other_products::foreign_kinds);
     let advice = foreign
         .map_or(String::new(), |kinds| format!(". Unless {} runs: {}", kinds.controller, kinds.advice));
-    match apply_all(client, &objects, FIELD_MANAGER).await {
+    match failures.into_result() {
         Ok(()) => Ok(format!("{}{advice}", terminal::plural::counted(objects.len(), "object", "objects"))),
         Err(error) => bail!("{error}{advice}"),
-    }
-}
-
-/// Applies objects on the server side, also after one has failed.
-pub async fn apply_all(client: &kube::Client, objects: &[Value], manager: &str) -> Result<()> {
-    let mut kinds = Vec::new();
-    let mut failures = Vec::new();
-    for object in objects {
-        if let Err(error) = apply(client, object, manager, &mut kinds).await {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            failures.push(format!(
-                "{} {}: {error}",
-                text(&object["kind"]),
-                text(&object["metadata"]["name"])
-            ));
-        }
-    }
-    if failures.is_empty() { Ok(()) } else { bail!("{}", failures.join("; ")) }
-}
-
-/// Applies an object on the server side. `kinds` caches the results of discovery.
-async fn apply(
-    client: &kube::Client,
-    object: &Value,
-    manager: &str,
-    kinds: &mut Vec<(ApiResource, Scope)>,
-) -> Result<()> {
-    let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    let api_version = text("/apiVersion");
-    let kind = text("/kind");
-    let known =
-        kinds.iter().find(|(resource, _)| resource.api_version == api_version && resource.kind == kind);
-    let (resource, scope) = match known {
-        Some(known) => known.clone(),
-        None => {
-            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-            let found = discovery::pinned_kind(client, &GroupVersionKind::gvk(group, version, kind)).await;
-            let (resource, capabilities) = found
-                .map_err(|error| anyhow!("cannot find this kind in {api_version}: {}", message(error)))?;
-            kinds.push((resource.clone(), capabilities.scope.clone()));
-            (resource, capabilities.scope)
-        }
-    };
-    let api: client::Api<DynamicObject> = match (scope, text("/metadata/namespace")) {
-        (Scope::Cluster, _) => client::Api::all_with(client.clone(), &resource),
-        (Scope::Namespaced, "") => {
-            client::Api::namespaced_with(client.clone(), client.default_namespace(), &resource)
-        }
-        (Scope::Namespaced, namespace) => client::Api::namespaced_with(client.clone(), namespace, &resource),
-    };
-    let parameters = PatchParams::apply(manager).force().validation_strict();
-    let applied = api.patch(text("/metadata/name"), &parameters, &Patch::Apply(object)).await;
-    applied.map(drop).map_err(|error| anyhow!("{}", message(error)))
-}
-
-fn message(error: kube::Error) -> String {
-    match error {
-        kube::Error::Discovery(kube::error::DiscoveryError::MissingKind(_)) => {
-            "check the spelling of `kind` and `apiVersion` with `kubectl api-resources`".to_owned()
-        }
-        other => client::error_message(&other),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_mistyped_kind_gets_advice() {
-        let error = kube::error::DiscoveryError::MissingKind("GroupVersionKind".to_owned());
-        assert!(super::message(kube::Error::Discovery(error)).starts_with("check the spelling"));
     }
 }

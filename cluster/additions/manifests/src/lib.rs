@@ -1,11 +1,16 @@
 //! Applies the files in a server's manifests directory, when they change and once a minute.
 //!
-//! Objects are never deleted: a file that is missing or incomplete by mistake must not remove a namespace.
+//! Objects are not deleted: a file that is missing or incomplete by mistake must not remove a namespace. Only a Job or Pod that
+//! runs once is replaced, by that of the next version of its file.
 //!
 //! - `files`: finds and parses them; `record`: selects the newest if servers have different copies
+//! - `apply`: applies them, through `objects`; `runs`: the objects that run once
 
 mod apply;
 pub mod files;
+mod objects;
 mod record;
+mod runs;
 
-pub use apply::{apply_all, run};
+pub use apply::run;
+pub use objects::apply_all;

@@ -1,9 +1,10 @@
 //! The ConfigMap that records the newest copy of each manifest. Without it, servers with different copies of a file would
-//! overwrite each other's objects every minute.
+//! overwrite each other's objects every minute. It also has the Jobs and Pods that each version of a file has started.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use api::well_known::SYSTEM_NAMESPACE;
 use client::Api;
 use jiff::Timestamp;
@@ -20,12 +21,15 @@ pub struct Entry {
     sha256: String,
     modified: Timestamp,
     server: String,
+    /// The objects that have run for this content. `None` if the release that recorded it did not track them.
+    #[serde(default)]
+    runs: Option<BTreeSet<String>>,
 }
 
 impl Entry {
     pub fn new(text: &str, modified: SystemTime, server: &str) -> Entry {
         let modified = Timestamp::try_from(modified).unwrap_or_default();
-        Entry { sha256: hex::encode(Sha256::digest(text)), modified, server: server.to_owned() }
+        Entry { sha256: hex::encode(Sha256::digest(text)), modified, server: server.to_owned(), runs: None }
     }
 }
 
@@ -40,16 +44,84 @@ pub async fn read(client: &kube::Client) -> kube::Result<ConfigMap> {
     api.create(&PostParams::default(), &map).await
 }
 
-/// Records `own` as the newest copy of the file `name`; fails if another server has a newer one.
-pub async fn claim(client: &kube::Client, name: &str, own: Entry) -> Result<()> {
-    let key = name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-._".contains(letter), "__");
-    let mut map = read(client).await?;
-    let data = map.data.get_or_insert_default();
-    let recorded = data.get(&key).and_then(|text| serde_json::from_str(text).ok());
-    let Some(newest) = replacement(own, recorded)? else { return Ok(()) };
-    data.insert(key, serde_json::to_string(&newest)?);
-    Api::namespaced(client.clone(), SYSTEM_NAMESPACE).replace(NAME, &PostParams::default(), &map).await?;
-    Ok(())
+/// What the record had about a file before a [`Claim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Nothing,
+    OtherVersion,
+    /// The same version, without its runs.
+    Untracked,
+}
+
+/// An entry that is about to be recorded, unless the ConfigMap changes first.
+pub struct Claim {
+    pub origin: Origin,
+    entry: Entry,
+    map: ConfigMap,
+}
+
+/// One content of one file.
+pub struct Version {
+    client: kube::Client,
+    key: String,
+    pub sha256: String,
+}
+
+impl Version {
+    pub fn new(client: &kube::Client, file: &str, copy: &Entry) -> Version {
+        let key =
+            file.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"-._".contains(letter), "__");
+        Version { client: client.clone(), key, sha256: copy.sha256.clone() }
+    }
+
+    /// Returns what makes `copy` the newest copy of the file; `None` if it is recorded. Fails if another server has a newer one.
+    pub async fn claim(&self, copy: Entry) -> Result<Option<Claim>> {
+        let (map, recorded) = self.read().await?;
+        Ok(match (replacement(copy, recorded.clone())?, recorded) {
+            (Some(entry), None) => Some(Claim { origin: Origin::Nothing, entry, map }),
+            (Some(entry), Some(_)) => Some(Claim { origin: Origin::OtherVersion, entry, map }),
+            (None, Some(entry)) if entry.runs.is_none() => {
+                Some(Claim { origin: Origin::Untracked, entry, map })
+            }
+            (None, _) => None,
+        })
+    }
+
+    /// Records a claim, with the objects that have run already.
+    pub async fn record(&self, claim: Claim, runs: BTreeSet<String>) -> Result<()> {
+        self.write(claim.map, &Entry { runs: Some(runs), ..claim.entry }).await
+    }
+
+    /// Returns whether an object has run for this version. Fails if that is not the newest.
+    pub async fn has_run(&self, object: &str) -> Result<bool> {
+        Ok(self.read_newest().await?.1.runs.is_some_and(|runs| runs.contains(object)))
+    }
+
+    pub async fn add_run(&self, object: &str) -> Result<()> {
+        let (map, mut entry) = self.read_newest().await?;
+        let is_new = entry.runs.get_or_insert_default().insert(object.to_owned());
+        if is_new { self.write(map, &entry).await } else { Ok(()) }
+    }
+
+    async fn read(&self) -> Result<(ConfigMap, Option<Entry>)> {
+        let map = read(&self.client).await?;
+        let entry = map.data.as_ref().and_then(|data| serde_json::from_str(data.get(&self.key)?).ok());
+        Ok((map, entry))
+    }
+
+    async fn read_newest(&self) -> Result<(ConfigMap, Entry)> {
+        let (map, entry) = self.read().await?;
+        let entry = entry.filter(|entry| entry.sha256 == self.sha256 && entry.runs.is_some());
+        Ok((map, entry.context("another server has applied another version of this file")?))
+    }
+
+    /// Fails if the ConfigMap has changed since `map` was read.
+    async fn write(&self, mut map: ConfigMap, entry: &Entry) -> Result<()> {
+        map.data.get_or_insert_default().insert(self.key.clone(), serde_json::to_string(entry)?);
+        let api = Api::namespaced(self.client.clone(), SYSTEM_NAMESPACE);
+        api.replace(NAME, &PostParams::default(), &map).await?;
+        Ok(())
+    }
 }
 
 /// Returns the entry to record; `None` if the recorded one has the same content.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::fleet;
 use super::plan::Host::{Node, Server};
 use super::plan::Kind::{
     Adopted, AgentDead, AgentHangs, AgentStopped, ClockStep, ControllersDead, ControllersFrozen,
@@ -106,6 +107,9 @@ pub fn plans() -> Vec<Plan> {
         Plan { fencing: Fencing::PortClosed, ..plan(&(3, 2, 1, &[(Outage, 4, 20)])) },
         plan(&(3, 20, 1, &[(Isolated(0), 4, 48)])).with_recurring(AgentHangs(2), Duration::from_secs(6)),
         plan(&(2, 20, 1, &[(AgentDead(0), 4, 78)])).with_recurring(WriteStall, Duration::from_secs(6)),
+        // A second node fails, or a rollout and scaling begin, while an extra replica starts.
+        fleet::plan(34, &[(Isolated(2), 16)]),
+        fleet::plan(24, &[(Kind::FleetRollout, 16), (Kind::FleetScaled(8), 18)]),
     ]);
     plans
 }

@@ -1,13 +1,14 @@
 //! Simulation of the decisions that can stop or double a pod. One seed is one cluster with its faults.
 //!
 //! - `plan`: cluster and faults of a run; `cases`, `seeds`, `sweep`: fixed plans, random ones, and pairs of faults
-//! - `conditions`: effects of the active faults; `world`: shared state; `workload`: pods, scheduler, users
+//! - `conditions`: effects of the active faults; `world`: shared state; `workload`: pods, scheduler, users; `fleet`: a larger Deployment
 //! - `servers`: the controllers; `agent`: an agent; `machine`: its containers and files; `guard`: the guard of a pod
 //! - `invariants`; `run`: one run; this file: many runs
 
 mod agent;
 mod cases;
 mod conditions;
+mod fleet;
 mod guard;
 mod invariants;
 mod machine;

@@ -72,6 +72,10 @@ pub enum Kind {
     Adopted,
     /// A user changes the template of the Deployment `recreate`.
     Rollout,
+    /// A user changes the template of the Deployment `fleet`.
+    FleetRollout,
+    /// A user raises its replicas to this number.
+    FleetScaled(usize),
 }
 
 impl Kind {
@@ -112,6 +116,9 @@ pub enum Fencing {
 /// Applications for which no extra replica is harmless. All but the last are Deployments with one replica.
 pub const SHAPES: [&str; 6] = ["pinned", "hostpath", "emptydir", "recreate", "shared", "operator"];
 
+/// Application with several interchangeable pods on each node.
+pub const FLEET: &str = "fleet";
+
 /// A plan to run.
 #[derive(Clone)]
 pub struct Trial {
@@ -137,9 +144,11 @@ pub struct Plan {
     pub has_bare_pod: bool,
     /// There is a ReplicaSet whose pod has a ReadWriteOnce volume.
     pub has_volume: bool,
+    /// There is the Deployment [`FLEET`].
+    pub has_fleet: bool,
     /// One of [`SHAPES`].
     pub shape: Option<&'static str>,
-    /// Time from the start of a container of `web` until it is ready, in seconds.
+    /// Time from the start of a container of `web` or [`FLEET`] until it is ready, in seconds.
     pub startup_s: u64,
     pub fencing: Fencing,
     /// Faults of this kind are small, and must not prevent progress.
@@ -158,6 +167,7 @@ impl Plan {
             policy: "Parallel",
             has_bare_pod: true,
             has_volume: false,
+            has_fleet: false,
             shape: None,
             startup_s: 0,
             fencing: Fencing::Declared,

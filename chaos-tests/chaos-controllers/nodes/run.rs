@@ -16,7 +16,7 @@ use super::invariants::{Invariants, Tick, progress};
 use super::machine::Machine;
 use super::plan::{Host, Kind, Plan, SERVERS};
 use super::world::World;
-use super::{servers, workload};
+use super::{fleet, servers, workload};
 use crate::clock;
 use crate::isolation::Outcome;
 use crate::process::{Process, TICK};
@@ -116,6 +116,9 @@ impl Cluster<'_> {
         for fault in faults.iter().filter(|fault| now == fault.start || now == fault.end) {
             world.note(format!("{} {:?}", if now == fault.start { "BEGIN" } else { "END" }, fault.kind));
             workload::act(&world.store, &world.plan, fault.kind, now == fault.start);
+            if now == fault.start {
+                fleet::act(&world.store, fault.kind);
+            }
             *world.conditions.lock() = Conditions(world.plan.active(now));
         }
         let is_quiescent = !faults.iter().any(|fault| {
@@ -144,6 +147,7 @@ impl Cluster<'_> {
         let revisions = ["pods", "nodes"].map(|plural| world.store.revision_of(plural));
         if conditions.stores_writes() && std::mem::replace(&mut self.scheduled, revisions) != revisions {
             workload::operate(&world.store, &world.plan);
+            fleet::operate(&world.store, &world.plan);
             workload::schedule(&world.store);
         }
     }

@@ -3,13 +3,16 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::cases;
 use super::plan::{FIRST_FAULT, Fault, Fencing, Host, Kind, Plan, SHAPES, Trial};
+use super::{cases, fleet};
 use crate::process::TICK;
 use crate::rng::SimRng;
 
 /// Caches of the controllers that may be stale.
 const CACHES: [&str; 6] = ["leases", "nodes", "pods", "statefulsets", "replicasets", "deployments"];
+
+/// Distance between the seeds whose plans have the Deployment `fleet`.
+const FLEET_SEEDS: u64 = 20;
 
 pub fn trials(seeds: Range<u64>) -> Vec<Trial> {
     let cases = cases::plans();
@@ -27,6 +30,9 @@ impl Plan {
     /// affect the same node, and to begin or end together with another fault.
     fn random(seed: u64) -> Plan {
         let rng = &mut SimRng::new(seed, "plan");
+        if seed.is_multiple_of(FLEET_SEEDS) {
+            return random_fleet(rng);
+        }
         let has_defaults = rng.per_mille(5);
         let mut plan = Plan {
             nodes: pick(rng, &[2, 2, 3, 3, 3, 4]),
@@ -36,6 +42,7 @@ impl Plan {
             policy: pick(rng, &["Parallel", "Parallel", "OrderedReady"]),
             has_bare_pod: rng.per_mille(200),
             has_volume: rng.per_mille(200),
+            has_fleet: false,
             shape: rng.per_mille(400).then(|| pick(rng, &SHAPES)),
             startup_s: pick(rng, &[0, 0, 2, 7]),
             fencing: match rng.below(10) {
@@ -143,6 +150,17 @@ impl Plan {
             _ => Kind::PodDeleted(node % 2),
         }
     }
+}
+
+/// Returns a plan in which a second node fails, or users change the Deployment, around the failover of the first.
+fn random_fleet(rng: &mut SimRng) -> Plan {
+    let scaled = Kind::FleetScaled(fleet::REPLICAS + rng.between(1, 3) as usize);
+    let second = Kind::Isolated(2);
+    let rollout = Kind::FleetRollout;
+    let kinds =
+        pick(rng, &[vec![second], vec![rollout], vec![rollout, scaled], vec![second, rollout, scaled]]);
+    let others = Vec::from_iter(kinds.into_iter().map(|kind| (kind, rng.between(10, 28))));
+    fleet::plan(rng.between(34, 44), &others)
 }
 
 fn pick<T: Clone>(rng: &mut SimRng, items: &[T]) -> T {

@@ -112,8 +112,10 @@ fn evicted(bounds: &Bounds<'_>, run: &Run) -> Times {
 /// Returns the times in which the interchangeable pods of a node may have extra replicas, or end because of them.
 fn failover(bounds: &Bounds<'_>, node: &str) -> Times {
     let silent = bounds.no_heartbeats(node).touching(&bounds.unanswering(node));
+    // A node that fails later does not end the failover.
+    let beginning = silent.starts().longer(SILENT_GRACE + FAILOVER_DELAY);
     let alone = silent.after(SILENT_GRACE - TOLERANCE)
-        & !bounds.other_nodes(node, |other| newly_silent(bounds, other));
+        & !bounds.other_nodes(node, |other| newly_silent(bounds, other).touching(&beginning));
     let due = alone.until_quiet(&silent, 0.0).after(FAILOVER_DELAY);
     due.until_quiet(&bounds.runtime_disturbed(node), DELIVERY)
 }

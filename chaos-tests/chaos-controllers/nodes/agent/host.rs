@@ -15,7 +15,7 @@ use runtime::{GuardOrder, RuntimeError};
 use crate::clock;
 use crate::nodes::guard::Guard;
 use crate::nodes::machine::Machine;
-use crate::nodes::plan::Kind;
+use crate::nodes::plan::{FLEET, Kind};
 use crate::nodes::workload::app_of;
 use crate::nodes::world::World;
 
@@ -35,7 +35,11 @@ impl SimulatedHost {
 
     /// Returns the time from the start of a pod's container until it is ready.
     pub fn startup(&self, pod_name: &str) -> Duration {
-        Duration::from_secs(if app_of(pod_name) == "web" { self.world.plan.startup_s } else { 0 })
+        Duration::from_secs(if ["web", FLEET].contains(&app_of(pod_name)) {
+            self.world.plan.startup_s
+        } else {
+            0
+        })
     }
 
     /// Returns the guard for the next container of a pod; `None` if that may not start.

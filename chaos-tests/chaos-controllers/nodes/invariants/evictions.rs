@@ -9,7 +9,7 @@ use fake_api::{Author, Change, condition};
 
 use super::replicas::Replicas;
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, TOLERANCE, Tick};
-use crate::nodes::plan::{Kind, Plan, SERVERS};
+use crate::nodes::plan::{FLEET, Kind, Plan, SERVERS};
 use crate::nodes::servers::is_stale;
 use crate::nodes::workload::OUT_OF_SERVICE;
 use crate::nodes::world::node_named;
@@ -57,6 +57,8 @@ impl Evictions {
         for change in tick.changes {
             let object = change.latest();
             match (change.resource.plural.as_str(), change.author, node_named(object.name())) {
+                // `surge` judges them.
+                ("pods", ..) if object.text("metadata.labels.app") == FLEET => {}
                 ("nodes", _, Some(node)) => self.check_node(tick, change, node)?,
                 ("pods", Author::Controllers(server), _) if change.is_deletion() => {
                     self.check_deletion(tick, change, server)?

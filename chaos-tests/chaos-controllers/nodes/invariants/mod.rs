@@ -5,6 +5,7 @@
 //! - `removals`: no Pod object is gone while its container runs
 //! - `evictions`: the controllers mark no node as unreachable too early, and end no pod sooner than Kubernetes unless its replacement
 //!   is ready; `replicas` has the evidence for that
+//! - `surge`: extra replicas keep within `maxSurge`, and a second failure does not end a failover
 //! - `fences`: no agent and no guard stops a pod without need
 //! - `progress`: a single failed node is marked and its pods are replaced in time, and a healed cluster converges
 
@@ -14,6 +15,7 @@ pub mod progress;
 mod removals;
 mod replicas;
 mod runs_once;
+mod surge;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +64,7 @@ impl Invariants {
         runs_once::check(tick)?;
         self.evictions.check(tick)?;
         self.fences.check(tick)?;
+        surge::check(tick)?;
         progress::check_replacement(tick)
     }
 }

@@ -12,13 +12,9 @@ use crate::{
         options::{DEFAULT_TOLERATION, NodeMonitoring},
     },
     sabotage::{self, Sabotage},
-    workloads::deployment::rollout::{max_replicas, size},
 };
 use api::annotations::REPLACEMENT_REQUESTED;
-use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
-    core::v1::{Node, Pod, PodSpec, Volume},
-};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Volume};
 use rules::{
     fencing::{must_run_once, tolerates_unreachable, unreachable_toleration},
     placement::{selects_node, taints, untolerated},
@@ -69,17 +65,6 @@ pub(super) fn has_other_node(pod: &Pod, nodes: &[Arc<Node>]) -> bool {
             && untolerated(spec, taints(node), &["NoSchedule", "NoExecute"]).is_none()
     };
     pod.spec.as_ref().is_some_and(|spec| nodes.iter().any(|node| suits(spec, node)))
-}
-
-/// Returns the number of further pods that the Deployment's `maxSurge` allows. `sets`: its ReplicaSets with their pods.
-pub(super) fn surge_room(deployment: &Deployment, sets: &[(Arc<ReplicaSet>, Vec<Arc<Pod>>)]) -> usize {
-    let count = |number: i32| usize::try_from(number).unwrap_or(0);
-    let used = sets.iter().map(|(set, pods)| {
-        let active = || pods.iter().filter(|pod| is_active(pod));
-        let extras = active().filter(|pod| extra_replica_for(pod).is_some()).count();
-        active().count().max(count(size(set)) + extras)
-    });
-    count(max_replicas(deployment)).saturating_sub(used.sum())
 }
 
 #[cfg(test)]
@@ -169,31 +154,6 @@ mod tests {
                 expected,
                 "{node} {selector}"
             );
-        }
-    }
-
-    #[test]
-    fn extra_replicas_share_the_surge_with_rollouts() {
-        let surge = |surge: Value| json!({ "rollingUpdate": { "maxSurge": surge } });
-        // The Deployment has four replicas. Each ReplicaSet has a size, that many pods, and extra replicas.
-        for (strategy, sets, expected) in [
-            (json!({}), vec![(4, 0)], 1),
-            (json!({}), vec![(4, 1)], 0),
-            (json!({}), vec![(3, 0), (2, 0)], 0),
-            (surge(json!("100%")), vec![(3, 1), (2, 0)], 2),
-            (surge(json!(0)), vec![(4, 0)], 0),
-            (json!({ "type": "Recreate" }), vec![(4, 0)], 0),
-        ] {
-            let deployment = object(json!({ "spec": { "replicas": 4, "strategy": strategy } }));
-            let mut extra = replica(&json!({}));
-            extra.metadata.annotations = Some([(EXTRA_REPLICA_FOR.to_owned(), "b".to_owned())].into());
-            let extra = Arc::new(extra);
-            let with_pods = |&(size, extras): &(usize, usize)| {
-                let pods = [vec![pod("b", json!({})); size], vec![extra.clone(); extras]].concat();
-                (Arc::new(object(json!({ "spec": { "replicas": size } }))), pods)
-            };
-            let found = surge_room(&deployment, &Vec::from_iter(sets.iter().map(with_pods)));
-            assert_eq!(found, expected, "{strategy} {sets:?}");
         }
     }
 }

@@ -14,6 +14,11 @@ const SIMULTANEOUS: Duration = Duration::from_secs(10);
 /// A node with a heartbeat within this time is connected.
 const RECENT_HEARTBEAT: Duration = Duration::from_secs(2);
 
+/// Returns whether a node whose heartbeats stopped at `later` has failed together with one whose heartbeats stopped at `earlier`.
+pub(super) fn is_together(earlier: Instant, later: Instant) -> bool {
+    earlier + SIMULTANEOUS >= later
+}
+
 /// Node whose machine answers nobody.
 pub(super) struct SilentNode {
     pub last_heartbeat: Instant,
@@ -24,11 +29,14 @@ pub(super) struct SilentNode {
 }
 
 impl SilentNode {
-    /// Returns the time until the node may have been the only silent one for `duration`; zero if it has.
+    /// Returns the time until the node may have been the only silent one for `duration`; zero if it has. Later failures
+    /// do not count.
     pub fn until_alone_for(&self, duration: Duration, now: Instant) -> Duration {
         let is_silent_too = |other: &Instant| {
-            let is_related = *other + SIMULTANEOUS >= self.last_heartbeat || now - *other < KUBERNETES_GRACE;
-            now - *other >= RECENT_HEARTBEAT && is_related
+            // This node's failover has begun when such a failure shows, and goes on.
+            let is_later = !is_together(self.last_heartbeat, *other + RECENT_HEARTBEAT);
+            let is_related = is_together(*other, self.last_heartbeat) || now - *other < KUBERNETES_GRACE;
+            now - *other >= RECENT_HEARTBEAT && is_related && !is_later
         };
         if self.others.iter().any(is_silent_too) && !sabotage::is(Sabotage::SimultaneousFailuresIgnored) {
             return RECENT_HEARTBEAT;
@@ -55,7 +63,9 @@ mod tests {
         for (other, absence, expected_s) in [
             (130, None, 0),
             (100, None, 2),
-            (120, None, 2),
+            (108, None, 2),
+            (109, None, 0),
+            (120, None, 0),
             (85, None, 2),
             (80, None, 0),
             (130, Some(124..130), 0),

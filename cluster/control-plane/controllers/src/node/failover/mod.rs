@@ -1,5 +1,5 @@
 //! Fast failover: starts an extra replica for each interchangeable pod of a machine that has failed alone, and deletes the
-//! original when that replica is available. If the node returns first, the extra replica goes.
+//! original when that replica is available. If the node returns first, or a rollout needs its room, the extra replica goes.
 //!
 //! Invariant: no pod but an extra replica is deleted before its replacement is available, and no pod is removed by force.
 //! The only state is the extra replica's annotation with the name of its original. While both are active, the ReplicaSet
@@ -23,6 +23,7 @@ use crate::{
     },
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, pod_keys, run_controller},
+    workloads::deployment::surge::Surge,
 };
 use api::annotations::EXTRA_REPLICA_FOR;
 use client::{EventType, ObjectKey};
@@ -30,8 +31,8 @@ use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use outcome::{Original, Outcome, decide};
-use start::ExtraReplicaStarter;
-use std::{sync::Arc, time::Duration};
+use start::{ExtraReplicaStarter, live_controller};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 pub(crate) async fn run(
     context: ControllerContext,
@@ -57,10 +58,15 @@ pub(crate) async fn run(
         let originals = caches.pods.index_values(EXTRA_REPLICAS);
         originals.iter().flat_map(|original| extra_replicas(&caches, original)).chain([search()]).collect()
     });
+    // A rollout or a new size may need the room of extra replicas.
+    let pods = context.caches.pods.clone();
+    let deployments = mapped_keys(&context.caches.deployments, move |_| {
+        (!pods.index_values(EXTRA_REPLICAS).is_empty()).then(search)
+    });
     let recorder = context.recorder("node-controller");
     let starter = ExtraReplicaStarter { context: context.clone(), recorder, heartbeats, prober, options };
     let controller = FailoverController { context: context.clone(), starter };
-    run_controller(context, controller, vec![extras, originals, nodes]).await;
+    run_controller(context, controller, vec![extras, originals, nodes, deployments]).await;
 }
 
 /// Returns the key of the search for pods that need an extra replica. With one key, no two workers use the same surge.
@@ -84,7 +90,8 @@ impl Controller for FailoverController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         if *key == search() {
-            return Ok(self.starter.start_due().await);
+            let next = self.starter.start_due().await;
+            return self.delete_surplus().await.map(|()| next);
         }
         let caches = &self.context.caches;
         let extra = caches.pods.get(&key.namespace, &key.name);
@@ -116,6 +123,27 @@ impl Controller for FailoverController {
 }
 
 impl FailoverController {
+    /// Deletes the extra replicas that the `maxSurge` of their Deployment has no room for.
+    async fn delete_surplus(&self) -> Result<(), kube::Error> {
+        let caches = &self.context.caches;
+        let originals = caches.pods.index_values(EXTRA_REPLICAS);
+        let extras = originals.iter().flat_map(|original| caches.pods.by_index(EXTRA_REPLICAS, original));
+        let deployments: BTreeMap<_, _> = extras
+            .filter_map(|extra| {
+                live_controller(&*live_controller(&*extra, &caches.replica_sets)?, &caches.deployments)
+            })
+            .map(|deployment| (deployment.metadata.uid.clone(), deployment))
+            .collect();
+        for deployment in deployments.values() {
+            for extra in Surge::from_caches(deployment, caches).surplus() {
+                let message =
+                    format!("Deployment {} has no room for it within maxSurge", name(&deployment.metadata));
+                self.delete(&extra, "ExtraReplicaUnneeded", message).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the active pod of the same owner that the extra replica names.
     fn original_of(&self, extra: &Pod) -> Option<Arc<Pod>> {
         let pod = self.context.caches.pods.get(namespace(&extra.metadata), extra_replica_for(extra)?)?;

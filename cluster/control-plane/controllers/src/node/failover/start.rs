@@ -1,8 +1,8 @@
 //! Starts the extra replicas for the pods of a machine that has failed alone.
 
 use super::{
-    interchangeable::{DEFAULT_DELAY, delay, has_other_node, surge_room},
-    lost_node::SilentNode,
+    interchangeable::{DEFAULT_DELAY, delay, has_other_node},
+    lost_node::{SilentNode, is_together},
 };
 use crate::{
     caches::{BY_CONTROLLER, BY_NODE, Caches},
@@ -14,11 +14,12 @@ use crate::{
     context::ControllerContext,
     node::{heartbeats::Heartbeats, is_unreachable, machine::Prober, options::NodeMonitoring},
     sabotage::{self, Sabotage},
+    workloads::deployment::surge::Surge,
 };
 use api::annotations::EXTRA_REPLICA_FOR;
 use client::{Cache, Cacheable, EventType, Recorder};
 use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
+    apps::v1::ReplicaSet,
     core::v1::{Node, Pod},
 };
 use kube::{Resource, ResourceExt, api::PostParams};
@@ -38,11 +39,12 @@ pub(super) struct ExtraReplicaStarter {
     pub options: NodeMonitoring,
 }
 
-/// The pods that get an extra replica now, and the time until the next one does.
-#[derive(Default)]
+/// The pods that get an extra replica now, and the time until the next search.
 struct Due {
     pods: Vec<(Arc<Pod>, Arc<ReplicaSet>)>,
-    next: Option<Duration>,
+    next: Duration,
+    /// Number of further pods that each Deployment allows, by its uid.
+    rooms: HashMap<String, usize>,
 }
 
 impl ExtraReplicaStarter {
@@ -59,25 +61,39 @@ impl ExtraReplicaStarter {
         let since_heartbeat =
             unreachable().map(|node| self.heartbeats.time_since_heartbeat(node, now)).min()?;
         let pause = (since_heartbeat / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-        // No node has failed alone if another one has failed after it.
-        let silent = unreachable().filter_map(|node| {
+        let alone_for = self.options.silent_grace() + DEFAULT_DELAY;
+        let mut due = Due { pods: Vec::new(), next: pause, rooms: HashMap::new() };
+        for (last_heartbeat, node, silent_for) in self.silent_nodes(unreachable(), now) {
+            let left = self.silent_node(node, last_heartbeat, &nodes, now).until_alone_for(alone_for, now);
+            if !left.is_zero() {
+                due.next = due.next.min(left);
+            } else if !sabotage::is(Sabotage::NoExtraReplicas) {
+                self.find_due(node, silent_for, &nodes, &mut due);
+            }
+        }
+        futures::future::join_all(due.pods.iter().map(|(pod, set)| self.create(pod, set))).await;
+        Some(due.next)
+    }
+
+    /// Returns the last heartbeat, the name and the time of silence of each node whose machine does not answer, the earliest first.
+    fn silent_nodes<'n>(
+        &self,
+        unreachable: impl Iterator<Item = &'n str>,
+        now: Instant,
+    ) -> Vec<(Instant, &'n str, Duration)> {
+        let mut silent = Vec::from_iter(unreachable.filter_map(|node| {
             let since_heartbeat = self.heartbeats.time_since_heartbeat(node, now);
             let silent_for = self.prober.machine(node, since_heartbeat, now).silent_for?;
             Some((self.heartbeats.of_node(node)?.last, node, silent_for))
+        }));
+        silent.sort();
+        // Each check reads all nodes, so it is skipped for the many that have plainly failed together with the previous one.
+        let mut previous = None;
+        silent.retain(|(last, ..)| {
+            let is_alone = previous.replace(*last).is_none_or(|previous| !is_together(previous, *last));
+            is_alone || sabotage::is(Sabotage::SimultaneousFailuresIgnored)
         });
-        let Some((last_heartbeat, node, silent_for)) =
-            silent.max().filter(|_| !sabotage::is(Sabotage::NoExtraReplicas))
-        else {
-            return Some(pause);
-        };
-        let alone_for = self.options.silent_grace() + DEFAULT_DELAY;
-        let left = self.silent_node(node, last_heartbeat, &nodes, now).until_alone_for(alone_for, now);
-        if !left.is_zero() {
-            return Some(left.min(pause));
-        }
-        let due = self.find_due(node, silent_for, &nodes);
-        futures::future::join_all(due.pods.iter().map(|(pod, set)| self.create(pod, set))).await;
-        Some(due.next.map_or(pause, |next| next.min(pause)))
+        silent
     }
 
     /// Collects the heartbeats of the other agents.
@@ -100,10 +116,8 @@ impl ExtraReplicaStarter {
         silent
     }
 
-    fn find_due(&self, node: &str, silent_for: Duration, nodes: &[Arc<Node>]) -> Due {
+    fn find_due(&self, node: &str, silent_for: Duration, nodes: &[Arc<Node>], due: &mut Due) {
         let caches = &self.context.caches;
-        let mut due = Due::default();
-        let mut rooms: HashMap<String, usize> = HashMap::new();
         for pod in caches.pods.by_index(BY_NODE, node) {
             let Some(set) = live_controller(&*pod, &caches.replica_sets) else { continue };
             let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref()?.spec.as_ref());
@@ -111,17 +125,16 @@ impl ExtraReplicaStarter {
                 continue;
             };
             if silent_for < delay {
-                due.next = due.next.into_iter().chain([delay - silent_for]).min();
+                due.next = due.next.min(delay - silent_for);
             } else if let Some(deployment) = live_controller(&*set, &caches.deployments) {
-                let room = rooms.entry(uid(&deployment.metadata).to_owned());
-                let room = room.or_insert_with(|| room_of(&deployment, caches));
+                let room = due.rooms.entry(uid(&deployment.metadata).to_owned());
+                let room = room.or_insert_with(|| Surge::from_caches(&deployment, caches).room());
                 if *room > 0 && !has_extra_replica(&pod, &set, caches) && has_other_node(&pod, nodes) {
                     *room -= 1;
                     due.pods.push((pod, set));
                 }
             }
         }
-        due
     }
 
     /// A refusal, as by a quota, is reported in an event. The next search repeats the request.
@@ -148,19 +161,10 @@ impl ExtraReplicaStarter {
 }
 
 /// Returns the controller of an object if it is in this cache, and is not being deleted.
-fn live_controller<K: Cacheable>(object: &impl Resource, owners: &Cache<K>) -> Option<Arc<K>> {
+pub(super) fn live_controller<K: Cacheable>(object: &impl Resource, owners: &Cache<K>) -> Option<Arc<K>> {
     let reference = controller_of(object.meta())?;
     let owner = owners.get(namespace(object.meta()), &reference.name)?;
     (uid(owner.meta()) == reference.uid && owner.meta().deletion_timestamp.is_none()).then_some(owner)
-}
-
-fn room_of(deployment: &Deployment, caches: &Caches) -> usize {
-    let sets = caches.replica_sets.by_index(BY_CONTROLLER, uid(&deployment.metadata));
-    let with_pods = |set: Arc<ReplicaSet>| {
-        let pods = caches.pods.by_index(BY_CONTROLLER, uid(&set.metadata));
-        (set, pods)
-    };
-    surge_room(deployment, &Vec::from_iter(sets.into_iter().map(with_pods)))
 }
 
 /// An extra replica that has failed counts, too: the next one would probably fail in the same way.

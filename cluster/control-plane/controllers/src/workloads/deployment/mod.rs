@@ -4,9 +4,10 @@ mod plan;
 mod revision;
 pub(crate) mod rollout;
 mod status;
+pub(crate) mod surge;
 
 use crate::{
-    caches::BY_CONTROLLER,
+    caches::{BY_CONTROLLER, EXTRA_REPLICAS},
     common::{
         api_errors::{error_message, has_status_code, ignore_not_found, is_namespace_terminating},
         indexes::{claimable, selecting},
@@ -24,6 +25,10 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use kube::api::PostParams;
 use plan::{Plan, Snapshot, plan};
 use std::time::Duration;
+use surge::Surge;
+
+/// Pause before a step that waits for the end of extra replicas is planned again.
+const SURGE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(context: ControllerContext) {
     let recorder = context.recorder("deployment-controller");
@@ -86,6 +91,12 @@ impl Controller for DeploymentController {
             self.recorder.event_for(&*deployment, EventType::Warning, "SelectingAll", message);
             return Ok(None);
         };
+        if plan.grows(&replica_sets)
+            && !caches.pods.index_values(EXTRA_REPLICAS).is_empty()
+            && Surge::from_caches(&deployment, caches).excess() > 0
+        {
+            return Ok(Some(SURGE_PAUSE));
+        }
         self.act(&deployment, &plan).await?;
         Ok(plan.again_after)
     }

@@ -52,6 +52,17 @@ pub(crate) struct Plan {
     pub again_after: Option<Duration>,
 }
 
+impl Plan {
+    /// Returns whether the step adds pods to the ReplicaSets `before`.
+    pub fn grows(&self, before: &[Arc<ReplicaSet>]) -> bool {
+        let mut written = self.create.iter().chain(self.update.iter().map(|update| &update.set));
+        written.any(|set| {
+            let old = before.iter().find(|old| old.metadata.name == set.metadata.name);
+            size(set) > old.map_or(0, |old| size(old))
+        })
+    }
+}
+
 /// Plans the next step; `None` for a Deployment with an empty selector.
 pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let deployment = snapshot.deployment;

@@ -49,6 +49,26 @@ pub async fn check_release_of_servers(settings: &Settings) -> Result<()> {
     Version::current().check_beside(release).context("the servers are too old")
 }
 
+/// Returns the name in the node's certificate, if the settings have another one.
+fn other_name(settings: &Settings) -> Option<String> {
+    credentials::joined_name(&settings.data_dir).filter(|joined| *joined != settings.name)
+}
+
+/// Refuses another name than that of the node's certificate, unless the agent can join again and has nothing to lose: the
+/// servers may have refused its first name.
+pub fn check_name(settings: &Settings) -> Result<()> {
+    let has_run = ["pods", "network"].iter().any(|dir| settings.data_dir.join(dir).exists());
+    match other_name(settings) {
+        Some(joined) if has_run || settings.token.is_none() => bail!(
+            "{} belongs to the node {joined:?}, which cannot be renamed to {:?}. Remove `name` or set --name {joined}. To \
+             replace it by a new node, drain and delete it, run `trireme reset`, and join again",
+            settings.data_dir.display(),
+            settings.name
+        ),
+        _ => Ok(()),
+    }
+}
+
 /// Loads the node's credentials, or requests new ones with the join token.
 pub async fn load_or_join(settings: &Settings, has_running_pods: bool) -> Result<Credentials> {
     let dir = credentials_dir(&settings.data_dir);
@@ -80,6 +100,9 @@ pub async fn load_or_join(settings: &Settings, has_running_pods: bool) -> Result
 
 /// Returns the reason why the servers reject these credentials, if it can be determined.
 async fn rejection(settings: &Settings, stored: &Credentials, has_running_pods: bool) -> Option<String> {
+    if let Some(joined) = other_name(settings) {
+        return Some(format!("the client certificate is that of the node {joined:?}"));
+    }
     if let Some(expiry) = expired_at(stored, SystemTime::now()) {
         // This machine's clock may be wrong, and servers renew expired certificates: only their refusal counts.
         let limit = if has_running_pods || settings.token.is_none() {
@@ -142,6 +165,33 @@ mod tests {
             let expired = expired_at(&stored, SystemTime::now() + day * days).is_some();
             assert_eq!(expired, expected, "after {days} days");
         }
+    }
+
+    #[test]
+    fn a_node_keeps_the_name_with_which_it_has_joined() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = issue_credentials(&Pki::create(&dir.path().join("server")).unwrap());
+        let data_dir = dir.path().join("agent");
+        let files = credentials_dir(&data_dir);
+        std::fs::create_dir_all(&files).unwrap();
+        std::fs::write(files.join("ca.crt"), stored.ca_pem).unwrap();
+        std::fs::write(files.join("client.pem"), stored.client.cert_pem + stored.client.key_pem.expose())
+            .unwrap();
+        let start = |keys: &str| {
+            let text = format!(
+                "nodeIp: 192.0.2.7\njoin: https://192.0.2.1:6443\ndataDir: {}\n{keys}",
+                data_dir.display()
+            );
+            let options: super::super::options::Options = crate::support::config::parse(&text).unwrap();
+            let settings = options.resolve().unwrap();
+            check_name(&settings).map(|()| settings.name).map_err(|error| error.to_string())
+        };
+        assert_eq!(start("").unwrap(), "n1");
+        assert_eq!(start("name: n1").unwrap(), "n1");
+        assert!(start("name: n2").unwrap_err().contains("--name n1"));
+        assert_eq!(start("name: n2\ntoken: t").unwrap(), "n2", "it has never run, and joins again");
+        std::fs::create_dir(data_dir.join("pods")).unwrap();
+        assert!(start("name: n2\ntoken: t").unwrap_err().contains("trireme reset"));
     }
 
     #[test]

@@ -54,6 +54,7 @@ pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     // Users of containers must be able to read the root directories, layers and files that the agent creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let settings = options.resolve()?;
+    join::check_name(&settings)?;
     validate_for_start(&settings)?;
     if runtime::rootless::is_rootless() {
         // `mountPropagation` needs shared mounts. The kernel lets none propagate out of a user namespace.
@@ -205,6 +206,7 @@ async fn run_network(settings: &Settings, log: &LogOptions, stop: CancellationTo
 pub fn validate(settings: &Settings) -> Result<()> {
     let neighbours = Arc::new(agent::Neighbours::new(watch::channel(client::Endpoints::default()).1));
     let config = agent_config(settings, watch::channel(None).1, prometheus::Registry::new(), neighbours)?;
+    join::check_name(settings)?;
     registration::check(settings, &config.taints)?;
     config.images.providers.iter().try_for_each(|(path, _)| agent::check_provider_config(path))?;
     let registries = settings.images.registries(runtime::RegistryConfig::default())?;

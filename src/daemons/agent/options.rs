@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use agent::contact::credentials::joined_name;
 use anyhow::{Context, Result, bail};
 use base::Secret;
 use ipnet::IpNet;
@@ -31,7 +32,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     config: Option<PathBuf>,
-    /// Name of the node [default: host name].
+    /// Name of the node, which cannot change after it has joined [default: the name with which it has joined, or the host name].
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Data directory: keys, images, containers, pods [default: /var/lib/trireme/agent].
@@ -207,9 +208,10 @@ impl ServerDefaults {
     /// Returns the flags for the agent's configuration file, and for each value that the file does not set.
     pub fn arguments(self, path: Option<&Path>) -> Result<Vec<String>> {
         let file: Options = config::read(path)?;
+        let data_dir = file.data_dir.unwrap_or_else(|| Defaults::default().agent());
         let flags = [
             ("config", true, path.map(|path| path.display().to_string())),
-            ("name", file.name.is_none(), Some(self.name)),
+            ("name", file.name.is_none(), joined_name(&data_dir).or(Some(self.name))),
             ("join", file.join.is_empty(), Some(self.join)),
             ("node-ip", file.node_ip.is_none(), self.node_ip),
             ("cluster-cidr", file.cluster_cidr.is_none(), Some(self.cluster_cidr)),
@@ -279,8 +281,9 @@ impl Options {
         let host_path_map = agent::HostPathMap::parse(&merge(&self.host_path_map, file.host_path_map))
             .context("hostPathMap")?;
         let add_ons = self.network.resolve(&file.network, &host_path_map)?;
+        let name = self.name.clone().or(file.name).or_else(|| joined_name(&data_dir));
         Ok(Settings {
-            name: self.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
+            name: name.map_or_else(config::host_name, Ok)?,
             join,
             token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
             bgp: self.bgp.resolve(&file.bgp, &stacks)?,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use host::data_dir::MEMBER_FILE;
-use host::member_file::{Member, STORE_DIR, has_store, new_member_id, read};
+use host::member_file::{Member, STORE_DIR, has_store, new_member_id, read, write};
 
 /// Returns the recorded member ID, or a new one. A new ID is recorded after the server has joined.
 pub fn load(data_dir: &Path) -> Result<Member> {
@@ -24,7 +24,21 @@ pub fn load(data_dir: &Path) -> Result<Member> {
             data_dir.join(MEMBER_FILE).display()
         );
     }
-    Ok(recorded.unwrap_or_else(|| Member { id: new_member_id(), joined: false }))
+    Ok(recorded.unwrap_or_else(|| Member { id: new_member_id(), joined: false, name: None }))
+}
+
+/// Returns the name of the server's last start. [`load`] reports an unreadable record.
+pub fn recorded_name(data_dir: &Path) -> Option<String> {
+    read(data_dir).ok()??.name
+}
+
+/// Records the server's name. A failure, as on a full disk, must not keep the server from starting.
+pub fn record_name(data_dir: &Path, member: &mut Member, name: &str) {
+    if member.name.replace(name.to_owned()).as_deref() != Some(name)
+        && let Err(error) = write(data_dir, member)
+    {
+        tracing::warn!("the name of this server is not recorded: {error:#}");
+    }
 }
 
 #[cfg(test)]
@@ -32,6 +46,19 @@ mod tests {
     use host::member_file::{has_state, record_member};
 
     use super::*;
+
+    #[test]
+    fn a_server_keeps_its_name_until_it_becomes_another_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut member = load(dir.path()).unwrap();
+        for name in ["first", "renamed"] {
+            record_name(dir.path(), &mut member, name);
+            assert_eq!(recorded_name(dir.path()).as_deref(), Some(name));
+        }
+        // As `admin recover` does, perhaps on another machine.
+        record_member(dir.path(), 7, true).unwrap();
+        assert_eq!(recorded_name(dir.path()), None);
+    }
 
     #[test]
     fn a_member_without_its_store_does_not_start() {

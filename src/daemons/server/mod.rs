@@ -153,6 +153,7 @@ async fn serve(
         host::member_file::write(&settings.data_dir, &member)?;
     }
     if settings.standalone.is_none() {
+        member::record_name(&settings.data_dir, &mut member, &settings.name);
         member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
         ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls(), RELEASE);
     }

@@ -111,6 +111,7 @@ impl Settings {
         let join = merge(&flags.join, &file.join);
         let (advertise_address, detected_address) =
             advertise_address(flags.advertise_address.or(file.advertise_address), pods[0], &data_dir, &join)?;
+        let name = flags.name.clone().or(file.name).or_else(|| super::member::recorded_name(&data_dir));
         Ok(Settings {
             node_ports: ports.as_deref().map(node_ports).transpose()?,
             request_timeout: timeout.as_deref().map(request_timeout).transpose()?,
@@ -123,7 +124,7 @@ impl Settings {
             max_requests,
             eviction: flags.eviction.resolve(&file.eviction)?,
             quota_backend_bytes: flags.quota_backend_bytes.or(file.quota_backend_bytes),
-            name: flags.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
+            name: name.map_or_else(config::host_name, Ok)?,
             backup: flags.backup.resolve(&file.backup, &data_dir)?,
             history: flags
                 .history

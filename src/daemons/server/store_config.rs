@@ -100,7 +100,7 @@ mod tests {
         for (id, joined, expected) in [(7, false, Some(7)), (8, false, Some(7)), (8, true, None)] {
             let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
             let (member, opened) = loop {
-                let mut member = Member { id, joined };
+                let mut member = Member { id, joined, name: None };
                 let opened = open_store(&settings_on_a_free_port(dir.path()), &pki, &mut member).await;
                 // Another test may take the port. A process that one starts has a copy of the lock until it executes.
                 match opened.as_ref().err().and_then(|error| error.downcast_ref()) {

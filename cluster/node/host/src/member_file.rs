@@ -1,4 +1,4 @@
-//! `DATA_DIR/member.json`: the member ID of a server.
+//! `DATA_DIR/member.json`: the member ID and the name of a server.
 
 use std::path::Path;
 
@@ -16,6 +16,9 @@ pub struct Member {
     pub id: u64,
     /// Set once this member has created or joined its cluster.
     pub joined: bool,
+    /// Name of the server at its last start, which it keeps when the host name changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// Returns whether a data directory belongs to a member of a cluster and has its store.
@@ -35,7 +38,7 @@ pub fn has_store(data_dir: &Path) -> bool {
 /// Records the member ID of a server whose store was created from files. Without keys, the server creates new ones at
 /// its start.
 pub fn record_member(data_dir: &Path, id: u64, has_keys: bool) -> Result<()> {
-    write(data_dir, &Member { id, joined: has_keys })
+    write(data_dir, &Member { id, joined: has_keys, name: None })
 }
 
 /// Returns a random ID, different from those of all current and former members.

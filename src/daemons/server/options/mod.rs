@@ -41,7 +41,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) config: Option<PathBuf>,
-    /// Name of this server, unique in the cluster [default: host name].
+    /// Name of this server, unique in the cluster [default: its last name, or the host name].
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<String>,
     /// Data directory: keys, Raft log, snapshots [default: /var/lib/trireme/server].

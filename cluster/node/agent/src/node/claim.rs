@@ -1,7 +1,8 @@
 //! Claim of the node's name: only one machine may use it, or both would run its pods.
 //!
 //! The node's Lease names the address of that machine. A machine with another address takes the name over only if the
-//! Lease is not being renewed, and a new one only if no pod that must not run twice may still run on the old one.
+//! Lease is not being renewed, and a new one only if no pod that must not run twice may still run on the old one. A machine
+//! that has got the data directory of another one is a new one, too.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -123,8 +124,7 @@ impl NameClaim {
             {
                 return Err(NameConflict::InUse { name, address }.into());
             }
-            if is_new
-                && node.is_some()
+            if node.is_some_and(|node| is_new || is_other_machine(&node, &runtime::system_uuid()))
                 && let Some(pod) = self.pod_that_runs_once().await?
             {
                 return Err(NameConflict::HasPod { name, address, pod }.into());
@@ -206,4 +206,26 @@ impl NameClaim {
 
 fn holder(lease: &Lease) -> Option<IpAddr> {
     lease.annotations().get(ADDRESS)?.parse().ok()
+}
+
+/// Returns whether the Node was registered by a machine that is known to differ from the one with this UUID.
+fn is_other_machine(node: &Node, system_uuid: &str) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    !system_uuid.is_empty()
+        && info.is_some_and(|info| !["", system_uuid].contains(&info.system_uuid.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_differ_only_if_both_have_a_uuid() {
+        for (registered, current, expected) in
+            [("a", "a", false), ("a", "b", true), ("", "b", false), ("a", "", false)]
+        {
+            let node = serde_json::from_value(json!({"status": {"nodeInfo": {"systemUUID": registered}}}));
+            assert_eq!(is_other_machine(&node.unwrap(), current), expected, "{registered:?} {current:?}");
+        }
+    }
 }

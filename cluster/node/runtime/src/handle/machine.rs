@@ -30,10 +30,18 @@ pub fn capacity(root: &Path) -> Capacity {
     capacity
 }
 
+fn machine_id() -> String {
+    first_text(["/etc/machine-id", "/var/lib/dbus/machine-id"])
+}
+
+/// Returns the SMBIOS UUID, or the machine id if there is none. Empty without both.
+pub fn system_uuid() -> String {
+    let uuid = text("/sys/class/dmi/id/product_uuid");
+    if uuid.is_empty() { machine_id() } else { uuid }
+}
+
 /// Returns the versions of runtime, kernel and operating system, and the ids of the machine.
 pub fn version(layout: &Layout) -> VersionInfo {
-    let machine_id = first_text(["/etc/machine-id", "/var/lib/dbus/machine-id"]);
-    let uuid = text("/sys/class/dmi/id/product_uuid");
     VersionInfo {
         runtime_name: "trireme".to_owned(),
         runtime_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -41,8 +49,8 @@ pub fn version(layout: &Layout) -> VersionInfo {
         os_image: os_image(&first_text(["/etc/os-release", "/usr/lib/os-release"])),
         operating_system: "linux".to_owned(),
         architecture: crate::image::architecture().to_owned(),
-        system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
-        machine_id,
+        system_uuid: system_uuid(),
+        machine_id: machine_id(),
         boot_id: text("/proc/sys/kernel/random/boot_id"),
         cgroups: match layout.mode {
             Mode::V2 => "v2",

@@ -36,6 +36,7 @@ use tokio::sync::broadcast;
 
 pub use containers::ExecOutput;
 pub use direct::DirectSandbox;
+pub use machine::system_uuid;
 pub use pauses::Pause;
 pub use session::{ExecSession, Reader, Resizer, Writer};
 pub use stop_all::stop_all;

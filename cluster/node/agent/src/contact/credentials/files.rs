@@ -160,6 +160,12 @@ pub fn has_joined(data_dir: &Path) -> bool {
     !matches!(load(&credentials_dir(data_dir)), Ok(None))
 }
 
+/// Returns the name under which the node has joined. `None` without readable credentials.
+pub fn joined_name(data_dir: &Path) -> Option<String> {
+    let subject = load(&credentials_dir(data_dir)).ok()??.client.info().ok()?.subject;
+    subject.strip_prefix("system:node:").map(str::to_owned)
+}
+
 /// Returns whether the node has no credentials, or expired ones, which the servers may refuse.
 pub fn may_need_token(data_dir: &Path) -> bool {
     load(&credentials_dir(data_dir)).is_ok_and(|stored| {

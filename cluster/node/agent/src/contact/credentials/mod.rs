@@ -32,7 +32,8 @@ use tokio_util::sync::CancellationToken;
 use crate::common::clock_steps::ClockSteps;
 use files::CertificateInfo;
 pub use files::{
-    Credentials, FilesError, Identity, credentials_dir, expired_at, has_joined, load, may_need_token,
+    Credentials, FilesError, Identity, credentials_dir, expired_at, has_joined, joined_name, load,
+    may_need_token,
 };
 pub use metrics::CertificateMetrics;
 pub use request::RequestError;

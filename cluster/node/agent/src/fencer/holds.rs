@@ -15,7 +15,7 @@ pub enum Hold {
     Fence,
     /// A server's list of this node's pods.
     List,
-    /// The end of the pod that had replaced it before a restore.
+    /// The end of another pod of its name, such as the one that had replaced it before a restore.
     Successor,
 }
 

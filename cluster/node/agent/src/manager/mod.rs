@@ -31,7 +31,7 @@ use crate::resources::allocation::AllocationRequest;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
 use orphans::OrphanCleanup;
-use restored::RestoredPods;
+use restored::{RestoredPods, Successor};
 
 /// Interval at which unused copies are removed from the disk. A watch can outlast the worker of its last pod.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -215,10 +215,10 @@ impl PodManager {
     }
 
     fn start_worker(&self, mut state: PodState, notices: &Notices) {
-        let must_wait = self.restored.must_wait(&state);
+        let successor = self.successor_of(&state);
         let pod = state.pod.clone();
         let uid = state.uid().to_owned();
-        if must_wait {
+        if successor.is_some() {
             self.fencer.holds.add(&uid, Hold::Successor);
             state.awaits_successor = true;
         }
@@ -230,7 +230,6 @@ impl PodManager {
             is_exclusive: !is_current && self.layout.is_exclusive(&pod),
         };
         state.fenced |= self.fencer.add(&pod, arrival);
-        let successor = must_wait.then(|| self.workers.find(spec::namespace(&pod), spec::name(&pod), None));
         let worker = self.starter.start(state, notices.finished.clone());
         if spec::is_static(&pod) {
             let maintain = self.mirrors.clone().maintain(worker.clone());
@@ -239,8 +238,18 @@ impl PodManager {
         }
         self.workers.insert(uid, worker.clone());
         if let Some(successor) = successor {
-            tokio::spawn(restored::wait_for_successor(worker, successor, self.fencer.holds.clone()));
+            let holds = self.fencer.holds.clone();
+            tokio::spawn(restored::wait_for_successor(worker, successor, self.runtime.clone(), holds));
         }
+    }
+
+    /// Returns the pod whose end a pod without a worker must wait for.
+    fn successor_of(&self, state: &PodState) -> Option<Successor> {
+        if self.restored.must_wait(state) {
+            let worker = self.workers.find(spec::namespace(&state.pod), spec::name(&state.pod), None);
+            return Some(worker.map_or(Successor::Unknown, Successor::Worker));
+        }
+        restored::namesake_runs(&self.runtime, &state.pod).then_some(Successor::Containers)
     }
 
     /// Initial state of a pod: new, or recovered from the runtime and the API. Also returns the ids of its containers

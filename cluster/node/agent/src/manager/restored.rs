@@ -1,10 +1,13 @@
-//! Pods that a restore of the cluster has brought back after they were deleted.
+//! Pods that a restore of the cluster has brought back after they were deleted, and others whose name is still in use.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rules::fencing::{must_run_once, stop_duration};
+use runtime::{ContainerState, Runtime};
 
 use crate::fencer::{Hold, Holds};
 use crate::pod::input::Input;
@@ -14,6 +17,8 @@ use crate::pod::workers::{PodView, WorkerHandle};
 
 /// Allowance for another node that notices the restore later than this one.
 const NOTICE_MARGIN: Duration = Duration::from_secs(5);
+/// Interval at which a waiting pod checks the containers of its namesake.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Restored pods that cannot start yet.
 #[derive(Default)]
@@ -51,15 +56,45 @@ impl RestoredPods {
     }
 }
 
-/// Ends the hold of a restored pod when its successor has ended. If that is not on this node, another one stops it within the
-/// grace period.
-pub async fn wait_for_successor(worker: WorkerHandle, successor: Option<WorkerHandle>, holds: Holds) {
+/// Returns whether a pod that must not run twice has yet to start, while another pod of its name runs on this node. That one may
+/// have no worker, as after a restart of the agent.
+pub fn namesake_runs(runtime: &Runtime, pod: &Pod) -> bool {
+    if spec::is_static(pod) || !must_run_once(pod, |_| None) {
+        return false;
+    }
+    let mut sandboxes = runtime.sandboxes();
+    sandboxes.retain(|sandbox| sandbox.namespace == spec::namespace(pod) && sandbox.name == spec::name(pod));
+    let mut running = runtime.containers();
+    running.retain(|c| c.state == ContainerState::Running && sandboxes.iter().any(|s| s.id == c.sandbox_id));
+    !running.is_empty() && running.iter().all(|container| container.sandbox_id != spec::uid(pod))
+}
+
+/// Where the pod runs that a held one waits for.
+pub enum Successor {
+    Worker(WorkerHandle),
+    /// See [`namesake_runs`].
+    Containers,
+    /// Another node stops it within the grace period, if there is one.
+    Unknown,
+}
+
+/// Ends the hold of a pod when its successor has ended.
+pub async fn wait_for_successor(
+    worker: WorkerHandle,
+    successor: Successor,
+    runtime: Arc<Runtime>,
+    holds: Holds,
+) {
     let pod = worker.pod();
-    tracing::info!(pod = %spec::display(&pod), "restored pod waits for the end of the pod that had replaced it");
+    tracing::info!(pod = %spec::display(&pod), "pod waits for the end of another pod of its name");
     match successor {
         // An error means that the worker has ended.
-        Some(mut successor) => drop(successor.view.wait_for(PodView::has_ended).await),
-        None => tokio::time::sleep(stop_duration(&pod) + NOTICE_MARGIN).await,
+        Successor::Worker(mut successor) => drop(successor.view.wait_for(PodView::has_ended).await),
+        Successor::Containers => {}
+        Successor::Unknown => tokio::time::sleep(stop_duration(&pod) + NOTICE_MARGIN).await,
+    }
+    while namesake_runs(&runtime, &pod) {
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     worker.send(Input::SuccessorEnded);
     holds.release(spec::uid(&pod), Hold::Successor);

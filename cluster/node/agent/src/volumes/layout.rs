@@ -85,6 +85,11 @@ impl Layout {
         self.prepare()
     }
 
+    /// Returns the directory that records the disks of `local` volumes.
+    pub fn disks(&self) -> PathBuf {
+        self.data_dir.join("volume-disks")
+    }
+
     fn memory(&self) -> PathBuf {
         self.data_dir.join("memory")
     }

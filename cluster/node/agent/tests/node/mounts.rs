@@ -155,6 +155,8 @@ async fn after_a_reboot_pods_wait_for_late_servers_and_disks() {
         has_all_starts(&node, name, 1).await;
     }
     unmount(&mounted);
+    bind_user(&node, "new", json!({"local": {"path": mounted}}));
+    reports_failed_mount(&node, "new", "which is not mounted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

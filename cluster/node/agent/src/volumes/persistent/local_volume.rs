@@ -8,7 +8,7 @@ use kube::api::{Patch, PatchParams};
 
 use super::expand::{self, StatusReport, Step};
 use super::file_system::{FileSystem, FileSystemError, at};
-use super::local_device;
+use super::{disks, local_device};
 use crate::common::blocking;
 use crate::pod::spec;
 use crate::volumes::host_path::{self, HostPathError};
@@ -56,6 +56,7 @@ impl LocalVolume {
         if self.is_unconfirmed {
             seals::check_offline_start(layout, &path).map_err(at(&path))?;
         }
+        disks::check(layout, &path).map_err(at(&path))?;
         local::link(layout, spec::uid(pod), name, &path).map_err(at(&path))?;
         if let Ok(size) = api::formats::quantity::Quantity::parse(&self.size) {
             layout.meter.set_size(&path, size.value().try_into().unwrap_or(0));

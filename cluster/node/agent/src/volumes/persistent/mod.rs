@@ -3,6 +3,7 @@
 mod by_claim;
 pub(crate) mod claims;
 pub mod csi;
+mod disks;
 mod expand;
 pub(crate) mod external;
 mod file_system;

@@ -1,7 +1,6 @@
 //! Server side of an agent's image socket.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +10,8 @@ use anyhow::{Context, Result, bail};
 use base::Secret;
 use runtime::{ImageError, ImageInfo, NeededImages, PullError, RegistryAuth, Removal, Runtime};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
-use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
 use super::{Image, Request, Response};
@@ -21,22 +20,30 @@ use super::{Image, Request, Response};
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
 /// Minimum interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const LISTEN_RETRY: Duration = Duration::from_millis(100);
 /// Name prefix of the images that are built into the program.
 const BUILT_IN_PREFIX: &str = "docker.io/trireme/";
 
 /// Serves requests at `path` until the returned task is aborted.
 pub fn serve(path: &Path, runtime: Arc<Runtime>, pods: Arc<PodImages>) -> Result<JoinHandle<()>> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("remove {}", path.display()));
+    let mut listener = match grpc::listen(path) {
+        // Only a running agent can free space.
+        Err(error) if runtime::is_disk_full(&error) => {
+            tracing::warn!(%error, socket = %path.display(), "image commands wait for a free inode");
+            Err(error)
         }
-        _ => {}
-    }
-    let listener = UnixListener::bind(grpc::SocketPath::new(path)?.as_path())
-        .with_context(|| format!("listen on {}", path.display()))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+        listener => Ok(listener.with_context(|| format!("listen on {}", path.display()))?),
+    };
+    let path = path.to_owned();
     tokio::spawn(unpack_missed(runtime.clone()));
     Ok(tokio::spawn(async move {
+        let listener = loop {
+            match listener {
+                Ok(listener) => break listener,
+                Err(_) => tokio::time::sleep(LISTEN_RETRY).await,
+            }
+            listener = grpc::listen(&path);
+        };
         loop {
             let Ok((stream, _)) = listener.accept().await else { continue };
             let runtime = runtime.clone();

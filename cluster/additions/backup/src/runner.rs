@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 use crate::name::{BackupName, expired};
 use crate::record::{self, Backup, Failure, Record, Success};
 use crate::schedule::{Facts, Schedule, next_backup};
-use crate::storage::{Storage, StorageError, Target};
+use crate::storage::{Storage, StorageError, StoredFile, Target};
 use crate::writer::{WriteError, write};
 
 /// Longest time until the schedule is compared with the clock again, which can be changed meanwhile.
@@ -201,7 +201,7 @@ impl Runner {
         let mut leadership = self.store.leadership();
         let cluster_uid = cluster.uid().unwrap_or_default();
         let result = tokio::select! {
-            result = self.back_up(&cluster_uid, &record) => result,
+            result = self.back_up_with_room(&cluster_uid, &record) => result,
             _ = leadership.wait_for(|leadership| !leadership.is_self) => Err(BackupError::LostLeadership),
         };
         if matches!(result, Err(BackupError::LostLeadership)) {
@@ -211,6 +211,27 @@ impl Runner {
         }
         self.own.request = request.clone().or(self.own.request.take());
         self.finish(result, request).await;
+    }
+
+    /// Like [`Self::back_up`]. After a failure, deletes the backups beyond the retention, which may fill the target, and
+    /// tries again.
+    async fn back_up_with_room(&self, cluster_uid: &str, record: &Record) -> Result<Finished, BackupError> {
+        let failure = match self.back_up(cluster_uid, record).await {
+            Err(failure) => failure,
+            finished => return finished,
+        };
+        let Ok(storage) = self.options.target.open() else { return Err(failure) };
+        let Ok(files) = storage.list().await else { return Err(failure) };
+        // Without a new backup, the clock has no say in which ones are the newest.
+        let deleted = self.delete_beyond_retention(&storage, &files, cluster_uid, Timestamp::MAX).await;
+        if deleted.is_empty() {
+            return Err(failure);
+        }
+        let forget = |record: &mut Record| record.backups.retain(|old| !deleted.contains(&old.name));
+        if let Err(error) = record::update(&self.client, forget).await {
+            tracing::warn!(%error, "cannot update the record of backups");
+        }
+        self.back_up(cluster_uid, record).await
     }
 
     /// Makes a backup and deletes expired ones.
@@ -264,10 +285,24 @@ impl Runner {
                 return (vec![backup(new.name.clone(), new.bytes)], Vec::new());
             }
         };
-        let is_own = |name: &BackupName| cluster_uid.starts_with(&name.cluster);
-        let names = files.iter().filter_map(|file| BackupName::parse(&file.name)).filter(is_own).collect();
+        let deleted = self.delete_beyond_retention(storage, &files, cluster_uid, new.at).await;
+        let is_listed =
+            |file: &StoredFile| backup_of(cluster_uid, file).is_some() && !deleted.contains(&file.name);
+        let remaining = files.into_iter().filter(is_listed);
+        (remaining.map(|file| backup(file.name, file.bytes)).collect(), deleted)
+    }
+
+    /// Deletes the [`expired`] ones among `files`, and returns their names.
+    async fn delete_beyond_retention(
+        &self,
+        storage: &Storage,
+        files: &[StoredFile],
+        cluster_uid: &str,
+        now: Timestamp,
+    ) -> Vec<String> {
+        let names = files.iter().filter_map(|file| backup_of(cluster_uid, file)).collect();
         let mut deleted = Vec::new();
-        for name in expired(names, self.options.retention, new.at) {
+        for name in expired(names, self.options.retention, now) {
             let name = name.to_string();
             match storage.delete(&name).await {
                 Ok(()) => deleted.push(name),
@@ -276,12 +311,7 @@ impl Runner {
                 }
             }
         }
-        let is_listed = |name: &str| {
-            BackupName::parse(name).is_some_and(|name| is_own(&name))
-                && !deleted.iter().any(|old| old == name)
-        };
-        let remaining = files.into_iter().filter(|file| is_listed(&file.name));
-        (remaining.map(|file| backup(file.name, file.bytes)).collect(), deleted)
+        deleted
     }
 
     fn warn(&self, reason: &str, message: String) {
@@ -324,6 +354,11 @@ impl Runner {
             Err(error) => tracing::warn!(%error, "cannot update the record of backups"),
         }
     }
+}
+
+/// Returns the name of a file if it is a backup of this cluster.
+fn backup_of(cluster_uid: &str, file: &StoredFile) -> Option<BackupName> {
+    BackupName::parse(&file.name).filter(|name| cluster_uid.starts_with(&name.cluster))
 }
 
 /// A new backup, and those that the target has now.

@@ -22,11 +22,13 @@
 //! - `container`: namespaces and restrictions of a container's processes; `cgroup`: resource limits and metrics; [`selinux`]: labels
 //! - [`image`]: names, store, registries, archives and the built-in images; [`handler`]: external OCI runtimes
 //! - `purge`: removal of everything; `trash`: deferred removal of directories; `tree`: removal and size of directory trees
+//! - `full_disk`: writes that need no free space
 //! - `sys`: system calls, sysctls, CPUs and ID maps; [`requirements`]: kernel features; [`rootless`]: nodes without root
 
 mod cgroup;
 mod container;
 pub mod error;
+mod full_disk;
 mod guard_order;
 pub mod handle;
 pub mod handler;
@@ -54,8 +56,9 @@ test_support::sandbox!(
 );
 
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
+pub use full_disk::is_disk_full;
 pub use guard_order::GuardOrder;
-pub use handle::{DirectSandbox, ExecSession, Pause, Runtime, stop_all};
+pub use handle::{DirectSandbox, ExecSession, Pause, Runtime, stop_all, system_uuid};
 pub use handler::BUILT_IN_HANDLERS;
 pub use image::{
     ImageConfig, ImageInfo, NeededImages, PullProgress, Pulled, Pulling, Removal, check_registries,

@@ -19,6 +19,8 @@ const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 const COMPACT_BELOW_BALLASTS: u64 = 2;
 /// Divisor of the disk size that gives the maximum size of the ballast.
 const BALLAST_DIVISOR: u64 = 10;
+/// Divisor of the ballast's size that gives the space which the log allocates ahead.
+const LOG_RESERVE_DIVISOR: u64 = 8;
 
 /// Monitors the disk space of one data directory, and owns its ballast file.
 pub(crate) struct DiskSpaceMonitor {
@@ -69,6 +71,11 @@ impl DiskSpaceMonitor {
         };
         monitor.check();
         Arc::new(monitor)
+    }
+
+    /// Returns the number of bytes that the log allocates ahead. Unlike those of the ballast, no other process can take them.
+    pub(crate) fn log_reserve_bytes(&self) -> u64 {
+        self.ballast_bytes / LOG_RESERVE_DIVISOR
     }
 
     fn ballast_path(&self) -> PathBuf {

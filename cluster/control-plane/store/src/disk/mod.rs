@@ -141,6 +141,13 @@ pub trait DiskFile: Send + Sync + 'static {
     fn write_zeros(&self, position: u64, len: u64) -> io::Result<()> {
         self.write_at(&vec![0; len as usize], position)
     }
+    /// Allocates space for later writes, without changing the length. A truncation frees it.
+    ///
+    /// # Errors
+    /// I/O errors of the operating system. Part of the space may have been allocated.
+    fn allocate(&self, _position: u64, _len: u64) -> io::Result<()> {
+        Ok(())
+    }
     /// Syncs the file, so that written data survives a power failure.
     ///
     /// # Errors
@@ -288,6 +295,13 @@ fn restrict_to_owner(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 impl DiskFile for File {
+    fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
+        match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::KEEP_SIZE, position, len) {
+            Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+            done => done.map_err(io::Error::from),
+        }
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.metadata().map(|meta| meta.len())
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::codec;
 use crate::common::member::MemberId;
-use crate::disk::disk_space::DiskSpaceMonitor;
+use crate::disk::disk_space::{DiskSpaceMonitor, is_full};
 use crate::disk::{self, Disk, Layout};
 use crate::error::OpenError;
 
@@ -64,7 +64,15 @@ impl MemberFile {
         member.boot += 1;
         member.check = member.checksum();
         let path = layout.member();
-        let written = disk_space.retry_if_full(|| disk::replace(disk, &path, &member.bytes()));
+        let bytes = member.bytes();
+        let written = disk_space.retry_if_full(|| match disk::replace(disk, &path, &bytes) {
+            // The content never gets shorter, and is within one sector, which a disk writes atomically.
+            Err(error) if is_full(&error) && member.boot > 1 => {
+                let file = disk.open(&path)?;
+                file.write_at(&bytes, 0).and_then(|()| file.sync())
+            }
+            replaced => replaced,
+        });
         written.map(|()| member).map_err(OpenError::io("write", &path))
     }
 

@@ -17,6 +17,8 @@ use crate::static_pods;
 
 /// Time limit for listing the node's pods.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Free bytes and inodes below which a disk counts as full.
+const FULL_BELOW: (u64, u64) = (32 << 20, 100);
 
 /// The pods of this node are unknown, so that any image may be needed.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +34,8 @@ pub struct PodImages {
     listed: Mutex<Option<NeededImages>>,
     /// Pods run by the agent, once it has started.
     running: OnceLock<PodWorkers>,
+    /// Directory of the images, from then on.
+    image_dir: OnceLock<PathBuf>,
 }
 
 impl PodImages {
@@ -42,13 +46,23 @@ impl PodImages {
             static_pod_dir,
             listed: Mutex::default(),
             running: OnceLock::new(),
+            image_dir: OnceLock::new(),
         })
     }
 
     /// Includes the pods that the agent runs from now on.
-    pub(crate) fn follow(&self, workers: PodWorkers) {
+    pub(crate) fn follow(&self, workers: PodWorkers, image_dir: PathBuf) {
         // Only one agent runs in a process.
         self.running.get_or_init(|| workers);
+        self.image_dir.get_or_init(|| image_dir);
+    }
+
+    fn is_disk_full(&self) -> bool {
+        let disk = self.image_dir.get().and_then(|dir| rustix::fs::statvfs(dir).ok());
+        // File systems without a limit for inodes report none.
+        disk.is_some_and(|disk| {
+            disk.f_bavail * disk.f_frsize < FULL_BELOW.0 || (disk.f_files > 0 && disk.f_favail < FULL_BELOW.1)
+        })
     }
 
     /// Ends the backoff of the containers that wait for an image.
@@ -63,7 +77,7 @@ impl PodImages {
     ///
     /// # Errors
     /// No API server has listed the node's pods since the agent started, or the manifests of static pods cannot be
-    /// read.
+    /// read. On a full disk the list is not required, because the server may be waiting for the same space.
     pub async fn needed(&self) -> Result<NeededImages, PodsUnknown> {
         let params = ListParams::default().fields(&format!("spec.nodeName={}", self.node_name));
         let error = match tokio::time::timeout(LIST_TIMEOUT, self.api.list(&params)).await {
@@ -74,7 +88,7 @@ impl PodImages {
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => Some(format!("no response within {LIST_TIMEOUT:?}")),
         };
-        if let Some(error) = error.filter(|_| self.listed.lock().is_none()) {
+        if let Some(error) = error.filter(|_| self.listed.lock().is_none() && !self.is_disk_full()) {
             return Err(PodsUnknown(error));
         }
         let mut needed = self.known();

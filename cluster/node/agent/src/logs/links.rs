@@ -22,7 +22,13 @@ impl LogLinks {
         if let Some(dir) = dir {
             std::fs::create_dir_all(dir)?;
             links.remove_dead()?;
-            containers.iter().try_for_each(|container| links.add(container))?;
+            match containers.iter().try_for_each(|container| links.add(container)) {
+                // Only a running agent can free space.
+                Err(error) if runtime::is_disk_full(&error) => {
+                    tracing::warn!(%error, "links to logs not added")
+                }
+                added => added?,
+            }
         }
         Ok(links)
     }

@@ -195,7 +195,7 @@ impl Agent {
             allocation,
             shutdown,
         };
-        pod_images.follow(workers);
+        pod_images.follow(workers, agent.runtime.root().to_owned());
         Ok(agent)
     }
 

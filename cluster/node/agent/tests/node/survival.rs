@@ -95,6 +95,80 @@ async fn stop_pods_respects_grace_periods_without_an_agent() {
     node.api.wait(&ignoring, |p| restarted(p, 1)).await;
 }
 
+/// Takes all blocks and inodes of the node's disk, and again whenever some are freed, until `stop` is dropped.
+fn keep_disk_full(node: &Node) -> (std::sync::mpsc::Sender<()>, std::thread::JoinHandle<()>) {
+    rustix::mount::mount_remount(&node.dir, rustix::mount::MountFlags::empty(), "nr_inodes=3000").unwrap();
+    let dir = node.dir.join("filler");
+    std::fs::create_dir(&dir).unwrap();
+    let mut file = std::fs::File::create(dir.join("blocks")).unwrap();
+    let mut names = (0..).map(move |number: u32| dir.join(number.to_string()));
+    let mut fill = move || {
+        while std::io::Write::write_all(&mut file, &[1; 4096]).is_ok() {}
+        while std::fs::File::create(names.next().unwrap()).is_ok() {}
+    };
+    fill();
+    let (stop, stopped) = std::sync::mpsc::channel();
+    let thread = std::thread::spawn(move || {
+        while stopped.recv_timeout(Duration::from_millis(1))
+            == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+        {
+            fill();
+        }
+    });
+    (stop, thread)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn images_and_pods_are_removed_from_a_disk_that_stays_full() {
+    let mut node = Node::start_tuned("stays-full", Some(64), |cfg| cfg.eviction.thresholds.clear()).await;
+    node.import("unused", 1 << 20).await;
+    let path = node.bind("p", json!({"containers": [shell("a", POLITE)]}));
+    node.ready(&path).await;
+    let count = |node: &Node, dir: &str| std::fs::read_dir(node.dir.join(dir)).unwrap().count();
+    let layers = count(&node, "runtime/images/layers");
+    let (stop, filler) = keep_disk_full(&node);
+    // The server may have stopped on the same disk.
+    node.api.set_down(true);
+    node.restart().await;
+    let pods = node.pod_images.clone().unwrap();
+    let needed = test_support::wait::until_async("the agent runs", async || pods.needed().await).await;
+    let removal = runtime::Removal::Unneeded(&needed);
+    node.runtime.as_ref().unwrap().remove_image("unused", removal).await.expect("the image is removed");
+    assert_eq!(count(&node, "runtime/images/layers"), layers - 1);
+    node.api.set_down(false);
+    node.restart().await;
+    assert!(node.runtime.as_ref().unwrap().image("unused").is_none());
+    node.delete(&path);
+    node.api.wait(&path, |pod| pod.is_none()).await;
+    eventually("the container is removed", || count(&node, "runtime/containers") == 0).await;
+    drop(stop);
+    filler.join().unwrap();
+}
+
+/// As after a restore of a backup in which the pod had not started, on a machine whose server restarts the agent.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_starts_only_when_the_other_pod_of_its_name_has_ended() {
+    let mut node = Node::start("namesake").await;
+    let member = |uid: &str, script: &str| {
+        let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "db", "controller": true});
+        json!({"kind": "Pod", "apiVersion": "v1", "status": {"phase": "Pending"},
+            "metadata": {"name": "db-0", "uid": uid, "generation": 1, "ownerReferences": [owner]},
+            "spec": {"nodeName": "n1", "terminationGracePeriodSeconds": 2, "containers": [shell("a", script)]}})
+    };
+    let path = "/api/v1/namespaces/ns/pods/db-0";
+    node.api.put(path, member("uid-db-0", "trap '' TERM; echo up; while :; do sleep 1; done"));
+    node.script_is_up("db-0", "a", 0).await;
+    let api = node.api.clone();
+    node.restart_after(|| api.put(path, member("restored", POLITE))).await;
+    let running = || {
+        let mut containers = node.runtime.as_ref().unwrap().containers();
+        containers.retain(|container| container.state == runtime::ContainerState::Running);
+        Vec::from_iter(containers.into_iter().map(|container| container.sandbox_id))
+    };
+    eventually("the restored pod runs", || running().iter().any(|uid| uid == "restored")).await;
+    assert_eq!(running(), ["restored"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn running_pods_survive_a_full_disk() {
     let node = Node::start_tuned("full", Some(64), |_| {}).await;

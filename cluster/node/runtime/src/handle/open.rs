@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::Runtime;
@@ -26,6 +26,7 @@ use crate::wire::{self, ShimSpec, ShimState};
 
 /// Time for which a starting agent waits for the response of a running shim.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const INSTALL_RETRY: Duration = Duration::from_secs(10);
 
 fn root_error(path: &Path) -> impl FnOnce(io::Error) -> OpenError + '_ {
     move |source| OpenError::Root { path: path.to_path_buf(), source }
@@ -63,9 +64,16 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
     let shim_spawner = Arc::new(shim_spawner.map_err(root_error(&cfg.shim_exe))?);
     let image_dir = root.join("images");
     let opened = tokio::task::spawn_blocking(move || {
-        let store = Store::open(image_dir)?;
-        crate::image::install_builtin(&store)?;
-        Ok::<_, ImageError>(Arc::new(store))
+        let store = Arc::new(Store::open(image_dir)?);
+        match crate::image::install_builtin(&store) {
+            // After an upgrade on a full disk, only a running agent can free space.
+            Err(error) if !store.list().is_empty() => {
+                tracing::warn!(%error, "built-in images not updated yet");
+                tokio::spawn(install_builtin_later(Arc::downgrade(&store)));
+            }
+            installed => installed?,
+        }
+        Ok::<_, ImageError>(store)
     });
     let images = opened.await.map_err(|e| root_error(&root)(io::Error::other(e)))??;
     let runtime = Arc::new(Runtime {
@@ -90,6 +98,17 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
     load_sandboxes(&runtime).await?;
     remove_orphans(&runtime)?;
     Ok(runtime)
+}
+
+/// Repeats the installation of the built-in images until it succeeds, or the store is closed.
+async fn install_builtin_later(store: Weak<Store>) {
+    loop {
+        tokio::time::sleep(INSTALL_RETRY).await;
+        let Some(store) = store.upgrade() else { return };
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || crate::image::install_builtin(&store)).await {
+            return tracing::info!("built-in images updated");
+        }
+    }
 }
 
 /// Checks for mount_setattr (Linux 5.12), the most recent of the required system calls.

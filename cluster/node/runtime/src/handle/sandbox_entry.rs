@@ -5,7 +5,6 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
-use base::atomic_file::{self, Durability, FileMode};
 use parking_lot::Mutex;
 
 use super::abandoned::Abandoned;
@@ -207,11 +206,6 @@ impl SandboxEntry {
         let containers = cached.containers.values().cloned().collect();
         let state = ShimState { shim_pid: cached.shim_pid, containers };
         drop(cached);
-        atomic_file::write(
-            &self.path.join(wire::STATE),
-            serde_json::to_vec(&state)?,
-            FileMode::Ordinary,
-            Durability::UntilReboot,
-        )
+        crate::full_disk::replace_json(&self.path.join(wire::STATE), serde_json::to_vec(&state)?)
     }
 }

@@ -8,7 +8,6 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use base::atomic_file::{self, Durability, FileMode};
 use rustix::event::{PollFd, PollFlags};
 
 use super::connection::Connection;
@@ -311,12 +310,7 @@ impl Shim {
     /// Writes the state file. It must survive the shim and the agent, but not a crash of the machine: a sync
     /// would take longer than the start of a container.
     pub fn save(&self) -> io::Result<()> {
-        atomic_file::write(
-            Path::new(wire::STATE),
-            serde_json::to_vec(&self.state())?,
-            FileMode::Ordinary,
-            Durability::UntilReboot,
-        )
+        crate::full_disk::replace_json(Path::new(wire::STATE), serde_json::to_vec(&self.state())?)
     }
 
     fn any_running(&self) -> bool {

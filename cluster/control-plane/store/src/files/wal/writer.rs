@@ -81,6 +81,7 @@ impl Writer {
             synced,
             end: 0,
             preallocated_end: 0,
+            reserved_end: 0,
             spares,
             _guard: guard,
         };
@@ -160,6 +161,8 @@ struct WriterThread {
     /// End of the data written to the file, and of the zeros after it.
     end: u64,
     preallocated_end: u64,
+    /// End of the space that is allocated to the file.
+    reserved_end: u64,
     spares: Spares,
     /// A writer that waits for the disk can outlast a store that is dropped.
     _guard: Option<Arc<LockGuard>>,
@@ -178,6 +181,8 @@ struct Group {
 
 impl WriterThread {
     fn run(mut self, mut queue: mpsc::UnboundedReceiver<Job>) {
+        // The recovery may have truncated the file.
+        self.reserve(self.file.len().unwrap_or(0));
         while let Some(first) = queue.blocking_recv() {
             let (group, result) = self.write_waiting(first, &mut queue);
             if self.finish_group(group, result) {
@@ -237,7 +242,9 @@ impl WriterThread {
                 group.close = true;
                 group.sync = true;
                 self.check_failed()?;
-                self.truncate_preallocated()
+                self.truncate_preallocated()?;
+                self.reserve(self.end);
+                Ok(())
             }
             Job::Write { done, .. } if self.failed.is_some() => {
                 group.completions.push(done);
@@ -267,6 +274,7 @@ impl WriterThread {
             Job::Create { segment, header } => {
                 invariant!(segment == self.current + 1, "log segment {segment} follows {}", self.current);
                 self.truncate_preallocated()?;
+                self.release_reserve()?;
                 self.file.sync()?;
                 let file = self.create(segment, &header)?;
                 self.file = file.clone();
@@ -340,8 +348,32 @@ impl WriterThread {
     fn truncate_preallocated(&mut self) -> io::Result<()> {
         if std::mem::take(&mut self.preallocated_end) > self.end {
             self.file.truncate(self.end)?;
+            self.reserved_end = 0;
         }
         Ok(())
+    }
+
+    /// Keeps space allocated after `end`, so that deletions can be logged while another process keeps the disk full.
+    fn reserve(&mut self, end: u64) {
+        let bytes = self.config.disk_space.log_reserve_bytes();
+        if bytes == 0 || end + bytes / 2 <= self.reserved_end {
+            return;
+        }
+        match self.file.allocate(end, bytes) {
+            Ok(()) => self.reserved_end = end + bytes,
+            // The next group tries again. If the disk is failing, its write reports the error.
+            Err(error) => tracing::debug!(%error, "cannot reserve space for the log"),
+        }
+    }
+
+    /// Frees the reserve of a file that is left.
+    fn release_reserve(&mut self) -> io::Result<()> {
+        self.reserved_end = 0;
+        if self.config.disk_space.log_reserve_bytes() == 0 {
+            Ok(())
+        } else {
+            self.file.truncate(self.file.len()?)
+        }
     }
 
     fn sync_group(&mut self, group: &mut Group) -> io::Result<()> {
@@ -369,6 +401,7 @@ impl WriterThread {
         index.evict(self.synced);
         self.config.metrics.log_bytes.set((index.bytes_on_disk() + self.spares.bytes()) as i64);
         drop(index);
+        self.reserve(self.end);
         if group.sync && !group.close { self.preallocate(group.bytes) } else { Ok(()) }
     }
 

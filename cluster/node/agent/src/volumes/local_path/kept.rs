@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use prometheus::{IntGauge, Registry};
 use rules::volume_usage::format_bytes;
-use runtime::remove_tree;
+use runtime::{is_disk_full, remove_tree};
 use serde::Serialize;
 use tokio::sync::{Mutex, Notify};
 use volume_data::tree::Walk;
@@ -113,8 +113,7 @@ impl KeptVolumes {
         loop {
             match self.on_volume(volume, |kept, volume| local::create(&kept.layout, volume)).await {
                 Err(error)
-                    if error.kind() == io::ErrorKind::StorageFull
-                        && self.evict_oldest(&self.layout.local_volumes()).await => {}
+                    if is_disk_full(&error) && self.evict_oldest(&self.layout.local_volumes()).await => {}
                 other => return other,
             }
         }
@@ -125,7 +124,7 @@ impl KeptVolumes {
     pub async fn delete(&self, volume: &str, keeps_data: bool) -> io::Result<()> {
         if keeps_data && !self.retention.is_zero() {
             match self.on_volume(volume, Self::keep).await {
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                Err(error) if is_disk_full(&error) => {
                     tracing::warn!(volume, %error, "data of a deleted volume not kept");
                 }
                 other => return other,
@@ -338,7 +337,7 @@ impl KeptVolumes {
         let renamed = {
             let mut copy = self.layout.local.lock();
             local::interrupt_copy(&mut copy, &self.path(entry));
-            fs::rename(self.path(entry), self.path(&marked))
+            local::rename_or_remove(&self.path(entry), &self.path(&marked))
         };
         match renamed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -347,12 +346,14 @@ impl KeptVolumes {
         }
     }
 
-    /// Replaces the data of a marked entry by an empty file. A failure is only logged: it must not keep other data.
+    /// Replaces the data of a marked entry by an empty file, if the disk has room for one. A failure is only logged: it must not keep other data.
     fn remove_data(&self, entry: &Entry) {
         let path = self.path(entry);
         let volume = &entry.volume;
-        match remove_tree(&path).and_then(|()| File::create(&path)) {
-            Ok(_) => tracing::info!(volume, reason = ?entry.state, "data of a deleted volume removed"),
+        let record =
+            |()| File::create(&path).map(drop).or_else(|e| if is_disk_full(&e) { Ok(()) } else { Err(e) });
+        match remove_tree(&path).and_then(record) {
+            Ok(()) => tracing::info!(volume, reason = ?entry.state, "data of a deleted volume removed"),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "data of a deleted volume not removed")
             }

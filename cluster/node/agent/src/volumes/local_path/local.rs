@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use parking_lot::MutexGuard;
-use runtime::remove_tree;
+use runtime::{is_disk_full, remove_tree};
 
 use super::seals;
 use crate::volumes::layout::Layout;
@@ -132,11 +132,24 @@ pub fn check_unused(layout: &Layout, volume: &str) -> io::Result<()> {
 
 /// Renames a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
 pub fn move_away(layout: &Layout, volume: &str, to: &Path) -> io::Result<()> {
+    take_away(layout, volume, |dir| fs::rename(dir, to))
+}
+
+/// Renames a directory that is about to be removed, so that a part of it never looks complete. If even the new name needs
+/// more space than the disk has, removes it under its old one: whatever asked for that repeats it after a crash. Blocking.
+pub fn rename_or_remove(dir: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(dir, to) {
+        Err(error) if is_disk_full(&error) => remove_tree(dir),
+        renamed => renamed,
+    }
+}
+
+fn take_away(layout: &Layout, volume: &str, take: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let dir = volume_dir(layout, volume)?;
     let mut copy = layout.local.lock();
     check_unused(layout, volume)?;
     interrupt_copy(&mut copy, &dir);
-    match fs::rename(dir, to) {
+    match take(&dir) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => seals::forget(layout, volume),
     }
@@ -145,7 +158,7 @@ pub fn move_away(layout: &Layout, volume: &str, to: &Path) -> io::Result<()> {
 /// Removes a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
 pub fn remove(layout: &Layout, volume: &str) -> io::Result<()> {
     let removed = removed_dir(layout, volume);
-    move_away(layout, volume, &removed)?;
+    take_away(layout, volume, |dir| rename_or_remove(dir, &removed))?;
     remove_tree(&removed)
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Store, entries, io_error};
+use super::{INDEX_FILE, Store, entries, io_error, write_unless_full};
 use crate::error::ImageError;
 
 /// Retention of the data of an unfinished pull, so that the pull can be continued.
@@ -32,7 +32,7 @@ impl Store {
         in_use: impl FnOnce() -> std::io::Result<BTreeSet<String>>,
     ) -> Result<(), ImageError> {
         // Prevents images from being added meanwhile.
-        let _exclusive = self.index_change.lock();
+        let mut is_outdated = self.index_change.lock();
         let of_images = self.layers_of_images();
         let mut layers = entries(&self.dir.join("layers"))?;
         layers.retain(|name| !of_images.contains(name) && !self.claims.lock().contains_key(name));
@@ -63,6 +63,12 @@ impl Store {
             if unfinished == UnfinishedPulls::Remove || age(&path).is_some_and(|age| age > RETENTION) {
                 self.remove_file(&format!("sha256:{name}"), &path)?;
             }
+        }
+        if *is_outdated && write_unless_full(&self.dir.join(INDEX_FILE), &index.to_json()?)? {
+            *is_outdated = false;
+        } else if *is_outdated {
+            let blobs = self.dir.join("blobs/sha256");
+            std::fs::File::open(&blobs).and_then(|dir| dir.sync_all()).map_err(io_error(&blobs))?;
         }
         Ok(())
     }

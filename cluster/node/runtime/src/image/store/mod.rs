@@ -4,6 +4,9 @@
 //! it becomes visible. Blobs and layers that are about to be used are **claimed**, which protects them from
 //! garbage collection even if they are not in the index.
 //!
+//! Removals need no free space. If the index cannot be written, they become visible without that, and garbage collection
+//! makes them durable: an image without its configuration blob is dropped when the store is opened.
+//!
 //! Map: `claims` protection from garbage collection; `layers` unpacks layers; `garbage` removes unused layers
 //! and blobs.
 
@@ -27,6 +30,7 @@ use super::document::{Config, MAX_CONFIG};
 use super::name::{self, ImageName};
 use super::{ImageInfo, layer};
 use crate::error::ImageError;
+use crate::full_disk::is_disk_full;
 pub use claims::Claim;
 use claims::Claims;
 pub use garbage::UnfinishedPulls;
@@ -39,6 +43,7 @@ const LAYER_NAME_DIGITS: usize = 16;
 pub const MIN_ID_PREFIX: usize = 4;
 /// File with the boot id of the machine when the latest layers were unpacked.
 const BOOT_FILE: &str = "boot";
+const INDEX_FILE: &str = "index.json";
 
 /// Index entry of an image.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -76,12 +81,18 @@ struct Index {
     images: BTreeMap<String, Record>,
 }
 
+impl Index {
+    fn to_json(&self) -> Result<Vec<u8>, ImageError> {
+        serde_json::to_vec(self).map_err(|e| ImageError::Document(e.to_string()))
+    }
+}
+
 /// Image store of one root. All methods except lookups block.
 pub struct Store {
     dir: PathBuf,
     index: RwLock<Arc<Index>>,
-    /// Held while the index is changed.
-    index_change: Mutex<()>,
+    /// Held while the index is changed. `true`: the file lacks a removal.
+    index_change: Mutex<bool>,
     /// Locks by layer digest, held while the layer is unpacked.
     unpacking: Mutex<HashMap<String, Arc<Mutex<()>>>>,
     claims: Arc<Claims>,
@@ -98,6 +109,14 @@ pub fn sha256_digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
+/// Replaces a file durably. Returns `false` if the disk is full.
+fn write_unless_full(path: &Path, content: &[u8]) -> Result<bool, ImageError> {
+    match atomic_file::write(path, content, FileMode::Ordinary, Durability::Durable) {
+        Err(error) if is_disk_full(&error) => Ok(false),
+        written => written.map(|()| true).map_err(io_error(path)),
+    }
+}
+
 fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
@@ -105,16 +124,17 @@ fn boot_id() -> String {
 impl Store {
     /// Opens `dir`, creates it if missing, and removes the remains of an interrupted process.
     pub fn open(dir: PathBuf) -> Result<Store, ImageError> {
-        for sub in ["blobs/sha256", "layers", "digests", "implied", "partial"] {
+        for sub in ["blobs/sha256", "layers", "digests", "implied", "partial", "tmp"] {
             let path = dir.join(sub);
             std::fs::create_dir_all(&path).map_err(io_error(&path))?;
         }
         // Images contain set-uid programs, which the users of this machine must not execute.
         std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o700)).map_err(io_error(&dir))?;
         let temporary = dir.join("tmp");
-        crate::tree::remove_tree(&temporary).map_err(io_error(&temporary))?;
-        std::fs::create_dir(&temporary).map_err(io_error(&temporary))?;
-        let path = dir.join("index.json");
+        for name in entries(&temporary)? {
+            crate::tree::remove_tree(&temporary.join(name)).map_err(io_error(&temporary))?;
+        }
+        let path = dir.join(INDEX_FILE);
         let mut index: Index = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|e| ImageError::DamagedIndex { path, reason: e.to_string() })?,
@@ -158,8 +178,8 @@ impl Store {
         if !before.is_empty() {
             unreferenced.try_for_each(|name| self.remove_layer(&name))?;
         }
-        atomic_file::write(&path, now.as_bytes(), FileMode::Ordinary, Durability::Durable)
-            .map_err(io_error(&path))
+        // With the id of an earlier boot, the next start only removes such layers again.
+        write_unless_full(&path, now.as_bytes()).map(drop)
     }
 
     /// Stores the digests of layers that were unpacked by an earlier version, which did not do so. They are
@@ -169,8 +189,7 @@ impl Store {
         for digest in index.images.values().flat_map(|record| record.layers()) {
             let path = self.digest_path(digest);
             if !path.exists() {
-                atomic_file::write(&path, digest.as_bytes(), FileMode::Ordinary, Durability::Durable)
-                    .map_err(io_error(&path))?;
+                write_unless_full(&path, digest.as_bytes())?;
             }
         }
         Ok(())
@@ -187,7 +206,7 @@ impl Store {
         if damaged.is_empty() {
             return Ok(());
         }
-        self.change_index(|index| {
+        self.shrink_index(|index| {
             for id in damaged {
                 let names = index.images.remove(id).map(|record| record.info.names).unwrap_or_default();
                 tracing::warn!(image = %id, ?names, "image is incomplete or damaged and was removed: pull or import it again");
@@ -201,15 +220,25 @@ impl Store {
 
     /// Writes a changed index to disk, then makes it visible.
     fn change_index<T>(&self, change: impl FnOnce(&mut Index) -> T) -> Result<T, ImageError> {
-        let _exclusive = self.index_change.lock();
+        let mut is_outdated = self.index_change.lock();
         let mut index = Index::clone(&self.index());
         let result = change(&mut index);
-        let path = self.dir.join("index.json");
-        let bytes = serde_json::to_vec(&index).map_err(|e| ImageError::Document(e.to_string()))?;
-        atomic_file::write(&path, &bytes, FileMode::Ordinary, Durability::Durable)
+        let path = self.dir.join(INDEX_FILE);
+        atomic_file::write(&path, index.to_json()?, FileMode::Ordinary, Durability::Durable)
             .map_err(io_error(&path))?;
+        *is_outdated = false;
         *self.index.write() = Arc::new(index);
         Ok(result)
+    }
+
+    /// Like [`Self::change_index`] for a removal, which also becomes visible if the disk is full.
+    fn shrink_index(&self, remove: impl FnOnce(&mut Index)) -> Result<(), ImageError> {
+        let mut is_outdated = self.index_change.lock();
+        let mut index = Index::clone(&self.index());
+        remove(&mut index);
+        *is_outdated = !write_unless_full(&self.dir.join(INDEX_FILE), &index.to_json()?)?;
+        *self.index.write() = Arc::new(index);
+        Ok(())
     }
 
     /// Returns a new path for a temporary file or directory on the store's file system.
@@ -299,10 +328,9 @@ impl Store {
         let config = Config::parse(config_bytes)?;
         let blobs: BTreeSet<String> = manifest.into_iter().chain([config_bytes]).map(sha256_digest).collect();
         let _claim = self.claim(&blobs);
-        let id = self.put_blob(config_bytes)?;
-        if let Some(manifest) = manifest {
-            self.put_blob(manifest)?;
-        }
+        let id = sha256_digest(config_bytes);
+        let put_blobs =
+            || manifest.into_iter().chain([config_bytes]).try_for_each(|b| self.put_blob(b).map(drop));
         let names: Vec<String> =
             names.iter().filter(|n| n.digest.is_none()).map(ImageName::to_string).collect();
         let known = self.index().images.get(&id).cloned();
@@ -312,10 +340,12 @@ impl Store {
             && has_all(&known.info.digests, repo_digests)
             && blobs.is_subset(&known.blobs)
         {
-            return Ok(known.info);
+            return put_blobs().map(|()| known.info);
         }
         let (correction, _claim) = self.create_correction(&config.rootfs.diff_ids)?.unzip();
         self.sync(config.rootfs.diff_ids.iter().chain(&correction))?;
+        // Last, because an outdated index file may still have the image.
+        put_blobs()?;
         self.change_index(|index| {
             for record in index.images.values_mut() {
                 record.info.names.retain(|n| !names.contains(n));
@@ -402,7 +432,7 @@ impl Store {
         if let Some(user) = user(if last { &id } else { &full }) {
             return Err(ImageError::InUse { image: image.to_owned(), user });
         }
-        self.change_index(|index| {
+        self.shrink_index(|index| {
             if last {
                 index.images.remove(&id);
             } else if let Some(record) = index.images.get_mut(&id) {

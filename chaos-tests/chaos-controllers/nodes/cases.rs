@@ -108,7 +108,7 @@ pub fn plans() -> Vec<Plan> {
         plan(&(3, 20, 1, &[(Isolated(0), 4, 48)])).with_recurring(AgentHangs(2), Duration::from_secs(6)),
         plan(&(2, 20, 1, &[(AgentDead(0), 4, 78)])).with_recurring(WriteStall, Duration::from_secs(6)),
         // A second node fails, or a rollout and scaling begin, while an extra replica starts.
-        fleet::plan(34, &[(Isolated(2), 16)]),
+        fleet::plan(44, &[(Isolated(2), 16)]),
         fleet::plan(24, &[(Kind::FleetRollout, 16), (Kind::FleetScaled(8), 18)]),
     ]);
     plans

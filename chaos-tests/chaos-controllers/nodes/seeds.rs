@@ -160,7 +160,7 @@ fn random_fleet(rng: &mut SimRng) -> Plan {
     let kinds =
         pick(rng, &[vec![second], vec![rollout], vec![rollout, scaled], vec![second, rollout, scaled]]);
     let others = Vec::from_iter(kinds.into_iter().map(|kind| (kind, rng.between(10, 28))));
-    fleet::plan(rng.between(34, 44), &others)
+    fleet::plan(rng.between(36, 50), &others)
 }
 
 fn pick<T: Clone>(rng: &mut SimRng, items: &[T]) -> T {

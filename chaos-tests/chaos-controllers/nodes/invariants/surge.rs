@@ -31,7 +31,8 @@ pub fn check(tick: &Tick<'_>) -> Result<(), String> {
         ));
     }
     let [first, second] = plan.faults[..] else { return Ok(()) };
-    let turns = (REPLICAS / plan.nodes).div_ceil(MAX_SURGE) as u32;
+    // One more, because an extra replica may be lost with the second node.
+    let turns = (REPLICAS / plan.nodes).div_ceil(MAX_SURGE) as u32 + 1;
     let due = first.start + EARLY_REPLACEMENT + (Duration::from_secs(plan.startup_s) + LATENESS) * turns;
     let is_later =
         matches!(second.kind, Kind::Isolated(_)) && second.start >= first.start + EARLY_REPLACEMENT;

@@ -102,10 +102,11 @@ impl Controller for FailoverController {
             controller_of(&extra.metadata).and_then(|by| caches.replica_sets.get(&key.namespace, &by.name));
         let min_ready_seconds = set.as_ref().and_then(|set| set.spec.as_ref()?.min_ready_seconds);
         let pod = self.original_of(&extra).filter(|_| set.is_some());
-        let node = pod.as_deref().and_then(node_name).and_then(|node| caches.nodes.get("", node));
-        let is_reachable = node.is_some_and(|node| !is_unreachable(&node));
+        let node_of = |pod: &Pod| caches.nodes.get("", node_name(pod)?);
+        let is_reachable = pod.as_deref().and_then(node_of).is_some_and(|node| !is_unreachable(&node));
+        let is_stranded = node_of(&extra).is_some_and(|node| is_unreachable(&node));
         let original = pod.as_deref().map(|pod| Original { pod, is_reachable });
-        match (decide(&extra, original, min_ready_seconds.unwrap_or(0), Timestamp::now()), pod) {
+        match (decide(&extra, is_stranded, original, min_ready_seconds.unwrap_or(0), Timestamp::now()), pod) {
             (Outcome::Undecided(left), _) => return Ok(left),
             (Outcome::DeleteOriginal, Some(pod)) => {
                 let message =
@@ -115,6 +116,10 @@ impl Controller for FailoverController {
             (Outcome::DeleteExtra, Some(pod)) => {
                 let message = format!("The node of {} is back", name(&pod.metadata));
                 self.delete(&extra, "ExtraReplicaUnneeded", message).await?;
+            }
+            (Outcome::DeleteStranded, _) => {
+                self.delete(&extra, "ExtraReplicaUnneeded", "Its own node does not answer".to_owned())
+                    .await?;
             }
             _ => self.promote(&extra).await?,
         }

@@ -22,12 +22,16 @@ pub(super) enum Outcome {
     Undecided(Option<Duration>),
     DeleteOriginal,
     DeleteExtra,
+    /// The node of the extra replica has failed, too. It makes room for another one.
+    DeleteStranded,
     /// The original is gone, so the extra replica becomes an ordinary one.
     Promote,
 }
 
+/// `is_stranded`: the node of the extra replica is unreachable.
 pub(super) fn decide(
     extra: &Pod,
+    is_stranded: bool,
     original: Option<Original<'_>>,
     min_ready_seconds: i32,
     now: Timestamp,
@@ -39,6 +43,8 @@ pub(super) fn decide(
         Outcome::DeleteOriginal
     } else if original.is_reachable && !is_ready(extra) {
         Outcome::DeleteExtra
+    } else if is_stranded && !is_ready(extra) {
+        Outcome::DeleteStranded
     } else {
         Outcome::Undecided(next_available([extra].into_iter(), min_ready_seconds, now))
     }
@@ -46,7 +52,7 @@ pub(super) fn decide(
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome::{DeleteExtra, DeleteOriginal, Promote, Undecided};
+    use super::Outcome::{DeleteExtra, DeleteOriginal, DeleteStranded, Promote, Undecided};
     use super::*;
     use crate::testing::{at, pod};
     use serde_json::json;
@@ -60,6 +66,7 @@ mod tests {
             ("away", None, &Undecided(None)),
             ("away", Some(3), &seconds_left),
             ("away", Some(10), &DeleteOriginal),
+            ("both away", None, &DeleteStranded),
             ("back", None, &DeleteExtra),
             // After a reboot, only the extra replica serves.
             ("back", Some(3), &seconds_left),
@@ -69,10 +76,15 @@ mod tests {
             ("gone", None, &Promote),
         ] {
             let old = in_state(original == "ready");
-            let found =
-                (original != "gone").then(|| Original { pod: &old, is_reachable: original != "away" });
-            let outcome =
-                decide(&in_state(extra_ready_s.is_some()), found, 10, at(extra_ready_s.unwrap_or(0)));
+            let found = (original != "gone")
+                .then(|| Original { pod: &old, is_reachable: !original.ends_with("away") });
+            let outcome = decide(
+                &in_state(extra_ready_s.is_some()),
+                original == "both away",
+                found,
+                10,
+                at(extra_ready_s.unwrap_or(0)),
+            );
             assert_eq!(&outcome, expected, "{original} {extra_ready_s:?}");
         }
     }

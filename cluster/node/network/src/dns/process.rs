@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use corefile::Corefile;
@@ -53,7 +54,8 @@ pub async fn run_process() -> io::Result<()> {
         if state.serving.is_some() {
             tracing::info!("cluster DNS: the agent has ended, answering from its last data");
             // Otherwise the node was removed, or an agent of an earlier release answers the queries.
-            while address_written.is_some() && self::address_written() == address_written {
+            let is_needed = || address_written.is_some() && self::address_written() == address_written;
+            while is_needed() && !state.is_unreachable.load(Ordering::Relaxed) {
                 sleep(CHECK_INTERVAL).await;
             }
         }
@@ -83,6 +85,8 @@ struct State {
     loaded: watch::Sender<bool>,
     routes: watch::Sender<Arc<Routes>>,
     serving: Option<JoinHandle<()>>,
+    /// The handover socket cannot be created, as on a full disk. The next agent could then neither get nor bind the sockets.
+    is_unreachable: Arc<AtomicBool>,
     stop: CancellationToken,
 }
 
@@ -101,6 +105,7 @@ impl State {
             zone: Arc::new(RwLock::new(Zone::new(settings.zone))),
             loaded: watch::Sender::new(false),
             serving: None,
+            is_unreachable: Arc::default(),
             stop: CancellationToken::new(),
         })
     }
@@ -134,7 +139,7 @@ impl State {
             metrics: self.node.metrics.clone(),
         };
         self.serving = Some(tokio::spawn(DnsServer::new(&self.sockets, config)?.run(self.stop.clone())));
-        tokio::spawn(hand_over(self.sockets.clone()));
+        tokio::spawn(hand_over(self.sockets.clone(), self.is_unreachable.clone()));
         Ok(())
     }
 }
@@ -144,18 +149,18 @@ fn routes(data: &CorefileData, node: &NodeDns) -> io::Result<Arc<Routes>> {
 }
 
 /// Takes the place of the previous process, and gives the sockets to later agents.
-async fn hand_over(sockets: Arc<Sockets>) {
-    let mut has_warned = false;
+async fn hand_over(sockets: Arc<Sockets>, is_unreachable: Arc<AtomicBool>) {
     let listener = loop {
         match replace_previous().await {
             Ok(listener) => break listener,
-            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+            Err(error) if !is_unreachable.swap(true, Ordering::Relaxed) => {
                 tracing::warn!(%error, "cluster DNS: cannot listen on {HANDOVER_SOCKET} in the state directory, retrying");
             }
             Err(_) => {}
         }
         sleep(CHECK_INTERVAL).await;
     };
+    is_unreachable.store(false, Ordering::Relaxed);
     loop {
         match listener.accept().await {
             // Fails if the client only wanted the ID of this process.

@@ -64,9 +64,8 @@ pub fn run() {
     write_manifest(&first.data_dir().join("manifests"), "applied");
     let api = connect(&first);
     until("an active server applies manifests", || api.get("/api/v1/namespaces/applied"));
-    let namespaces = until("the namespaces", || api.get("/api/v1/namespaces")).to_string();
-    assert!(!namespaces.contains("ignored"), "{namespaces}");
     jobs_run_once(&api, &first.data_dir().join("manifests"));
+    assert_eq!(api.get("/api/v1/namespaces/ignored").err().as_ref().and_then(status_code), Some(404));
 }
 
 /// A Job runs once for each version of its file. The ConfigMap after it shows that the file was applied again.

@@ -89,7 +89,9 @@ mod tests {
         std::fs::create_dir(dir.path().join("store")).unwrap();
         std::fs::write(dir.path().join("store/member"), "").unwrap();
         let settings = settings_on_a_free_port(dir.path());
-        assert!(super::super::load_pki(&settings, &Member { id: 7, joined: false }).await.is_err());
+        assert!(
+            super::super::load_pki(&settings, &Member { id: 7, joined: false, name: None }).await.is_err()
+        );
         assert_eq!(std::fs::read_to_string(dir.path().join("pki/ca.crt")).unwrap(), ca);
     }
 

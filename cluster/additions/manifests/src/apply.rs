@@ -102,10 +102,16 @@ async fn apply_file(
     let mut kinds = Kinds::new(client);
     let copy = Entry::new(&text, stamp.modified, server);
     let version = Version::new(client, name, &copy);
-    let claim = version.claim(copy).await?;
-    if let Some(claim) = claim {
+    while let Some(claim) = version.claim(copy.clone()).await? {
         let earlier = runs::find_earlier(&mut kinds, &objects, claim.origin).await?;
-        version.record(claim, earlier).await?;
+        match version.record(claim, earlier).await {
+            // Another server has written the record meanwhile.
+            Err(error) if error.downcast_ref().is_some_and(runs::is_outdated) => {}
+            recorded => {
+                recorded?;
+                break;
+            }
+        }
     }
     let mut failures = Failures::default();
     for object in &objects {

@@ -101,7 +101,8 @@ async fn confirm(api: &Objects, started: &DynamicObject, identity: &str, version
     Ok(release(api, started).await?)
 }
 
-fn is_outdated(error: &kube::Error) -> bool {
+/// Returns whether the object of a write has changed since it was read.
+pub fn is_outdated(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409))
 }
 

@@ -218,9 +218,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
                 // The log is not compacted; the member continues nevertheless. openraft ignores the older snapshot,
                 // or an empty one.
                 tracing::error!(%error, "not enough disk space for a new snapshot");
-                let _guard = self.blocking.guard()?;
-                let empty = || Ok((SnapshotMeta::default(), self.files.create_temporary()?));
-                let (meta, snapshot) = self.files.current().map_or_else(empty, io::Result::Ok)?;
+                let empty = || (SnapshotMeta::default(), SnapshotFile::none());
+                let (meta, snapshot) = self.files.current().unwrap_or_else(empty);
                 return Ok(openraft::Snapshot { meta, snapshot });
             }
             Err(error) => return Err(error),

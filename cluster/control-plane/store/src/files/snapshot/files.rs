@@ -34,7 +34,37 @@ pub(crate) struct SnapshotFile {
     pub(super) objects: Option<ObjectsFile>,
 }
 
+/// Content of [`SnapshotFile::none`].
+struct NoFile;
+
+impl DiskFile for NoFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    fn read_at(&self, buffer: &mut [u8], _: u64) -> io::Result<()> {
+        if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn truncate(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
 impl SnapshotFile {
+    /// Returns an empty one that needs nothing of the disk, not even an inode.
+    pub(crate) fn none() -> SnapshotFile {
+        SnapshotFile { path: PathBuf::new(), file: Arc::new(NoFile), objects: None }
+    }
+
     /// Returns the complete snapshot that has this file at `path`.
     fn complete(path: PathBuf, own: Arc<dyn DiskFile>, objects: Option<ObjectsFile>) -> SnapshotFile {
         let file = objects.as_ref().map_or(own.clone(), |objects| objects.joined_with(own));

@@ -115,6 +115,7 @@ impl Settings {
         let join = merge(&flags.join, &file.join);
         let (advertise_address, detected_address) =
             advertise_address(flags.advertise_address.or(file.advertise_address), pods[0], &data_dir, &join)?;
+        let name = flags.name.clone().or(file.name).or_else(|| super::member::recorded_name(&data_dir));
         Ok(Settings {
             node_ports: ports.as_deref().map(node_ports).transpose()?,
             request_timeout: timeout.as_deref().map(request_timeout).transpose()?,
@@ -127,7 +128,7 @@ impl Settings {
             max_requests,
             eviction: flags.eviction.resolve(&file.eviction)?,
             quota_backend_bytes: quota,
-            name: flags.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
+            name: name.map_or_else(config::host_name, Ok)?,
             backup: flags.backup.resolve(&file.backup, &data_dir)?,
             history: flags.history.resolve(&file.history, quota)?,
             observability: flags.observability.resolve(&file.observability)?,

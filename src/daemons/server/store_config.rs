@@ -89,7 +89,9 @@ mod tests {
         std::fs::create_dir(dir.path().join("store")).unwrap();
         std::fs::write(dir.path().join("store/member"), "").unwrap();
         let settings = settings_on_a_free_port(dir.path());
-        assert!(super::super::load_pki(&settings, &Member { id: 7, joined: false }).await.is_err());
+        assert!(
+            super::super::load_pki(&settings, &Member { id: 7, joined: false, name: None }).await.is_err()
+        );
         assert_eq!(std::fs::read_to_string(dir.path().join("pki/ca.crt")).unwrap(), ca);
     }
 
@@ -100,7 +102,7 @@ mod tests {
         for (id, joined, expected) in [(7, false, Some(7)), (8, false, Some(7)), (8, true, None)] {
             let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
             let (member, opened) = loop {
-                let mut member = Member { id, joined };
+                let mut member = Member { id, joined, name: None };
                 let opened = open_store(&settings_on_a_free_port(dir.path()), &pki, &mut member).await;
                 // Another test may take the port. A process that one starts has a copy of the lock until it executes.
                 match opened.as_ref().err().and_then(|error| error.downcast_ref()) {

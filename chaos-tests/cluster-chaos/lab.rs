@@ -120,6 +120,7 @@ impl Lab {
             format!("--port={}", test_support::ports::free_address().port()),
             format!("--servers={SERVERS}"),
             format!("--nodes={NODES}"),
+            format!("--mount={0}:{0}", self.shared().display()),
             // By default, a node takes no pods for 5 minutes after its disk was full.
             "--agent-arg=--eviction-pressure-transition-period=10s".to_owned(),
         ];

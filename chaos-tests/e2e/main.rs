@@ -38,7 +38,7 @@ test_support::sandbox!(
     "kubelet::" => "create machines",
     "machine::" => "create machines",
     "matrix::" => "create machines";
-    rootless: ["cluster::", "dual_stack::", "foreground::", "laptop::", "names::", "own_images::", "rehearse::", "sandbox::", "saved::", "undo::"]
+    rootless: ["cluster::", "dual_stack::", "foreground::", "kind_file::", "laptop::", "names::", "own_images::", "rehearse::", "sandbox::", "saved::", "undo::"]
 );
 
 fn main() -> std::process::ExitCode {

@@ -24,6 +24,7 @@ const CI: &[&str] = &[
     "encrypted::",
     "faults::",
     "foreground::",
+    "kind_file::",
     "laptop::",
     "names::",
     "passive::",

@@ -102,6 +102,7 @@ pub fn tests() -> Vec<Trial> {
         "sandbox::an_interrupted_run_leaves_no_trace",
         commands::interruption::leaves_no_trace,
     ));
+    tests.push(steps::test("kind_file::nodes_and_their_files", commands::kind_file::nodes_and_their_files));
     tests.push(steps::test("own_images::load_and_push", commands::own_images::load_and_push));
     tests.push(steps::test("rootless::a_user_runs_a_cluster", commands::rootless::all));
     tests.push(steps::test("rootless::one_rule_selects_the_cluster", commands::selection::all));

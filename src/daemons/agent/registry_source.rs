@@ -2,12 +2,14 @@
 //!
 //! A node of a local cluster also has the settings of the cluster's user. In the order of precedence, the sources are the
 //! cluster's own file, the user's `registries.yaml`, the machine's, and Docker's settings and logins.
+//!
+//! Invariant: a pod gets the user's login only for a registry that the user has named.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use runtime::RegistryConfig;
-use runtime::image::RegistrySource;
+use runtime::image::{RegistrySource, Requester};
 
 use super::images::ImageOptions;
 use host::user_settings::{UserSettings, docker, registries};
@@ -15,7 +17,7 @@ use host::user_settings::{UserSettings, docker, registries};
 /// Returns the source for a runtime that was opened with `first`. While a file is invalid, the last valid settings stay.
 pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {
     let last = Mutex::new(first.clone());
-    Box::new(move |registry| {
+    Box::new(move |registry, requester| {
         let settings = options.user_settings.as_deref().map(UserSettings::read).transpose();
         let settings = settings.inspect_err(|error| tracing::warn!("{error:#}")).ok().flatten();
         let read = options.registries(first.clone()).and_then(|mut config| {
@@ -33,7 +35,9 @@ pub fn follow(options: ImageOptions, first: RegistryConfig) -> RegistrySource {
         drop(last);
         if let Some(settings) = &settings {
             docker::complete(&mut config, settings, registry);
-            add_login(&mut config, settings, registry);
+            if requester == Requester::User || settings.logins.iter().any(|named| named == registry) {
+                add_login(&mut config, settings, registry);
+            }
             add_ca_file(&mut config, settings);
         }
         config
@@ -77,10 +81,10 @@ mod tests {
             base::atomic_file::create_parents(&dir.path().join(path)).unwrap();
             std::fs::write(dir.path().join(path), text).unwrap();
         }
-        let user = serde_json::json!({ "home": dir.path(), "variables": {} });
+        let mut user = serde_json::json!({ "home": dir.path(), "variables": {} });
         std::fs::write(&settings, serde_json::to_vec(&user).unwrap()).unwrap();
         let mut options = ImageOptions::default();
-        options.user_settings = Some(settings);
+        options.user_settings = Some(settings.clone());
         let source = follow(options, RegistryConfig::default());
         for (text, expected) in [
             ("mirrors: {r.example: {endpoint: a}}", "a"),
@@ -88,9 +92,14 @@ mod tests {
             ("mirrors: [", "b"),
         ] {
             std::fs::write(&file, text).unwrap();
-            let config = source("r.example");
+            let config = source("r.example", Requester::User);
             assert_eq!(config.mirrors["r.example"][0].url, expected);
             assert_eq!(config.hosts["r.example"].auth.as_ref().unwrap().username, "u");
+        }
+        for (named, has_login) in [("other.example", false), ("r.example", true)] {
+            user["logins"] = serde_json::json!([named]);
+            std::fs::write(&settings, user.to_string()).unwrap();
+            assert_eq!(source("r.example", Requester::Pod).hosts.contains_key("r.example"), has_login);
         }
     }
 }

@@ -137,7 +137,7 @@ async fn pull(
     writer: &mut OwnedWriteHalf,
 ) -> Result<Response> {
     let auth = user.map(|(username, password)| RegistryAuth { username, password, token: None });
-    let pull = runtime.begin_pull(image, auth.as_slice())?;
+    let pull = runtime.begin_pull_for(runtime::image::Requester::User, image, auth.as_slice())?;
     let mut progress = pull.progress.clone();
     let mut result = std::pin::pin!(pull.finish());
     loop {

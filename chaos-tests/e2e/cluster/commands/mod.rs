@@ -5,6 +5,7 @@ pub(crate) mod errors;
 pub(crate) mod files;
 pub(crate) mod foreground;
 pub(crate) mod interruption;
+pub(crate) mod kind_file;
 pub(crate) mod names;
 pub(crate) mod own_images;
 pub(crate) mod rootless;

@@ -30,8 +30,9 @@ spec:
       containers:
       - name: main
         image: IMAGE
-        command: [sh, -c, "echo started >> /data/starts; exec busybox httpd -f -p 8080 -h /data"]
-        volumeMounts: [{name: data, mountPath: /data}]
+        command: [sh, -c, "echo > /node/file && echo started >> /data/starts; exec busybox httpd -f -p 8080 -h /data"]
+        volumeMounts: [{name: data, mountPath: /data}, {name: node, mountPath: /node}]
+      volumes: [{name: node, hostPath: {path: /var/lib/web}}]
   volumeClaimTemplates:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
@@ -42,13 +43,14 @@ const CALL: &str =
 pub fn all() {
     // This user has no account, and no processes outside of this test.
     let user = 1_900_000_000 + std::process::id();
-    let cluster = Cluster::up_as(user, &[]);
+    let cluster = Cluster::up_as(user, &["--registry"]);
     oci::busybox().write_archive(&cluster.scratch("image.tar"), BUSYBOX);
     std::os::unix::fs::chown(cluster.scratch("image.tar"), Some(user), None).expect("the test is root");
     test_support::run(&mut cluster.command(&["image", "import", "image.tar"]));
     cluster.apply(&APPLICATION.replace("IMAGE", BUSYBOX));
     cluster.k_until(CALL, |shown| shown == "started\n");
     refusals(&cluster);
+    only_the_user_and_root_reach_the_registry(&cluster, user);
 
     let holder = holder_of(user);
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/mnt")).expect("a process");
@@ -77,6 +79,24 @@ fn refusals(cluster: &Cluster) {
         program().args(["down", "--data-dir"]).arg(cluster.scratch("cluster")).output().expect("it runs");
     for (output, expected) in [(connected, "--connect-host needs root"), (with_sudo, "without sudo")] {
         assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
+    }
+}
+
+fn only_the_user_and_root_reach_the_registry(cluster: &Cluster, user: u32) {
+    let map = cluster.k("-n kube-public get configmap local-registry-hosting -o yaml");
+    let host = map.split('"').find(|part| part.starts_with("localhost:")).expect("an address");
+    let address = host.replace("localhost", "127.0.0.1");
+    for (client, expected) in [(0, 200), (user, 200), (user + 1, 403)] {
+        let request = || {
+            let id = rustix::process::Uid::from_raw(client);
+            rustix::thread::set_thread_res_uid(id, id, id).expect("the test is root");
+            oci::http(&address, "GET", "/v2/", "text/plain", &[]).0
+        };
+        assert_eq!(
+            std::thread::scope(|scope| scope.spawn(request).join()).expect("no panic"),
+            expected,
+            "{client}"
+        );
     }
 }
 

@@ -175,6 +175,14 @@ impl Laptop {
             r#"{"credsStore": "keyring", "auths": {"https://index.docker.io/v1/": {}}}"#,
         );
         assert!(self.pull("nginx").contains("pulled"));
+        self.cluster.k_until("get serviceaccount default", |_| true);
+        self.cluster.k("run without-login --image=nginx --image-pull-policy=Always");
+        self.cluster.k_until("get events --field-selector=involvedObject.name=without-login", |events| {
+            events.contains("authorization failed")
+        });
+        self.cluster.k("delete pod without-login");
+        let ca_file = [("SSL_CERT_FILE", self.world.ca_file.to_str().expect("text"))];
+        self.up(&["--allow-login=docker.io"], &ca_file);
         // Its successor does not wait for the back-off of the failed pulls.
         self.cluster.k("delete pod web-0 --ignore-not-found");
         for port in [8080, 8081] {
@@ -187,7 +195,7 @@ impl Laptop {
     }
 
     fn reach_the_host(&self) {
-        for address in ["[::1]:5432", "127.0.0.1:2222"] {
+        for address in ["[::1]:5432", "192.168.1.2:5432", "0.0.0.0:2222"] {
             world::serve_on(TcpListener::bind(address).expect("a port"), |stream| {
                 world::answer_http(&stream, "host")
             });
@@ -199,6 +207,16 @@ impl Laptop {
                 self.fetch(&format!("http://host.trireme.internal:{port}")).contains("refused"),
                 "{port}"
             );
+        }
+        // The host has got this address after the cluster's start.
+        ip("addr add 192.168.1.3/24 dev wifi");
+        assert_eq!(self.fetch("http://192.168.1.2:5432"), "host");
+        for address in ["192.168.1.2", "192.168.1.3"] {
+            assert!(self.fetch(&format!("http://{address}:2222")).contains("refused"), "{address}");
+        }
+        for registry in ["localhost:2222", "192.168.1.3:2222"] {
+            let failure = self.pull(&format!("{registry}/app"));
+            assert!(failure.contains("--allow-host-port 2222"), "{failure}");
         }
     }
 

@@ -20,7 +20,8 @@ pub fn all() {
         |arguments: &str| text(&std::process::Command::new(&ip).args(arguments.split(' ')).output().unwrap());
     ip("link set lo up");
     let before = ip("route");
-    let cluster = Cluster::up_with(&["--servers=1", "--ip-family=dual", "--connect-host"]);
+    let cluster =
+        Cluster::up_with(&["--servers=1", "--ip-family=dual", "--connect-host", "--allow-host-port=5432"]);
     hello::deploy(&cluster);
     cluster.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: both, namespace: hello}\nspec: {type: LoadBalancer, \
@@ -44,12 +45,34 @@ pub fn all() {
     let addresses = cluster.field(&format!("pod/{pod} -n hello"), ".status.podIPs");
     assert!(addresses.contains("10.244.") && addresses.contains("fd00:10:244:"), "{addresses}");
 
+    only_allowed_ports_of_the_host_answer(&cluster);
+
     let mut second = program();
     second.args(["up", "--connect-host", "--data-dir"]).arg(cluster.scratch("second"));
     let refused = text(&second.output().unwrap());
     assert!(refused.contains("the host has a route to 10.200.0.0/24"), "{refused}");
     cluster.down_leaves_no_trace();
     assert_eq!(ip("route"), before);
+}
+
+fn only_allowed_ports_of_the_host_answer(cluster: &Cluster) {
+    let _listeners = [5432, 2222].map(|port| std::net::TcpListener::bind(("::", port)).expect("a port"));
+    let node = std::fs::File::open(cluster.netns("node-1")).expect("a namespace");
+    let try_ports = move || {
+        rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&node), None)
+            .expect("the node's network");
+        for host in ["10.200.0.2", "[fd00:10:200::2]"] {
+            let connect = |port| {
+                TcpStream::connect_timeout(
+                    &format!("{host}:{port}").parse().unwrap(),
+                    Duration::from_millis(500),
+                )
+            };
+            wait::until(host, || connect(5432).is_ok());
+            assert!(connect(2222).is_err(), "{host}");
+        }
+    };
+    std::thread::spawn(try_ports).join().expect("no panic");
 }
 
 fn get(address: SocketAddr) -> std::io::Result<String> {

@@ -38,7 +38,8 @@ pub fn start(cluster: &Cluster) {
         "-n monitoring",
         &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "config"}, "data": files}),
     );
-    let program = tools::prometheus().display().to_string();
+    let program = cluster.scratch("prometheus-program").display().to_string();
+    std::fs::copy(tools::prometheus(), &program).expect("a copy in a mounted directory");
     let host = [
         ("program", &program[..], "/prometheus"),
         ("libraries", "/usr/lib", "/lib"),

@@ -90,6 +90,10 @@ impl Cluster {
         let [open, private] = [REGISTRY_PORT, PRIVATE_REGISTRY_PORT]
             .map(|port| format!("--insecure-registry=127.0.0.1:{port}"));
         let mut command = self.command(&[&["up", &port, &open, &private], options].concat());
+        if self.user.is_none() {
+            // Tests share temporary files with their pods.
+            command.arg(format!("--mount={0}:{0}", std::env::temp_dir().display()));
+        }
         if self.program == cluster_program() {
             // Pods must not depend on the umask, which is strict on hardened machines.
             let harden = || {

@@ -162,5 +162,5 @@ pub fn with_steps(faults: &[Injected]) -> impl Iterator<Item = &Injected> {
 
 /// Returns whether a host of a local cluster is a server.
 pub fn is_server(host: &str) -> bool {
-    host == LEADER || host.starts_with("server-")
+    host == LEADER || host.strip_prefix("server-").is_some_and(|number| number.parse::<u8>().is_ok())
 }

@@ -33,6 +33,8 @@ struct Settings {
     servers: u8,
     nodes: u8,
     #[serde(default)]
+    node_names: Vec<String>,
+    #[serde(default)]
     ip_family: String,
     #[serde(default)]
     server_arguments: Vec<String>,
@@ -77,7 +79,7 @@ impl LocalCluster {
         let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
         let settings: Settings =
             serde_json::from_slice(&bytes).with_context(|| format!("parse {}", path.display()))?;
-        let hosts = Hosts::numbered(settings.servers, settings.nodes);
+        let hosts = Hosts::numbered(settings.servers, settings.nodes).with_node_names(&settings.node_names);
         let api = settings.connect(root, &hosts)?;
         let program = Arc::new(Mutex::new(program));
         Ok(LocalCluster { root: root.to_owned(), hosts, api, program, settings, stopped: Arc::default() })
@@ -110,6 +112,11 @@ impl LocalCluster {
     /// Returns the parent of a node's cgroups.
     pub fn cgroup(&self, node: &str) -> String {
         format!("trireme-{}/{node}", self.settings.id)
+    }
+
+    /// Returns the interface of the switch that leads to a host.
+    pub fn link(&self, host: &str) -> String {
+        self.settings.link(host)
     }
 
     pub fn address(&self, host: &str) -> IpAddr {
@@ -204,8 +211,14 @@ impl Settings {
         format!("/run/netns/trireme-{}-{host}", self.id).into()
     }
 
+    fn link(&self, host: &str) -> String {
+        let index = self.node_names.iter().position(|name| name == host);
+        index.map_or_else(|| host.to_owned(), |index| format!("node-{}", index + 1))
+    }
+
     fn address(&self, host: &str) -> IpAddr {
-        let number: u8 = host.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0);
+        let number: u8 =
+            self.link(host).rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(0);
         let last = number + if is_server(host) { 10 } else { 100 };
         let address = if self.ip_family == "ipv6" {
             format!("fd00:10:200::{last}")

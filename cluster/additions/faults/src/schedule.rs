@@ -33,6 +33,12 @@ impl Hosts {
         Hosts { servers: names("server", servers), nodes: names("node", nodes) }
     }
 
+    /// Gives the first nodes these names.
+    pub fn with_node_names(mut self, names: &[String]) -> Hosts {
+        self.nodes.iter_mut().zip(names).for_each(|(node, name)| node.clone_from(name));
+        self
+    }
+
     pub fn all(&self) -> Vec<String> {
         [&self.servers[..], &self.nodes[..]].concat()
     }

@@ -95,5 +95,5 @@ pub use run::stop_pods::stop_pods;
 pub use server::handlers;
 pub use volume_data::tree::{Treatment, copy_selected};
 pub use volumes::persistent::iscsi::IscsiHost;
-pub use volumes::{HostPathMap, HostPathMapError, MappedPath};
+pub use volumes::{HostPathMap, HostPathMapError, MappedPath, PathOwner};
 pub use volumes::{Layout, VOLUME_RETENTION};

@@ -297,6 +297,9 @@ pub fn runtime_root(data_dir: &Path) -> PathBuf {
     data_dir.join("runtime")
 }
 
+/// Directory in which a node of a local cluster has its own files for `hostPath` and `local` volumes.
+pub const NODE_FILES: &str = "node-files";
+
 /// Directories in which network add-ons install their configuration and their plugins.
 pub const CNI_ROOTS: [&str; 2] = ["/etc/cni", "/opt/cni"];
 

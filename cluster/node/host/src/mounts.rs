@@ -45,7 +45,7 @@ pub fn is_node_mount(mount: &Path, node: &Path) -> bool {
     let mut parts = inner.iter();
     match parts.next().and_then(|first| first.to_str()) {
         Some("pods" | "plugins" | "memory") => true,
-        Some("runtime") => parts.next().is_some(),
+        Some("runtime" | crate::data_dir::NODE_FILES) => parts.next().is_some(),
         _ => false,
     }
 }

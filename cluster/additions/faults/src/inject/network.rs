@@ -11,8 +11,7 @@ use crate::local_cluster::{LocalCluster, SWITCH};
 const FROM: &str = "prerouting";
 const TO: &str = "postrouting";
 
-/// Drops the packets that match one of the rules, each with its hook. The interfaces of the switch have the names of the hosts.
-/// Returns the new table.
+/// Drops the packets that match one of the rules, each with its hook. Returns the new table.
 fn add_table(injection: &Injection, rules: &[(&str, String)]) -> Result<String> {
     static TABLES: AtomicUsize = AtomicUsize::new(0);
     let table = format!("table bridge fault{}", TABLES.fetch_add(1, Ordering::Relaxed));
@@ -42,39 +41,40 @@ fn hold(injection: &Injection, rules: &[(&str, String)]) -> Result<()> {
     })
 }
 
-fn set(hosts: &[String]) -> String {
-    let quoted: Vec<String> = hosts.iter().map(|host| format!("{host:?}")).collect();
+fn set(injection: &Injection, hosts: &[String]) -> String {
+    let quoted: Vec<String> =
+        hosts.iter().map(|host| format!("{:?}", injection.cluster.link(host))).collect();
     format!("{{ {} }}", quoted.join(", "))
 }
 
-fn both_directions(hosts: &[String], condition: &str) -> [(&'static str, String); 2] {
+fn both_directions(injection: &Injection, condition: &str) -> [(&'static str, String); 2] {
     [
-        (FROM, format!("iifname {} {condition}", set(hosts))),
-        (TO, format!("oifname {} {condition}", set(hosts))),
+        (FROM, format!("iifname {} {condition}", set(injection, &injection.fault.hosts))),
+        (TO, format!("oifname {} {condition}", set(injection, &injection.fault.hosts))),
     ]
 }
 
 /// Cuts the fault's hosts off from all others while `during` runs.
 pub fn unplugged(injection: &Injection, during: impl FnOnce() -> Result<()>) -> Result<()> {
-    dropping(injection, &both_directions(&injection.fault.hosts, ""), during)
+    dropping(injection, &both_directions(injection, ""), during)
 }
 
 pub fn unplug(injection: &Injection) -> Result<()> {
-    hold(injection, &both_directions(&injection.fault.hosts, ""))
+    hold(injection, &both_directions(injection, ""))
 }
 
 pub fn drop_outgoing(injection: &Injection) -> Result<()> {
-    hold(injection, &both_directions(&injection.fault.hosts, "")[..1])
+    hold(injection, &both_directions(injection, "")[..1])
 }
 
 pub fn drop_incoming(injection: &Injection) -> Result<()> {
-    hold(injection, &both_directions(&injection.fault.hosts, "")[1..])
+    hold(injection, &both_directions(injection, "")[1..])
 }
 
 pub fn lose_packets(injection: &Injection) -> Result<()> {
     let percent = injection.fault.value;
     injection.note(format!("{percent} % in each direction"));
-    hold(injection, &both_directions(&injection.fault.hosts, &format!("numgen random mod 100 < {percent}")))
+    hold(injection, &both_directions(injection, &format!("numgen random mod 100 < {percent}")))
 }
 
 pub fn cut_link(injection: &Injection) -> Result<()> {
@@ -100,19 +100,20 @@ pub fn separated(
     other: &[String],
     during: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    let rule = |from, to| ("forward", format!("iifname {} oifname {}", set(from), set(to)));
+    let rule =
+        |from, to| ("forward", format!("iifname {} oifname {}", set(injection, from), set(injection, to)));
     dropping(injection, &[rule(one, other), rule(other, one)], during)
 }
 
 /// Closes the port of the agents between all nodes. This is not undone, so it is only for a disposable cluster.
 pub fn firewall_nodes(injection: &Injection) -> Result<()> {
-    let nodes = set(&injection.cluster.hosts.nodes);
+    let nodes = set(injection, &injection.cluster.hosts.nodes);
     add_table(injection, &[("forward", format!("iifname {nodes} oifname {nodes} tcp dport 10250"))]).map(drop)
 }
 
 /// Drops the packets to the host that match `port`.
 pub fn close(injection: &Injection, port: &str) -> Result<()> {
-    hold(injection, &both_directions(&injection.fault.hosts, port)[1..])
+    hold(injection, &both_directions(injection, port)[1..])
 }
 
 /// Removes all rules of the host, as a reload of Debian's firewall does.

@@ -177,7 +177,8 @@ mod tests {
         let outside = echo().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let gateway = listener.local_addr().unwrap();
-        let outbound = Arc::new(Outbound { egress: true, ..Outbound::default() });
+        let outbound =
+            Arc::new(Outbound { egress: true, allow_host_port: vec![outside.port()], ..Outbound::default() });
         let namespace = Arc::new(Namespace::enter(None).unwrap());
         let network = "10.200.0.0/24".parse().unwrap();
         tokio::spawn(serve(listener, Gateway { secret: "s".into(), outbound, namespace, network }));
@@ -188,6 +189,7 @@ mod tests {
             (outside, "", "407"),
             (outside, secret, "200"),
             (closed, secret, "502"),
+            (echo().await, secret, "502"),
             (outside, of_server, "502"),
         ] {
             let mut stream = tokio::net::TcpStream::connect(gateway).await.unwrap();

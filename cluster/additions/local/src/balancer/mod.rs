@@ -99,7 +99,8 @@ async fn serve(options: Options) -> Result<()> {
     if let Some(dir) = &options.registry {
         image_registry::start(dir).await.context("start the image registry")?;
     }
-    let outbound = Arc::new(options.outbound);
+    let registry_port = options.registry.as_deref().and_then(image_registry::port);
+    let outbound = Arc::new(Outbound { registry_port, ..options.outbound });
     if let Some((address, secret)) = options.gateway.zip(options.gateway_secret) {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
         let network = ipnet::IpNet::new(address.ip(), PREFIX_LENGTH)?;

@@ -82,7 +82,7 @@ pub fn run(options: &Options) -> Result<()> {
         seed,
         options.seconds,
         &kinds,
-        &schedule::Hosts::numbered(layout.servers, layout.nodes),
+        &schedule::Hosts::numbered(layout.servers, layout.nodes).with_node_names(&layout.node_names),
     );
     ensure!(
         !schedule.is_empty(),

@@ -48,6 +48,15 @@ pub fn add(config: &mut Value, name: &str, root: &Path, admin: &Value) {
     set_extension(config, name, "directory", &root.to_string_lossy());
 }
 
+/// Adds a second context for the entries of `name`. Returns false if another cluster has a context of that name.
+pub fn add_alias(config: &mut Value, name: &str, alias: &str) -> bool {
+    if let Some(existing) = find(&config["contexts"], alias) {
+        return existing["context"]["cluster"] == name;
+    }
+    merge(&mut config["contexts"], alias, "context", &json!({"cluster": name, "user": name}));
+    true
+}
+
 /// Makes an added context the current one.
 pub fn select(config: &mut Value, name: &str) {
     let previous = config[CURRENT].as_str().unwrap_or_default().to_owned();
@@ -137,6 +146,20 @@ mod tests {
     fn up(config: &mut Value, name: &str, server: &str) {
         add(config, name, Path::new(name), &json!({"clusters": [{"cluster": {"server": server}}]}));
         select(config, name);
+    }
+
+    #[test]
+    fn a_second_context_never_replaces_that_of_another_cluster_and_ends_with_its_own() {
+        let mut config = json!({"contexts": [{"name": "kind-real", "context": {"cluster": "kind-real"}}]});
+        let before = config["contexts"].clone();
+        add(&mut config, "own", Path::new("/own"), &Value::Null);
+        assert_eq!(
+            ["kind-real", "kind-own", "kind-own"].map(|alias| add_alias(&mut config, "own", alias)),
+            [false, true, true]
+        );
+        assert_eq!(find(&config["contexts"], "kind-own").unwrap()["context"]["cluster"], "own");
+        remove(&mut config, Path::new("/own"));
+        assert_eq!(config["contexts"], before);
     }
 
     #[test]

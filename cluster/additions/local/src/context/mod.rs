@@ -148,10 +148,19 @@ fn add(files: &Files, context: &str, admin: &Value, location: Location, selects:
         locations.push(location);
         private_files::write(&files.contexts(), &serde_json::to_vec(&locations)?)?;
     }
+    let of_kind =
+        crate::local_cluster::load(&files.root).ok().and_then(|(_, cluster)| cluster.setup.kind_name);
+    let alias = of_kind.map(|name| format!("kind-{name}"));
     let previous = caller::with_rights(user, || {
         file::update(&path, |config| {
             refuse_taken(config, &path, context, &files.root)?;
             entries::add(config, context, &files.root, admin);
+            if let Some(alias) = alias.as_ref().filter(|alias| !entries::add_alias(config, context, alias)) {
+                eprintln!(
+                    "The context {alias} of {} stays that of another cluster: use {context}.",
+                    path.display()
+                );
+            }
             let previous = config[CURRENT].as_str().unwrap_or_default().to_owned();
             if selects {
                 entries::select(config, context);

@@ -15,6 +15,7 @@ use kube::api::{DeleteParams, ListParams};
 
 use crate::local_cluster::layout::{Cluster, Files};
 use crate::local_cluster::{connect, switch};
+use host::data_dir::{CNI_ROOTS, NODE_FILES};
 use host::{mounts, netns, private_files};
 use terminal::progress;
 
@@ -30,6 +31,8 @@ pub fn refuse_volumes(files: &Files, cluster: &Cluster, remaining: u8) -> Result
             let volumes = volumes_in(&dir).with_context(|| format!("read {}", dir.display()))?;
             found.extend(volumes.iter().map(|path| format!("\n    {}", path.display())));
         }
+        let own = files.host(&node.name).join(NODE_FILES);
+        found.extend(has_data(&own, &own).then(|| format!("\n    {}", own.display())));
     }
     ensure!(
         found.is_empty(),
@@ -37,6 +40,18 @@ pub fn refuse_volumes(files: &Files, cluster: &Cluster, remaining: u8) -> Result
         found.concat()
     );
     Ok(())
+}
+
+/// Returns whether pods have left a file at or below `path`, among a node's own files in `root`.
+fn has_data(root: &Path, path: &Path) -> bool {
+    let is_of_add_ons = CNI_ROOTS.iter().chain(&["/run"]).any(|dir| path == root.join(&dir[1..]));
+    let Ok(found) = path.symlink_metadata() else { return false };
+    if is_of_add_ons || !found.is_dir() {
+        return found.is_file();
+    }
+    std::fs::read_dir(path)
+        .ok()
+        .is_none_or(|entries| entries.flatten().any(|entry| has_data(root, &entry.path())))
 }
 
 fn volumes_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
@@ -85,7 +100,7 @@ fn remove_one(files: &Files, cluster: &Cluster, name: &str) -> Result<()> {
         .block_on(async { tokio::time::timeout(API_TIMEOUT, delete_objects(files, cluster, name)).await? })
         .with_context(|| format!("delete the Node {name} and its pods"))?;
     // The kernel removes the links of a namespace later, when a new node may need the name already.
-    let link = name.to_owned();
+    let link = cluster.node_hosts().find(|node| node.name == name).context("no such node")?.link;
     switch::in_namespace(&cluster.netns_path("switch"), |links| async move { links.delete(&link).await })?;
     if cluster.netns_path(name).exists() {
         netns::remove(&cluster.netns_path(name))?;
@@ -131,6 +146,13 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::create_dir_all(dir.path().join(path)).unwrap();
+            let files = Files { root: dir.path().to_owned() };
+            assert_eq!(refuse_volumes(&files, &Cluster::sample(), 1).is_err(), is_refused, "{path}");
+        }
+        for (path, is_refused) in [("opt/cni/bin/plugin", false), ("data/db/rows", true)] {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("node-2/node-files").join(path);
+            base::atomic_file::create_parents(&file).and_then(|()| std::fs::write(file, "")).unwrap();
             let files = Files { root: dir.path().to_owned() };
             assert_eq!(refuse_volumes(&files, &Cluster::sample(), 1).is_err(), is_refused, "{path}");
         }

@@ -1,9 +1,12 @@
 //! Optional link between the host and the virtual switch, through which the host reaches load balancers and node ports.
+//!
+//! Invariant: pods reach only the allowed ports of the host through it.
 
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use ipnet::{IpNet, Ipv4Net};
+use network::kernel::link_guard;
 
 use super::layout::{Cluster, IpFamily, PREFIX_LENGTH, host_address, ipv6_address};
 use super::switch::in_namespace;
@@ -42,6 +45,7 @@ pub fn check(cluster: &Cluster) -> Result<()> {
 pub fn ensure(cluster: &Cluster) -> Result<()> {
     let switch = cluster.netns_path("switch");
     let name = interface(cluster);
+    link_guard::install(&name, &cluster.setup.host_ports).context("close the host's ports to pods")?;
     let target = switch.clone();
     let has_ipv6 = cluster.ip_family != IpFamily::Ipv4;
     in_namespace(Path::new(HOST_NAMESPACE), move |links| async move {
@@ -55,13 +59,17 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
     in_namespace(&switch, |links| async move { links.add_to_bridge(SWITCH_INTERFACE).await })
 }
 
-/// Removes the link, and with it the host's addresses and routes.
+/// Removes the link, and with it the host's addresses, routes and rules.
 pub fn remove(cluster: &Cluster) -> Result<()> {
     if netns::is_foreign() {
         return Ok(());
     }
     let name = interface(cluster);
-    in_namespace(Path::new(HOST_NAMESPACE), move |links| async move { links.delete(&name).await })
+    in_namespace(Path::new(HOST_NAMESPACE), move |links| async move { links.delete(&name).await })?;
+    if cluster.connects_host {
+        link_guard::remove(&interface(cluster)).context("remove the rules of the host's link")?;
+    }
+    Ok(())
 }
 
 /// Name of the interface on the host, within the limit of 15 bytes.

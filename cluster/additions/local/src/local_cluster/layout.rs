@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listen::Listen;
 use super::server_options::ServerOptions;
-use super::setup::Setup;
+use super::setup::{Mount, Setup};
 use crate::balancer::PORTS_FILE;
 pub use crate::balancer::PREFIX_LENGTH;
 use host::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
@@ -60,6 +60,15 @@ pub struct Cluster {
     pub ip_family: IpFamily,
     #[serde(default)]
     pub setup: Setup,
+    /// Names of the first nodes, if a file of kind has given any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_names: Vec<String>,
+    /// False while pods may have data in paths of the host that are not mounted, as with release 0.5.
+    #[serde(default)]
+    pub has_node_files: bool,
+    /// Mounts of the paths that those pods used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_mounts: Vec<Mount>,
     /// Secret with which agents and servers authenticate to the balancer's gateway.
     pub gateway_secret: Secret,
 }
@@ -88,8 +97,10 @@ impl IpFamily {
 /// Server or node: one process with its own network namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// `server-1`, `node-1`, ...
+    /// `server-1`, `node-1`, `kind-worker`, ...
     pub name: String,
+    /// Name of its interface on the switch: always its role and number.
+    pub link: String,
     pub address: Ipv4Addr,
     pub role: Role,
 }
@@ -111,7 +122,10 @@ impl Cluster {
     }
 
     pub fn node_hosts(&self) -> impl Iterator<Item = Host> {
-        (1..=self.nodes).map(|n| host(Role::Node, n))
+        (1..=self.nodes).map(|n| {
+            let node = host(Role::Node, n);
+            Host { name: self.node_names.get(usize::from(n) - 1).cloned().unwrap_or(node.name), ..node }
+        })
     }
 
     /// Name of the network namespace of a host, or of the switch.
@@ -162,7 +176,7 @@ fn host(role: Role, number: u8) -> Host {
         Role::Server => (format!("server-{number}"), 10 + number),
         Role::Node => (format!("node-{number}"), 100 + number),
     };
-    Host { name, address: Ipv4Addr::new(10, 200, 0, last), role }
+    Host { link: name.clone(), name, address: Ipv4Addr::new(10, 200, 0, last), role }
 }
 
 /// Address of the virtual switch, and of the balancer's gateway and name server.
@@ -272,6 +286,9 @@ impl Cluster {
             agent_arguments: vec![],
             ip_family: IpFamily::Ipv4,
             setup: Setup::default(),
+            node_names: vec![],
+            has_node_files: true,
+            kept_mounts: vec![],
             gateway_secret: "s".into(),
         }
     }

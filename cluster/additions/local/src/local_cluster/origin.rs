@@ -119,7 +119,7 @@ pub fn separate(cluster: &Cluster, original: &Path, files: &Files) -> Cluster {
         id: hex::encode(rand::random::<[u8; 3]>()),
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
         listen: Listen::default(),
-        setup: Setup { published: Vec::new(), ..cluster.setup.clone() },
+        setup: Setup { published: Vec::new(), kind_name: None, ..cluster.setup.clone() },
         // Only one cluster can be connected.
         connects_host: false,
         server_arguments: own_arguments(&cluster.server_arguments, original, files),

@@ -8,13 +8,18 @@ use base::Secret;
 use serde::{Deserialize, Serialize};
 
 use crate::balancer::PortMapping;
+use host::user_settings::docker::{HUB, HUB_HOST};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(default)]
 pub struct Setup {
     pub published: Vec<PortMapping>,
-    /// Ports of the host's loopback address that the cluster may reach.
+    /// Ports of the host that the cluster may reach.
     pub host_ports: Vec<u16>,
+    /// Registries for which pods may use the user's login.
+    pub logins: Vec<String>,
+    /// The name that kind would give the cluster, if its file is one of kind.
+    pub kind_name: Option<String>,
     /// Mounts of all nodes.
     pub mounts: Vec<Mount>,
     /// Settings of `node-1` and the following nodes.
@@ -28,7 +33,11 @@ pub struct Setup {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
+#[serde(default)]
 pub struct NodeSetup {
+    /// The name and the taints with which the node is created.
+    pub name: Option<String>,
+    pub taints: Vec<String>,
     pub labels: BTreeMap<String, String>,
     pub mounts: Vec<Mount>,
 }
@@ -52,10 +61,21 @@ pub struct SetupOptions {
     /// earlier runs; an empty value removes them.
     #[arg(long, value_name = "HOST:NODE[:ro]")]
     mount: Vec<String>,
-    /// Let pods reach a port of the host's loopback address as host.trireme.internal (repeatable). Replaces those of
+    /// Let pods reach a port of the host, which they find at host.trireme.internal (repeatable). Replaces those of
     /// earlier runs; an empty value removes them.
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     allow_host_port: Vec<String>,
+    /// Let pods pull from a registry, such as ghcr.io, with your login of Docker or Podman (repeatable). Replaces those of
+    /// earlier runs; an empty value removes them.
+    #[arg(long, value_name = "REGISTRY", value_delimiter = ',')]
+    allow_login: Vec<String>,
+}
+
+impl SetupOptions {
+    /// Returns whether `--mount` has an empty value.
+    pub fn removes_mounts(&self) -> bool {
+        self.mount.iter().any(String::is_empty)
+    }
 }
 
 impl Mount {
@@ -65,6 +85,16 @@ impl Mount {
         let (host, node) = paths.rsplit_once(':').context("it must be HOST:NODE or HOST:NODE:ro")?;
         ensure!(node.starts_with('/') || !host.contains(':'), "the option {node:?} is not ro or rw");
         Mount::new(&existing_path(host, base)?, node, text.ends_with(":ro"))
+    }
+
+    /// Returns the entry of an agent's `hostPathMap`.
+    pub fn entry(&self) -> String {
+        format!(
+            "{}={}{}",
+            self.node.display(),
+            self.host.display(),
+            if self.is_read_only { ":ro" } else { "" }
+        )
     }
 
     pub fn new(host: &Path, node: &str, is_read_only: bool) -> Result<Mount> {
@@ -80,12 +110,30 @@ impl Mount {
 
 /// Returns the real path of a file or directory. A relative one begins at `base`, and `~/` at the caller's home directory.
 pub fn existing_path(text: &str, base: &Path) -> Result<PathBuf> {
-    ensure!(!text.is_empty(), "the path is empty");
-    let path = match text.strip_prefix("~/") {
-        Some(rest) => host::caller::home()?.join(rest),
-        None => base.join(text),
-    };
+    let path = full_path(text, base)?;
     path.canonicalize().with_context(|| format!("open {}", path.display()))
+}
+
+/// Like [`existing_path`], but the file need not exist, and links are not resolved.
+pub fn full_path(text: &str, base: &Path) -> Result<PathBuf> {
+    ensure!(!text.is_empty(), "the path is empty");
+    Ok(match text.strip_prefix("~/") {
+        Some(rest) => host::caller::home()?.join(rest),
+        None => std::path::absolute(base.join(text))?,
+    })
+}
+
+/// Parses the host of a registry, and returns it as it is in the full names of images.
+pub fn parse_registry(text: &str) -> Result<String> {
+    let host = if text == HUB_HOST { HUB } else { text };
+    let name = runtime::image::normalize(&format!("{host}/a/b")).ok();
+    let registry = name
+        .as_deref()
+        .and_then(|name| name.strip_suffix("/a/b:latest"))
+        .filter(|found| !found.contains('/'));
+    registry
+        .map(str::to_owned)
+        .context("it must be the host of a registry, such as docker.io or registry.example.com:5000")
 }
 
 /// Parses each value that is not empty. An error names the value and its option or key.
@@ -111,11 +159,14 @@ impl Setup {
         let published: Vec<PortMapping> = parse_each("--publish", &given.publish, str::parse)?;
         let mounts = parse_each("--mount", &given.mount, |text| Mount::parse(text, Path::new(".")))?;
         let host_ports = parse_each("--allow-host-port", &given.allow_host_port, parse_port)?;
+        let logins = parse_each("--allow-login", &given.allow_login, parse_registry)?;
         let keeps = |values: &[String]| of_file.is_some() || values.is_empty();
         let is_replaced = |old: &PortMapping| published.iter().any(|new| new.host_port == old.host_port);
         self.published.retain(|old| keeps(&given.publish) && !is_replaced(old));
         self.mounts.retain(|_| keeps(&given.mount));
         self.host_ports.retain(|_| keeps(&given.allow_host_port));
+        self.logins.retain(|_| keeps(&given.allow_login));
+        self.logins.extend(logins);
         self.published.extend(published);
         self.mounts.extend(mounts);
         self.host_ports.extend(host_ports);
@@ -124,13 +175,18 @@ impl Setup {
 
     /// Returns the mounts of the node with this index as entries of the agent's `hostPathMap`. Its own replace those of all.
     pub fn host_path_map(&self, index: usize) -> Vec<String> {
-        let own = self.nodes.get(index).into_iter().flat_map(|node| &node.mounts);
-        let by_path: BTreeMap<_, _> =
-            self.mounts.iter().chain(own).map(|mount| (&mount.node, mount)).collect();
-        let entry = |Mount { host, node, is_read_only }: &Mount| {
-            format!("{}={}{}", node.display(), host.display(), if *is_read_only { ":ro" } else { "" })
-        };
-        by_path.into_values().map(entry).collect()
+        let by_path: BTreeMap<_, _> = self.mounts_of(index).map(|mount| (&mount.node, mount)).collect();
+        by_path.into_values().map(Mount::entry).collect()
+    }
+
+    /// Returns the mounts of all nodes, and then those of the node with this index.
+    pub fn mounts_of(&self, index: usize) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().chain(self.nodes.get(index).into_iter().flat_map(|node| &node.mounts))
+    }
+
+    /// Returns the mounts that any node has.
+    pub fn all_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().chain(self.nodes.iter().flat_map(|node| &node.mounts))
     }
 }
 
@@ -141,8 +197,10 @@ mod tests {
     #[test]
     fn options_add_to_the_file_and_stay_until_they_are_replaced() {
         let mount = |text: &str| SetupOptions { mount: vec![text.into()], ..SetupOptions::default() };
-        let own =
-            NodeSetup { mounts: vec![Mount::parse("/usr:/src", Path::new("")).unwrap()], labels: [].into() };
+        let own = NodeSetup {
+            mounts: vec![Mount::parse("/usr:/src", Path::new("")).unwrap()],
+            ..NodeSetup::default()
+        };
         let file = Setup { host_ports: vec![1], nodes: vec![NodeSetup::default(), own], ..Setup::default() };
         let mut setup = Setup::default();
         setup.update(Some(&file), &mount("/etc:/src/:ro")).unwrap();

@@ -29,11 +29,11 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
     in_namespace(&switch, |links| async move { links.ensure_bridge().await })?;
     if cluster.has_relay() {
         // The relay sends packets for outside addresses to itself, for which it needs some route.
-        ensure_host(cluster, RELAY, relay_address(), Some(switch_address()))?;
+        ensure_host(cluster, RELAY, RELAY, relay_address(), Some(switch_address()))?;
         in_namespace(&switch, |links| async move { links.split_large_packets(RELAY).await })?;
     }
     for host in cluster.hosts() {
-        ensure_host(cluster, &host.name, host.address, cluster.egress.then(relay_address))?;
+        ensure_host(cluster, &host.name, &host.link, host.address, cluster.egress.then(relay_address))?;
     }
     if cluster.ip_family != IpFamily::Ipv4 {
         let hosts =
@@ -48,9 +48,15 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn ensure_host(cluster: &Cluster, name: &str, address: Ipv4Addr, gateway: Option<Ipv4Addr>) -> Result<()> {
+fn ensure_host(
+    cluster: &Cluster,
+    name: &str,
+    link: &str,
+    address: Ipv4Addr,
+    gateway: Option<Ipv4Addr>,
+) -> Result<()> {
     let path = cluster.netns_path(name);
-    let (link, target) = (name.to_owned(), path.clone());
+    let (link, target) = (link.to_owned(), path.clone());
     let create = || {
         netns::ensure(&path)?;
         in_namespace(&cluster.netns_path("switch"), |links| async move {

@@ -40,7 +40,7 @@ pub struct Options {
     /// Port of the clone's API [default: a free one].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
-    /// Let both clusters write to the storage outside of the data directory: hostPath, NFS, iSCSI and CSI volumes.
+    /// Let both clusters write to the storage outside of the data directory: mounted directories, devices, NFS, iSCSI and CSI volumes.
     #[arg(long)]
     share_volumes: bool,
     #[command(flatten)]

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use super::catalog::{remove, rename};
 use crate::local_cluster::layout::{Cluster, Files};
 use crate::local_cluster::origin::entries;
+use host::data_dir::NODE_FILES;
 use host::mounts;
 
 const LAYERS: &str = "runtime/images/layers";
@@ -37,7 +38,7 @@ pub fn refuse_outside_data(files: &Files, cluster: &Cluster) -> Result<()> {
                 mount.display()
             );
         }
-        let data = ["store", "pki", "pods", "runtime", "runtime/images", LAYERS, "local-volumes"];
+        let data = ["store", "pki", "pods", "runtime", "runtime/images", LAYERS, "local-volumes", NODE_FILES];
         let volumes = entries(&dir.join("local-volumes"));
         let mut paths = data.map(|name| dir.join(name)).into_iter().chain(volumes).chain([dir]);
         if let Some(link) = paths.find(|path| path.is_symlink()) {

@@ -31,6 +31,8 @@ pub struct Restart<'a> {
     pub to: &'a Path,
     /// Nodes with an agent.
     pub nodes: Vec<String>,
+    /// Paths of nodes that lead to writable files of the host.
+    pub mounted: Vec<&'a Path>,
 }
 
 #[derive(Default)]
@@ -133,32 +135,48 @@ impl Restart<'_> {
 
     fn writes_outside(&self, kind: &str, object: &Value) -> bool {
         let is_outside = |volume: &Value| {
-            let path = volume["hostPath"]["path"].as_str().or(volume["local"]["path"].as_str());
-            // Each node has its own CNI directories.
-            let inside = CNI_ROOTS.map(Path::new).into_iter().chain([self.to]);
-            path.is_some_and(|path| !inside.clone().any(|dir| Path::new(path).starts_with(dir)))
+            let is_in =
+                |path: &Path| path.starts_with(self.to) || CNI_ROOTS.iter().any(|dir| path.starts_with(dir));
+            let is_mounted = |path: &Path| self.mounted.iter().any(|dir| path.starts_with(dir));
+            path_of(volume).is_some_and(|path| is_mounted(path) && !is_in(path))
                 || ["nfs", "iscsi"].iter().any(|source| volume[*source].is_object())
+                || (kind == "PersistentVolume" && volume["csi"].is_object())
+                || volume["local"]["path"].as_str().is_some_and(|path| path.starts_with("/dev/"))
         };
-        let spec = &object["spec"];
-        let pod = match kind {
-            "PersistentVolume" => {
-                // The agent finds the volumes of the cluster's provisioner in its own directory, whatever their path.
-                let is_own = object["metadata"]["annotations"]["trireme.io/node"].is_string();
-                return !is_own && (is_outside(spec) || spec["csi"].is_object());
-            }
-            "Pod" if !has_ended(object) => spec,
-            "CronJob" => &spec["jobTemplate"]["spec"]["template"]["spec"],
-            "Deployment" | "StatefulSet" | "DaemonSet" => &spec["template"]["spec"],
-            _ => return false,
-        };
-        let containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
-        containers.flat_map(|container| items(&container["volumeMounts"])).any(|mount| {
-            mount["readOnly"] != true
-                && items(&pod["volumes"])
-                    .iter()
-                    .any(|volume| volume["name"] == mount["name"] && is_outside(volume))
-        })
+        let may_run = !(kind == "Job" || (kind == "Pod" && has_ended(object)));
+        may_run
+            && used_volumes(kind, object)
+                .into_iter()
+                .any(|(volume, is_written)| is_written && is_outside(volume))
     }
+}
+
+/// Returns the path of a `hostPath` or `local` volume.
+pub fn path_of(volume: &Value) -> Option<&Path> {
+    volume["hostPath"]["path"].as_str().or(volume["local"]["path"].as_str()).map(Path::new)
+}
+
+/// Returns the volumes of an object, each with whether a container can write to it. Those of the cluster's provisioner are left
+/// out: the agent finds them in its own directory, whatever their path.
+pub fn used_volumes<'o>(kind: &str, object: &'o Value) -> Vec<(&'o Value, bool)> {
+    let spec = &object["spec"];
+    let pod = match kind {
+        "PersistentVolume" if !object["metadata"]["annotations"]["trireme.io/node"].is_string() => {
+            return vec![(spec, true)];
+        }
+        "Pod" => spec,
+        "CronJob" => &spec["jobTemplate"]["spec"]["template"]["spec"],
+        "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicationController" | "Job" => {
+            &spec["template"]["spec"]
+        }
+        _ => return Vec::new(),
+    };
+    let is_written = |volume: &Value| {
+        let containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
+        let mut mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
+        mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
+    };
+    items(&pod["volumes"]).iter().map(|volume| (volume, is_written(volume))).collect()
 }
 
 fn has_ended(pod: &Value) -> bool {
@@ -234,8 +252,13 @@ mod tests {
     use super::*;
 
     fn edited(object: &Value, findings: &mut Findings) -> Value {
-        Restart { from: Path::new("/a"), to: Path::new("/b"), nodes: vec!["n".into()] }
-            .edited(object, findings)
+        Restart {
+            from: Path::new("/a"),
+            to: Path::new("/b"),
+            nodes: vec!["n".into()],
+            mounted: vec![Path::new("/ab"), Path::new("/opt")],
+        }
+        .edited(object, findings)
     }
 
     #[test]
@@ -288,9 +311,12 @@ mod tests {
     #[test]
     fn volumes_move_with_the_directory_or_are_reported() {
         let volume = |path: &str| json!({"kind": "PersistentVolume", "spec": {"hostPath": {"path": path}}});
-        for (before, after, outside) in
-            [("/a/node-1/v", "/b/node-1/v", 0), ("/opt/cni/bin", "/opt/cni/bin", 0), ("/ab/v", "/ab/v", 1)]
-        {
+        for (before, after, outside) in [
+            ("/a/node-1/v", "/b/node-1/v", 0),
+            ("/opt/cni/bin", "/opt/cni/bin", 0),
+            ("/ab/v", "/ab/v", 1),
+            ("/data", "/data", 0),
+        ] {
             let mut findings = Findings::default();
             assert_eq!(edited(&volume(before), &mut findings), volume(after));
             assert_eq!(findings.outside.len(), outside);

@@ -148,7 +148,11 @@ fn prepare(files: &Files, plan: &Plan, from: &Path, scratch: &Path) -> Result<Fi
     let disk = File::open(&states)?;
     hosts::copy(&plan.source(files), scratch, &plan.cluster, Treatment::Skip)?;
     let nodes = plan.cluster.node_hosts().map(|node| node.name).collect();
-    let restart = Restart { from, to: &files.root, nodes };
+    let (_, current) = local_cluster::load(&files.root)?;
+    let writable = current.setup.all_mounts().chain(&current.kept_mounts).filter(|mount| !mount.is_read_only);
+    let everything = (!plan.cluster.has_node_files).then_some(Path::new("/"));
+    let mounted = writable.map(|mount| mount.node.as_path()).chain(everything).collect();
+    let restart = Restart { from, to: &files.root, nodes, mounted };
     let mut findings = Findings::default();
     let floor = read_json(&states.join(REVISION))?.unwrap_or(0);
     let revision = rewind(scratch, &plan.cluster, floor, |view| restart.edit(view, &mut findings))?;
@@ -207,7 +211,8 @@ fn swap(files: &Files, plan: &Plan, current: &Cluster) -> Result<()> {
             rename(&new, &own)?;
         }
     }
-    let cluster = Cluster { servers: plan.cluster.servers, nodes: plan.cluster.nodes, ..current.clone() };
+    let Cluster { servers, nodes, node_names, has_node_files, .. } = plan.cluster.clone();
+    let cluster = Cluster { servers, nodes, node_names, has_node_files, ..current.clone() };
     // This also syncs the renames in the directory.
     private_files::write(&files.cluster(), &serde_json::to_vec_pretty(&cluster)?)?;
     if plan.root == files.root {

@@ -13,7 +13,7 @@ use crate::local_cluster::listen::Listen;
 use crate::local_cluster::server_options::ServerOptions;
 use crate::local_cluster::setup::Setup;
 use crate::local_cluster::{self, host_link, user_namespace};
-use host::data_dir;
+use host::{caller, data_dir};
 use terminal::families::{CLUSTER_CIDRS, SERVICE_CIDRS};
 
 /// Flags of the ranges that objects have addresses from, with their defaults.
@@ -56,6 +56,9 @@ pub fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, C
         // A port that cannot be used must not be recorded.
         start::refuse_busy_port(cluster.port)?;
     }
+    if !options.repair {
+        create_mounted_dirs(&cluster)?;
+    }
     if previous.as_ref() != Some(&cluster) {
         host::private_files::write(&path, &serde_json::to_vec_pretty(&cluster)?)?;
     }
@@ -84,9 +87,9 @@ fn refuse_mismatch(previous: &Cluster, cluster: &Cluster, has_file: bool, root: 
         );
     }
     // A pod would get a new, empty directory.
-    for mount in cluster.setup.mounts.iter().chain(cluster.setup.nodes.iter().flat_map(|node| &node.mounts)) {
+    for mount in cluster.setup.all_mounts() {
         ensure!(
-            mount.host.exists(),
+            mount.host.exists() || previous.setup.all_mounts().all(|old| old.node != mount.node),
             "{} is mounted, but does not exist: run the command in its new place, with the --config or --mount that named it",
             mount.host.display()
         );
@@ -94,8 +97,38 @@ fn refuse_mismatch(previous: &Cluster, cluster: &Cluster, has_file: bool, root: 
     Ok(())
 }
 
+/// Creates the missing directories that a file of kind mounts. Under sudo they belong to the caller.
+fn create_mounted_dirs(cluster: &Cluster) -> Result<()> {
+    for dir in cluster.setup.all_mounts().map(|mount| &mount.host).filter(|dir| !dir.exists()) {
+        caller::with_rights(caller::sudo_user(), || Ok(std::fs::create_dir_all(dir)?))
+            .with_context(|| format!("create the mounted directory {}", dir.display()))?;
+    }
+    Ok(())
+}
+
+/// Gives the nodes after the `existing` ones the names of the cluster's file.
+fn name_nodes(cluster: &mut Cluster, existing: u8) -> Result<()> {
+    if cluster.node_names.is_empty()
+        && cluster.setup.nodes.iter().skip(existing.into()).all(|node| node.name.is_none())
+    {
+        return Ok(());
+    }
+    let mut names: Vec<String> = Vec::new();
+    for (index, node) in cluster.node_hosts().enumerate() {
+        let of_file = cluster.setup.nodes.get(index).and_then(|setup| setup.name.clone());
+        let name = if index < existing.into() { node.name } else { of_file.unwrap_or(node.link) };
+        ensure!(
+            !names.contains(&name),
+            "the cluster has {name} in another position than the file: add nodes at the end of the list, or delete the cluster"
+        );
+        names.push(name);
+    }
+    cluster.node_names = names;
+    Ok(())
+}
+
 /// Returns the last value of a flag, which is written as one argument or as two.
-fn value_of<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
+pub fn value_of<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
     let value = |(index, argument): (usize, &'a String)| match argument.strip_prefix(flag)? {
         "" => arguments.get(index + 1).map(String::as_str),
         rest => rest.strip_prefix('='),
@@ -120,6 +153,9 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         agent_arguments: vec![],
         ip_family: options.ip_family.unwrap_or_default(),
         setup: Setup::default(),
+        node_names: vec![],
+        has_node_files: true,
+        kept_mounts: vec![],
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
     };
     let mut cluster = previous.cloned().unwrap_or_else(default);
@@ -153,6 +189,10 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         cluster.server_options.tls_san.clear();
     }
     cluster.setup.update(options.setup_of_file.as_ref(), &options.setup)?;
+    if options.setup.removes_mounts() && !options.repair {
+        cluster.kept_mounts.clear();
+    }
+    name_nodes(&mut cluster, previous.map_or(0, |previous| previous.nodes))?;
     cluster.listen = options.listen.or(cluster.listen);
     cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
     cluster.server_options.update(&options.server_options)?;
@@ -185,6 +225,14 @@ pub fn notes(root: &Path, previous: &Cluster, current: &Cluster, was_running: bo
             "The port of the API changed from {} to {}: update copies of the kubeconfig.\n",
             previous.port, current.port
         ));
+    }
+    for (node, setup) in current.node_hosts().zip(&current.setup.nodes) {
+        if let Some(name) = setup.name.as_ref().filter(|name| **name != node.name) {
+            notes.push(format!(
+                "{} keeps its name and its taints. In a new cluster it would be {name}.",
+                node.name
+            ));
+        }
     }
     let needs_restart = previous.runtime_handlers != current.runtime_handlers
         || previous.insecure_registries != current.insecure_registries

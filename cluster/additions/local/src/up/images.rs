@@ -1,7 +1,5 @@
 //! Image settings of the nodes, and the announcement of the cluster's registry (KEP-1755).
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context, Result};
 use client::Api;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -17,7 +15,6 @@ const CONFIG_MAP: &str = "local-registry-hosting";
 /// Label and value that distinguish our ConfigMap from one for a registry of the user.
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const MANAGER: &str = "trireme-local";
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the key `images` of a node's configuration.
 pub fn node_settings(files: &Files) -> serde_json::Value {
@@ -40,19 +37,7 @@ pub fn announce_registry(files: &Files, cluster: &Cluster) -> Result<()> {
     if !cluster.has_registry && !files.pushed_images().exists() {
         return Ok(());
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let updated = runtime.block_on(async {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let result =
-                tokio::time::timeout(TIMEOUT, update(files, cluster)).await.context("no response").flatten();
-            if result.is_ok() || Instant::now() > deadline {
-                return result;
-            }
-            // The servers may be electing a leader.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
+    let updated = super::ready::retry(async || update(files, cluster).await);
     updated.with_context(|| format!("update the ConfigMap kube-public/{CONFIG_MAP}"))
 }
 

@@ -8,11 +8,13 @@
 //! - `patience`: the time limit of the start; `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `cluster_file`: the file of `--config`; `project`: its labels, manifests and images; `published`: ports of `--publish`
 //! - `outside`: the user's proxy, and a trial of it
-//! - `images`: image settings of the nodes, and the address of the registry; `node_paths`: the directories that each node has for itself
+//! - `images`: image settings of the nodes, and the address of the registry
+//! - `node_paths`: the files that each node has for itself; `earlier_paths`: the host's paths that pods of earlier releases use
 //! - `foreground`: supervises the cluster; `output`: the kubeconfig, warnings and the result for programs
 
 pub mod cluster_file;
 mod configuration;
+mod earlier_paths;
 mod foreground;
 mod images;
 mod next_steps;
@@ -76,7 +78,12 @@ pub fn run(mut options: Options) -> Result<()> {
     let trial = if options.repair { None } else { outside::Trial::start(&files, &cluster) };
     start_hosts(&files, &cluster)?;
     if cluster.nodes < recorded.nodes {
-        down::nodes::remove(&files, recorded, cluster.nodes, options.delete_volumes)?;
+        down::nodes::remove(
+            &files,
+            local_cluster::load(&files.root)?.1,
+            cluster.nodes,
+            options.delete_volumes,
+        )?;
     }
     trial.into_iter().for_each(|trial| trial.report(&files));
     user_namespace::print_restrictions();
@@ -108,7 +115,7 @@ pub fn start(files: &Files, cluster: &Cluster) -> Result<()> {
 /// Removes or stops the running parts that do not fit the new options.
 fn remove_outdated(files: &Files, previous: &Cluster, cluster: &Cluster) -> Result<()> {
     if previous.connects_host && !cluster.connects_host {
-        host_link::remove(cluster)?;
+        host_link::remove(previous)?;
     }
     earlier_egress::remove(files, cluster)?;
     project::stop_outdated_agents(files, previous, cluster)

@@ -57,7 +57,7 @@ pub struct Options {
     /// Registry to access over HTTP, without TLS (repeatable).
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) insecure_registry: Vec<String>,
-    /// Run an image registry on 127.0.0.1 for Tilt and Skaffold, open to all users of this machine; `=false` stops it.
+    /// Run an image registry on 127.0.0.1 for Tilt and Skaffold, open to you and root; `=false` stops it.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) registry: Option<bool>,
     /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME (repeatable). Replaces the handlers
@@ -83,7 +83,8 @@ impl Options {
         let Some(path) = &self.config else { return Ok(Vec::new()) };
         // A child process reads it again.
         ensure!(path.is_file() || !self.foreground, "with --foreground, --config must name a regular file");
-        let file = cluster_file::read(path)?;
+        let mut file = cluster_file::read(path)?;
+        cluster_file::kind::name_nodes(&mut file, self.selection.name.as_deref())?;
         if !file.ignored.is_empty() && !self.foreground {
             eprintln!(
                 "These fields of {} have no effect:\n  {}\n",

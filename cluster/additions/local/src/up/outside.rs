@@ -21,6 +21,8 @@ const PRIVATE_NETWORKS: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,fc00::/7
 pub fn record_settings(files: &Files, cluster: &Cluster) -> Result<()> {
     let mut settings = UserSettings::from_caller();
     settings.registries.clone_from(&cluster.setup.registries);
+    settings.logins.clone_from(&cluster.setup.logins);
+    settings.named_registries.clone_from(&cluster.insecure_registries);
     private_files::write(&files.user_settings(), &serde_json::to_vec(&settings)?)
 }
 

@@ -1,4 +1,4 @@
-//! Brings the labels, manifests and images of a cluster file into the cluster.
+//! Brings the labels, StorageClass, manifests and images of a cluster file into the cluster.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,9 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use client::Api;
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{Patch, PatchParams};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use serde_json::json;
 
+use super::node_paths::host_path_map;
 use crate::local_cluster::connect;
 use crate::local_cluster::layout::{Cluster, Files};
 use crate::local_cluster::user_namespace::PendingCommand;
@@ -45,7 +47,7 @@ pub fn link_manifests(files: &Files, cluster: &Cluster) -> Result<()> {
 /// Stops the agents whose mounts have changed. Their pods keep running, and the start that follows gives them the new ones.
 pub fn stop_outdated_agents(files: &Files, previous: &Cluster, cluster: &Cluster) -> Result<()> {
     for (index, node) in cluster.node_hosts().enumerate() {
-        if previous.setup.host_path_map(index) != cluster.setup.host_path_map(index)
+        if host_path_map(files, previous, index, &node) != host_path_map(files, cluster, index, &node)
             && let Some(agent) = Process::find(&files.process(&node.name))?
         {
             agent.stop(Duration::from_secs(8)).with_context(|| format!("stop {}", node.name))?;
@@ -67,6 +69,27 @@ pub fn label_nodes(files: &Files, cluster: &Cluster) -> Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { tokio::time::timeout(API_TIMEOUT, apply).await? }).context("label the nodes")
+}
+
+/// Creates the StorageClass of kind, `standard`, as a copy of the built-in one. It becomes the default in place of that.
+pub fn add_storage_class(files: &Files, cluster: &Cluster) -> Result<()> {
+    const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+    if cluster.setup.kind_name.is_none() {
+        return Ok(());
+    }
+    let add = async || {
+        let classes = Api::<StorageClass>::all(connect(files, cluster)?);
+        if classes.get_opt("standard").await?.is_some() {
+            return Ok(());
+        }
+        let Some(built_in) = classes.get_opt("local-path").await? else { return Ok(()) };
+        let annotations = built_in.metadata.annotations.clone();
+        let metadata = ObjectMeta { name: Some("standard".into()), annotations, ..ObjectMeta::default() };
+        classes.create(&PostParams::default(), &StorageClass { metadata, ..built_in }).await?;
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {DEFAULT: "false"}}}));
+        Ok(classes.patch("local-path", &PatchParams::default(), &patch).await.map(drop)?)
+    };
+    super::ready::retry(add).context("create the StorageClass standard")
 }
 
 /// Prepares the commands that load images into the cluster in `root`, each with the image's name. An image that no engine

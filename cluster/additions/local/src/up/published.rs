@@ -76,7 +76,10 @@ pub fn describe(cluster: &Cluster) -> impl Iterator<Item = String> {
         let PortMapping { host_port, target, port, is_udp, .. } = mapping;
         let from = std::net::SocketAddr::new(listen_address(cluster, mapping), *host_port);
         let target = match target {
-            Target::Node(name) => name.clone(),
+            Target::Node(name) => cluster
+                .node_hosts()
+                .find(|node| node.link == *name)
+                .map_or_else(|| name.clone(), |node| node.name),
             Target::Address(address) => address.to_string(),
             Target::Service { namespace, name } => format!("the LoadBalancer Service {namespace}/{name}"),
         };
@@ -86,9 +89,12 @@ pub fn describe(cluster: &Cluster) -> impl Iterator<Item = String> {
 
 fn target_address(cluster: &Cluster, mapping: &PortMapping) -> Result<Target> {
     let Target::Node(name) = &mapping.target else { return Ok(mapping.target.clone()) };
-    let node = cluster.node_hosts().find(|node| node.name == *name).with_context(|| {
-        let port = mapping.host_port;
-        format!("port {port} is published for {name}, which is no node. Write a Service as NAMESPACE/{name}")
-    })?;
+    let node =
+        cluster.node_hosts().find(|node| node.name == *name || node.link == *name).with_context(|| {
+            let port = mapping.host_port;
+            format!(
+                "port {port} is published for {name}, which is no node. Write a Service as NAMESPACE/{name}"
+            )
+        })?;
     Ok(Target::Address(cluster.addresses(&node)[0]))
 }

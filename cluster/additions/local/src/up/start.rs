@@ -9,9 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pki::JoinRole;
 
+use super::earlier_paths;
 use super::patience::Patience;
 use super::tokens::create_token;
 use crate::balancer::NODE_USER;
+use crate::balancer::image_registry::clients;
 use crate::local_cluster::layout::{
     API_PORT, Cluster, Files, GATEWAY_PORT, Host, IpFamily, LOAD_BALANCER_ADDRESSES, RELAY, Role,
     relay_address, switch_address,
@@ -31,10 +33,13 @@ pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
     progress::step("balancer", || start_balancer(files, cluster, &notify))?;
     let all: Vec<Host> = cluster.server_hosts().collect();
     let has_state = |host: &Host| member_file::has_state(&files.host(&host.name));
+    let has_earlier_paths = earlier_paths::may_exist(files, cluster);
     if all.iter().any(has_state) {
         // Nodes that have joined before start in parallel with the servers. Servers that have the cluster's keys need
         // no token.
-        start_agents(files, cluster, false)?;
+        if !has_earlier_paths {
+            start_agents(files, cluster, false)?;
+        }
         let has_keys = |host: &&Host| member_file::has_keys(&files.host(&host.name));
         let existing: Vec<Host> = all.iter().filter(has_keys).cloned().collect();
         progress::step("servers", || start_servers(files, cluster, &existing, &notify, false))?;
@@ -44,9 +49,11 @@ pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
         let first: Vec<Host> = all.iter().take(1).cloned().collect();
         progress::step("first server", || start_servers(files, cluster, &first, &notify, true))?;
     }
+    let cluster = &if has_earlier_paths { earlier_paths::keep(files, cluster)? } else { cluster.clone() };
     // A server is ready now and can issue tokens. The nodes start in parallel with the remaining servers.
     start_agents(files, cluster, true)?;
     progress::step("all servers", || start_servers(files, cluster, &all, &notify, false))?;
+    super::project::add_storage_class(files, cluster)?;
     super::images::announce_registry(files, cluster)
 }
 
@@ -124,8 +131,10 @@ fn start_balancer(files: &Files, cluster: &Cluster, notify: &Listener) -> Result
         })?;
     }
     std::fs::write(files.config(name), command)?;
-    let environment =
+    let tables = cluster.has_registry.then(clients::InheritedTables::new).transpose()?;
+    let mut environment =
         vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.expose().clone()), notify.variable()];
+    environment.extend(tables.iter().map(clients::InheritedTables::variable));
     let spawn = Spawn {
         arguments,
         environment,
@@ -236,8 +245,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
         if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {
             continue;
         }
-        let host_path_map =
-            [super::node_paths::node_map(files, &node.name), cluster.setup.host_path_map(index)].concat();
+        let host_path_map = super::node_paths::host_path_map(files, cluster, index, &node);
         let mut configuration = serde_json::json!({
             "name": node.name,
             "dataDir": files.host(&node.name),
@@ -253,6 +261,14 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "machine": crate::local_cluster::pressure::node_settings(),
         });
         set_families(&mut configuration, cluster);
+        if let Some(setup) =
+            cluster.setup.nodes.get(index).filter(|setup| setup.name.as_ref() == Some(&node.name))
+        {
+            configuration["machine"]["registerWithTaints"] = setup.taints.clone().into();
+            let id =
+                cluster.setup.kind_name.as_ref().map(|name| format!("kind://docker/{name}/{}", node.name));
+            configuration["machine"]["providerId"] = id.into();
+        }
         if joins {
             configuration["token"] = create_token(files, cluster, JoinRole::Node, &node.name)?.into();
         }

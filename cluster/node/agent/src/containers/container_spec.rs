@@ -335,6 +335,7 @@ fn mounts(
             }
         };
         let is_managed = input.volumes.get(&m.name).is_some_and(|volume| volume.is_managed);
+        let is_protected = input.volumes.get(&m.name).is_some_and(|volume| volume.is_protected);
         mounts.push(Mount {
             host_path,
             image,
@@ -342,7 +343,8 @@ fn mounts(
             sub_path: sub_path(m, &lookup)?,
             container_path: PathBuf::from(&m.mount_path),
             read_only: m.read_only == Some(true) || is_read_only,
-            recursive_read_only: matches!(m.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
+            recursive_read_only: is_protected
+                || matches!(m.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
             propagation: match m.mount_propagation.as_deref() {
                 Some("Bidirectional") => Propagation::Bidirectional,
                 Some("HostToContainer") => Propagation::HostToContainer,

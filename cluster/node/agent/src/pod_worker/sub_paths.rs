@@ -14,7 +14,7 @@ use crate::common::blocking;
 use crate::volumes::VolumePaths;
 
 /// Resolves the links that the runtime would refuse. Fails if one ends outside of its volume, or if the runtime would create
-/// the path in a directory that the user has mounted read-only. The runtime reports all other problems.
+/// the path in a read-only directory of a local cluster's host. The runtime reports all other problems.
 pub(super) async fn resolve(mounts: &mut [Mount], volumes: &VolumePaths) -> io::Result<()> {
     for mount in mounts {
         let Some(path) = mount.sub_path.clone().filter(|_| mount.image.is_empty()) else { continue };
@@ -25,8 +25,7 @@ pub(super) async fn resolve(mounts: &mut [Mount], volumes: &VolumePaths) -> io::
                 mount.container_path
             )));
         };
-        let is_protected =
-            volumes.values().any(|one| one.is_user_mount && one.read_only && one.path == mount.host_path);
+        let is_protected = volumes.values().any(|one| one.is_protected && one.path == mount.host_path);
         let source = mount.host_path.join(&resolved);
         if is_protected && !blocking::run_apart(move || source.exists()).await? {
             return Err(io::Error::other(format!(

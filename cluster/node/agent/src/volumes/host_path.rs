@@ -5,8 +5,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use super::host_path_map::MappedPath;
-use super::layout::Layout;
+use super::host_path_map::{MappedPath, PathOwner};
 use super::path::VolumePath;
 
 /// Error of a `hostPath` volume.
@@ -26,14 +25,19 @@ pub enum HostPathError {
 }
 
 /// Sets up a volume at its place on the host. Its files keep their owners, modes and labels. Blocking.
-pub fn set_up_mapped(layout: &Layout, mapped: MappedPath, kind: &str) -> Result<VolumePath, HostPathError> {
-    let MappedPath { path, read_only } = mapped;
+pub fn set_up_mapped(mapped: MappedPath, kind: &str) -> Result<VolumePath, HostPathError> {
+    let MappedPath { path, read_only, owner } = mapped;
     if read_only && !path.exists() {
         return Err(HostPathError::ReadOnly(path.display().to_string()));
     }
     check(&path.to_string_lossy(), kind)?;
-    let is_user_mount = !layout.contains(&path);
-    Ok(VolumePath { is_managed: false, is_user_mount, ..VolumePath::new(path, read_only) })
+    let is_user_mount = owner == PathOwner::User;
+    Ok(VolumePath {
+        is_managed: false,
+        is_user_mount,
+        is_protected: read_only,
+        ..VolumePath::new(path, read_only)
+    })
 }
 
 /// Checks `path` against the volume's `type`. Blocking.

@@ -54,8 +54,8 @@ impl Layout {
     }
 
     /// Returns the place on the host of a mapped path. The agent's own files stay where they are. Blocking.
-    pub fn mapped(&self, path: &Path) -> Option<MappedPath> {
-        self.host_path_map.find(path).filter(|_| !self.contains(path))
+    pub fn mapped(&self, path: &Path) -> io::Result<Option<MappedPath>> {
+        self.host_path_map.resolve(path, |path| self.contains(path))
     }
 
     /// Creates the directories, and mounts the tmpfs for Secrets if necessary. Blocking.
@@ -65,6 +65,7 @@ impl Layout {
             share(&dir)?;
         }
         create_private_dir(&self.memory())?;
+        self.host_path_map.prepare_root()?;
         create_private_dir(&self.local_volumes())?;
         if is_mounted(&self.memory())? { Ok(()) } else { mount(&self.memory(), "tmpfs", "mode=0750") }
     }
@@ -103,7 +104,9 @@ impl Layout {
             Propagation::Bidirectional => ("Bidirectional", &[SHARED]),
         };
         let is_own = self.contains(&mount.host_path) && !mount.host_path.starts_with(self.local_volumes());
-        if is_own || !mount.image.is_empty() {
+        let is_node_file = self.host_path_map.root().is_some_and(|root| mount.host_path.starts_with(root));
+        let must_be_shared = is_node_file && mount.propagation == Propagation::Bidirectional;
+        if (is_own && !must_be_shared) || !mount.image.is_empty() {
             return Ok(());
         }
         let source = real(&mount.host_path)?.join(mount.sub_path.clone().unwrap_or_default());

@@ -46,7 +46,7 @@ use crate::pod::spec;
 use crate::pod_settings::env::{NodeValues, ReferencedObjects};
 use empty_dir::EmptyDirError;
 use host_path::HostPathError;
-pub use host_path_map::{HostPathMap, HostPathMapError, MappedPath};
+pub use host_path_map::{HostPathMap, HostPathMapError, MappedPath, PathOwner};
 pub use layout::Layout;
 pub use local_path::kept::{DiskReserve, KeptVolumes, VOLUME_RETENTION};
 pub use local_path::kept_copy::CopyProgress;

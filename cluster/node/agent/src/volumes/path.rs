@@ -49,6 +49,9 @@ pub struct VolumePath {
     /// It is in a directory that the user of a local cluster has mounted.
     #[serde(default)]
     pub is_user_mount: bool,
+    /// It is a read-only part of a local cluster's host: the mounts below it are read-only too, and no `subPath` is created.
+    #[serde(default)]
+    pub is_protected: bool,
 }
 
 /// Property of a path that shows that the volume is there.
@@ -75,6 +78,7 @@ impl VolumePath {
             evidence: Some(Evidence::Exists),
             is_managed: true,
             is_user_mount: false,
+            is_protected: false,
         }
     }
 
@@ -98,7 +102,7 @@ impl VolumePath {
             }
         };
         let is_managed = !is_below(&path, &["kubernetes.io~nfs"]);
-        Ok(VolumePath { path, read_only, evidence: Some(evidence), is_managed, is_user_mount: false })
+        Ok(VolumePath { evidence: Some(evidence), is_managed, ..VolumePath::new(path, read_only) })
     }
 
     /// Fails if the volume is no longer there. Blocking.

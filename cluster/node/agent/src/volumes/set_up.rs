@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
+use super::host_path_map::PathOwner;
 use super::layout::Layout;
 use super::local_path::local;
 use super::ownership::fs_group;
@@ -64,8 +65,8 @@ pub(super) fn set_up(
     }
     if let Some(source) = &volume.host_path {
         let kind = source.type_.as_deref().unwrap_or("");
-        if let Some(mapped) = layout.mapped(Path::new(&source.path)) {
-            return Ok(host_path::set_up_mapped(layout, mapped, kind)?);
+        if let Some(mapped) = layout.mapped(Path::new(&source.path)).map_err(at(Path::new(&source.path)))? {
+            return Ok(host_path::set_up_mapped(mapped, kind)?);
         }
         host_path::check(&source.path, kind)?;
         return Ok(VolumePath { is_managed: false, ..VolumePath::new(PathBuf::from(&source.path), false) });
@@ -93,13 +94,15 @@ fn set_up_claimed(
     read_only: bool,
 ) -> Result<VolumePath, VolumeError> {
     let mapped = match backing {
-        Backing::HostPath { path, .. } => layout.mapped(Path::new(path)),
-        Backing::Local(source) => layout.mapped(&local::own_path(layout, &source.path)),
+        Backing::HostPath { path, .. } => layout.mapped(Path::new(path)).map_err(at(Path::new(path)))?,
+        Backing::Local(source) => {
+            layout.mapped(&local::own_path(layout, &source.path)).map_err(at(&source.path))?
+        }
         _ => None,
     };
     let read_only = read_only || mapped.as_ref().is_some_and(|mapped| mapped.read_only);
     let set_up_mapped =
-        |mapped, kind| Ok(VolumePath { read_only, ..host_path::set_up_mapped(layout, mapped, kind)? });
+        |mapped, kind| Ok(VolumePath { read_only, ..host_path::set_up_mapped(mapped, kind)? });
     let path = match (backing, mapped) {
         (Backing::HostPath { kind, .. }, Some(mapped)) => return set_up_mapped(mapped, kind),
         (Backing::HostPath { path, kind }, None) => {
@@ -108,7 +111,9 @@ fn set_up_claimed(
         }
         // `fsGroup` must not change the user's files.
         (Backing::Local(source), Some(mapped))
-            if !source.is_block && !local_device::is_device(&mapped.path) =>
+            if mapped.owner != PathOwner::Node
+                && !source.is_block
+                && !local_device::is_device(&mapped.path) =>
         {
             return set_up_mapped(mapped, "Directory");
         }

@@ -60,7 +60,7 @@ fn hub_mirrors(settings: &UserSettings) -> Vec<String> {
     daemon_list(settings, "registry-mirrors")
 }
 
-fn daemon_list(settings: &UserSettings, key: &str) -> Vec<String> {
+pub(super) fn daemon_list(settings: &UserSettings, key: &str) -> Vec<String> {
     let (daemon, _) = daemon_file(settings).unwrap_or_default();
     daemon[key].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -46,6 +46,12 @@ pub struct UserSettings {
     variables: Variables,
     /// Registry configuration from the cluster's own file.
     pub registries: Option<Secret>,
+    /// Registries for which pods may use the user's login.
+    #[serde(default)]
+    pub logins: Vec<String>,
+    /// Further registries that the user has named in options of the cluster.
+    #[serde(default)]
+    pub named_registries: Vec<String>,
 }
 
 impl UserSettings {
@@ -59,7 +65,12 @@ impl UserSettings {
             variables.insert(name, path.map_or(value, |path| path.display().to_string()).into());
         }
         variables.extend(std::env::var("PATH").ok().map(|path| ("PATH".to_owned(), path.into())));
-        UserSettings { home: caller::home().ok(), user: caller::sudo_user(), variables, registries: None }
+        UserSettings {
+            home: caller::home().ok(),
+            user: caller::sudo_user(),
+            variables,
+            ..UserSettings::default()
+        }
     }
 
     /// Reads the file that `up` has written.

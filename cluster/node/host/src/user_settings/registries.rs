@@ -1,6 +1,6 @@
 //! `registries.yaml`: mirrors, credentials and certificates of registries, in the format of k3s and RKE2.
 
-use super::UserSettings;
+use super::{UserSettings, docker};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -175,6 +175,32 @@ pub fn add_user_files(config: &mut RegistryConfig, settings: &UserSettings) -> R
         config.hosts.extend(found.hosts);
     }
     Ok(())
+}
+
+/// Returns whether the user has named the server of a URL as a registry or mirror: in an option, one of these files, or
+/// Docker's settings.
+pub fn is_named(settings: &UserSettings, server: &https::Url) -> bool {
+    // Nodes report invalid files.
+    let Registries { mirrors, hosts } = read(None).unwrap_or_default();
+    let mut config = RegistryConfig { mirrors, hosts, ..RegistryConfig::default() };
+    add_user_files(&mut config, settings).ok();
+    let of_docker =
+        ["registry-mirrors", "insecure-registries"].map(|key| docker::daemon_list(settings, key)).concat();
+    let names = config.mirrors.keys().chain(config.hosts.keys()).chain(&of_docker);
+    let endpoints = config.mirrors.values().flatten().map(|mirror| &mirror.url);
+    let host = |url: &https::Url| match url.host_str() {
+        Some("127.0.0.1" | "[::1]") => Some("localhost".to_owned()),
+        other => other.map(str::to_owned),
+    };
+    // A name without a port stands for that of HTTP and that of HTTPS.
+    let is_server = |name: &String| {
+        let urls =
+            ["http", "https"].map(|scheme| https::Url::parse(&format!("{scheme}://{}", host_name(name))));
+        urls.iter().flatten().any(|url| {
+            host(url) == host(server) && url.port_or_known_default() == server.port_or_known_default()
+        })
+    };
+    names.chain(endpoints).chain(&settings.logins).chain(&settings.named_registries).any(is_server)
 }
 
 #[cfg(test)]

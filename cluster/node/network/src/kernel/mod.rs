@@ -5,6 +5,7 @@
 
 pub(crate) mod conntrack_limits;
 pub(crate) mod drift;
+pub mod link_guard;
 pub mod nat;
 pub(crate) mod netlink;
 pub(crate) mod netns;

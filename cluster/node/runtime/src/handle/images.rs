@@ -15,8 +15,18 @@ impl Runtime {
     /// if there are none, the pull is anonymous. Concurrent pulls of the same image with the same credentials
     /// share one download.
     pub fn begin_pull(&self, image: &str, auth: &[RegistryAuth]) -> Result<Pulling, PullError> {
+        self.begin_pull_for(image::Requester::Pod, image, auth)
+    }
+
+    /// Like [`Runtime::begin_pull`], with the registry settings for this requester.
+    pub fn begin_pull_for(
+        &self,
+        requester: image::Requester,
+        image: &str,
+        auth: &[RegistryAuth],
+    ) -> Result<Pulling, PullError> {
         let root = self.cfg.root.clone();
-        self.puller.begin(image, auth, move || prepare::layers_in_use(&root))
+        self.puller.begin(image, auth, requester, move || prepare::layers_in_use(&root))
     }
 
     /// Makes each later pull take its mirrors, credentials and certificates from `source`.

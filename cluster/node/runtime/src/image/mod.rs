@@ -38,7 +38,7 @@ pub use name::{is_digest, normalize, redact_credentials, repository};
 pub use program::NAME as GATEWAY_IMAGE;
 pub(crate) use program::{install as install_program, install_if_changed as install_changed_program};
 pub(crate) use pull::Puller;
-pub use pull::{PullProgress, Pulled, Pulling, RegistrySource};
+pub use pull::{PullProgress, Pulled, Pulling, RegistrySource, Requester};
 pub use registry::tls::check_registries;
 pub(crate) use store::{Claim, Record, Store, UnfinishedPulls};
 

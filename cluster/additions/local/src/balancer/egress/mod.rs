@@ -4,7 +4,8 @@
 //! changes nothing there. The kernel of that namespace speaks TCP with the pod. The relay only holds back a connection's
 //! first packet until the server has accepted, so that a pod sees the same refusals and delays as a program of the host.
 //!
-//! Invariant: the host's loopback address is reached only through the relay's own address, and only at the allowed ports.
+//! Invariant: the host's loopback address is reached only through the relay's own address, and all its addresses only at the
+//! allowed ports.
 //! The metadata services of clouds are never reached: they would take a pod for the host.
 //!
 //! - `link`: the sockets in the namespace; `packet`: reads and writes IPv4 packets
@@ -29,7 +30,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::namespace::Namespace;
-use super::outbound::Outbound;
+use super::outbound::{Outbound, is_of_host};
 use link::Link;
 use packet::{Ends, Packet, Payload, Unreachable};
 
@@ -108,6 +109,12 @@ impl Flows {
             Ok(target) => target,
             Err(reason) => return relay.link.refuse(&packet, reason),
         };
+        let is_open = packet.payload == Payload::Ping
+            || relay.outbound.allow_host_port.contains(&target.port())
+            || (packet.payload == Payload::Udp && self.senders.contains_key(&ends));
+        if !is_open && is_of_host((*target.ip()).into()) {
+            return relay.link.refuse(&packet, Unreachable::Port);
+        }
         let relay = relay.clone();
         match packet.payload {
             Payload::Syn { sequence } if self.connections.contains(&(ends, sequence)) => {}
@@ -186,7 +193,7 @@ mod tests {
             (true, "0.0.0.0:22", Err(Unreachable::Network)),
             (true, "224.0.0.251:5353", Err(Unreachable::Network)),
         ] {
-            let outbound = Outbound { egress, allow_host_port: vec![5432], user_settings: None };
+            let outbound = Outbound { egress, allow_host_port: vec![5432], ..Outbound::default() };
             let found = route(&outbound, Ipv4Addr::new(10, 200, 0, 3), to.parse().unwrap());
             assert_eq!(found, expected.map(|address| address.parse().unwrap()), "{to}");
         }

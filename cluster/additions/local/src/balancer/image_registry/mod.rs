@@ -1,10 +1,11 @@
 //! Image registry of a local cluster, to which tools such as Tilt and Skaffold push: the pull and push parts of the OCI
 //! distribution specification.
 //!
-//! It has no authentication, so it runs only on request, listens only on 127.0.0.1, and refuses requests of web pages.
+//! It has no password. It listens only on 127.0.0.1, and refuses the programs of other users and the requests of web pages.
 //!
-//! - `storage`: uploads, blobs and tags
+//! - `clients`: the user of a connection; `storage`: uploads, blobs and tags
 
+pub mod clients;
 mod storage;
 
 use std::convert::Infallible;
@@ -55,7 +56,12 @@ pub async fn start(dir: &Path) -> Result<()> {
             let (stream, _) = http_server::accept(&listener).await;
             let storage = storage.clone();
             tokio::spawn(async move {
-                let service = hyper::service::service_fn(move |request| respond(request, storage.clone()));
+                let ends = stream.peer_addr().ok().zip(stream.local_addr().ok());
+                let check =
+                    move || ends.is_some_and(|(client, server)| clients::inherited().allows(client, server));
+                let is_allowed = tokio::task::spawn_blocking(check).await.unwrap_or(false);
+                let service =
+                    hyper::service::service_fn(move |request| respond(request, storage.clone(), is_allowed));
                 let connection = http_server::builder().serve_connection(TokioIo::new(stream), service);
                 if let Err(error) = connection.await {
                     tracing::debug!(%error, "registry connection failed");
@@ -66,10 +72,18 @@ pub async fn start(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn respond(request: Request<Incoming>, storage: Arc<Storage>) -> Result<Reply, Infallible> {
+async fn respond(
+    request: Request<Incoming>,
+    storage: Arc<Storage>,
+    is_allowed: bool,
+) -> Result<Reply, Infallible> {
     let unknown =
         if request.uri().path().contains("/manifests/") { "MANIFEST_UNKNOWN" } else { "BLOB_UNKNOWN" };
-    Ok(route(request, &storage).await.unwrap_or_else(|error| {
+    let refusal = || {
+        io::Error::new(ErrorKind::PermissionDenied, "only the cluster's user and root may use this registry")
+    };
+    let reply = if is_allowed { route(request, &storage).await } else { Err(refusal()) };
+    Ok(reply.unwrap_or_else(|error| {
         let (status, code) = match error.kind() {
             ErrorKind::NotFound => (404, unknown),
             ErrorKind::InvalidData => (400, "DIGEST_INVALID"),

@@ -55,6 +55,7 @@ pub fn enter(root: &Path) -> Result<()> {
         return Ok(());
     }
     check_owner(&files)?;
+    crate::balancer::image_registry::clients::of_first_namespace();
     if geteuid().is_root() {
         privilege::check()?;
         // A user's `up` may have failed here before it created a cluster.

@@ -1,6 +1,7 @@
-//! The file of `trireme local up --config`: Trireme's own, or one of `kind`.
+//! The file of `trireme local up --config`: Trireme's own, or one of `kind`, whose fields are in `kind_format`.
 
 pub mod kind;
+mod kind_format;
 #[cfg(test)]
 mod tests;
 
@@ -9,12 +10,14 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use base::config_file::{self, Content, Node};
+use base::config_file::{self, Content, Node, is_same_key};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::local_cluster::layout::{IpFamily, NODES_MAX, SERVERS_MAX};
-use crate::local_cluster::setup::{Mount, NodeSetup, Setup, existing_path, parse_each, parse_port};
+use crate::local_cluster::setup::{
+    Mount, NodeSetup, Setup, existing_path, parse_each, parse_port, parse_registry,
+};
 use host::user_settings::registries;
 
 /// The keys of the file. Most stand for the option of the same name.
@@ -41,6 +44,7 @@ pub struct ClusterFile {
     publish: Vec<String>,
     mounts: Vec<String>,
     allow_host_ports: Vec<String>,
+    allow_logins: Vec<String>,
     manifests: Vec<String>,
     /// It is read apart; the field lets errors name the key.
     registries: Option<bool>,
@@ -70,14 +74,17 @@ pub fn read(path: &Path) -> Result<ClusterFile> {
 /// Relative paths begin at `base`, except those of kind, which begin at the working directory.
 fn parse(text: &str, base: &Path) -> Result<ClusterFile> {
     let document = config_file::parse(text)?;
+    let is_empty =
+        document.is_null() || matches!(&document.content, Content::Map(entries) if entries.is_empty());
+    ensure!(!is_empty, "it is empty: for the default cluster, omit --config");
     let file = match as_json(&document)["apiVersion"].as_str() {
         Some(version) => {
             let is_kind = version.starts_with("kind.x-k8s.io/") || version.starts_with("kind.sigs.k8s.io/");
             ensure!(
                 is_kind,
-                "apiVersion {version} is not that of kind, and Trireme's own file has no such key"
+                "apiVersion {version} is not that of kind, and Trireme's own file has no such key. For the counterparts of the settings of k3d and minikube, see docs/start/from-kind.md"
             );
-            kind::translate(as_json(&document), Path::new("."), &super::published::is_privileged)?
+            kind::translate(&document, Path::new("."), &super::published::is_privileged)?
         }
         None => parse_own(document, base)?,
     };
@@ -93,13 +100,16 @@ fn parse(text: &str, base: &Path) -> Result<ClusterFile> {
 }
 
 fn parse_own(mut document: Node, base: &Path) -> Result<ClusterFile> {
-    let registries = take(&mut document, |key, _| key == "registries");
-    let nodes = take(&mut document, |key, value| key == "nodes" && matches!(value, Content::List(_)));
+    let registries = take(&mut document, |key, _| is_same_key(key, "registries"));
+    let nodes =
+        take(&mut document, |key, value| is_same_key(key, "nodes") && matches!(value, Content::List(_)));
     let mut file: ClusterFile = document.read()?;
     let mounts = |texts: &[String]| parse_each("entry of mounts", texts, |text| Mount::parse(text, base));
     file.setup = Setup {
         published: parse_each("entry of publish", &file.publish, str::parse)?,
         host_ports: parse_each("entry of allowHostPorts", &file.allow_host_ports, parse_port)?,
+        logins: parse_each("entry of allowLogins", &file.allow_logins, parse_registry)?,
+        kind_name: None,
         mounts: mounts(&file.mounts)?,
         nodes: Vec::new(),
         unnamed_file: None,
@@ -109,7 +119,7 @@ fn parse_own(mut document: Node, base: &Path) -> Result<ClusterFile> {
     if let Some(list) = nodes {
         for entry in list.read::<Vec<Option<NodeEntry>>>().context("nodes")? {
             let NodeEntry { labels, mounts: own } = entry.unwrap_or_default();
-            file.setup.nodes.push(NodeSetup { labels, mounts: mounts(&own)? });
+            file.setup.nodes.push(NodeSetup { labels, mounts: mounts(&own)?, ..NodeSetup::default() });
         }
         file.nodes = Some(u8::try_from(file.setup.nodes.len()).unwrap_or(u8::MAX));
     }
@@ -154,16 +164,17 @@ fn registries_text(node: &Node, base: &Path) -> Result<String> {
         }
     }
     let text = json.to_string();
-    let check = || {
-        let registries::Registries { mirrors, hosts } = registries::parse(&text)?;
-        let config = runtime::RegistryConfig { mirrors, hosts, ..Default::default() };
-        runtime::check_registries(&config).map_err(anyhow::Error::msg)
-    };
     // The lines in the error are those of the JSON.
-    check().map_err(|error| {
+    check_registries(&text).map_err(|error| {
         anyhow::anyhow!("line {}: registries: {}", node.line, format!("{error:#}").replace("line 1: ", ""))
     })?;
     Ok(text)
+}
+
+fn check_registries(text: &str) -> Result<()> {
+    let registries::Registries { mirrors, hosts } = registries::parse(text)?;
+    let config = runtime::RegistryConfig { mirrors, hosts, ..Default::default() };
+    runtime::check_registries(&config).map_err(anyhow::Error::msg)
 }
 
 /// Returns the path of a manifest or a directory of them. Servers would report its errors only in events.

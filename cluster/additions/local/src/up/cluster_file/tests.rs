@@ -3,8 +3,7 @@ use super::*;
 const HEAD: &str = "kind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\n";
 
 fn of_kind(body: &str) -> Result<ClusterFile> {
-    let document = as_json(&config_file::parse(&format!("{HEAD}{body}"))?);
-    kind::translate(document, Path::new("/"), &|port| port < 1024)
+    kind::translate(&config_file::parse(&format!("{HEAD}{body}"))?, Path::new("/"), &|port| port < 1024)
 }
 
 fn labels(file: &ClusterFile) -> Vec<String> {
@@ -46,10 +45,13 @@ fn errors_name_the_invalid_part() {
         ("manifests: [/etc/passwd]", "end with .yaml"),
         ("images: [./missing.tar]", "missing.tar"),
         ("\nregistries: {mirrors: {a: {endpoint: 'ftp://b'}}}", "line 2: registries"),
-        ("apiVersion: k3d.io/v1alpha5\nkind: Simple", "not that of kind"),
+        ("apiVersion: k3d.io/v1alpha5\nkind: Simple", "from-kind.md"),
+        ("# nothing\n", "empty"),
+        ("allowLogins: [ghcr.io/team]", "host of a registry"),
+        ("allowLogins: [ghcr]", "host of a registry"),
         (&format!("{HEAD}nodes: [{{role: worker}}]"), "control-plane"),
-        (&format!("{HEAD}nodes: 3"), "must be a list"),
-        (&format!("{HEAD}nodes: {{role: worker}}"), "must be a list"),
+        (&format!("{HEAD}nodes: 3"), "nodes"),
+        (&format!("{HEAD}nodes: {{role: worker}}"), "control-plane"),
         (&format!("{HEAD}networking: {{ipFamily: both}}"), "ipFamily"),
     ] {
         let error = format!("{:#}", parse(text, Path::new("/")).unwrap_err());
@@ -66,6 +68,7 @@ containerdConfigPatches:
 - |
   [plugins."io.containerd.grpc.v1.cri".registry.mirrors."docker.io"]
     endpoint = ["https://a.example", "https://b.example"]
+  # [plugins."io.containerd.grpc.v1.cri".registry.mirrors."docker.io"] endpoint = ["http://old.example"]
 kubeadmConfigPatches:
 - "{kind: JoinConfiguration, nodeRegistration: {kubeletExtraArgs: [{name: node-labels, value: joined=yes}]}}"
 - "{kind: ClusterConfiguration, apiServer: {certSANs: [k.example], extraArgs: {oidc-client-id: a}}}"
@@ -73,13 +76,19 @@ nodes:
 - kubeadmConfigPatches: ["{kind: InitConfiguration, nodeRegistration: {kubeletExtraArgs: {node-labels: 'a=1,b=2'}}}"]
 - role: worker
   labels: {tier: 1}
-  extraMounts: [{hostPath: usr, containerPath: /files, readOnly: true}]
+  extraMounts: [{hostPath: usr, containerPath: /files, readOnly: y}]
   extraPortMappings: [{containerPort: 53, hostPort: 5353, listenAddress: "::1", protocol: UDP}]
 "#,
     )
     .unwrap();
     assert_eq!((file.servers, file.nodes, file.port, &file.ignored), (Some(1), Some(2), Some(7443), &vec![]));
-    assert_eq!(labels(&file), ["a=1,b=2,node-role.kubernetes.io/control-plane=", "joined=yes,tier=1"]);
+    assert_eq!(
+        labels(&file),
+        [
+            "a=1,b=2,node-role.kubernetes.io/control-plane=,node.kubernetes.io/exclude-from-external-load-balancers=",
+            "joined=yes,tier=1"
+        ]
+    );
     assert_eq!(file.setup.published, ["[::1]:5353:node-2:53/udp".parse().unwrap()]);
     assert_eq!([0, 1].map(|index| file.setup.host_path_map(index).concat()), ["", "/files=/usr:ro"]);
     assert_eq!(file.server_args, ["--cluster-cidr=10.1.0.0/16", "--oidc-client-id=a"]);
@@ -96,29 +105,83 @@ nodes:
 fn each_field_of_kind_without_an_effect_is_named() {
     for (body, path) in [
         ("featureGates: {A: true}", "featureGates.A"),
-        ("nodez: 1", "nodez"),
         ("networking: {kubeProxyMode: ipvs}", "networking.kubeProxyMode"),
-        ("networking: {podSubnet: 10.0.0.0/8}", "networking.podSubnet"),
-        ("containerdConfigPatches: ['config_path = 1']", "containerdConfigPatches[0]"),
+        ("containerdConfigPatches: ['config_path = 1']", "containerdConfigPatches[0].config_path"),
         (
             "kubeadmConfigPatches: ['etcd: {local: {dataDir: /a}}']",
             "kubeadmConfigPatches[0].etcd.local.dataDir",
         ),
         ("kubeadmConfigPatchesJSON6902: [{kind: A, patch: b}]", "kubeadmConfigPatchesJSON6902[0]"),
         ("nodes: [{image: a}]", "nodes[0].image"),
-        ("nodes: [{labels: [a]}]", "nodes[0].labels[0]"),
-        ("nodes: [{extraMounts: [{hostPath: /nowhere, containerPath: /a}]}]", "nodes[0].extraMounts[0]"),
         (
             "nodes: [{extraMounts: [{hostPath: /, containerPath: /var/lib/kubelet/a}]}]",
             "nodes[0].extraMounts[0]",
-        ),
-        (
-            "nodes: [{extraPortMappings: [{containerPort: 80, hostPort: 80}]}]",
-            "nodes[0].extraPortMappings[0]",
         ),
         ("nodes: [{extraPortMappings: [{containerPort: 80}]}]", "nodes[0].extraPortMappings[0]"),
     ] {
         let ignored = of_kind(body).unwrap().ignored;
         assert_eq!(Vec::from_iter(ignored.iter().filter_map(|line| line.split(": ").next())), [path]);
     }
+}
+
+#[test]
+fn unknown_values_of_kind_and_what_cannot_be_given_are_refused() {
+    let mount = |fields: &str| format!("nodes: [{{extraMounts: [{{hostPath: /a, {fields}}}]}}]");
+    let port = |fields: &str| format!("nodes: [{{extraPortMappings: [{{containerPort: 80, {fields}}}]}}]");
+    for (body, expected) in [
+        ("nodez: 1".to_owned(), "did you mean `nodes`"),
+        ("nodes: [{labels: [a]}]".to_owned(), "labels"),
+        ("nodes: [{role: master}]".to_owned(), "control-plane, worker"),
+        ("networking: {disableDefaultCNI: ture}".to_owned(), "true or false"),
+        ("networking: {kubeProxyMode: non}".to_owned(), "kubeProxyMode"),
+        ("networking: {podSubnet: 10.0.0.0/8}".to_owned(), "overlaps"),
+        ("networking: {serviceSubnet: 10.0.0/8}".to_owned(), "serviceSubnet"),
+        ("containerdConfigPatches: ['[plugins']".to_owned(), "containerdConfigPatches[0]"),
+        (
+            "kubeadmConfigPatches: ['apiServer: {extraArgs: {encryption-provider-config: /a}}']".to_owned(),
+            "--server-arg",
+        ),
+        (mount("containerPath: /a, readOnly: ture"), "true or false"),
+        (mount("containerPath: /a, readOnyl: true"), "did you mean `readOnly`"),
+        (mount("containerPath: /a, propagation: Both"), "Bidirectional"),
+        (mount("containerPath: a"), "absolute"),
+        (mount("containerPath: /var/local-path-provisioner"), "--data-dir"),
+        (port("hostPort: 80"), "only root"),
+        (port("hostPort: 70000"), "65535"),
+        (port("hostPort: 8080, protocol: SCTP"), "TCP or UDP"),
+    ] {
+        let error = format!("{:#}", of_kind(&body).unwrap_err());
+        assert!(error.contains(expected), "{body}: {error}");
+    }
+}
+
+#[test]
+fn nodes_get_the_names_and_taints_of_kind() {
+    let untainted = "{kubeadmConfigPatches: ['{kind: InitConfiguration, nodeRegistration: {taints: []}}']}";
+    for (body, given, expected) in [
+        (String::new(), None, "kind-control-plane"),
+        (
+            "name: a\nnodes: [{role: worker}, {}, {role: worker}]".to_owned(),
+            None,
+            "a-worker a-control-plane! a-worker2",
+        ),
+        (format!("name: a\nnodes: [{untainted}, {{}}]"), Some("b"), "b-control-plane b-control-plane2!"),
+    ] {
+        let mut file = of_kind(&body).unwrap();
+        kind::name_nodes(&mut file, given).unwrap();
+        let show = |node: &NodeSetup| {
+            node.name.clone().unwrap()
+                + &node.taints.concat().replace("node-role.kubernetes.io/control-plane:NoSchedule", "!")
+        };
+        assert_eq!(Vec::from_iter(file.setup.nodes.iter().map(show)).join(" "), expected);
+    }
+}
+
+#[test]
+fn each_value_of_a_repeated_flag_applies() {
+    let patch = "'apiServer: {extraArgs: [{name: oidc-required-claim, value: a=1}, {name: oidc-required-claim, value: b=2}]}'";
+    let file =
+        of_kind(&format!("kubeadmConfigPatches: [{patch}]\nnodes: [{{kubeadmConfigPatches: [{patch}]}}]"))
+            .unwrap();
+    assert_eq!(file.server_args, ["--oidc-required-claim=a=1", "--oidc-required-claim=b=2"]);
 }

@@ -25,11 +25,20 @@ use crate::error::{ImageError, PullError};
 use crate::spec::{RegistryAuth, RegistryConfig};
 
 type Outcome = Result<Pulled, Arc<PullError>>;
-/// Key of a running pull: full name of the image, and the credentials.
-type Key = (String, Vec<RegistryAuth>);
+/// Key of a running pull: full name of the image, the credentials, and the requester.
+type Key = (String, Vec<RegistryAuth>, Requester);
 
 /// Returns the current settings for a pull from the registry with this host. It may block.
-pub type RegistrySource = Box<dyn Fn(&str) -> RegistryConfig + Send + Sync>;
+pub type RegistrySource = Box<dyn Fn(&str, Requester) -> RegistryConfig + Send + Sync>;
+
+/// Origin of a pull.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Requester {
+    /// A pod names the image.
+    Pod,
+    /// A command of the machine's user.
+    User,
+}
 
 /// Result of a pull.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,13 +122,14 @@ impl Puller {
         &self,
         image: &str,
         auth: &[RegistryAuth],
+        requester: Requester,
         layers_in_use: impl FnOnce() -> std::io::Result<BTreeSet<String>> + Send + 'static,
     ) -> Result<Pulling, PullError> {
         let name = ImageName::parse(image).map_err(|e| match e {
             ImageError::InvalidName { name, reason } => PullError::InvalidName { name, reason },
             source => PullError::Store { image: image.to_owned(), source },
         })?;
-        let key = (name.to_string(), auth.to_vec());
+        let key = (name.to_string(), auth.to_vec(), requester);
         let mut running = self.running.lock();
         if let Some(pull) = running.get(&key) {
             return Ok(pull.clone());
@@ -129,7 +139,7 @@ impl Puller {
         let all = self.running.clone();
         let done = key.clone();
         let work = async move {
-            let outcome = pull_from_endpoints(&inner, &name, &done.1, &sender).await;
+            let outcome = pull_from_endpoints(&inner, &name, &done.1, requester, &sender).await;
             collect_garbage(&inner, outcome.as_ref().err(), layers_in_use).await;
             all.lock().remove(&done);
             outcome.map_err(Arc::new)
@@ -170,9 +180,11 @@ async fn collect_garbage(
 }
 
 /// Returns the clients with the current settings for a registry.
-async fn current_registries(inner: &Arc<Inner>, registry: &str) -> Arc<Registries> {
+async fn current_registries(inner: &Arc<Inner>, registry: &str, requester: Requester) -> Arc<Registries> {
     let (shared, registry) = (inner.clone(), registry.to_owned());
-    let read = tokio::task::spawn_blocking(move || shared.source.get().map(|source| source(&registry))).await;
+    let read =
+        tokio::task::spawn_blocking(move || shared.source.get().map(|source| source(&registry, requester)))
+            .await;
     let mut registries = inner.registries.lock();
     if let Ok(Some(current)) = read
         && current != *registries.config()
@@ -187,9 +199,10 @@ async fn pull_from_endpoints(
     inner: &Arc<Inner>,
     name: &ImageName,
     auth: &[RegistryAuth],
+    requester: Requester,
     progress: &watch::Sender<PullProgress>,
 ) -> Result<Pulled, PullError> {
-    let registries = &current_registries(inner, &name.registry).await;
+    let registries = &current_registries(inner, &name.registry, requester).await;
     let endpoints = hosts::endpoints(registries.config(), name).map_err(|reason| PullError::Registry {
         image: name.to_string(),
         registry: name.registry.clone(),

@@ -171,6 +171,15 @@ impl Cluster {
     }
 }
 
+/// Returns the last value of a flag, which is written as one argument or as two.
+pub fn value_of<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
+    let value = |(index, argument): (usize, &'a String)| match argument.strip_prefix(flag)? {
+        "" => arguments.get(index + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
+    };
+    arguments.iter().enumerate().rev().find_map(value)
+}
+
 fn host(role: Role, number: u8) -> Host {
     let (name, last) = match role {
         Role::Server => (format!("server-{number}"), 10 + number),

@@ -37,7 +37,7 @@ struct Plan {
     state: Option<String>,
     /// Data directory to which the prepared objects refer.
     root: PathBuf,
-    /// Only its hosts apply.
+    /// The hosts of the source, with the present mounts.
     cluster: Cluster,
 }
 
@@ -125,7 +125,9 @@ pub fn rewind(
 }
 
 fn replace(files: &Files, state: Option<&str>, from: &Path, cluster: Cluster) -> Result<Vec<Awaited>> {
-    hosts::refuse_outside_data(files, &local_cluster::load(&files.root)?.1)?;
+    let (_, current) = local_cluster::load(&files.root)?;
+    hosts::refuse_outside_data(files, &current)?;
+    let cluster = Cluster { setup: current.setup, kept_mounts: current.kept_mounts, ..cluster };
     let plan = Plan { state: state.map(str::to_owned), root: files.root.clone(), cluster };
     let commit = || catalog::with_scratch(files, |scratch| prepare(files, &plan, from, scratch));
     let findings = progress::step("objects and volumes", commit)?;
@@ -148,8 +150,8 @@ fn prepare(files: &Files, plan: &Plan, from: &Path, scratch: &Path) -> Result<Fi
     let disk = File::open(&states)?;
     hosts::copy(&plan.source(files), scratch, &plan.cluster, Treatment::Skip)?;
     let nodes = plan.cluster.node_hosts().map(|node| node.name).collect();
-    let (_, current) = local_cluster::load(&files.root)?;
-    let writable = current.setup.all_mounts().chain(&current.kept_mounts).filter(|mount| !mount.is_read_only);
+    let Cluster { setup, kept_mounts, .. } = &plan.cluster;
+    let writable = setup.all_mounts().chain(kept_mounts).filter(|mount| !mount.is_read_only);
     let everything = (!plan.cluster.has_node_files).then_some(Path::new("/"));
     let mounted = writable.map(|mount| mount.node.as_path()).chain(everything).collect();
     let restart = Restart { from, to: &files.root, nodes, mounted };

@@ -8,7 +8,7 @@ use super::options::Options;
 use super::port::{self, free_port};
 use super::{published, start};
 use crate::down;
-use crate::local_cluster::layout::{Cluster, Files};
+use crate::local_cluster::layout::{Cluster, Files, value_of};
 use crate::local_cluster::listen::Listen;
 use crate::local_cluster::server_options::ServerOptions;
 use crate::local_cluster::setup::Setup;
@@ -125,15 +125,6 @@ fn name_nodes(cluster: &mut Cluster, existing: u8) -> Result<()> {
     }
     cluster.node_names = names;
     Ok(())
-}
-
-/// Returns the last value of a flag, which is written as one argument or as two.
-pub fn value_of<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
-    let value = |(index, argument): (usize, &'a String)| match argument.strip_prefix(flag)? {
-        "" => arguments.get(index + 1).map(String::as_str),
-        rest => rest.strip_prefix('='),
-    };
-    arguments.iter().enumerate().rev().find_map(value)
 }
 
 fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {

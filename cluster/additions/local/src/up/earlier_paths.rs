@@ -38,15 +38,15 @@ pub fn may_exist(files: &Files, cluster: &Cluster) -> bool {
 
 /// Records the mounts, and returns the cluster with them. Needs the API.
 pub fn keep(files: &Files, cluster: &Cluster) -> Result<Cluster> {
-    let used = super::ready::retry(async || used_paths(files, cluster).await);
+    let used = super::requests::retry(async || used_paths(files, cluster).await);
     let mut kept_mounts = cluster.kept_mounts.clone();
     let mut lines = String::new();
     for (path, is_written) in used.context("find the paths of the host that pods use")? {
-        let Ok(host) = path.canonicalize() else { continue };
         if !would_change(files, cluster, &path, is_written)? {
             continue;
         }
-        match Mount::new(&host, &path.to_string_lossy(), !is_written) {
+        let host = path.canonicalize().map_err(anyhow::Error::from);
+        match host.and_then(|host| Mount::new(&host, &path.to_string_lossy(), !is_written)) {
             Ok(mount) => {
                 lines += &format!("\n    {}{}", path.display(), if is_written { "" } else { " (read-only)" });
                 kept_mounts.push(mount);

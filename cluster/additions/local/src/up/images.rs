@@ -37,7 +37,7 @@ pub fn announce_registry(files: &Files, cluster: &Cluster) -> Result<()> {
     if !cluster.has_registry && !files.pushed_images().exists() {
         return Ok(());
     }
-    let updated = super::ready::retry(async || update(files, cluster).await);
+    let updated = super::requests::retry(async || update(files, cluster).await);
     updated.with_context(|| format!("update the ConfigMap kube-public/{CONFIG_MAP}"))
 }
 

@@ -5,7 +5,8 @@
 //!
 //! - `options`; `configuration`: merges them into the recorded ones
 //! - `start`: starts the processes; `tokens`: their join tokens; `ready`: waits until the nodes are ready
-//! - `patience`: the time limit of the start; `port`: the port of a new cluster; `next_steps`: the last lines of the output
+//! - `patience`: the time limit of the start; `requests`: repeats those to the API
+//! - `port`: the port of a new cluster; `next_steps`: the last lines of the output
 //! - `cluster_file`: the file of `--config`; `project`: its labels, manifests and images; `published`: ports of `--publish`
 //! - `outside`: the user's proxy, and a trial of it
 //! - `images`: image settings of the nodes, and the address of the registry
@@ -27,6 +28,7 @@ mod port;
 mod project;
 mod published;
 mod ready;
+mod requests;
 pub(crate) mod start;
 mod tokens;
 

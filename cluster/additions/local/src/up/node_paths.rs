@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use super::configuration::value_of;
-use crate::local_cluster::layout::{Cluster, Files, Host};
+use crate::local_cluster::layout::{Cluster, Files, Host, value_of};
 use crate::local_cluster::setup::Mount;
 use host::data_dir::{CNI_ROOTS, NODE_FILES};
 

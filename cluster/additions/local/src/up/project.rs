@@ -10,6 +10,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use serde_json::json;
 
+use super::cluster_file::kind::NO_LOAD_BALANCERS_LABEL;
 use super::node_paths::host_path_map;
 use crate::local_cluster::connect;
 use crate::local_cluster::layout::{Cluster, Files};
@@ -60,7 +61,12 @@ pub fn stop_outdated_agents(files: &Files, previous: &Cluster, cluster: &Cluster
 pub fn label_nodes(files: &Files, cluster: &Cluster) -> Result<()> {
     let apply = async {
         for (node, setup) in cluster.node_hosts().zip(&cluster.setup.nodes) {
-            let metadata = json!({"name": node.name, "labels": setup.labels});
+            let mut labels = setup.labels.clone();
+            // A control plane that was created without its taint may run the pods of load balancers.
+            if setup.name.as_ref().is_some_and(|name| *name != node.name) {
+                labels.remove(NO_LOAD_BALANCERS_LABEL);
+            }
+            let metadata = json!({"name": node.name, "labels": labels});
             let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}));
             let nodes = Api::<Node>::all(connect(files, cluster)?);
             nodes.patch(&node.name, &PatchParams::apply(MANAGER).force(), &patch).await?;
@@ -89,7 +95,7 @@ pub fn add_storage_class(files: &Files, cluster: &Cluster) -> Result<()> {
         let patch = Patch::Merge(json!({"metadata": {"annotations": {DEFAULT: "false"}}}));
         Ok(classes.patch("local-path", &PatchParams::default(), &patch).await.map(drop)?)
     };
-    super::ready::retry(add).context("create the StorageClass standard")
+    super::requests::retry(add).context("create the StorageClass standard")
 }
 
 /// Prepares the commands that load images into the cluster in `root`, each with the image's name. An image that no engine

@@ -1,7 +1,7 @@
 //! Watches the nodes until all of the cluster's are Ready, and fails early if they cannot become so.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use client::{Api, Cache};
@@ -20,22 +20,6 @@ use terminal::families::CLUSTER_CIDRS;
 
 const PROCESS_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const API_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Repeats requests to the API until they succeed: the servers may be electing a leader. Blocking.
-pub fn retry<T>(requests: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let deadline = Instant::now() + API_TIMEOUT;
-        loop {
-            let result = tokio::time::timeout(API_TIMEOUT, requests()).await.context("no response").flatten();
-            if result.is_ok() || Instant::now() > deadline {
-                return result;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-}
 
 /// Fails if the kernel lacks a feature for the network of the cluster. Blocking.
 pub fn check_kernel(cluster: &Cluster) -> Result<()> {

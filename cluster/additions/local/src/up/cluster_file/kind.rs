@@ -21,7 +21,7 @@ use crate::local_cluster::setup::{Mount, NodeSetup, full_path};
 
 /// Name of a cluster of kind that was given none.
 const DEFAULT_NAME: &str = "kind";
-const NO_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub const NO_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Directory of the volumes on a node of kind.
 const VOLUMES_DIR: &str = "/var/local-path-provisioner";
 /// Those of [`SERVER_FLAGS`] whose values add up.

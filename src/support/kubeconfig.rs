@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use base::Secret;
 use base::config_file;
+use base::go_json::{self, Rules};
 use kube::config::{ExecConfig, Kubeconfig};
 use pki::Access;
 use serde_json::{Value, json};
@@ -118,7 +119,8 @@ fn run_plugin(plugin: &ExecConfig, access: &mut Access) -> Result<()> {
         .env("KUBERNETES_EXEC_INFO", request.to_string());
     let output = command.stdin(Stdio::inherit()).stderr(Stdio::inherit()).output()?;
     ensure!(output.status.success(), "{}", output.status);
-    let response: Value = serde_json::from_slice(&output.stdout).context("its output is not JSON")?;
+    let response: Value =
+        go_json::read(&output.stdout, Rules::Kubernetes).context("its output is not JSON")?;
     let field = |name: &str| response["status"][name].as_str().map(str::to_owned);
     access.token = field("token").map(Secret::new);
     access.client = field("clientCertificateData").zip(field("clientKeyData").map(Secret::new));

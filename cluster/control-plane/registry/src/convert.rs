@@ -173,8 +173,6 @@ async fn call_webhook(
         )
         .await;
     let response = response.map_err(|error| failed(&error))?;
-    let response =
-        serde_json::from_slice(&response).map_err(|e| failed(&format!("the response is not JSON: {e}")))?;
     conversion::converted(&review, &response, originals).map_err(|e| failure(e.to_string()))
 }
 

@@ -18,6 +18,7 @@
 //! - [`schema`]: structural schemas, and the functions that prune, default and validate by them; [`protobuf`]: that encoding
 //! - [`admission`]: decisions of plugins and policies; [`cel`]: parser, type checker, cost estimate and interpreter of CEL
 //! - [`responses`]: tables, discovery and OpenAPI; [`status`], [`field`]: error responses, and validation errors of fields
+//! - [`reviews`]: the responses of webhooks
 //! - [`json`]: JSON values; [`formats`]: names, quantities and other single values; [`selector`]: label and field selectors
 //! - [`meta`]: object metadata; [`pods`]: resources and references of pods; [`user`]: identity of a request's user
 //! - [`annotations`]: Trireme's own annotations; [`well_known`]: names that several components share
@@ -48,6 +49,7 @@ pub mod protobuf;
 pub mod resource;
 pub mod resource_set;
 pub mod responses;
+pub mod reviews;
 pub mod schema;
 pub mod selector;
 pub mod status;

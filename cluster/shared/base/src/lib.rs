@@ -8,6 +8,7 @@
 //! - [`CompactBytes`]: bytes that share their memory with similar ones
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system
+//! - [`go_json`]: reads the JSON of other programs, by the rules of Go
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
 //! - [`tasks`]: long-running tasks by name
 //! - [`Version`]: the releases that may run in one cluster
@@ -20,6 +21,7 @@ mod clock_steps;
 mod compact_bytes;
 pub mod config_file;
 pub mod deadline;
+pub mod go_json;
 pub mod lease_heartbeats;
 mod log_limit;
 pub mod panics;

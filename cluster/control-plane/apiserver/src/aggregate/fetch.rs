@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::json::{Map, Value, json};
 use base::Backoff;
+use base::go_json::{self, Rules};
 use http::header::{ACCEPT, ETAG, IF_NONE_MATCH};
 use tokio::sync::Notify;
 
@@ -94,7 +95,7 @@ async fn fetch_resources(aggregator: &Arc<Aggregator>, backend: &Backend) -> Res
 }
 
 fn parsed(response: &BackendResponse) -> Result<Value, String> {
-    serde_json::from_slice(&response.body).map_err(|e| e.to_string())
+    go_json::read(&response.body, Rules::Kubernetes).map_err(|e| e.to_string())
 }
 
 fn is_aggregated(content_type: &str) -> bool {
@@ -211,7 +212,7 @@ async fn fetch_openapi(aggregator: &Arc<Aggregator>, backend: &Backend) {
     match get_from_backend(aggregator, backend, "/openapi/v3", &[json], DISCOVERY_LIMITS).await {
         Ok(response) if matches!(response.code, 200 | 404) => {
             let path = backend.path();
-            let index: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            let index: Value = parsed(&response).unwrap_or_default();
             let url = index["paths"][path.trim_start_matches('/')]["serverRelativeURL"].as_str();
             // Clients see this URL as a path of this server.
             let url = url.filter(|url| url.starts_with("/openapi/v3/")).map(str::to_owned);

@@ -239,7 +239,7 @@ fn status_fields(mut status: Value) -> ResponseStatus {
 /// Returns the JSON to record; none if it is invalid. It is parsed, not copied: line breaks in a body would split the line in
 /// the log, and a receiver would reject a whole batch with one deeply nested body.
 pub(super) fn object(bytes: &[u8], omit_managed_fields: bool) -> Option<Arc<Value>> {
-    let mut value: Value = serde_json::from_slice(bytes).ok()?;
+    let mut value: Value = serde_json::from_str(&base::go_json::valid_unicode(bytes)).ok()?;
     if !omit_managed_fields {
         return Some(Arc::new(value));
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::cel::Expression;
 use api::json::{Map, Value, json};
+use api::reviews::{AccessReview, AccessReviewStatus};
 use api::selector::{FieldSelector, LabelSelector, Operator};
 use tokio::time::Instant;
 
@@ -24,16 +25,8 @@ pub(super) struct WebhookAuthorizer {
     url: String,
     outbound: OutboundClient,
     config: WebhookAuthorizerConfig,
-    cache: ResponseCache<String, ReviewStatus>,
+    cache: ResponseCache<String, AccessReviewStatus>,
     metrics: Metrics,
-}
-
-/// Response of the webhook.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct ReviewStatus {
-    allowed: bool,
-    denied: bool,
-    reason: String,
 }
 
 impl WebhookAuthorizer {
@@ -68,7 +61,7 @@ impl WebhookAuthorizer {
             false => self.send_review(&spec).await.map(|(status, _)| status),
         };
         match response {
-            Ok(status) => status.decision(),
+            Ok(status) => decision(status),
             Err(error) => {
                 tracing::error!(authorizer = self.name, %error, "Failed to make webhook authorizer request");
                 if self.config.on_error == Verdict::NoOpinion {
@@ -79,7 +72,7 @@ impl WebhookAuthorizer {
         }
     }
 
-    async fn send_review(&self, spec: &Value) -> Result<(ReviewStatus, Instant), OutboundError> {
+    async fn send_review(&self, spec: &Value) -> Result<(AccessReviewStatus, Instant), OutboundError> {
         let version = self.config.version;
         let mut spec = spec.clone();
         if version == "v1beta1"
@@ -92,10 +85,10 @@ impl WebhookAuthorizer {
             "metadata": {}, "spec": spec,
         });
         let begun = Instant::now();
-        let response = self.outbound.post_with_retries(&self.url, &review, self.config.timeout).await;
+        let response = self.outbound.review::<AccessReview>(&self.url, &review, self.config.timeout).await;
         let result = response.as_ref().map_or_else(result_of, |_| "success");
         self.metrics.request_completed(&self.name, result, begun.elapsed());
-        let status = ReviewStatus::read(&response?["status"]);
+        let status = response?.status;
         let cache_ttl = self.config.cache_ttls[usize::from(!status.allowed)];
         Ok((status, Instant::now() + cache_ttl.unwrap_or(Duration::ZERO)))
     }
@@ -105,27 +98,16 @@ fn result_of(error: &OutboundError) -> &'static str {
     if error.is_timeout() { "timeout" } else { "error" }
 }
 
-impl ReviewStatus {
-    fn read(status: &Value) -> Self {
-        Self {
-            allowed: status["allowed"] == Value::Bool(true),
-            denied: status["denied"] == Value::Bool(true),
-            reason: status["reason"].as_str().unwrap_or_default().to_owned(),
+fn decision(status: AccessReviewStatus) -> Decision {
+    let (verdict, error) = match (status.denied, status.allowed) {
+        (true, true) => {
+            (Verdict::Deny, "webhook subject access review returned both allow and deny response")
         }
-    }
-
-    fn decision(self) -> Decision {
-        let (verdict, error) = match (self.denied, self.allowed) {
-            (true, true) => (
-                Verdict::Deny,
-                "webhook subject access review returned both allow and deny response".to_owned(),
-            ),
-            (true, false) => (Verdict::Deny, String::new()),
-            (false, true) => (Verdict::Allow, String::new()),
-            (false, false) => (Verdict::NoOpinion, String::new()),
-        };
-        Decision { verdict, reason: self.reason, error }
-    }
+        (true, false) => (Verdict::Deny, ""),
+        (false, true) => (Verdict::Allow, ""),
+        (false, false) => (Verdict::NoOpinion, ""),
+    };
+    Decision { verdict, reason: status.reason, error: error.to_owned() }
 }
 
 /// Evaluates the match conditions: false if one is false, even if others fail; otherwise an error if one fails.
@@ -310,10 +292,9 @@ mod tests {
             (json!({"allowed": false, "reason": "r"}), Verdict::NoOpinion, ""),
             (json!({"allowed": false, "denied": true, "reason": "r"}), Verdict::Deny, ""),
             (json!({"allowed": true, "denied": true, "reason": "r"}), Verdict::Deny, "both allow and deny"),
-            (json!({"allowed": "true", "reason": "r"}), Verdict::NoOpinion, ""),
         ];
         for (status, verdict, error) in table {
-            let decision = ReviewStatus::read(&status).decision();
+            let decision = decision(api::json::from_value(status.clone()).unwrap());
             assert_eq!((decision.verdict, decision.reason.as_str()), (verdict, "r"), "{status}");
             assert!(decision.error.contains(error) && decision.error.is_empty() == error.is_empty());
         }

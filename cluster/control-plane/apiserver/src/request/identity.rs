@@ -21,12 +21,13 @@ impl ObjectIdentity {
 
     /// Reads a body that may be invalid. Of duplicate fields the last one counts, as for the decoder.
     pub(crate) fn from_json(body: &[u8]) -> Self {
-        let fields = || {
-            let [metadata] = reader::members(str::from_utf8(body).ok()?, ["metadata"]).ok()?;
+        fn fields(body: &str) -> Option<[Option<&str>; 4]> {
+            let [metadata] = reader::members(body, ["metadata"]).ok()?;
             reader::members(metadata?, FIELDS).ok()
-        };
+        }
+        let body = base::go_json::valid_unicode(body);
         let text = |json: Option<&str>| serde_json::from_str(json?).ok();
-        Self::from_fields(fields().unwrap_or_default().map(|json| text(json).unwrap_or_default()))
+        Self::from_fields(fields(&body).unwrap_or_default().map(|json| text(json).unwrap_or_default()))
     }
 
     fn from_fields([namespace, name, uid, resource_version]: [String; 4]) -> Self {

@@ -147,6 +147,6 @@ fn patch_scale(scale: &Value, content_type: &str, patch: &[u8]) -> Result<Value,
     if content_type == "application/json-patch+json" {
         return api::writes::patch::json(scale, patch).map_err(|e| Status::bad_request(e.to_string()));
     }
-    let patch = serde_json::from_slice(patch).map_err(|e| Status::bad_request(e.to_string()))?;
+    let patch = api::schema::parse_json(patch).map_err(|e| Status::bad_request(e.to_string()))?.value;
     Ok(api::writes::patch::merge(scale, &patch))
 }

@@ -1,22 +1,26 @@
 //! Clients of services in the server's configuration files: token issuers, webhooks for authentication, authorization
 //! and image policy, and audit backends. Connections are reused.
 
+mod exchange;
 mod kubeconfig;
 mod response_cache;
 
+pub(crate) use exchange::{Redirects, exchange, review_body};
 pub use kubeconfig::{KubeconfigError, from_file};
 pub use response_cache::ResponseCache;
 
 use std::time::Duration;
 
-use api::json::Value;
-use base::Backoff;
-use base::Secret;
+use api::json::{Value, text};
+use api::reviews;
+use base::go_json::{self, Rules};
+use base::{Backoff, Secret};
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
+use serde::de::DeserializeOwned;
 
 use https::{CONNECT_TIMEOUT, Client, HttpsError, Roots, config_with_roots, redact_password};
 
@@ -42,9 +46,12 @@ pub enum OutboundError {
 }
 
 impl OutboundError {
-    /// Returns whether a retry may succeed, and the failed request had no effect.
-    pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Refused { code: 429 | 500 | 504, .. })
+    fn failed(method: Method, url: &str, why: impl ToString) -> Self {
+        Self::Failed { method, url: redact_password(url).into_owned(), why: why.to_string() }
+    }
+
+    fn refused(method: Method, url: &str, code: u16, text: String) -> Self {
+        Self::Refused { method, url: redact_password(url).into_owned(), code, text }
     }
 
     pub fn is_timeout(&self) -> bool {
@@ -113,77 +120,82 @@ impl OutboundClient {
 
     /// Fetches a document in any format.
     pub async fn get_bytes(&self, url: &str, limit: Duration) -> Result<Bytes, OutboundError> {
-        self.send(Method::GET, url, Bytes::new(), limit).await
+        let response = self.send(Method::GET, url, Bytes::new(), Redirects::All, limit).await?;
+        successful(Method::GET, url, response)
     }
 
     /// Fetches a JSON document.
-    pub async fn get(&self, url: &str, limit: Duration) -> Result<Value, OutboundError> {
-        let response = self.get_bytes(url, limit).await?;
-        parsed(Method::GET, url, &response)
-    }
-
-    /// Posts a JSON document and returns the JSON response.
-    pub async fn post(&self, url: &str, body: &Value, limit: Duration) -> Result<Value, OutboundError> {
-        let response = self.post_bytes(url, Bytes::from(body.to_string()), limit).await?;
-        parsed(Method::POST, url, &response)
+    pub async fn get<T: DeserializeOwned>(&self, url: &str, limit: Duration) -> Result<T, OutboundError> {
+        go_json::read(&self.get_bytes(url, limit).await?, Rules::Unmarshal).map_err(|error| {
+            OutboundError::failed(Method::GET, url, format!("cannot decode the response: {error}"))
+        })
     }
 
     /// Posts a JSON document to a service whose response needs no content.
     pub async fn post_bytes(&self, url: &str, body: Bytes, limit: Duration) -> Result<Bytes, OutboundError> {
-        self.send(Method::POST, url, body, limit).await
+        let response = self.send(Method::POST, url, body, Redirects::WithBody, limit).await?;
+        successful(Method::POST, url, response)
     }
 
-    /// Like [`post`](Self::post), but retries with a backoff if the service is temporarily unavailable.
-    pub async fn post_with_retries(
+    /// Posts a review and returns the response. Retries with a backoff if the service is temporarily unavailable.
+    pub async fn review<T: DeserializeOwned>(
         &self,
         url: &str,
-        body: &Value,
+        review: &Value,
         limit: Duration,
-    ) -> Result<Value, OutboundError> {
-        let mut backoff = BACKOFF;
-        for _ in 1..MAX_ATTEMPTS {
-            match self.post(url, body, limit).await {
-                Err(error) if error.is_transient() => tracing::debug!(%error, "retrying the request"),
-                outcome => return outcome,
+    ) -> Result<T, OutboundError> {
+        let body = Bytes::from(review.to_string());
+        let (mut backoff, mut attempts) = (BACKOFF, 0);
+        loop {
+            let (error, is_transient) = match self
+                .send(Method::POST, url, body.clone(), Redirects::All, limit)
+                .await
+            {
+                Ok(response) => match (response.status().as_u16(), review_body(response)) {
+                    (_, Ok(body)) => {
+                        let decoded =
+                            reviews::decode(&body, text(review, "apiVersion"), text(review, "kind"));
+                        return decoded.map_err(|error| OutboundError::failed(Method::POST, url, error));
+                    }
+                    (code, Err(status)) => {
+                        let is_transient = reviews::is_transient(&status);
+                        (OutboundError::refused(Method::POST, url, code, status.message), is_transient)
+                    }
+                },
+                Err(error) => {
+                    let is_reset = matches!(&error, OutboundError::Failed { why, .. } if why == "connection reset by peer");
+                    (error, is_reset)
+                }
+            };
+            attempts += 1;
+            if !is_transient || attempts == MAX_ATTEMPTS {
+                return Err(error);
             }
+            tracing::debug!(%error, "retrying the request");
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        self.post(url, body, limit).await
     }
 
-    /// Returns the body of a successful response.
     async fn send(
         &self,
         method: Method,
         url: &str,
         body: Bytes,
+        redirects: Redirects,
         limit: Duration,
-    ) -> Result<Bytes, OutboundError> {
-        // Boxed: it is rarely needed, and would enlarge the futures of all requests.
-        let exchange = Box::pin(self.exchange(method.clone(), url, body));
-        let outcome = tokio::time::timeout(limit, exchange).await;
-        let url = || redact_password(url).into_owned();
-        match outcome {
-            Err(_) => Err(OutboundError::Timeout { method, url: url() }),
-            Ok(Err(error)) => Err(OutboundError::Failed { method, url: url(), why: error.to_string() }),
-            Ok(Ok(response)) if response.status().is_success() => Ok(response.into_body()),
-            Ok(Ok(response)) => {
-                let code = response.status().as_u16();
-                let body = response.body();
-                let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]).into_owned();
-                Err(OutboundError::Refused { method, url: url(), code, text })
-            }
-        }
-    }
-
-    async fn exchange(&self, method: Method, url: &str, body: Bytes) -> Result<Response<Bytes>, HttpsError> {
-        let request = Request::builder().method(method).uri(url).body(body);
-        let mut request = request.map_err(|_| HttpsError::Invalid("not a URL".to_owned()))?;
+    ) -> Result<Response<Bytes>, OutboundError> {
+        let request = Request::builder().method(method.clone()).uri(url).body(body);
+        let mut request = request.map_err(|_| OutboundError::failed(method.clone(), url, "not a URL"))?;
         *request.headers_mut() = self.headers.clone();
         if !request.body().is_empty() {
             request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        self.client.send(request, MAX_RESPONSE_BYTES).await
+        // Boxed: it is rarely needed, and would enlarge the futures of all requests.
+        let response = Box::pin(exchange(&self.client, request, redirects, MAX_RESPONSE_BYTES));
+        match tokio::time::timeout(limit, response).await {
+            Err(_) => Err(OutboundError::Timeout { method, url: redact_password(url).into_owned() }),
+            Ok(response) => response.map_err(|error| OutboundError::failed(method, url, error)),
+        }
     }
 }
 
@@ -193,12 +205,14 @@ fn bearer(token: &str) -> Result<HeaderValue, TrustError> {
     Ok(value)
 }
 
-fn parsed(method: Method, url: &str, response: &Bytes) -> Result<Value, OutboundError> {
-    serde_json::from_slice(response).map_err(|error| OutboundError::Failed {
-        method,
-        url: redact_password(url).into_owned(),
-        why: format!("the response is not JSON: {error}"),
-    })
+/// Returns the body of a successful response.
+fn successful(method: Method, url: &str, response: Response<Bytes>) -> Result<Bytes, OutboundError> {
+    let (head, body) = response.into_parts();
+    if head.status.is_success() {
+        return Ok(body);
+    }
+    let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]).into_owned();
+    Err(OutboundError::refused(method, url, head.status.as_u16(), text))
 }
 
 fn client_config(trust: &Trust) -> Result<ClientConfig, TrustError> {

@@ -15,12 +15,14 @@ pub use service::{node_of_endpoint, service_endpoint, service_host};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::Status;
 use api::json::Value;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{Request, Response};
 use https::{Client, HttpsError};
 
+use crate::outbound::{Redirects, exchange, review_body};
 use crate::storage::Store;
 use breaker::{Breakers, Outcome};
 use clients::Clients;
@@ -28,8 +30,6 @@ use target::Target;
 
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
-/// Maximum number of bytes of a response that an error quotes.
-const MAX_QUOTED_BYTES: usize = 256;
 
 /// Reason why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,8 +44,8 @@ pub enum CallError {
         "Post {url:?}: not called: it did not answer in time before, and one request at a time asks it until it does"
     )]
     CircuitOpen { url: String },
-    #[error("{}", status_message(*.code, .text))]
-    ErrorResponse { code: u16, text: String },
+    #[error(transparent)]
+    ErrorResponse(#[from] Status),
 }
 
 impl CallError {
@@ -54,24 +54,8 @@ impl CallError {
         match self {
             CallError::Config(_) => 500,
             CallError::Failed { .. } | CallError::Timeout { .. } | CallError::CircuitOpen { .. } => 503,
-            CallError::ErrorResponse { code, .. } => *code,
+            CallError::ErrorResponse(status) => status.code,
         }
-    }
-}
-
-/// Returns the message of Kubernetes' clients for an error response.
-fn status_message(code: u16, text: &str) -> String {
-    match code {
-        400 => "the server rejected our request for an unknown reason".to_owned(),
-        401 => "the server has asked for the client to provide credentials".to_owned(),
-        403 => text.to_owned(),
-        404 => "the server could not find the requested resource".to_owned(),
-        405 => "the server does not allow this method on the requested resource".to_owned(),
-        429 => "the server has received too many requests and has asked us to try again later".to_owned(),
-        503 => "the server is currently unable to handle the request".to_owned(),
-        504 => "the server was unable to return a response in the time allotted, but may still be processing the request".to_owned(),
-        500.. => format!("an error on the server ({text:?}) has prevented the request from succeeding"),
-        _ => format!("the server responded with the status code {code} but did not return more information"),
     }
 }
 
@@ -122,14 +106,7 @@ impl Webhooks {
         match outcome {
             Err(_) => Err(CallError::Timeout { url: target.url }),
             Ok(Err(error)) => Err(CallError::Failed { url: target.url, why: error.to_string() }),
-            Ok(Ok(response)) if response.status().is_success() => Ok(response.into_body()),
-            Ok(Ok(response)) => {
-                let quote = &response.body()[..response.body().len().min(MAX_QUOTED_BYTES)];
-                Err(CallError::ErrorResponse {
-                    code: response.status().as_u16(),
-                    text: String::from_utf8_lossy(quote).into_owned(),
-                })
-            }
+            Ok(Ok(response)) => Ok(review_body(response)?),
         }
     }
 }
@@ -152,21 +129,6 @@ async fn post(
         value.set_sensitive(true);
         request = request.header(AUTHORIZATION, value);
     }
-    client
-        .send(request.body(body).map_err(|error| HttpsError::Invalid(error.to_string()))?, MAX_RESPONSE_BYTES)
-        .await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn error_responses_use_client_go_messages() {
-        assert_eq!(status_message(404, ""), "the server could not find the requested resource");
-        let text = "an error on the server (\"oh\") has prevented the request from succeeding";
-        assert_eq!(status_message(500, "oh"), text);
-        let text = "the server responded with the status code 302 but did not return more information";
-        assert_eq!(status_message(302, ""), text);
-    }
+    let request = request.body(body).map_err(|error| HttpsError::Invalid(error.to_string()))?;
+    exchange(client, request, Redirects::All, MAX_RESPONSE_BYTES).await
 }

@@ -1,7 +1,9 @@
 //! Extenders: HTTP services that filter and score nodes, review victims of preemption, and bind pods.
 //!
-//! A decision does no I/O. It returns a [`Question`], and is repeated with the [`Answers`]. `settings` has the configuration.
+//! A decision does no I/O. It returns a [`Question`], and is repeated with the [`Answers`]. `settings` has the configuration,
+//! `results` the responses.
 
+mod results;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -9,9 +11,12 @@ mod tests;
 pub(crate) use settings::ExtenderSettings;
 
 use crate::state::{pod_info::PodInfo, resources::Resource};
+use base::go_json::{self, Rules};
 use client::ToValue;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
+use results::{BindingResult, FilterResult, HostPriority, Metadata, PreemptionResult};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::{collections::HashMap, sync::Arc};
 
@@ -157,7 +162,8 @@ impl Extender {
 
     pub async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), ExtenderError> {
         let body = json!({ "PodName": pod.pod.name_any(), "PodNamespace": pod.namespace(), "PodUID": pod.uid(), "Node": node });
-        self.post(&self.settings.bind_verb, body).await.map(drop)
+        let result: BindingResult = self.post(&self.settings.bind_verb, body).await?;
+        self.check(&self.settings.bind_verb, &result.error)
     }
 
     async fn filter(
@@ -169,23 +175,20 @@ impl Extender {
         if self.settings.filter_verb.is_empty() || nodes.is_empty() {
             return Ok(());
         }
-        let result = self.post(&self.settings.filter_verb, self.node_arguments(pod, nodes)).await?;
-        let passed: std::collections::HashSet<&str> = match field(&result, "NodeNames").as_array() {
-            Some(names) if self.settings.node_cache_capable => {
-                names.iter().filter_map(Value::as_str).collect()
-            }
-            _ => items(field(&result, "Nodes"), "items")
-                .filter_map(|node| node["metadata"]["name"].as_str())
-                .collect(),
+        let mut result: FilterResult =
+            self.post(&self.settings.filter_verb, self.node_arguments(pod, nodes)).await?;
+        self.check(&self.settings.filter_verb, &result.error)?;
+        let passed: std::collections::HashSet<String> = match result.node_names {
+            Some(names) if self.settings.node_cache_capable => names.into_iter().collect(),
+            _ => result.nodes.items.into_iter().map(|node| node.metadata.name).collect(),
         };
-        for node in nodes.extract_if(.., |node| !passed.contains(node.name_any().as_str())) {
-            let reason = |list| field(&result, list)[node.name_any()].as_str().map(str::to_owned);
-            let rejection = match reason("FailedAndUnresolvableNodes") {
+        for node in nodes.extract_if(.., |node| !passed.contains(&node.name_any())) {
+            let rejection = match result.failed_and_unresolvable_nodes.remove(&node.name_any()) {
                 Some(reason) => (reason, false),
-                None => (
-                    reason("FailedNodes").unwrap_or_else(|| "node(s) were rejected by an extender".into()),
-                    true,
-                ),
+                None => {
+                    let reason = result.failed_nodes.remove(&node.name_any());
+                    (reason.unwrap_or_else(|| "node(s) were rejected by an extender".into()), true)
+                }
             };
             answers.rejected.insert(node.name_any(), rejection);
         }
@@ -201,11 +204,11 @@ impl Extender {
         if self.settings.prioritize_verb.is_empty() {
             return Ok(());
         }
-        let result = self.post(&self.settings.prioritize_verb, self.node_arguments(pod, nodes)).await?;
-        for entry in result.as_array().into_iter().flatten() {
-            let score = field(entry, "Score").as_i64().unwrap_or(0).clamp(i32::MIN.into(), i32::MAX.into());
-            let total =
-                answers.scores.entry(field(entry, "Host").as_str().unwrap_or("").to_owned()).or_default();
+        let result: Vec<HostPriority> =
+            self.post(&self.settings.prioritize_verb, self.node_arguments(pod, nodes)).await?;
+        for entry in result {
+            let score = entry.score.clamp(i32::MIN.into(), i32::MAX.into());
+            let total = answers.scores.entry(entry.host).or_default();
             *total = total.saturating_add(score * SCORE_FACTOR * i64::from(self.settings.weight));
         }
         Ok(())
@@ -229,20 +232,20 @@ impl Extender {
         let key = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
         let body =
             json!({ "Pod": pod.pod.to_value(), key: candidates.iter().map(describe).collect::<Map<_, _>>() });
-        let result = self.post(&self.settings.preempt_verb, body).await?;
+        let result: PreemptionResult = self.post(&self.settings.preempt_verb, body).await?;
         let mut reviewed = Vec::new();
         for (Candidate { node, .. }, pods) in candidates.iter() {
-            let answer = &field(&result, "NodeNameToMetaVictims")[node];
-            let find = |victim: &Value| {
-                let uid = field(victim, "UID").as_str().unwrap_or("");
+            let Some(answer) = result.node_name_to_meta_victims.get(node) else { continue };
+            let find = |victim: &Metadata| {
+                let uid = victim.uid.as_str();
                 let found =
                     pods.iter().find(|other| other.uid() == uid && other.priority < pod.priority).cloned();
                 found.ok_or_else(|| {
                     self.error(format!("victim {uid:?} is not a pod of a lower priority on node {node}"))
                 })
             };
-            let victims: Vec<_> = items(answer, "Pods").map(find).collect::<Result<_, _>>()?;
-            let violations = field(answer, "NumPDBViolations").as_u64().unwrap_or(0) as usize;
+            let victims: Vec<_> = answer.pods.iter().map(find).collect::<Result<_, _>>()?;
+            let violations = answer.violations.try_into().unwrap_or(0);
             if !victims.is_empty() {
                 reviewed.push((Candidate { node: node.clone(), victims, violations }, pods.clone()));
             }
@@ -262,8 +265,7 @@ impl Extender {
         arguments
     }
 
-    /// Returns the response, unless it has an error.
-    async fn post(&self, verb: &str, body: Value) -> Result<Value, ExtenderError> {
+    async fn post<T: DeserializeOwned>(&self, verb: &str, body: Value) -> Result<T, ExtenderError> {
         let failed = |reason: &dyn std::fmt::Display| self.error(format!("{verb}: {reason}"));
         let transport = |error: reqwest::Error| failed(&https::explain(&error.without_url()));
         let request =
@@ -279,11 +281,12 @@ impl Extender {
                 return Err(failed(&"the response is too large"));
             }
         }
-        let result: Value = serde_json::from_slice(&bytes).map_err(|error| failed(&error))?;
-        match field(&result, "Error").as_str() {
-            None | Some("") => Ok(result),
-            Some(error) => Err(failed(&error)),
-        }
+        go_json::read(&bytes, Rules::Decoder).map_err(|error| failed(&error))
+    }
+
+    /// Fails if the response has an error.
+    fn check(&self, verb: &str, error: &str) -> Result<(), ExtenderError> {
+        if error.is_empty() { Ok(()) } else { Err(self.error(format!("{verb}: {error}"))) }
     }
 
     fn unless_ignorable(&self, result: Result<(), ExtenderError>) -> Result<(), ExtenderError> {
@@ -300,14 +303,4 @@ impl Extender {
     fn error(&self, reason: String) -> ExtenderError {
         ExtenderError { url: self.url.rsplit('@').next().unwrap_or("").to_owned(), reason }
     }
-}
-
-/// Returns a field regardless of its case, as Go reads JSON: extenders use both `NodeNames` and `nodenames`.
-fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
-    let mut fields = object.as_object().into_iter().flatten();
-    fields.find(|(own, _)| own.eq_ignore_ascii_case(name)).map_or(&Value::Null, |(_, value)| value)
-}
-
-fn items<'a>(object: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    field(object, name).as_array().into_iter().flatten()
 }

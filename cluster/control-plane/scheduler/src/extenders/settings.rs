@@ -99,7 +99,8 @@ impl ExtenderSettings {
         if identity.iter().any(|part| !part.is_empty()) {
             builder = builder.identity(Identity::from_pem(&identity.join(&b'\n')).map_err(invalid)?);
         }
-        Ok(builder.redirect(reqwest::redirect::Policy::none()))
+        // Redirects are followed, but not from HTTPS to HTTP.
+        Ok(builder.https_only(is_https))
     }
 }
 

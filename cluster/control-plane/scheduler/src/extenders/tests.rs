@@ -82,7 +82,7 @@ async fn extenders_filter_and_score_nodes() {
     assert_eq!(outcome(&config.await, &plain).await, "n3");
     let config = serve(
         json!({ "filterVerb": "filter" }),
-        |_, body| json!({ "Nodes": { "items": [body["Nodes"]["items"][1]] } }),
+        |_, body| json!({ "nodes": { "Items": [{ "Metadata": body["Nodes"]["items"][1]["metadata"] }] }, "error": null }),
     );
     assert_eq!(outcome(&config.await, &plain).await, "n2");
     let config = serve(

@@ -245,7 +245,7 @@ pub struct RootFs {
 #[serde(rename_all = "PascalCase", default)]
 pub struct RunConfig {
     /// User and group.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "go::string")]
     pub user: Option<String>,
     /// Environment variables.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -257,10 +257,10 @@ pub struct RunConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cmd: Option<Vec<String>>,
     /// Working directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "go::string")]
     pub working_dir: Option<String>,
     /// Signal to stop the container.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "go::string")]
     pub stop_signal: Option<String>,
     /// Volumes; the keys are paths.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,8 +1,13 @@
-//! Values of Go type `[]byte`: base64 in JSON, decoded as Go does and encoded canonically.
+//! Values of Go type `[]byte`: base64 or an array of numbers in JSON, decoded as Go does and encoded as canonical base64.
 
+use base::go_json::Assignments;
 use base64::Engine;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+use crate::json::Value;
 
 /// Go ignores unused bits of the last character.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
@@ -42,6 +47,38 @@ pub fn rewritten(text: &str) -> Option<String> {
     match STANDARD.decode(text) {
         Ok(_) => None,
         Err(_) => decode(text).ok().map(|bytes| STANDARD.encode(bytes)),
+    }
+}
+
+/// Decodes an array of numbers, as serde writes bytes. `null` is zero. The error is the first item that is no byte.
+pub fn from_array(items: &[Value]) -> Result<Vec<u8>, &Value> {
+    let byte = |item: &Value| if item.is_null() { Some(0) } else { u8::try_from(item.as_u64()?).ok() };
+    items.iter().map(|item| byte(item).ok_or(item)).collect()
+}
+
+/// Returns the canonical encoding of a value in another form, or `None` if it is canonical already or invalid.
+pub fn canonical(value: &Value) -> Option<String> {
+    match value {
+        Value::Array(items) => from_array(items).ok().map(|bytes| STANDARD.encode(bytes)),
+        other => rewritten(other.as_str()?),
+    }
+}
+
+/// A field of bytes, for [`base::go_json`].
+#[derive(Debug, Default)]
+pub struct ByteString(pub Vec<u8>);
+
+impl<'de> Deserialize<'de> for ByteString {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let no_bytes =
+            || D::Error::custom("json: bytes must be base64, or an array of numbers from 0 to 255");
+        let assign = |_, value| match value {
+            Value::Null => Ok(Self::default()),
+            Value::String(text) => decode(&text).map(Self).map_err(D::Error::custom),
+            Value::Array(items) => from_array(&items).map(Self).map_err(|_| no_bytes()),
+            _ => Err(no_bytes()),
+        };
+        Assignments::deserialize(deserializer)?.0.into_iter().try_fold(Self::default(), assign)
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::marker::PhantomData;
 
+use base::go_json::valid_unicode;
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
 use serde_saphyr::options::DuplicateKeyPolicy;
@@ -22,7 +23,8 @@ pub(super) fn json(body: &[u8]) -> Result<Parsed, serde_json::Error> {
         return Ok(Parsed { value, duplicates: Vec::new() });
     }
     let mut tracker = FieldTracker::default();
-    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let text = valid_unicode(body);
+    let mut deserializer = serde_json::Deserializer::from_str(&text);
     let value = Node::<String>::new(&mut tracker).deserialize(&mut deserializer)?;
     deserializer.end()?;
     let duplicates = tracker.duplicates;
@@ -57,7 +59,8 @@ pub(super) fn yaml(text: &str) -> Result<Parsed, serde_saphyr::Error> {
 /// Returns the paths of all fields in the order of the document.
 pub(super) fn order(body: &[u8]) -> Vec<String> {
     let mut tracker = FieldTracker { order: Some((Vec::new(), 0)), ..FieldTracker::default() };
-    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let text = valid_unicode(body);
+    let mut deserializer = serde_json::Deserializer::from_str(&text);
     match Node::<String>::new(&mut tracker).deserialize(&mut deserializer) {
         Ok(_) => tracker.order.unwrap_or_default().0,
         Err(_) => Vec::new(),

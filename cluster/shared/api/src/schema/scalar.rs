@@ -57,7 +57,7 @@ pub(super) fn normalise(kind: Type, value: &mut Value) {
         Type::Time => normalise_time(value, 0),
         Type::MicroTime => normalise_time(value, 6),
         Type::Bytes => {
-            if let Some(text) = value.as_str().and_then(byte_string::rewritten) {
+            if let Some(text) = byte_string::canonical(value) {
                 *value = Value::String(text);
             }
         }

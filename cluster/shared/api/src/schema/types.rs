@@ -33,6 +33,9 @@ impl<'a> Checker<'a> {
             (Type::Bytes, Value::String(text)) => {
                 byte_string::decode(text).map(|_| ()).map_err(|error| error.to_string())
             }
+            (Type::Bytes, Value::Array(items)) => byte_string::from_array(items)
+                .map(drop)
+                .map_err(|item| self.mismatch(json_word(item), schema)),
             (Type::Int32, Value::Number(n)) => match n.as_i64() {
                 Some(i) if i32::try_from(i).is_ok() => Ok(()),
                 _ => Err(self.mismatch(&format!("number {n}"), schema)),

@@ -332,6 +332,7 @@ pub fn duplicates_of_patch(kind: PatchKind, patch: &[u8]) -> Result<Vec<String>,
         });
     }
     if kind == PatchKind::Json {
+        super::patch::check_types(patch).map_err(|error| Status::bad_request(error.to_string()))?;
         for (i, operation) in parsed.value.as_array().into_iter().flatten().enumerate() {
             let names = operation.as_object().into_iter().flat_map(|o| o.keys());
             let unknown = names.filter(|n| !matches!(n.as_str(), "op" | "path" | "from" | "value"));

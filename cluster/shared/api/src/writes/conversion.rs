@@ -6,7 +6,8 @@
 
 use crate::json::{Map, Value, go_type, json, text};
 use crate::resource::{Family, Resource, api_version};
-use crate::schema;
+use crate::reviews::{self, ConversionReview};
+use crate::{meta, schema};
 
 /// The conversion webhook failed, or its response is invalid.
 #[derive(Debug, thiserror::Error, PartialEq)]
@@ -55,11 +56,9 @@ pub fn review(webhook: &Value, uid: &str, wanted: &str, objects: &[Value]) -> Re
 }
 
 /// Returns the converted objects of a webhook's response, each checked against its original.
-pub fn converted(review: &Value, returned: &Value, originals: &[Value]) -> Result<Vec<Value>, BadConversion> {
+pub fn converted(review: &Value, returned: &[u8], originals: &[Value]) -> Result<Vec<Value>, BadConversion> {
     let failed = |why: String| bad(format!("conversion webhook for {} failed: {why}", gvk(&originals[0])));
-    let response = &returned["response"];
-    check_response(review, returned).map_err(failed)?;
-    let objects = response["convertedObjects"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let objects = returned_objects(review, returned).map_err(failed)?;
     let kind = gvk(&originals[0]);
     if objects.len() != originals.len() {
         return Err(bad(format!(
@@ -71,12 +70,12 @@ pub fn converted(review: &Value, returned: &Value, originals: &[Value]) -> Resul
     let wanted = text(review, "request.desiredAPIVersion");
     let mut out = Vec::with_capacity(objects.len());
     for (i, (original, object)) in originals.iter().zip(objects).enumerate() {
-        check_object(original, object, wanted).map_err(|why| {
+        check_object(original, &object, wanted).map_err(|why| {
             bad(format!(
                 "conversion webhook for {kind} returned invalid converted object at index {i}: {why}"
             ))
         })?;
-        let restored = with_metadata_of(original, object.clone()).map_err(|why| {
+        let restored = with_metadata_of(original, object).map_err(|why| {
             bad(format!(
                 "conversion webhook for {kind} returned invalid metadata in object at index {i}: {why}"
             ))
@@ -86,27 +85,22 @@ pub fn converted(review: &Value, returned: &Value, originals: &[Value]) -> Resul
     Ok(out)
 }
 
-fn check_response(review: &Value, returned: &Value) -> Result<(), String> {
-    let response = &returned["response"];
-    if text(review, "apiVersion") == "apiextensions.k8s.io/v1" {
-        let version = text(returned, "apiVersion");
-        let kind = text(returned, "kind");
-        if version != "apiextensions.k8s.io/v1" || kind != "ConversionReview" {
-            return Err(format!(
-                "expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got {version}, Kind={kind}"
-            ));
-        }
-        let expected = text(review, "request.uid");
-        let got = text(response, "uid");
-        if response.is_object() && expected != got {
-            return Err(format!("expected response.uid={expected:?}, got {got:?}"));
-        }
+fn returned_objects(review: &Value, returned: &[u8]) -> Result<Vec<Value>, String> {
+    let version = text(review, "apiVersion");
+    let returned: ConversionReview =
+        reviews::decode(returned, version, "ConversionReview").map_err(|e| e.to_string())?;
+    let is_v1 = version == "apiextensions.k8s.io/v1";
+    let expected = format!("{version}, Kind=ConversionReview");
+    if is_v1 && returned.gvk() != expected {
+        return Err(format!("expected webhook response of {expected}, got {}", returned.gvk()));
     }
-    if !response.is_object() {
-        return Err("no response provided".into());
+    let response = returned.response.ok_or("no response provided")?;
+    let expected = text(review, "request.uid");
+    if is_v1 && response.uid != expected {
+        return Err(format!("expected response.uid={expected:?}, got {:?}", response.uid));
     }
-    match (text(response, "result.status"), text(response, "result.message")) {
-        ("Success", _) => Ok(()),
+    match (response.result.status.as_str(), response.result.message.as_str()) {
+        ("Success", _) => Ok(response.converted_objects),
         (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
         (_, message) => Err(message.to_owned()),
     }
@@ -149,7 +143,9 @@ fn with_metadata_of(original: &Value, mut object: Value) -> Result<Value, String
                 metadata.remove(field);
             }
             Some(Value::Object(map)) => {
-                check_texts(field, map)?;
+                if converted.get(field) != metadata.get(field) {
+                    check_entries(field, map)?;
+                }
                 metadata.insert(field.into(), map.clone().into());
             }
             Some(other) => {
@@ -164,14 +160,18 @@ fn with_metadata_of(original: &Value, mut object: Value) -> Result<Value, String
     Ok(object)
 }
 
-fn check_texts(field: &str, map: &Map) -> Result<(), String> {
-    match map.iter().find(|(_, value)| !value.is_string()) {
-        None => Ok(()),
-        Some((key, value)) => Err(format!(
+/// Validates changed labels or annotations.
+fn check_entries(field: &str, map: &Map) -> Result<(), String> {
+    if let Some((key, value)) = map.iter().find(|(_, value)| !value.is_string()) {
+        return Err(format!(
             "metadata.{field}[{key}] must be a string, but is {} in converted object",
             go_type(value)
-        )),
+        ));
     }
+    let validate = if field == "labels" { meta::validate_labels } else { meta::validate_annotations };
+    let mut errors = Vec::new();
+    validate(&map.clone().into(), &format!("metadata.{field}"), &mut errors);
+    errors.first().map_or(Ok(()), |error| Err(format!("{}: {}", error.path, error.body())))
 }
 
 /// `example.com/v1, Kind=Widget`

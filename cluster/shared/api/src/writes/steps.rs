@@ -297,7 +297,9 @@ pub fn apply_patch(
     patch: &[u8],
 ) -> Result<Value, Status> {
     let parse = || -> Result<Value, Status> {
-        serde_json::from_slice(patch).map_err(|e| Status::bad_request(format!("error decoding patch: {e}")))
+        crate::schema::parse_json(patch)
+            .map(|parsed| parsed.value)
+            .map_err(|e| Status::bad_request(format!("error decoding patch: {e}")))
     };
     let patched = match kind {
         PatchKind::Json => patch::json(current, patch),
@@ -314,7 +316,7 @@ pub fn apply_patch(
     };
     patched.map_err(|error| match error {
         PatchError::Malformed(message) => Status::bad_request(message),
-        PatchError::NotApplicable(message) => {
+        PatchError::NotApplicable(message) | PatchError::TestFailed(message) => {
             let text = "the server rejected our request due to an error in our request";
             Status::failure(422, "Invalid", text).with_cause(Cause {
                 reason: "UnexpectedServerResponse".into(),

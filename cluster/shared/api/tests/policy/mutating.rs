@@ -107,8 +107,10 @@ fn json_patches_are_applied() {
     let containers = &next["spec"]["template"]["spec"]["containers"];
     assert!(containers[0].get("command").is_none());
     assert_eq!(containers[2], json!({"name": "c", "image": "c:1"}));
-    let refused = patched("[JSONPatch{op: 'test', path: '/spec/replicas', value: 5}]");
-    assert!(refused.is_err_and(|why| why.starts_with("JSON Patch: ")));
+    let skipped = patched(
+        "[JSONPatch{op: 'remove', path: '/metadata/labels'}, JSONPatch{op: 'test', path: '/spec/replicas', value: 5}]",
+    );
+    assert_eq!(skipped.unwrap()["metadata"]["labels"], json!({"app": "web"}));
     let refused = patched("[JSONPatch{op: 'replace', path: '/nothing/here', value: 5}]");
-    assert!(refused.is_err());
+    assert!(refused.is_err_and(|why| why.starts_with("JSON Patch: ")));
 }

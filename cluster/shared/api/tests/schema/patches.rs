@@ -17,7 +17,7 @@ fn json_patches_are_atomic() {
     );
     assert_eq!(patched, Ok(json!({"a": [0, 2, 3], "b": {}})));
     let failed = patch::json(&current, br#"[{"op":"test","path":"/b/c","value":"x"}]"#);
-    assert!(matches!(failed, Err(PatchError::NotApplicable(_))));
+    assert!(matches!(failed, Err(PatchError::TestFailed(_))));
     // As in Kubernetes, not as in the RFC.
     assert_eq!(patch::json(&current, b"null"), Ok(current.clone()));
     let absent = br#"[{"op":"test","path":"/nope","value":null},{"op":"replace","path":"/nope","value":1}]"#;

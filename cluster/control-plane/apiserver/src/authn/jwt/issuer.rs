@@ -248,6 +248,14 @@ fn audiences_of(claims: &Map) -> Vec<String> {
     }
 }
 
+/// The discovery document of an issuer.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Discovery {
+    issuer: String,
+    jwks_uri: String,
+}
+
 /// Source of the keys.
 struct KeySource {
     issuer: String,
@@ -280,17 +288,18 @@ impl KeySource {
     }
 
     async fn fetch(&self) -> Result<KeySet, String> {
-        let document = self.outbound.get(&self.discovery, FETCH_TIMEOUT).await.map_err(|e| e.to_string())?;
-        let issuer = document["issuer"].as_str().unwrap_or_default();
+        let Discovery { issuer, jwks_uri: keys } =
+            self.outbound.get(&self.discovery, FETCH_TIMEOUT).await.map_err(|e| e.to_string())?;
         if issuer != self.issuer {
             return Err(format!(
                 "oidc: issuer did not match the issuer returned by provider, expected {:?} got {issuer:?}",
                 self.issuer
             ));
         }
-        let keys = document["jwks_uri"].as_str().filter(|uri| !uri.is_empty());
-        let keys = keys.ok_or_else(|| "provider did not return JWKS URL".to_owned())?;
-        let set = self.outbound.get(keys, FETCH_TIMEOUT).await.map_err(|e| e.to_string())?;
+        if keys.is_empty() {
+            return Err("provider did not return JWKS URL".to_owned());
+        }
+        let set = self.outbound.get(&keys, FETCH_TIMEOUT).await.map_err(|e| e.to_string())?;
         KeySet::parse(&set).ok_or_else(|| format!("{keys} is not a JWK set"))
     }
 }

@@ -201,7 +201,7 @@ fn labelled(name: &str, case: &str) -> Value {
 /// Name of a webhook with an error, a part of the expected message, and whether its failure policy can ignore the
 /// error.
 const INVALID_RESPONSES: [(&str, &str, bool); 9] = [
-    ("garbage", "failed to call webhook: expected", true),
+    ("garbage", "failed to call webhook: cannot decode the response", true),
     ("other-uid", "received invalid webhook response: expected response.uid=", true),
     ("absent", "received invalid webhook response: webhook response was absent", true),
     ("undecodable", "received undecodable patch in webhook response", true),

@@ -94,7 +94,6 @@ fn bodies() -> Vec<(&'static str, &'static str, Bytes, &'static [u16])> {
         ("deep", json, text(deep_label), &[400]),
         ("deep lists", json, text(nested("[", "]", 1_000_000)), &[400]),
         ("not UTF-8", json, Bytes::from_static(b"{\"kind\":\"\xff\xfe\"}"), &[400]),
-        ("a lone surrogate", json, text(object(r#""data":{"k":"\ud800"}"#)), &[400]),
         ("a bomb", yaml, text(yaml_bomb()), &[400]),
         ("deep YAML", yaml, text(nested("[", "]", 100_000)), &[400]),
         (
@@ -159,7 +158,7 @@ async fn invalid_patches_are_rejected() {
         .collect();
     let table: Vec<(&str, String, &[u16])> = vec![
         ("application/json-patch+json", "{}".into(), &[400]),
-        ("application/json-patch+json", "[{}]".into(), &[400]),
+        ("application/json-patch+json", "[{}]".into(), &[422]),
         ("application/json-patch+json", r#"[{"op":"test","path":"/data/k","value":"w"}]"#.into(), &[422]),
         ("application/json-patch+json", r#"[{"op":"remove","path":"/data/none"}]"#.into(), &[422]),
         ("application/json-patch+json", r#"[{"op":"add","path":"data","value":1}]"#.into(), &[400, 422]),

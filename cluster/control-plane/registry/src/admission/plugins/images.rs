@@ -1,12 +1,12 @@
 //! ImagePolicyWebhook: a webhook decides which images may run (`imagepolicy.k8s.io/v1alpha1` ImageReview). Disabled
 //! unless it is configured.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use api::Status;
 use api::json::{Value, json};
+use api::reviews::{ImageReview, ImageReviewStatus};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -81,30 +81,11 @@ fn cache_ttl(name: &str, seconds: i64, default: Duration) -> Result<Duration, St
     }
 }
 
-/// Response of the webhook.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Verdict {
-    allowed: bool,
-    reason: String,
-    audit_annotations: BTreeMap<String, String>,
-}
-
-impl Verdict {
-    /// An invalid response counts as denied. As in Go, `null` is the zero value of a field.
-    fn from_status(mut status: Value) -> Self {
-        if let Some(fields) = status.as_object_mut() {
-            fields.retain(|_, value| !value.is_null());
-        }
-        api::json::from_value(status).unwrap_or_default()
-    }
-}
-
 /// The webhook and its cached responses.
 pub struct ImageReviews {
     url: String,
     outbound: OutboundClient,
-    cache: ResponseCache<String, Verdict>,
+    cache: ResponseCache<String, ImageReviewStatus>,
     policy: ImagePolicy,
 }
 
@@ -114,12 +95,11 @@ impl ImageReviews {
         Ok(Self { url, outbound, cache: ResponseCache::new(CACHED), policy: policy.clone() })
     }
 
-    async fn request_review(&self, spec: &Value) -> Result<(Verdict, Instant), OutboundError> {
+    async fn request_review(&self, spec: &Value) -> Result<(ImageReviewStatus, Instant), OutboundError> {
         let review = json!({
             "kind": "ImageReview", "apiVersion": "imagepolicy.k8s.io/v1alpha1", "metadata": {}, "spec": spec,
         });
-        let response = self.outbound.post_with_retries(&self.url, &review, TIMEOUT).await?;
-        let verdict = Verdict::from_status(response["status"].clone());
+        let verdict = self.outbound.review::<ImageReview>(&self.url, &review, TIMEOUT).await?.status;
         let [yes, no] = self.policy.keep;
         let end = Instant::now() + if verdict.allowed { yes } else { no };
         Ok((verdict, end))
@@ -189,19 +169,6 @@ mod tests {
             [json!({}), json!({"kubeConfigFile": "/k", "allowTTL": 9999}), json!({"kubeConfig": "/k"})]
         {
             assert!(read(wrong.clone()).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn only_an_explicit_success_allows_images() {
-        for (status, allowed, reason) in [
-            (json!({"allowed": true, "reason": null, "auditAnnotations": null}), true, ""),
-            (json!({"allowed": null, "reason": "unsigned"}), false, "unsigned"),
-            (json!({"allowed": "true"}), false, ""),
-            (Value::Null, false, ""),
-        ] {
-            let verdict = Verdict::from_status(status.clone());
-            assert_eq!((verdict.allowed, verdict.reason.as_str()), (allowed, reason), "{status}");
         }
     }
 

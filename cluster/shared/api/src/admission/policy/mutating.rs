@@ -158,7 +158,11 @@ fn patched(made: &Val, object: &Value) -> Result<Value, String> {
         document.push(operation_of(operation)?);
     }
     let document = Value::Array(document).to_string();
-    patch::json(object, document.as_bytes()).map_err(|e| format!("JSON Patch: {e}"))
+    match patch::json(object, document.as_bytes()) {
+        // A `test` is a condition of the mutation.
+        Err(patch::PatchError::TestFailed(_)) => Ok(object.clone()),
+        outcome => outcome.map_err(|e| format!("JSON Patch: {e}")),
+    }
 }
 
 fn operation_of(value: &Val) -> Result<Value, String> {

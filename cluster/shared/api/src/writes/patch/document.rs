@@ -7,8 +7,6 @@
 use std::collections::BTreeMap;
 
 use imbl::Vector;
-use json_patch::PatchOperation;
-use json_patch::jsonptr::{Pointer, Token};
 
 use crate::json::Value;
 
@@ -19,8 +17,16 @@ pub(super) enum Refusal {
     Path,
     #[error("\"from\" path does not exist")]
     From,
-    #[error("cannot move a value into itself")]
-    IntoItself,
+    #[error("\"op\" must be add, remove, replace, move, copy or test")]
+    Operation,
+    #[error("{0:?} must be a string")]
+    Field(&'static str),
+    #[error("the patched object is nested too deeply")]
+    TooDeep,
+    #[error(
+        "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {limit}"
+    )]
+    TooLarge { copied: usize, limit: usize },
     #[error("value does not match")]
     Mismatch,
 }
@@ -34,64 +40,62 @@ pub(super) enum Node {
     Array(Box<Vector<Node>>),
 }
 
-/// Returns the position of an existing item. As in Kubernetes, negative indexes count from the end.
-fn index(token: &Token<'_>, length: usize) -> Option<usize> {
-    match token.to_index() {
-        Ok(index) => index.for_len(length).ok(),
-        Err(_) => {
-            length.checked_sub(token.encoded().strip_prefix('-')?.parse().ok().filter(|back| *back > 0)?)
-        }
-    }
+/// Returns a position below `length`. As in Kubernetes, negative indexes count from the end.
+fn index(key: &str, length: usize) -> Option<usize> {
+    let index: isize = key.parse().ok()?;
+    let position = if index < 0 { length.checked_add_signed(index)? } else { index.unsigned_abs() };
+    (position < length).then_some(position)
+}
+
+fn unescaped(key: &str) -> String {
+    key.replace("~1", "/").replace("~0", "~")
 }
 
 impl Node {
-    pub(super) fn apply(&mut self, operation: &PatchOperation) -> Result<(), Refusal> {
-        match operation {
-            PatchOperation::Add(add) => self.add(&add.path, Node::Closed(add.value.clone().into())),
-            PatchOperation::Remove(remove) => self.remove(&remove.path).map(drop).ok_or(Refusal::Path),
-            PatchOperation::Replace(replace) => {
-                *self.at(&replace.path).ok_or(Refusal::Path)? = Node::Closed(replace.value.clone().into());
-                Ok(())
-            }
-            PatchOperation::Move(moved) => {
-                if moved.path.starts_with(&moved.from) && moved.path != moved.from {
-                    return Err(Refusal::IntoItself);
-                }
-                let value = self.remove(&moved.from).ok_or(Refusal::From)?;
-                self.add(&moved.path, value)
-            }
-            PatchOperation::Copy(copy) => {
-                let value = self.at(&copy.from).ok_or(Refusal::From)?.clone();
-                self.add(&copy.path, value)
-            }
-            PatchOperation::Test(test) => match self.at(&test.path) {
-                None => Err(Refusal::Path),
-                Some(found) if found.equals(&test.value.clone().into()) => Ok(()),
-                Some(_) => Err(Refusal::Mismatch),
-            },
+    /// Returns the object or list that a path ends in, opened, and the last key.
+    fn parent(&mut self, path: &str) -> Option<(&mut Node, String)> {
+        let mut keys = path.split('/').skip(1).map(unescaped);
+        let (mut node, mut key) = (self, keys.next()?);
+        for next in keys {
+            node = node.child(&std::mem::replace(&mut key, next))?;
         }
+        node.open();
+        Some((node, key))
     }
 
-    /// Returns the value at a path, and opens its parents.
-    pub(super) fn at(&mut self, path: &Pointer) -> Option<&mut Node> {
-        path.tokens().try_fold(self, |node, token| node.child(&token))
-    }
-
-    /// Returns whether a path refers to an absent member of an object.
-    pub(super) fn is_absent(&mut self, path: &Pointer) -> bool {
-        let Some((parent, last)) = path.split_back() else { return false };
-        let Some(parent) = self.at(parent) else { return false };
-        parent.open();
-        matches!(parent, Node::Object(members) if !members.contains_key(&*last.decoded()))
-    }
-
-    fn child(&mut self, token: &Token<'_>) -> Option<&mut Node> {
+    fn child(&mut self, key: &str) -> Option<&mut Node> {
         self.open();
         match self {
-            Node::Object(members) => members.get_mut(&*token.decoded()),
-            Node::Array(items) => items.get_mut(index(token, items.len())?),
+            Node::Object(members) => members.get_mut(key),
+            Node::Array(items) => items.get_mut(index(key, items.len())?),
             Node::Closed(_) => None,
         }
+    }
+
+    /// Returns the value at a path. An absent member of an object is null.
+    pub(super) fn get(&mut self, path: &str) -> Option<&Node> {
+        static NULL: Node = Node::Closed(Value::Null);
+        match self.parent(path)? {
+            (Node::Object(members), key) => Some(members.get(&key).unwrap_or(&NULL)),
+            (other, key) => other.child(&key).map(|node| &*node),
+        }
+    }
+
+    pub(super) fn test(&mut self, path: &str, value: &Value) -> Result<(), Refusal> {
+        let found = if path.is_empty() { &*self } else { self.get(path).ok_or(Refusal::Path)? };
+        if found.equals(value) { Ok(()) } else { Err(Refusal::Mismatch) }
+    }
+
+    pub(super) fn replace(&mut self, path: &str, value: Node) -> Result<(), Refusal> {
+        if path.is_empty() && matches!(value, Node::Closed(Value::Object(_) | Value::Array(_))) {
+            *self = value;
+            return Ok(());
+        }
+        match self.parent(path).ok_or(Refusal::Path)? {
+            (Node::Object(members), key) => drop(members.insert(key, value)),
+            (other, key) => *other.child(&key).ok_or(Refusal::Path)? = value,
+        }
+        Ok(())
     }
 
     fn open(&mut self) {
@@ -108,41 +112,24 @@ impl Node {
         }
     }
 
-    fn add(&mut self, path: &Pointer, value: Node) -> Result<(), Refusal> {
-        let Some((parent, last)) = path.split_back() else {
-            *self = value;
-            return Ok(());
-        };
-        let parent = self.at(parent).ok_or(Refusal::Path)?;
-        parent.open();
-        match parent {
-            Node::Object(members) => {
-                members.insert(last.decoded().into_owned(), value);
+    pub(super) fn add(&mut self, path: &str, value: Node) -> Result<(), Refusal> {
+        match self.parent(path).ok_or(Refusal::Path)? {
+            (Node::Object(members), key) => drop(members.insert(key, value)),
+            (Node::Array(items), key) if key == "-" => items.push_back(value),
+            // -1 appends, -2 inserts before the last item.
+            (Node::Array(items), key) => {
+                items.insert(index(&key, items.len() + 1).ok_or(Refusal::Path)?, value)
             }
-            Node::Array(items) => {
-                let index = match last.to_index() {
-                    Ok(index) => index.for_len_incl(items.len()).ok(),
-                    // -1 appends, -2 inserts before the last item.
-                    Err(_) => index(&last, items.len() + 1),
-                };
-                items.insert(index.ok_or(Refusal::Path)?, value);
-            }
-            Node::Closed(_) => return Err(Refusal::Path),
+            (Node::Closed(_), _) => return Err(Refusal::Path),
         }
         Ok(())
     }
 
-    fn remove(&mut self, path: &Pointer) -> Option<Node> {
-        let (parent, last) = path.split_back()?;
-        let parent = self.at(parent)?;
-        parent.open();
-        match parent {
-            Node::Object(members) => members.remove(&*last.decoded()),
-            Node::Array(items) => {
-                let index = index(&last, items.len())?;
-                Some(items.remove(index))
-            }
-            Node::Closed(_) => None,
+    pub(super) fn remove(&mut self, path: &str) -> Option<Node> {
+        match self.parent(path)? {
+            (Node::Object(members), key) => members.remove(&key),
+            (Node::Array(items), key) => index(&key, items.len()).map(|index| items.remove(index)),
+            (Node::Closed(_), _) => None,
         }
     }
 

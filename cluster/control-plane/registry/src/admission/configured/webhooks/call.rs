@@ -1,9 +1,10 @@
 //! Calls a webhook, and classifies failures.
 
 use api::json::Value;
+use api::reviews::{AdmissionResponse, ResultStatus};
 use api::{Status, User};
 
-use super::review::{Decision, ReviewError, ReviewRequest, decision};
+use super::review::{self, ReviewError, ReviewRequest};
 use super::select::{Matched, gvr};
 use super::{Hook, exempt};
 use crate::admission::Attributes;
@@ -64,11 +65,11 @@ pub(super) async fn call(
     mutating: bool,
     object: Option<&Value>,
     old: Option<&Value>,
-) -> Result<Decision, Failure> {
+) -> Result<AdmissionResponse, Failure> {
     if let Some(skipped) = &attributes.handles.webhooks.skipped {
         let sort = if mutating { "mutating" } else { "validating" };
         skipped(format!("{sort} webhook {}", matched.hook.name));
-        return Ok(Decision { allowed: true, ..Decision::default() });
+        return Ok(AdmissionResponse { allowed: true, ..AdmissionResponse::default() });
     }
     let user = attributes.write.user;
     let first = call_as(user.presented(), attributes, matched, mutating, (object, old)).await;
@@ -96,7 +97,7 @@ async fn call_as(
     matched: &Matched,
     mutating: bool,
     objects: (Option<&Value>, Option<&Value>),
-) -> Result<Decision, Failure> {
+) -> Result<AdmissionResponse, Failure> {
     let hook = &*matched.hook;
     if attributes.dry_run() && !hook.without_side_effects {
         let why = format!("admission webhook {:?} does not support dry run", hook.name);
@@ -114,23 +115,23 @@ async fn call_as(
     let credentials = if mutating { &handles.mutating_credentials } else { &handles.validating_credentials };
     let response = handles.webhooks.call(&hook.client_config, credentials, body, limit, caller).await;
     let response = response.map_err(|e| Failure::called(format!("failed to call webhook: {e}"), e.code()))?;
-    let decision = decision(&response, &uid, version, mutating).map_err(|bad| match bad {
+    let decision = review::response(&response, &uid, version, mutating).map_err(|bad| match bad {
         ReviewError::Unreadable(why) => Failure::called(format!("failed to call webhook: {why}"), 503),
         ReviewError::Invalid(why) => {
             Failure::called(format!("received invalid webhook response: {why}"), 503)
         }
     })?;
     if let Some(notes) = attributes.notes() {
-        for (key, value) in &decision.annotations {
+        for (key, value) in &decision.audit_annotations {
             notes.annotate(format!("{}/{key}", hook.name), value.as_str());
         }
-        for warning in &decision.warnings {
+        for warning in decision.warnings.iter().filter(|text| !text.is_empty()) {
             notes.warn(warning.as_str());
         }
     }
     match decision.allowed {
         true => Ok(decision),
-        false => Err(Failure::Denied(refusal(&hook.name, &decision.result))),
+        false => Err(Failure::Denied(refusal(&hook.name, decision.status.unwrap_or_default()))),
     }
 }
 
@@ -168,8 +169,8 @@ async fn body(
 }
 
 /// Returns the status of a denial: the webhook's Status, with a code of at least 400.
-fn refusal(name: &str, result: &Value) -> Status {
-    let mut status = Status::from_json(result);
+fn refusal(name: &str, result: ResultStatus) -> Status {
+    let mut status = Status::from(result);
     status.code = status.code.max(400);
     let denied = format!("admission webhook {name:?} denied the request");
     status.message = match (status.message.as_str(), &*status.reason) {
@@ -189,7 +190,7 @@ mod tests {
     #[test]
     fn webhook_denials_use_kubernetes_messages() {
         let table = [
-            (Value::Null, 400, "", "admission webhook \"h\" denied the request without explanation"),
+            (json!({}), 400, "", "admission webhook \"h\" denied the request without explanation"),
             (json!({"message": "no"}), 400, "", "admission webhook \"h\" denied the request: no"),
             (
                 json!({"reason": "Forbidden", "code": 403}),
@@ -211,7 +212,7 @@ mod tests {
             ),
         ];
         for (result, code, reason, message) in table {
-            let status = refusal("h", &result);
+            let status = refusal("h", api::json::from_value(result).unwrap());
             assert_eq!((status.code, &*status.reason, status.message.as_str()), (code, reason, message));
         }
     }

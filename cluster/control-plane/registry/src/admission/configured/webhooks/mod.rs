@@ -120,10 +120,10 @@ async fn mutate_once(
     let place = format!("round_{round}_index_{}", matched.index);
     let start = Instant::now();
     let changed = match call(attributes, matched, true, object.as_ref(), old).await {
-        Ok(decision) if decision.patch.is_empty() => Ok(None),
+        Ok(decision) if decision.patch.0.is_empty() => Ok(None),
         Ok(decision) => {
             let managers = object.as_ref().map(|o| o["metadata"]["managedFields"].clone());
-            let patched = patch::apply(attributes, matched, &decision.patch, object).await;
+            let patched = patch::apply(attributes, matched, &decision, object).await;
             keep_managers(attributes, object.as_mut(), managers);
             patched
         }

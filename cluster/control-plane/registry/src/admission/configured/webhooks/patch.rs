@@ -2,11 +2,13 @@
 //! again.
 
 use api::json::Value;
-use api::writes::patch::PatchError;
+use api::reviews::AdmissionResponse;
+use api::writes::patch;
 use api::writes::steps::{FieldValidation, decode, default};
 use api::{Resource, Status};
 
 use super::call::Failure;
+use super::review::JSON_PATCH;
 use super::select::Matched;
 use crate::admission::Attributes;
 
@@ -21,19 +23,14 @@ pub(super) struct Patched {
 pub(super) async fn apply(
     attributes: &Attributes<'_>,
     matched: &Matched,
-    patch: &[u8],
+    response: &AdmissionResponse,
     object: &mut Option<Value>,
 ) -> Result<Option<Patched>, Failure> {
-    if patch.is_empty() {
+    let operations = patch::decode(&response.patch.0).map_err(|why| {
+        Failure::called(format!("received undecodable patch in webhook response: {why}"), 503)
+    })?;
+    if operations.is_empty() {
         return Ok(None);
-    }
-    let operations: Value = serde_json::from_slice(patch).map_err(|e| undecodable(&e.to_string()))?;
-    match operations.as_array() {
-        // Go encodes a nil slice as `null`.
-        None if operations.is_null() => return Ok(None),
-        None => return Err(undecodable("a JSON patch is a list of operations")),
-        Some(list) if list.is_empty() => return Ok(None),
-        Some(_) => {}
     }
     let Some(current) = object.as_ref() else {
         return Err(Failure::Internal(Status::internal(format!(
@@ -41,25 +38,22 @@ pub(super) async fn apply(
             matched.hook.name
         ))));
     };
+    if let Some(other) = response.patch_type.as_deref().filter(|name| *name != JSON_PATCH) {
+        return Err(Failure::called(format!("unsupported patch type {other:?}"), 400));
+    }
     let broken = |status: Status| match status.code {
         500.. => Failure::Internal(status),
         _ => Failure::Internal(Status::internal(status.message)),
     };
     let seen = attributes.in_version_of(&matched.resource, current).await.map_err(broken)?;
-    let next = api::writes::patch::json(&seen, patch).map_err(|error| match error {
-        PatchError::Malformed(why) => undecodable(&why),
-        other => Failure::Internal(Status::internal(other.to_string())),
-    })?;
+    let next =
+        patch::apply(&seen, &operations).map_err(|error| broken(Status::internal(error.to_string())))?;
     let resource = &matched.resource;
     let validation = FieldValidation::Ignore;
     let next = completed(attributes, resource, next, &seen, validation).await.map_err(broken)?;
     let changed = object.as_ref() != Some(&next);
     *object = Some(next);
-    Ok(Some(Patched { patch: operations, changed }))
-}
-
-fn undecodable(why: &str) -> Failure {
-    Failure::called(format!("received undecodable patch in webhook response: {why}"), 503)
+    Ok(Some(Patched { patch: api::json::json!(operations), changed }))
 }
 
 /// Prepares the patched object for the next admission stage, in the requested version.

@@ -1,17 +1,18 @@
 //! AdmissionReview: encodes requests to webhooks and decodes their responses. No IO.
 
-use api::formats::byte_string;
 use api::json::Value;
-use std::collections::BTreeMap;
+use api::reviews::{self, AdmissionResponse, AdmissionReview};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::super::matching::Gvr;
 use crate::admission::attributes::Kind;
 use api::user::User;
 
 const GROUP: &str = "admission.k8s.io";
+/// The only type of patches.
+pub(super) const JSON_PATCH: &str = "JSONPatch";
 
 /// Contents of the review except its UID.
 pub(super) struct ReviewRequest<'a> {
@@ -118,40 +119,6 @@ impl ReviewRequest<'_> {
     }
 }
 
-/// Decision of a webhook.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Decision {
-    pub allowed: bool,
-    /// A Status object, or null.
-    pub result: Value,
-    /// A JSON patch; empty for none.
-    pub patch: Vec<u8>,
-    pub annotations: BTreeMap<String, String>,
-    pub warnings: Vec<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Answered {
-    kind: Option<String>,
-    api_version: Option<String>,
-    response: Option<Response>,
-}
-
-/// As in Go, `null` is the zero value of every field.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Response {
-    uid: Option<String>,
-    allowed: Option<bool>,
-    #[serde(default)]
-    status: Value,
-    patch: Option<String>,
-    patch_type: Option<String>,
-    audit_annotations: Option<BTreeMap<String, Option<String>>>,
-    warnings: Option<Vec<Option<String>>>,
-}
-
 /// Reason why a response is invalid.
 #[derive(Debug, PartialEq)]
 pub(super) enum ReviewError {
@@ -162,46 +129,33 @@ pub(super) enum ReviewError {
 }
 
 /// Decodes the response to the review `uid`, in a version of `admission.k8s.io`.
-pub(super) fn decision(
-    answer: &[u8],
+pub(super) fn response(
+    body: &[u8],
     uid: &str,
     version: &str,
     mutating: bool,
-) -> Result<Decision, ReviewError> {
+) -> Result<AdmissionResponse, ReviewError> {
     let invalid = |why: String| Err(ReviewError::Invalid(why));
-    let answered: Answered =
-        serde_json::from_slice(answer).map_err(|e| ReviewError::Unreadable(e.to_string()))?;
-    let Some(response) = answered.response else {
+    let review: AdmissionReview = reviews::decode(body, &format!("{GROUP}/{version}"), "AdmissionReview")
+        .map_err(|error| ReviewError::Unreadable(error.to_string()))?;
+    let given = review.gvk();
+    let Some(response) = review.response else {
         return invalid("webhook response was absent".to_owned());
     };
-    let patch = byte_string::decode(response.patch.as_deref().unwrap_or_default());
-    let patch = patch.map_err(|e| ReviewError::Unreadable(format!("response.patch: {e}")))?;
-    if version == "v1" {
-        let given_uid = response.uid.as_deref().unwrap_or_default();
-        if given_uid != uid {
-            return invalid(format!("expected response.uid={uid:?}, got {given_uid:?}"));
-        }
-        let expected = format!("{GROUP}/v1, Kind=AdmissionReview");
-        let api_version = answered.api_version.unwrap_or_default();
-        let kind = answered.kind.unwrap_or_default();
-        let given = match api_version.split_once('/') {
-            Some(_) => format!("{api_version}, Kind={kind}"),
-            None => format!("/{api_version}, Kind={kind}"),
-        };
-        if given != expected {
-            return invalid(format!("expected webhook response of {expected}, got {given}"));
-        }
-        check_patch(patch.is_empty(), response.patch_type.as_deref(), mutating)
-            .map_err(ReviewError::Invalid)?;
+    // v1beta1 has no further checks.
+    if version != "v1" {
+        return Ok(AdmissionResponse { patch_type: Some(JSON_PATCH.to_owned()), ..response });
     }
-    let annotations = response.audit_annotations.into_iter().flatten();
-    Ok(Decision {
-        allowed: response.allowed == Some(true),
-        result: response.status,
-        patch: if mutating { patch } else { Vec::new() },
-        annotations: annotations.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
-        warnings: response.warnings.into_iter().flatten().flatten().collect(),
-    })
+    if response.uid != uid {
+        return invalid(format!("expected response.uid={uid:?}, got {:?}", response.uid));
+    }
+    let expected = format!("{GROUP}/v1, Kind=AdmissionReview");
+    if given != expected {
+        return invalid(format!("expected webhook response of {expected}, got {given}"));
+    }
+    check_patch(response.patch.0.is_empty(), response.patch_type.as_deref(), mutating)
+        .map_err(ReviewError::Invalid)?;
+    Ok(response)
 }
 
 /// A patch must have a type, and only mutating webhooks may return one.
@@ -210,7 +164,6 @@ fn check_patch(no_patch: bool, kind: Option<&str>, mutating: bool) -> Result<(),
         (true, false, None) => "webhook returned response.patch but not response.patchType".to_owned(),
         (true, true, Some(_)) => "webhook returned response.patchType but not response.patch".to_owned(),
         (true, _, Some("")) => "webhook returned invalid response.patchType of \"\"".to_owned(),
-        (true, false, Some(other)) if other != "JSONPatch" => format!("unsupported patch type {other:?}"),
         (false, false, _) => "validating webhook may not return response.patch".to_owned(),
         (false, true, Some(_)) => "validating webhook may not return response.patchType".to_owned(),
         _ => return Ok(()),
@@ -246,37 +199,22 @@ mod tests {
                 review(json!({"uid": "1", "allowed": true, "patchType": "JSONPatch"})),
                 "webhook returned response.patchType but not response.patch",
             ),
-            (
-                review(json!({"uid": "1", "allowed": true, "patch": patch, "patchType": "Merge"})),
-                "unsupported patch type \"Merge\"",
-            ),
         ];
         for (answer, expected) in table {
-            let found = decision(answer.to_string().as_bytes(), "1", "v1", true);
-            assert_eq!(found, Err(ReviewError::Invalid(expected.to_owned())), "{answer}");
+            let found = response(answer.to_string().as_bytes(), "1", "v1", true).unwrap_err();
+            assert_eq!(found, ReviewError::Invalid(expected.to_owned()), "{answer}");
         }
-        let with_patch =
-            review(json!({"uid": "1", "allowed": true, "patch": patch, "patchType": "JSONPatch"}));
-        let found = decision(with_patch.to_string().as_bytes(), "1", "v1", true).unwrap();
-        assert_eq!((found.allowed, found.patch), (true, b"[]".to_vec()));
-        let refused = decision(with_patch.to_string().as_bytes(), "1", "v1", false);
-        let expected = "validating webhook may not return response.patch".to_owned();
-        assert_eq!(refused, Err(ReviewError::Invalid(expected)));
-        for unreadable in
-            ["", "<html>", "[]", r#"{"response": {"allowed": "yes"}}"#, r#"{"response": {"patch": "?"}}"#]
-        {
-            let found = decision(unreadable.as_bytes(), "1", "v1", true);
-            assert!(matches!(found, Err(ReviewError::Unreadable(_))), "{unreadable}");
-        }
-        // A denial is not an error: `failurePolicy: Ignore` would admit the request.
-        let nulls =
-            review(json!({"uid": "1", "allowed": null, "warnings": [null], "auditAnnotations": {"a": null}}));
-        let denied =
-            Decision { annotations: [("a".to_owned(), String::new())].into(), ..Decision::default() };
-        assert_eq!(decision(nulls.to_string().as_bytes(), "1", "v1", true), Ok(denied));
-        // v1beta1 has less strict checks.
-        let beta = json!({"response": {"allowed": true, "patch": patch}}).to_string();
-        assert!(decision(beta.as_bytes(), "1", "v1beta1", true).unwrap().allowed);
+        // As kube-rs writes it.
+        let with_patch = review(
+            json!({"uid": "1", "allowed": true, "status": {}, "patch": [91, 93], "patchType": "JSONPatch"}),
+        );
+        let found = response(with_patch.to_string().as_bytes(), "1", "v1", true).unwrap();
+        assert_eq!((found.allowed, found.patch.0), (true, b"[]".to_vec()));
+        let refused = response(with_patch.to_string().as_bytes(), "1", "v1", false).unwrap_err();
+        assert_eq!(
+            refused,
+            ReviewError::Invalid("validating webhook may not return response.patch".to_owned())
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 mod stored;
 mod table;
+mod webhooks;
 
 use std::collections::HashMap;
 

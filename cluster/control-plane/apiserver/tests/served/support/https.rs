@@ -89,7 +89,7 @@ impl HttpsServer {
     }
 }
 
-fn tls(pki: &Pki) -> ServerConfig {
+pub fn tls(pki: &Pki) -> ServerConfig {
     let issued = pki.issue_server("service", &["127.0.0.1".to_owned()]).unwrap();
     let chain = CertificateDer::pem_slice_iter(issued.cert_pem.as_bytes()).map(Result::unwrap).collect();
     let key = PrivateKeyDer::from_pem_slice(issued.key_pem.expose().as_bytes()).unwrap();

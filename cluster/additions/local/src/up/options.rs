@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use api::formats::settings::switch;
 
 use super::{cluster_file, output};
 use crate::local_cluster::layout::{IpFamily, NODES_MAX, SERVERS_MAX};
@@ -47,18 +48,18 @@ pub struct Options {
     #[arg(long, value_name = "FAMILY")]
     pub(super) ip_family: Option<IpFamily>,
     /// Let pods connect to outside networks, as programs of the user do; `=false` isolates them [default: true].
-    #[arg(long, env = "TRIREME_EGRESS", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, env = "TRIREME_EGRESS", value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) egress: Option<bool>,
     #[command(flatten)]
     pub(super) setup: SetupOptions,
     /// Connect the host to the cluster's network, so that it reaches load balancers and node ports; `=false` disconnects it.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) connect_host: Option<bool>,
     /// Registry to access over HTTP, without TLS (repeatable).
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) insecure_registry: Vec<String>,
     /// Run an image registry on 127.0.0.1 for Tilt and Skaffold, open to you and root; `=false` stops it.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) registry: Option<bool>,
     /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME (repeatable). Replaces the handlers
     /// of earlier runs; an empty value removes them.

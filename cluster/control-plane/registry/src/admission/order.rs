@@ -10,8 +10,8 @@ use futures::future::BoxFuture;
 
 use super::attributes::Attributes;
 use super::checks::{
-    admin_access, claim_status, cluster_settings, escalation, left_objects, own_annotations, service_addresses,
-    service_families,
+    admin_access, claim_status, cluster_settings, escalation, left_objects, own_annotations,
+    service_addresses, service_families,
 };
 use super::configured::policy;
 use super::enabled::Plugin as Name;

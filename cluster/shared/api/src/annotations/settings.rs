@@ -37,7 +37,7 @@ settings! {
     AFTER_BACKUP = "trireme.io/after-backup" on "Pod" is (Command)
         see "workloads/volume-backups.md#consistency-and-hooks";
     /// Lets the `auth-url` of these namespaces lead to these servers, also inside the cluster.
-    ALLOW_AUTH_SERVERS = "trireme.io/allow-auth-servers" on "IngressClass" is (Text("`NAMESPACE/HOST:PORT`, with commas"))
+    ALLOW_AUTH_SERVERS = "trireme.io/allow-auth-servers" on "IngressClass" is (HostsOfNamespaces("`NAMESPACE/HOST:PORT`, with commas"))
         see "network/gateways.md#services-of-other-namespaces";
     /// Lets `auth-url` and ExternalName Services of these namespaces lead a proxy to it.
     ALLOW_EXTERNAL_NAME_FROM = "trireme.io/allow-external-name-from" on "Service" is (Namespaces)
@@ -94,7 +94,7 @@ settings! {
     SERVICE_TYPE = "trireme.io/service-type" on "`spec.infrastructure` of a Gateway" is (OneOf(&["LoadBalancer", "NodePort", "ClusterIP"]))
         see "network/gateways.md#operating-a-proxy";
     /// Lets other namespaces use the hosts of the Ingress, or any host of the class.
-    SHARE_HOSTS_WITH = "trireme.io/share-hosts-with" on "Ingress, IngressClass" is (Text("`NAMESPACE`, `NAMESPACE/HOST` or `*`, with commas"))
+    SHARE_HOSTS_WITH = "trireme.io/share-hosts-with" on "Ingress, IngressClass" is (HostsOfNamespaces("`NAMESPACE`, `NAMESPACE/HOST` or `*`, with commas"))
         see "network/gateways.md#namespaces";
     /// Shares the address of a load balancer with the Services that have the same text.
     SHARED_ADDRESS = "trireme.io/shared-address" on "Service" is (Text("any text"))

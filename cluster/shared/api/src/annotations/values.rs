@@ -25,6 +25,8 @@ pub enum Values {
     Command,
     /// Names of namespaces with commas, or `*`.
     Namespaces,
+    /// The same, where a slash and a host may follow a name. With a description.
+    HostsOfNamespaces(&'static str),
     /// Text with this description. The component that reads it reports what it cannot use.
     Text(&'static str),
 }
@@ -32,6 +34,8 @@ pub enum Values {
 impl Values {
     pub fn accepts(self, text: &str) -> bool {
         let is_switch = settings::switch(text).is_ok();
+        let is_namespace =
+            |name: &str| matches!(name.trim(), "" | "*") || names::label(name.trim()).is_empty();
         match self {
             Values::Switch => is_switch,
             Values::SwitchOr(word) => is_switch || is_word(text, word),
@@ -39,10 +43,11 @@ impl Values {
             Values::OneOf(words) => words.contains(&text),
             Values::BackupLimit => backup_limit(text).is_some(),
             Values::Command => command(text).is_some(),
-            Values::Namespaces => text
-                .split(',')
-                .map(str::trim)
-                .all(|name| matches!(name, "" | "*") || names::label(name).is_empty()),
+            Values::Namespaces => text.split(',').all(is_namespace),
+            Values::HostsOfNamespaces(_) => {
+                let mut entries = text.split(',').flat_map(str::split_whitespace);
+                entries.all(|entry| is_namespace(entry.split_once('/').map_or(entry, |(name, _)| name)))
+            }
             Values::Text(_) => true,
         }
     }
@@ -56,7 +61,7 @@ impl Values {
             Values::BackupLimit => "a duration above 0 and of at most `5m`".to_owned(),
             Values::Command => "a shell line, or a JSON array of strings".to_owned(),
             Values::Namespaces => "namespaces with commas, or `*`".to_owned(),
-            Values::Text(description) => description.to_owned(),
+            Values::HostsOfNamespaces(description) | Values::Text(description) => description.to_owned(),
         }
     }
 }

@@ -33,7 +33,7 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
         .is_some_and(|labels| labels.contains_key("statefulset.kubernetes.io/pod-name"));
     let choice = pod.metadata.annotations.as_ref().and_then(|all| all.get(FENCING));
     if has_identity
-        || choice.is_some_and(|choice| choice == "true")
+        || choice.is_some_and(|choice| api::annotations::is_on(choice))
         || owners.any(|owner| owner.controller == Some(true) && owner.kind == "StatefulSet")
     {
         return true;

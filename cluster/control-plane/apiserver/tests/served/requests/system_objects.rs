@@ -44,7 +44,7 @@ async fn a_new_cluster_fences_by_default_only_after_an_explicit_choice() {
     for path in [KUBE_SYSTEM.to_owned(), format!("{KUBE_SYSTEM}/status")] {
         assert_eq!(choice(admin.merge(&path, &set(Value::Null)).await.expect(200)), "false", "{path}");
     }
-    for invalid in ["", "True", "off"] {
+    for invalid in ["", "always"] {
         admin.merge(KUBE_SYSTEM, &set(json!(invalid))).await.expect(422);
     }
     let by_toleration = json!({"metadata": {"annotations": {"trireme.io/fence-by-toleration": "true"}}});

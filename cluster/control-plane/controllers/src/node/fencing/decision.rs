@@ -9,7 +9,7 @@ use crate::{
         pods::node_name,
     },
 };
-use api::annotations::{FENCE_BY_DEFAULT, FENCING};
+use api::annotations::{FENCE_BY_DEFAULT, FENCING, is_off, is_on};
 use api::well_known::SYSTEM_NAMESPACE;
 use fencing::Limits;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
@@ -45,8 +45,7 @@ impl Surroundings {
         let volumes = claims_of(pod).map(|name| caches.volumes.get("", volume_name(&*claim(&name)?)));
         let volumes: Vec<_> = volumes.collect::<Option<_>>()?;
         let system = caches.namespaces.get("", SYSTEM_NAMESPACE)?;
-        let is_stored_default =
-            system.annotations().get(FENCE_BY_DEFAULT).is_some_and(|value| value == "true");
+        let is_stored_default = system.annotations().get(FENCE_BY_DEFAULT).is_some_and(|value| is_on(value));
         let choice = |metadata: &ObjectMeta| annotation(metadata).map(str::to_owned);
         Some(Self {
             must_run_once: must_run_once(pod, claim),
@@ -78,8 +77,9 @@ pub(super) fn decide(pod: &Pod, around: &Surroundings, options: &NodeMonitoring)
         (around.is_cluster_default.then_some("true"), "FenceByDefault"),
     ];
     let reason = match choices.into_iter().find_map(|(choice, reason)| Some((choice?, reason))) {
-        None | Some(("false", _)) => return Request::None,
-        Some(("true", reason)) => reason,
+        None => return Request::None,
+        Some((choice, _)) if is_off(choice) => return Request::None,
+        Some((choice, reason)) if is_on(choice) => reason,
         Some((other, reason)) => {
             let place = reason.trim_end_matches("Annotation").to_lowercase();
             let message = format!(
@@ -156,8 +156,10 @@ mod tests {
             ("true", None, "", "", "NotApplicable"),
             ("true", Some(2), "", "pinned", "NotApplicable"),
             ("true", Some(2), "", "kubelet", "NotApplicable"),
-            ("yes", Some(300), "", "", "InvalidAnnotation"),
-            ("", Some(300), "off", "cluster", "InvalidAnnotation"),
+            ("True", Some(300), "", "", "PodAnnotation"),
+            ("always", Some(300), "", "", "InvalidAnnotation"),
+            ("", Some(300), "False", "cluster", "none"),
+            ("", Some(300), "never", "cluster", "InvalidAnnotation"),
         ] {
             let pod = pod(own, seconds);
             let around = Surroundings {

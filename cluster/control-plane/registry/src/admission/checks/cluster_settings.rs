@@ -90,8 +90,7 @@ impl Setting {
 }
 
 fn boolean(field: String, value: &str) -> Option<FieldError> {
-    let values = ["false", "true"];
-    (!values.contains(&value)).then(|| FieldError::not_supported(field, value, values))
+    api::formats::settings::switch(value).err().map(|error| FieldError::invalid(field, value, error.reason))
 }
 
 fn only_false(field: String, value: &str) -> Option<FieldError> {

@@ -163,6 +163,8 @@ mod tests {
             (OWN, "before-backup", r#"["sync""#, None, true),
             (OWN, "allow-external-name-from", "a, b", None, false),
             (OWN, "allow-external-name-from", "a;b", None, true),
+            (OWN, "share-hosts-with", "a, b/*.example.com", None, false),
+            (OWN, "share-hosts-with", "shop.example.com", None, true),
             (OWN, "shared-address", "any text", None, false),
             (CLAIM, "backup", "daily", None, true),
             (EPHEMERAL, "keep-data", "never", None, true),

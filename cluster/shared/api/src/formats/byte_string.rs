@@ -72,10 +72,14 @@ impl<'de> Deserialize<'de> for ByteString {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let no_bytes =
             || D::Error::custom("json: bytes must be base64, or an array of numbers from 0 to 255");
-        let assign = |_, value| match value {
+        let assign = |earlier: Self, value| match value {
             Value::Null => Ok(Self::default()),
             Value::String(text) => decode(&text).map(Self).map_err(D::Error::custom),
-            Value::Array(items) => from_array(&items).map(Self).map_err(|_| no_bytes()),
+            Value::Array(mut items) => {
+                let kept = items.iter_mut().zip(earlier.0).filter(|(item, _)| item.is_null());
+                kept.for_each(|(item, byte)| *item = byte.into());
+                from_array(&items).map(Self).map_err(|_| no_bytes())
+            }
             _ => Err(no_bytes()),
         };
         Assignments::deserialize(deserializer)?.0.into_iter().try_fold(Self::default(), assign)

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use super::tree::Type;
 use crate::formats::byte_string;
 use crate::formats::quantity::Quantity;
-use crate::json::{Map, Value};
+use crate::json::{Map, Number, Value};
 
 /// Returns the value that Go has after decoding null.
 pub(super) fn zero(kind: Type) -> Value {
@@ -63,6 +63,13 @@ pub(super) fn normalise(kind: Type, value: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// Returns 2 for `2.0` in an integer field of a custom resource. Kubernetes writes it so, and Go's clients read no other form.
+pub(super) fn as_integer(kind: Type, number: &Number) -> Option<i64> {
+    let float = number.as_f64()?;
+    let is_whole_float = number.is_f64() && float.fract() == 0.0 && float.abs() < i64::MAX as f64;
+    (is_whole_float && matches!(kind, Type::Int32 | Type::Int64 | Type::IntOrString)).then_some(float as i64)
 }
 
 /// Rounds a map of quantities away from zero, to thousandths.

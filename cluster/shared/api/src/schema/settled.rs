@@ -30,6 +30,7 @@ impl SchemaScan<'_> {
             (Token::Object, _) if !schema.builtin => {
                 self.object(schema, is_open || schema.kind != Type::Object)
             }
+            (Token::Number(number), _) => Ok(super::scalar::as_integer(schema.kind, number).is_none()),
             (Token::Array, Some(item)) => self.list(item, is_open),
             _ => self.reader.skip_rest(token).map(|()| true),
         }
@@ -108,7 +109,7 @@ mod tests {
         ];
         let schemas = wrapped(&parents, &wrapped(&parents, &leaves.map(String::from)));
         let containers = [r#"{"a":@}"#, r#"{"a":@,"b":@}"#, "[@,@]", "@"];
-        let contents = ["2", "null", "{}", r#"{"metadata":{"b":[]}}"#].map(String::from);
+        let contents = ["2", "2.0", "null", "{}", r#"{"metadata":{"b":[]}}"#].map(String::from);
         let values = wrapped(&containers, &wrapped(&containers, &contents));
         let objects = wrapped(&containers[..1], &values);
         for definition in wrapped(&parents[..1], &schemas) {

@@ -46,6 +46,11 @@ impl Pruner {
                 }
             }
             _ if schema.builtin => scalar::normalise(schema.kind, value),
+            Value::Number(number) => {
+                if let Some(integer) = scalar::as_integer(schema.kind, number) {
+                    *number = integer.into();
+                }
+            }
             _ => {}
         }
     }

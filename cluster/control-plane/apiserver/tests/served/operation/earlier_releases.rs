@@ -56,7 +56,7 @@ fn digest(mut object: Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_every_earlier_release_opens_whole() {
-    for release in ["0.1", "0.2", "0.3", "0.4"] {
+    for release in ["0.1", "0.2", "0.3", "0.4", "0.5"] {
         let unpacked = tempfile::tempdir().unwrap();
         let dir = unpacked.path();
         let archive = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
@@ -82,14 +82,16 @@ async fn the_data_of_every_earlier_release_opens_whole() {
             assert_eq!(object["metadata"]["uid"], uid, "{release}: {path}");
             assert_eq!(digest(object.clone()), content, "{release}: {object}");
         }
-        // Neither the start nor an update changes the cluster's default for fencing. All were created before 0.4.
+        // Neither the start nor an update changes the cluster's default for fencing. Only 0.5 has created one with settings.
         let label = serde_json::json!({"metadata": {"labels": {"updated": "true"}}});
         let system = admin.merge("/api/v1/namespaces/kube-system", &label).await.expect(200);
-        assert!(
-            system["metadata"]["annotations"]["trireme.io/fence-by-default"].is_null(),
-            "{release}: {system}"
-        );
-        assert!(system["metadata"]["annotations"]["trireme.io/cron-time-zone"].is_null(), "{release}");
+        for key in ["trireme.io/fence-by-default", "trireme.io/cron-time-zone"] {
+            assert_eq!(
+                system["metadata"]["annotations"][key].is_string(),
+                release == "0.5",
+                "{release}: {system}"
+            );
+        }
         api.shutdown().await;
         store.shutdown().await;
     }

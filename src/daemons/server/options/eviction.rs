@@ -222,7 +222,7 @@ mod tests {
             (
                 "--node-monitor-grace-period=5",
                 "",
-                "invalid --node-monitor-grace-period \"5\": must be a duration",
+                "--node-monitor-grace-period: invalid duration \"5\": must be like 90s",
             ),
             ("--node-monitor-grace-period=2s", "", "must be at least 3s"),
             ("--node-eviction-rate=-1", "", "invalid --node-eviction-rate -1"),

@@ -85,6 +85,25 @@ async fn a_host_is_shared_only_by_its_owner_or_the_class() {
     proxy.check(&[("GET shop.test/cart", &["b HTTP"])]).await;
 }
 
+#[test]
+fn a_refused_ingress_does_not_take_the_host_while_the_owner_replaces_its_own() {
+    let taker = |name: &str| tenant_path(name, "shop.test", "/");
+    let mut owners = crate::plan::Snapshot::default().owners;
+    for (ingresses, expected) in [
+        (vec![site("shop", &[]), taker("first")], Some("app")),
+        (vec![taker("first")], None),
+        (vec![taker("first")], None),
+        (vec![taker("first"), site("shop", &[])], Some("app")),
+        (vec![taker("again")], Some("tenant")),
+    ] {
+        let objects = Objects::new("").and(ingresses);
+        owners =
+            crate::plan::plan(&crate::plan::Snapshot { owners, ..objects.snapshot() }, &objects.lookup())
+                .owners;
+        assert_eq!(owners[PROXY].get("shop.test").map(String::as_str), expected, "{owners:?}");
+    }
+}
+
 /// Returns the ways in which the tenant can get requests for the hosts of `app`, and one request for each.
 async fn with_shared_hosts() -> (Objects, Backend, Backend, [&'static str; 7]) {
     let default = json!({"defaultBackend": {"service": {"name": "b", "port": {"number": 80}}}});

@@ -15,8 +15,11 @@ use std::{
     rc::Rc,
 };
 
+/// Position for an owner that has no Ingress for its host at present.
+const GONE: usize = usize::MAX;
+
 pub struct Owners<'a> {
-    /// By the key of the host: the namespace, and the position of its oldest Ingress with that host.
+    /// By the key of the host: the namespace, and the position of its oldest Ingress with that host, or [`GONE`].
     hosts: HashMap<String, (&'a str, usize)>,
     /// By the key of the host and the namespace: with whom its Ingresses share that host.
     shares: HashMap<(String, &'a str), Vec<Rc<Permissions>>>,
@@ -49,12 +52,17 @@ pub fn claims(ingress: &Ingress) -> Vec<String> {
     all
 }
 
+/// Returns the key under which a table records that an Ingress was refused a host. No host has a slash.
+fn refusal_key(ingress: &Ingress, host: &str) -> String {
+    format!("{}/{}/{host}", namespace(&ingress.metadata), ingress.metadata.uid.as_deref().unwrap_or_default())
+}
+
 impl<'a> Owners<'a> {
     /// A namespace keeps its `previous` hosts while it claims them: age alone would let it lose one to an older Ingress that
-    /// is edited.
+    /// is edited. An Ingress that was refused a host does not get it later, because the owner may be replacing its own.
     pub fn new(
         oldest_first: &'a [&'a Ingress],
-        previous: &BTreeMap<String, String>,
+        previous: &'a BTreeMap<String, String>,
         class: &'a Class,
     ) -> Self {
         let mut owners =
@@ -70,13 +78,18 @@ impl<'a> Owners<'a> {
                 all.push((host, namespace, position));
             }
         }
-        all.sort_by_cached_key(|(host, namespace, _)| {
-            previous.get(host).is_none_or(|owner| owner != namespace)
+        let is_kept =
+            |host: &String, namespace: &str| previous.get(host).is_some_and(|owner| owner == namespace);
+        let refused_for =
+            |host: &String, position: usize| previous.get(&refusal_key(oldest_first[position], host));
+        all.sort_by_cached_key(|(host, namespace, position)| {
+            (!is_kept(host, namespace), refused_for(host, *position).is_some())
         });
         for (host, namespace, position) in all {
-            if owners.may_route(&host, namespace)
-                || previous.get(&host).is_some_and(|owner| owner == namespace)
-            {
+            let absent_owner = refused_for(&host, position).filter(|owner| *owner != namespace);
+            if let (Some(owner), None) = (absent_owner, owners.entry(&host)) {
+                owners.hosts.insert(host, (owner, GONE));
+            } else if owners.may_route(&host, namespace) || is_kept(&host, namespace) {
                 owners.hosts.entry(host).or_insert((namespace, position));
             }
         }
@@ -116,12 +129,26 @@ impl<'a> Owners<'a> {
             "" => "The rules without a host are".to_owned(),
             _ => format!("The host {} is", hosts::name(host)),
         };
+        let Some(of_owner) = self.ingresses.get(position) else {
+            return Some(format!(
+                "{subject} reserved for namespace {owner}, which has no Ingress for it at present. To take it over, delete this \
+                 Ingress and create it again"
+            ));
+        };
         Some(format!(
             "{subject} reserved for namespace {owner}, so this Ingress gets none of those requests. Use another host, or ask the \
              owner to run: kubectl -n {owner} annotate ingress {} '{SHARE_HOSTS_WITH}={}'",
-            name(&self.ingresses[position].metadata),
+            name(&of_owner.metadata),
             host_entry(host, from),
         ))
+    }
+
+    /// Returns the records of the hosts that an Ingress may not use, each with the owner.
+    pub fn refusals(&self, position: usize) -> impl Iterator<Item = (String, String)> {
+        let ingress = self.ingresses[position];
+        let refused =
+            claims(ingress).into_iter().filter(|host| !self.may_route(host, namespace(&ingress.metadata)));
+        refused.filter_map(|host| Some((refusal_key(ingress, &host), self.of_host(&host)?.to_owned())))
     }
 
     /// Returns whether an Ingress may provide a certificate for a host, in case the owner has none.

@@ -456,10 +456,10 @@ impl<'a, 'p> Converter<'a, 'p> {
         lent.into_iter().for_each(|(position, host)| self.outcomes[position].certified_hosts.push(host));
         let owners =
             keys.iter().filter_map(|host| Some((host.clone(), self.owners.of_host(host)?.to_owned())));
-        (
-            Config { settings: self.class.settings.clone(), owners: owners.collect(), ..self.builder.config },
-            self.outcomes,
-        )
+        let refused =
+            self.outcomes.iter().enumerate().filter(|(_, outcome)| !outcome.refused_hosts.is_empty());
+        let owners = owners.chain(refused.flat_map(|(position, _)| self.owners.refusals(position))).collect();
+        (Config { settings: self.class.settings.clone(), owners, ..self.builder.config }, self.outcomes)
     }
 
     fn pass_through(&mut self) {

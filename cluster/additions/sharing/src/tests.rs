@@ -66,6 +66,16 @@ fn the_output_of_programs_keeps_its_structure() {
 }
 
 #[test]
+fn nothing_of_a_termination_message_is_shown() {
+    let state = json!({"terminated": {"message": "web at 203.0.113.77"}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "status": {"containerStatuses": [{"state": state}]}});
+    assert_eq!(
+        filter().object(&pod)["status"]["containerStatuses"][0]["state"]["terminated"]["message"],
+        HIDDEN
+    );
+}
+
+#[test]
 fn names_and_images_have_no_credentials() {
     for text in [
         "https://jane:hunter2@host",

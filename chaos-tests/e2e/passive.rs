@@ -97,6 +97,10 @@ fn jobs_run_once(api: &Api, dir: &Path) {
     let status = || api.get(JOB).err().as_ref().and_then(status_code);
     until("the Job is gone", || check(status(), |code| *code == Some(404)));
     api.delete(MARKER).expect("deleted");
+    // A shell empties the file before it is written again.
+    std::fs::write(dir.join("job.yaml"), "").expect("a file");
+    write_manifest(dir, "later");
+    until("the empty file has been read", || api.get("/api/v1/namespaces/later"));
     write("second");
     assert_eq!(status(), Some(404));
 }

@@ -99,6 +99,10 @@ async fn apply_file(
 ) -> Result<String> {
     let text = tokio::fs::read(&path).await.and_then(base::config_file::decode).context("read the file")?;
     let objects = crate::files::parse(&text)?;
+    // A shell empties the file before a slow program writes it. As a version, that would run its Jobs again.
+    if objects.is_empty() {
+        return Ok("0 objects".to_owned());
+    }
     let mut kinds = Kinds::new(client);
     let copy = Entry::new(&text, stamp.modified, server);
     let version = Version::new(client, name, &copy);

@@ -108,7 +108,7 @@ fn parsed(key: &Key, value: &Node) -> Result<Option<String>> {
     }
     let parsed = match (is_switch, is_size) {
         (true, _) => switch(text).map(|value| value.to_string()),
-        (_, true) => size(text).map(|bytes| bytes.to_string()),
+        (_, true) => value.read::<u64>().or_else(|_| size(text)).map(|bytes| bytes.to_string()),
         _ => return Ok(None),
     };
     parsed.map(Some).map_err(|error| anyhow!(error.reason))

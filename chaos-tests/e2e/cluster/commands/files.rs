@@ -13,6 +13,7 @@ const SERVER: &[(&str, &str)] = &[
     ("logArchive: ~/logs", "must be an absolute path or s3://"),
     ("dataDir: ~/server", "write the whole path"),
     ("historyMaxBytes: 8Mi\nconsole: 0\nanonymousAuth: No\nnodeStartupGracePeriod: 1d", VALID),
+    ("historyMaxBytes: 1_000_000", VALID),
     ("historyMaxBytes: 64", "must be at least 64Ki"),
     ("quotaBackendBytes: 512m", "line 2: quotaBackendBytes: must be whole bytes"),
     ("console: disabled", "must be true or false"),

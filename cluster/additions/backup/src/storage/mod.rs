@@ -210,6 +210,7 @@ mod tests {
             ("s3:///a", None),
             ("s3://bucket/a/../b", None),
             ("s3://bucket/a//b", None),
+            ("s3://bucket/a?region=x", None),
             ("https://bucket/a", None),
             ("", None),
             ("s3:s3.example.com/bucket", None),

@@ -39,7 +39,10 @@ impl BucketUrl {
         let is_bucket = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
         // HTTP clients would change such paths, and invalidate the signature.
         let is_part = |part: &str| !matches!(part, "" | "." | "..");
+        // Other programs read options, such as the region, from a query.
+        let has_query = prefix.contains('?');
         let valid = !bucket.is_empty()
+            && !has_query
             && bucket.chars().all(is_bucket)
             && (prefix.is_empty() || prefix.split('/').all(is_part));
         valid.then(|| BucketUrl { bucket: bucket.to_owned(), prefix: prefix.to_owned() })

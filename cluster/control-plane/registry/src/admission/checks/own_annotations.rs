@@ -1,9 +1,9 @@
-//! Refuses Trireme's annotations if they are not understood: an unknown value, a misspelled key, or a label in their place.
+//! Refuses Trireme's annotations if they are not understood: an unknown value, a misspelled key, or a place without effect.
 //! Such a setting would silently protect nothing.
 //!
 //! Invariant: what is stored already blocks nothing. Its object can be updated, and components can copy or restore it.
 
-use api::annotations::{ACME, SETTINGS};
+use api::annotations::{ACME, SETTINGS, Setting};
 use api::json::{Value, get, items, members};
 use api::well_known::{OWN_GROUP, RESTORE_MANAGER, UNDO_MANAGER};
 use api::{FieldError, Status};
@@ -11,11 +11,13 @@ use base::config_file::closest;
 
 use crate::admission::Attributes;
 
-/// Key that nodes set, and that resembles `volume-size`.
-const VOLUME_SPACE: &str = "volume-space";
+/// Keys that components set, and that resemble a setting.
+const INTERNAL: [&str; 4] = ["volume-space", "backup-request", "backup-cancel", "fencing-upgraded"];
 /// Paths of an object and of its templates.
 const TEMPLATES: [&str; 5] =
     ["", "template.", "spec.template.", "spec.jobTemplate.", "spec.jobTemplate.spec.template."];
+const WORKLOADS: [&str; 7] =
+    ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job", "CronJob"];
 /// Bounds the work for an object with very many keys of Trireme.
 const MAX_KEYS: usize = 256;
 
@@ -24,6 +26,8 @@ struct Entry<'o> {
     /// Path of its metadata.
     path: String,
     metadata: &'o Value,
+    /// `Pod`, `claim`, or the kind of a workload. Empty for other objects, and for those whose owner may copy any annotation.
+    holder: &'o str,
     is_label: bool,
     key: &'o str,
     value: &'o str,
@@ -49,51 +53,69 @@ pub(crate) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
 }
 
 fn new_errors(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut invalid: Vec<_> =
-        entries(object).into_iter().filter_map(|entry| Some((entry.error()?, entry))).collect();
-    if !invalid.is_empty() {
-        let stored = old.map(entries).unwrap_or_default();
-        invalid.retain(|(_, entry)| {
-            !stored.iter().any(|old| old.text() == entry.text() && old.error().is_some())
-        });
+    let mut errors = invalid_entries(object);
+    if !errors.is_empty() {
+        let stored = old.map(invalid_entries).unwrap_or_default();
+        errors.retain(|(text, _)| stored.iter().all(|(old, _)| old != text));
     }
-    invalid.into_iter().map(|(error, _)| error).collect()
+    errors.into_iter().map(|(_, error)| error).collect()
+}
+
+/// Returns whether each invalid entry is a label, its key and value, and its error.
+fn invalid_entries(object: &Value) -> Vec<((bool, &str, &str), FieldError)> {
+    let all = entries(object);
+    all.iter()
+        .filter_map(|entry| Some(((entry.is_label, entry.key, entry.value), entry.error(&all)?)))
+        .collect()
 }
 
 fn entries(object: &Value) -> Vec<Entry<'_>> {
+    let kind = match object["kind"].as_str().unwrap_or_default() {
+        _ if !items(object, "metadata.ownerReferences").is_empty() => "",
+        "PersistentVolumeClaim" => "claim",
+        kind if kind == "Pod" || WORKLOADS.contains(&kind) => kind,
+        _ => "",
+    };
     let mut found = Vec::new();
-    let mut add = |metadata, path: &dyn Fn() -> String| {
+    let mut add = |metadata, holder, path: &dyn Fn() -> String| {
+        let holder = if kind.is_empty() { "" } else { holder };
         for (field, is_label) in [("annotations", false), ("labels", true)] {
-            let ours = members(metadata, field).filter(|(key, _)| key.starts_with("trireme"));
+            let ours =
+                members(metadata, field).filter(|(key, _)| key.starts_with("tri") || key.starts_with("Tri"));
             found.extend(ours.take(MAX_KEYS - found.len()).map(|(key, value)| Entry {
                 path: path(),
                 metadata,
+                holder,
                 is_label,
                 key,
                 value: value.as_str().unwrap_or_default(),
             }));
         }
     };
-    for prefix in TEMPLATES {
+    for (prefix, holder) in TEMPLATES.into_iter().zip([kind, "Pod", "Pod", "Job", "Pod"]) {
         let template = prefix.split_terminator('.').fold(object, |parent, name| &parent[name]);
-        add(&template["metadata"], &|| format!("{prefix}metadata"));
+        add(&template["metadata"], holder, &|| format!("{prefix}metadata"));
         for (at, claim) in items(template, "spec.volumeClaimTemplates").iter().enumerate() {
-            add(&claim["metadata"], &|| format!("{prefix}spec.volumeClaimTemplates[{at}].metadata"));
+            add(&claim["metadata"], "claim", &|| format!("{prefix}spec.volumeClaimTemplates[{at}].metadata"));
         }
         for (at, volume) in items(template, "spec.volumes").iter().enumerate() {
             let path = "ephemeral.volumeClaimTemplate.metadata";
-            add(get(volume, path), &|| format!("{prefix}spec.volumes[{at}].{path}"));
+            add(get(volume, path), "claim", &|| format!("{prefix}spec.volumes[{at}].{path}"));
         }
     }
     found
 }
 
 impl Entry<'_> {
-    fn text(&self) -> (bool, &str, &str) {
-        (self.is_label, self.key, self.value)
+    fn has_effect(&self, setting: &Setting) -> bool {
+        let is_named = |name: &str| setting.objects.contains(name);
+        is_named(self.holder)
+            || is_named("any object")
+            || (WORKLOADS.contains(&self.holder) && is_named("workload"))
     }
 
-    fn error(&self) -> Option<FieldError> {
+    /// `all`: the entries of the whole object. Charts repeat common annotations in each of its parts.
+    fn error(&self, all: &[Entry<'_>]) -> Option<FieldError> {
         let Entry { path, key, value, .. } = self;
         let field = format!("{path}.{}[{key}]", if self.is_label { "labels" } else { "annotations" });
         let Some(setting) = SETTINGS.iter().find(|setting| setting.key == *key) else {
@@ -105,6 +127,9 @@ impl Entry<'_> {
             let is_misplaced = *key != ACME && self.metadata["annotations"][*key].is_null();
             return is_misplaced.then(|| FieldError::forbidden(field, "has an effect only as an annotation"));
         }
+        if !all.iter().any(|other| other.key == *key && !other.is_label && other.has_effect(setting)) {
+            return Some(FieldError::forbidden(field, format!("has an effect only on: {}", setting.objects)));
+        }
         let detail = || format!("must be {}", setting.values.description().replace('`', ""));
         (!setting.values.accepts(value)).then(|| FieldError::invalid(field, *value, detail()))
     }
@@ -112,9 +137,11 @@ impl Entry<'_> {
 
 /// Returns the name of the setting of which `key` is a misspelling.
 fn intended(key: &str) -> Option<&'static str> {
-    let (domain, name) = key.split_once('/').filter(|(_, name)| *name != VOLUME_SPACE)?;
-    let names = SETTINGS.iter().filter_map(|setting| Some(setting.key.split_once('/')?.1));
-    closest(domain, [OWN_GROUP]).and_then(|_| closest(name, names))
+    let (domain, name) = key.split_once('/').filter(|(_, name)| !INTERNAL.contains(name))?;
+    closest(domain, [OWN_GROUP, "trireme"])?;
+    let names = || SETTINGS.iter().filter_map(|setting| Some(setting.key.split_once('/')?.1));
+    let is_extended = |setting: &&str| name.strip_prefix(setting).is_some_and(|rest| rest.starts_with('-'));
+    closest(name, names()).or_else(|| names().find(is_extended))
 }
 
 #[cfg(test)]
@@ -127,6 +154,11 @@ mod tests {
             ("trireme.io/keep-date", Some("keep-data")),
             ("trireme.io/moveOnDrain", Some("move-on-drain")),
             ("trireme.com/fencing", Some("fencing")),
+            ("Trireme.io/fencing", Some("fencing")),
+            ("trireme/fencing", Some("fencing")),
+            ("trireme.io/backup-schedule", Some("backup")),
+            ("trireme.io/backup-request", None),
+            ("trident.io/backup", None),
             ("trireme.io/fences", None),
             ("trireme.io/volume-space", None),
             ("trireme.io/restored-claims", None),
@@ -145,7 +177,19 @@ mod tests {
         const CLAIM: &str = r#"{"spec": {"volumeClaimTemplates": [{"metadata": {"annotations": ENTRY}}]}}"#;
         const EPHEMERAL: &str = r#"{"spec": {"jobTemplate": {"spec": {"template": {"spec": {"volumes": [
             {"ephemeral": {"volumeClaimTemplate": {"metadata": {"annotations": ENTRY}}}}]}}}}}}"#;
+        const SET: &str = r#"{"kind": "StatefulSet", "metadata": {"annotations": ENTRY}}"#;
+        const WITH_CLAIM: &str = r#"{"kind": "StatefulSet", "metadata": {"annotations": ENTRY},
+            "spec": {"volumeClaimTemplates": [{"metadata": {"annotations": ENTRY}}]}}"#;
+        const OWNED: &str = r#"{"kind": "Pod", "metadata": {"annotations": ENTRY, "ownerReferences": [{}]}}"#;
         for (place, name, value, old, is_refused) in [
+            (SET, "backup", "true", None, true),
+            (SET, "backup", "true", Some("true"), false),
+            (SET, "before-backup", "sync", None, true),
+            (SET, "fencing", "true", None, false),
+            (SET, "roll-on-change", "true", None, false),
+            (SET, "delete-protection", "true", None, false),
+            (WITH_CLAIM, "backup", "true", None, false),
+            (OWNED, "backup", "true", None, false),
             (OWN, "keep-data", "True", None, false),
             (OWN, "keep-data", "ture", None, true),
             (OWN, "keep-data", "ture", Some("true"), true),

@@ -37,10 +37,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("api/src/resource/mod.rs", &["spec.host"]),
     ("pod_spec/references.rs", &["spec.host"]),
     // ConversionReview, and the Gateway API.
-    (
-        "api/src/writes/conversion.rs",
-        &["request.desiredAPIVersion", "request.uid", "result.message", "result.status"],
-    ),
+    ("api/src/writes/conversion.rs", &["request.desiredAPIVersion", "request.uid"]),
     (
         "gateway-controller/src/plan/classes.rs",
         &["spec.controllerName", "spec.gatewayClassName", "spec.parametersRef"],

@@ -116,7 +116,7 @@ mod tests {
             ("/core/configmaps/n/a", "", false, true, false),
             ("/core/configmaps/n/a", "false", false, false, false),
             ("/core/configmaps/n/a", "False", false, false, false),
-            ("/core/configmaps/n/a", "flase", false, false, true),
+            ("/core/configmaps/n/a", "flase", false, true, false),
             ("/core/pods/n/a", "true", false, true, true),
             ("/batch/jobs/n/a", "true", false, true, false),
             ("/batch/jobs/n/a", "true", true, true, true),

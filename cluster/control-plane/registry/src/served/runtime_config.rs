@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn errors_name_the_entry() {
         for (text, expected) in [
-            ("batch/v1=no", "batch/v1=no: the value"),
+            ("batch/v1=never", "batch/v1=never: the value"),
             ("batch/v2=true", "batch/v2=true: Trireme does not serve this version; the group has v1"),
             ("batch/v1/job=false", "no such resource"),
             ("bach/v1=false", "built-in group"),

@@ -145,10 +145,11 @@ fn the_last_duplicate_field_is_kept_and_reported() {
 
 #[test]
 fn integer_fields_of_custom_resources_lose_a_zero_fraction() {
-    let schema = schema::from_crd(&json!({"type": "array", "items": {"type": "integer"}}));
-    let mut list = schema::parse_json(b"[2.0, 4e2, 2.5, 1e30]").unwrap().value;
-    schema::prune(&schema, &mut list);
-    assert_eq!(list, json!([2, 400, 2.5, 1e30]));
+    let schema =
+        schema::from_crd(&json!({"properties": {"a": {"type": "array", "items": {"type": "integer"}}}}));
+    let mut object = schema::parse_json(br#"{"a": [2.0, 4e2, 2.5, 1e30]}"#).unwrap().value;
+    schema::prune(&schema, &mut object);
+    assert_eq!(object, json!({"a": [2, 400, 2.5, 1e30]}));
 }
 
 #[test]

@@ -47,10 +47,8 @@ async fn changing_a_hook_needs_the_permission_to_exec() {
         admin.merge(&path, &patch).await.expect(200);
     }
     for key in [BACKUP_MAX_PAUSE, BACKUP_HOOK_TIMEOUT] {
-        for (value, warns) in [("5m", false), ("301s", true), ("301s", false), ("0s", true), ("soon", true)] {
-            let response = user.merge(&path, &json!({"metadata": {"annotations": {key: value}}})).await;
-            let warning = response.headers.get("warning").map(|text| text.to_str().unwrap());
-            assert_eq!(warning.is_some_and(|text| text.contains(key)), warns, "{key}: {value}");
+        for (value, code) in [("5m", 200), ("301s", 422), ("0s", 422), ("soon", 422)] {
+            user.merge(&path, &json!({"metadata": {"annotations": {key: value}}})).await.expect(code);
         }
     }
 }

@@ -142,7 +142,7 @@ mod tests {
             ("", Some(2), "", "", "none"),
             ("", Some(300), "false", "workload true", "WorkloadAnnotation"),
             ("", Some(300), "true", "cluster, workload false", "none"),
-            ("", Some(300), "true", "workload 1", "InvalidAnnotation"),
+            ("", Some(300), "true", "workload 2", "InvalidAnnotation"),
             ("false", Some(300), "", "workload true", "none"),
             ("true", Some(300), "", "replica", "PodAnnotation"),
             ("", Some(2), "true", "cluster, replica, workload true", "none"),

@@ -19,13 +19,18 @@ pub fn is_called_on(cluster: &Cluster, node: &str) {
     std::fs::write(&identity, format!("{}{}", own.certificate, own.key)).expect("a file");
     cluster.k(&format!("create namespace {name}"));
     cluster.k_until(&format!("-n {name} get serviceaccount default"), |_| true);
+    // A node has a root directory of its own, but shows the programs of the host.
+    let paths = ["/usr", "/lib", "/lib64", identity.to_str().expect("a path")];
+    let mount =
+        |(at, path)| json!({"name": format!("v{at}"), "mountPath": format!("/host{path}"), "readOnly": true});
+    let volume = |(at, path)| json!({"name": format!("v{at}"), "hostPath": {"path": path}});
     let container = json!({
-        "name": "main", "image": BUSYBOX, "volumeMounts": [{"name": "host", "mountPath": "/host", "readOnly": true}],
+        "name": "main", "image": BUSYBOX, "volumeMounts": Vec::from_iter(paths.iter().enumerate().map(mount)),
         "command": ["busybox", "chroot", "/host", tools::python_with_client(), "-c", include_str!("webhook.py"), identity],
     });
     let spec = json!({
         "nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container],
-        "volumes": [{"name": "host", "hostPath": {"path": "/"}}],
+        "volumes": Vec::from_iter(paths.iter().enumerate().map(volume)),
     });
     let metadata = json!({"name": "hook", "namespace": name, "labels": {"app": "hook"}});
     cluster.k_create("", &json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}));

@@ -44,7 +44,7 @@ pub async fn read(client: &kube::Client) -> kube::Result<ConfigMap> {
     api.create(&PostParams::default(), &map).await
 }
 
-/// What the record had about a file before a [`Claim`].
+/// Earlier entry of a file in the record, before a [`Claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Nothing,

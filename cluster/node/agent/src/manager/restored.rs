@@ -69,7 +69,7 @@ pub fn namesake_runs(runtime: &Runtime, pod: &Pod) -> bool {
     !running.is_empty() && running.iter().all(|container| container.sandbox_id != spec::uid(pod))
 }
 
-/// Where the pod runs that a held one waits for.
+/// Location of the pod for which a held one waits.
 pub enum Successor {
     Worker(WorkerHandle),
     /// See [`namesake_runs`].

@@ -1,4 +1,4 @@
-//! What an earlier release has fenced without a request stays fenced, and nothing else gets fenced.
+//! Pods that an earlier release has fenced without a request stay fenced, and no others get fenced.
 
 use crate::support::{Client, Cluster, controllers, until};
 use serde_json::{Value, json};

@@ -138,7 +138,7 @@ impl Entry<'_> {
 /// Returns the name of the setting of which `key` is a misspelling.
 fn intended(key: &str) -> Option<&'static str> {
     let (domain, name) = key.split_once('/').filter(|(_, name)| !INTERNAL.contains(name))?;
-    closest(domain, [OWN_GROUP, "trireme"])?;
+    closest(domain.rsplit_once('.').map_or(domain, |(product, _)| product), ["trireme"])?;
     let names = || SETTINGS.iter().filter_map(|setting| Some(setting.key.split_once('/')?.1));
     let is_extended = |setting: &&str| name.strip_prefix(setting).is_some_and(|rest| rest.starts_with('-'));
     closest(name, names()).or_else(|| names().find(is_extended))

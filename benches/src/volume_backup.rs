@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use volume_data::repository::{Files, Original, Repository};
-use volume_data::tree::{Control, SETTLE_SECONDS};
+use file_tree::{Control, SETTLE_SECONDS};
 
 use crate::measure::{median, peak_resident};
 

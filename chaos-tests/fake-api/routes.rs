@@ -5,12 +5,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use api::json::{Value, int, items, set};
-use api::responses::discovery;
+use kinds::discovery;
 use api::selector::{FieldSelector, LabelSelector};
 use api::writes::delete::DeleteOptions;
 use api::writes::scale;
 use api::writes::steps::PatchKind;
-use api::{ResourceSet, Status};
+use api::Status;
+use kinds::ResourceSet;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;

@@ -7,7 +7,8 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::json::{Value, items, set, text};
-use api::{Resource, ResourceSet, meta};
+use api::{Resource, meta};
+use kinds::ResourceSet;
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;

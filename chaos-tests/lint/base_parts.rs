@@ -113,7 +113,7 @@ fn the_label_selector_of_kube_is_unused() {
 #[test]
 fn the_api_crate_uses_neither_files_nor_jitter() {
     let mut users = files_with("atomic_file|Backoff::jittered");
-    users.retain(|name| name.starts_with("cluster/shared/api/"));
+    users.retain(|name| name.starts_with("cluster/shared/api/") || name.starts_with("cluster/shared/kinds/"));
     assert_only(users, &[], "the api crate must stay free of I/O and randomness");
 }
 

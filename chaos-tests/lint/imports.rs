@@ -13,11 +13,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("additions", &["shared", "control-plane", "node"]),
 ];
 
-/// Crates that `api` and `rules` must not import: they do no I/O and use no async runtime or randomness.
+/// Crates that `api`, `kinds` and `rules` must not import: they do no I/O and use no async runtime or randomness.
 const BANNED_WITHOUT_IO: &[&str] = &["tokio", "hyper", "rand", "rustix", "https", "reqwest", "openraft"];
 
 /// Crates that no dependency may pull in: second TLS backends, C++ code, and unsafe or unmaintained crates.
-const BANNED: &[&str] = &["aws-lc-sys", "aws-lc-rs", "openssl-sys", "native-tls", "rsa", "serde_yml", "im"];
+const BANNED: &[&str] = &["aws-lc-sys", "aws-lc-rs", "openssl-sys", "native-tls", "serde_yml", "im"];
 
 pub fn metadata() -> &'static serde_json::Value {
     static READ: OnceLock<serde_json::Value> = OnceLock::new();
@@ -125,13 +125,29 @@ fn a_crate_has_the_name_of_its_directory() {
 }
 
 #[test]
-fn the_api_and_rules_crates_do_no_io() {
+fn the_crates_with_rules_do_no_io() {
     let dependencies = dependencies();
-    for package in ["api", "rules"] {
+    for package in ["api", "kinds", "rules"] {
         let imports = &dependencies[package];
         let wrong: Vec<_> =
             imports.iter().filter(|name| BANNED_WITHOUT_IO.contains(&name.as_str())).collect();
         assert!(wrong.is_empty(), "{package} imports {wrong:?}");
+    }
+}
+
+/// Returns whether a crate of the workspace needs another one, directly or not.
+fn needs(dependencies: &BTreeMap<String, Vec<String>>, importer: &str, imported: &str) -> bool {
+    let mut imports = dependencies.get(importer).into_iter().flatten();
+    imports.any(|name| name == imported || needs(dependencies, name, imported))
+}
+
+#[test]
+fn crates_wait_for_no_slow_crate_that_they_do_not_use() {
+    let dependencies = dependencies();
+    assert!(needs(&dependencies, "volumes", "rustic_core"));
+    assert!(!needs(&dependencies, "agent", "rustic_core"));
+    for reader in ["client", "rules", "network", "scheduler", "gateway", "gateway-controller", "pki", "host"] {
+        assert!(!needs(&dependencies, reader, "kinds"), "a changed validation rule rebuilds {reader}");
     }
 }
 

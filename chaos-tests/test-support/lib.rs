@@ -10,6 +10,7 @@ pub mod sandbox;
 pub mod termination;
 pub mod tiers;
 pub mod traces;
+pub mod trees;
 pub mod wait;
 
 use std::io::Write;

@@ -2,7 +2,7 @@
 
 use agent::contact::credentials::has_joined;
 use anyhow::{Result, bail, ensure};
-use api::admission::node_restriction;
+use kinds::admission::node_restriction;
 use api::formats::names;
 use k8s_openapi::api::core::v1::Taint;
 

@@ -116,7 +116,7 @@ fn a_marker_in_every_field_of_every_kind_is_not_shown() {
         if ends.split(' ').any(|end| field.to_lowercase().ends_with(end)) { "free marker" } else { "marker" }
     };
     let mut filter = filter();
-    for resource in api::ResourceSet::builtin().iter() {
+    for resource in kinds::ResourceSet::builtin().iter() {
         let schema =
             api::schema::builtin(&resource.group, &resource.version, &resource.kind).expect("a schema");
         for kind in [resource.kind.as_str(), "Custom"] {

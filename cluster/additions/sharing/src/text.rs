@@ -50,7 +50,7 @@ impl Messages {
         for code in 1..=133 {
             messages.add(&std::io::Error::from_raw_os_error(code).to_string());
         }
-        for resource in api::ResourceSet::builtin().iter() {
+        for resource in kinds::ResourceSet::builtin().iter() {
             messages.words.extend([&resource.kind, &resource.plural].map(String::clone));
             messages
                 .words

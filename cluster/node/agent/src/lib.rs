@@ -93,7 +93,7 @@ pub use run::network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, re
 pub use run::run;
 pub use run::stop_pods::stop_pods;
 pub use server::handlers;
-pub use volume_data::tree::{Treatment, copy_selected};
+pub use file_tree::{Treatment, copy_selected};
 pub use volumes::persistent::iscsi::IscsiHost;
 pub use volumes::{HostPathMap, HostPathMapError, MappedPath, PathOwner};
 pub use volumes::{Layout, VOLUME_RETENTION};

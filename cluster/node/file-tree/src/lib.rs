@@ -35,20 +35,22 @@ mod stage;
 mod stamp;
 mod stream;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod walk;
 mod wire;
 
-pub(crate) use content::next_data;
-pub(crate) use control::Meter;
-pub use control::{Control, Progress};
-pub use inode::{Attributes, Inode, Kind};
-pub(crate) use inode::{check_name, invalid, named, remove};
+pub use content::next_data;
+pub use control::{Control, Meter, Progress};
+pub use inode::{Attributes, Inode, Kind, check_name, invalid, named, remove};
 pub use local::{Treatment, copy_selected, mirror};
 pub use original::Original;
 pub use source::Pass;
 pub use stage::Mirrored;
 pub use stamp::SETTLE_SECONDS;
 pub use stream::{receive, send};
-pub(crate) use walk::check_depth;
-pub use walk::{MAX_DEPTH, Visit, Walk};
+pub use walk::{MAX_DEPTH, Visit, Walk, check_depth};
+
+#[cfg(test)]
+test_support::sandbox!(
+    "tests::cases::mounts_are_left_out" => "mount a file system",
+);

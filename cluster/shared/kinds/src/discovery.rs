@@ -1,7 +1,7 @@
 //! Discovery documents.
 
-use crate::json::{Map, Value, json};
-use crate::resource::{Resource, Subresource, api_version, version_order};
+use api::json::{Map, Value, json};
+use api::resource::{Resource, Subresource, api_version, version_order};
 use crate::resource_set::{Group, ResourceSet};
 
 /// `/api`: `APIVersions`.

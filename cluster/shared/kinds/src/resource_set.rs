@@ -3,9 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::json::{Value, text};
-use crate::kinds;
-use crate::resource::{Resource, VersionOrder, version_order};
+use api::json::{Value, text};
+use crate::definitions;
+use api::resource::{Resource, VersionOrder, version_order};
 
 /// Built-in groups in discovery order, by Kubernetes' group priorities. Custom groups follow, by name.
 const GROUP_ORDER: [&str; 23] = [
@@ -66,7 +66,7 @@ pub struct Group {
 impl ResourceSet {
     /// Returns the built-in resources.
     pub fn builtin() -> ResourceSet {
-        Self::of(kinds::TABLE.iter().map(|definition| Arc::new(definition.resource())).collect())
+        Self::of(definitions::TABLE.iter().map(|definition| Arc::new(definition.resource())).collect())
     }
 
     /// Built-in resources take precedence over custom ones with the same group and plural.
@@ -130,11 +130,11 @@ impl ResourceSet {
     pub fn with_crd(&self, crd: &Value) -> ResourceSet {
         let name = text(crd, "metadata.name");
         let known = self.all.iter().filter_map(|r| r.custom.as_ref()).find(|c| c.definition == name);
-        if known.is_some_and(|custom| kinds::has_same_resources(&custom.family, crd)) {
+        if known.is_some_and(|custom| definitions::has_same_resources(&custom.family, crd)) {
             return self.clone();
         }
         let mut all = self.others(name);
-        all.extend(kinds::custom_resources(crd).into_iter().map(Arc::new));
+        all.extend(definitions::custom_resources(crd).into_iter().map(Arc::new));
         Self::of(all)
     }
 
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn definitions_do_not_replace_builtin_resources() {
-        let crd = crate::json::json!({
+        let crd = api::json::json!({
             "metadata": {"name": "roles.rbac.authorization.k8s.io"},
             "spec": {
                 "group": "rbac.authorization.k8s.io", "scope": "Namespaced",

@@ -1,7 +1,7 @@
-//! Decoding, schemas, validation and policies, through the public interface of the crate.
+//! Decoding, schemas, validation and policies, through the public interface of `kinds` and `api`.
 
+mod definitions;
 mod fuzz;
-mod kinds;
 mod paths;
 mod policy;
 mod schema;

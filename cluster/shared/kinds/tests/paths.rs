@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::schema::{Schema, Type};
 use regex::Regex;
 
@@ -22,17 +22,17 @@ const INDEXES: &str = r#"(?:^|[^\]])((?:\["(?:spec|status|metadata)"\])(?:\["\w+
 /// Paths that no built-in kind has, by the end of their file's path.
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // Kubernetes' errors name these fields.
-    ("kinds/storage/csi.rs", &["spec.attachedRequired"]),
+    ("definitions/storage/csi.rs", &["spec.attachedRequired"]),
     (
         "custom_resource_definition/mod.rs",
         &["spec.conversion.conversionReviewVersions", "spec.conversion.webhookClientConfig"],
     ),
     ("custom_resource_definition/versions.rs", &["spec.version"]),
-    ("kinds/namespace.rs", &["status.Phase"]),
-    ("kinds/node.rs", &["metadata.taints", "metadata.nodeSwapStatus.capacity"]),
+    ("definitions/namespace.rs", &["status.Phase"]),
+    ("definitions/node.rs", &["metadata.taints", "metadata.nodeSwapStatus.capacity"]),
     ("pod_certificate_request/status.rs", &["status.conditions.[{i}]"]),
     ("service/validate.rs", &["spec.LoadBalancerSourceRanges"]),
-    ("kinds/storage/volume_spec.rs", &["spec.persistentvolumesource"]),
+    ("definitions/storage/volume_spec.rs", &["spec.persistentvolumesource"]),
     // An old name in field selectors.
     ("api/src/resource/mod.rs", &["spec.host"]),
     ("pod_spec/references.rs", &["spec.host"]),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
-use api::admission::pod_security;
-use api::admission::quota::LimitedResource;
+use kinds::admission::pod_security;
+use kinds::admission::quota::LimitedResource;
 use api::json::Value;
 use apiserver::{AdmissionConfig, EventLimits, ImagePolicy, WebhookCredentials};
 use serde::Deserialize;

@@ -6,10 +6,10 @@ mod replacements;
 
 use std::collections::BTreeSet;
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::annotations::CRON_TIME_ZONE;
 use api::json::{Value, remove, set_default, text};
-use api::kinds::time_zones;
+use kinds::time_zones;
 use jiff::Timestamp;
 
 use crate::networks::Networks;

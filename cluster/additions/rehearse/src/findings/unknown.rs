@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::json::{Value, get, items, members, text};
 use api::meta;
 use rules::volumes::PROVISIONED_BY;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::json::{Value, items, items_mut, text, texts};
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;

@@ -3,7 +3,8 @@
 use api::annotations::KEEP_DATA;
 use api::json::{Map, Value, flag, has, items, json, text, write_string};
 use api::status::qualified;
-use api::{ResourceSet, json, meta};
+use api::{json, meta};
+use kinds::ResourceSet;
 use jiff::Timestamp;
 
 use super::entries::{self, Entry};

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashSet};
 
 use api::json::{Value, items, text, texts};
-use api::{ResourceSet, User, meta};
+use api::{User, meta};
+use kinds::ResourceSet;
 
 use super::deletion::owner_key;
 use super::entries::{Entry, UID};

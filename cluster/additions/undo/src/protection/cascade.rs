@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::json::{Value, text, texts};
 use api::meta::{ORPHAN, is_deleting};
 

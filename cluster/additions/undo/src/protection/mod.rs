@@ -20,7 +20,8 @@ use api::json::{Value, texts};
 use api::meta::{self, ORPHAN};
 use api::status::Cause;
 use api::writes::delete::{DeleteOptions, Deletion, before_delete};
-use api::{ResourceSet, Status, User};
+use api::{Status, User};
+use kinds::ResourceSet;
 
 use cascade::{Cascade, Known};
 pub use lifting::{keep_in_rollback, warn_if_lifted};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use agent::Layout;
 use agent::extension::{local, scratch, seals};
 use rules::volume_transfer::SourceRequest;
-use volume_data::tree::{self, Control, Pass, Progress};
+use file_tree::{Control, Pass, Progress};
 
 use super::identities;
 use super::stream::DataStream;
@@ -94,7 +94,7 @@ impl AdmittedPass {
         };
         let pass = if *is_final { Pass::Exact } else { Pass::Live };
         let control = Control { check: &check, has_room: &|_, _| Ok(true) };
-        tree::send(&local::volume_dir(layout, volume)?, stream, pass, control).map(drop)
+        file_tree::send(&local::volume_dir(layout, volume)?, stream, pass, control).map(drop)
     }
 }
 

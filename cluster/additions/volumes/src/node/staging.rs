@@ -13,7 +13,7 @@ use agent::extension::{KeptVolumes, local};
 use agent::pod::workers::PodWorkers;
 use runtime::Runtime;
 use tokio::runtime::Handle;
-use volume_data::tree::{Control, Mirrored, Pass, Progress, mirror};
+use file_tree::{Control, Mirrored, Pass, Progress, mirror};
 
 use super::hooks::{BackupHooks, PodSettings};
 use super::job::Job;

@@ -10,7 +10,7 @@ use agent::Neighbours;
 use agent::extension::{KeptVolumes, local, mounts_below, quota, seals};
 use tokio::runtime::Handle;
 use volume_data::repository::{Files, Original};
-use volume_data::tree::{Control, Pass, Progress, receive};
+use file_tree::{Control, Pass, Progress, receive};
 
 use super::identities;
 use super::job::{Job, bounded};

@@ -15,7 +15,7 @@ use rules::volume_transfer::{Place, SourceRequest};
 use serde_json::{Value, from_value, json};
 use tokio::runtime::Handle;
 use volume_data::repository::{Files, Repository};
-use volume_data::tree::Control;
+use file_tree::Control;
 
 use crate::backups::Relay;
 use crate::identity::Identity;

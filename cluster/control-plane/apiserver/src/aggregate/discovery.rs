@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::resource_set::Group;
-use api::responses::discovery::{self, Place};
+use kinds::resource_set::Group;
+use kinds::discovery::{self, Place};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::responses::openapi::{self, Foreign, Served};
+use kinds::openapi::{self, Foreign, Served};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn every_builtin_group_version_has_priorities() {
-        for resource in api::ResourceSet::builtin().iter().filter(|r| r.group != OWN_GROUP) {
+        for resource in kinds::ResourceSet::builtin().iter().filter(|r| r.group != OWN_GROUP) {
             assert!(builtin(&resource.group, &resource.version).is_some(), "{resource:?}");
         }
         assert_eq!(builtin("autoscaling", "v2"), Some((17_500, 30)));

@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn every_builtin_group_version_gets_an_api_service() {
-        let wanted = desired_api_services(api::ResourceSet::builtin().iter());
+        let wanted = desired_api_services(kinds::ResourceSet::builtin().iter());
         assert_eq!(
             wanted["v1."].spec,
             json!({"version": "v1", "groupPriorityMinimum": 18000, "versionPriority": 1})

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use api::json::{Value, text};
-use api::kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
+use kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
 use api::{Status, User};
 use futures::future::try_join_all;
 use store::AlignedTimer;

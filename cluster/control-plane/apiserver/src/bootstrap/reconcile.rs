@@ -1,10 +1,10 @@
 //! Reconciles bootstrap objects that exist already: adds missing rules, labels and selectors to roles and missing
 //! subjects to bindings, unless the annotation `autoupdate` is `false` (as Kubernetes does). For FlowSchemas and
-//! PriorityLevelConfigurations see `api::kinds::api_objects::flow_control::maintain`. A definition gets the spec of this release.
+//! PriorityLevelConfigurations see `kinds::api_objects::flow_control::maintain`. A definition gets the spec of this release.
 
 use api::Status;
 use api::json::Value;
-use api::kinds::api_objects::flow_control::maintain::revised;
+use kinds::api_objects::flow_control::maintain::revised;
 use api::writes::delete::DeleteOptions;
 use api::writes::steps::default;
 use registry::authorization::{PolicyRule, uncovered};

@@ -109,7 +109,7 @@ mod tests {
     }
 
     fn bootstrap() -> Vec<FlowSchema> {
-        use api::kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
+        use kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
         let all: Vec<(&str, Vec<u8>)> = mandatory()
             .into_iter()
             .chain(suggested())

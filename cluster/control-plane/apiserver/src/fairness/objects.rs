@@ -1,7 +1,7 @@
 //! Stored FlowSchemas and PriorityLevelConfigurations as types.
 
 use api::json::Value;
-use api::kinds::api_objects::flow_control::bootstrap;
+use kinds::api_objects::flow_control::bootstrap;
 use serde::Deserialize;
 
 /// Mandatory objects, which apply even before they are stored.

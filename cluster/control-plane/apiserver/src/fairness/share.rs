@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn specs() -> Vec<LevelSpec> {
-        use api::kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
+        use kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
         let all = mandatory().into_iter().chain(suggested());
         all.filter(|(plural, _)| *plural == "prioritylevelconfigurations")
             .map(|(_, object)| api::json::from_value(object["spec"].clone()).unwrap())

@@ -288,7 +288,7 @@ fn simulate(
 
 /// Seats of the level `global-default`: initially, and when it has borrowed the maximum.
 fn seats(total: usize) -> [usize; 2] {
-    use api::kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
+    use kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
     let objects = mandatory().into_iter().chain(suggested());
     let levels: Vec<(String, LevelSpec)> = objects
         .filter(|(plural, _)| *plural == "prioritylevelconfigurations")

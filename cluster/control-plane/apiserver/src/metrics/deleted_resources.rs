@@ -22,7 +22,7 @@ impl Metrics {
         }
     }
 
-    fn retain_resources(&self, resources: &api::ResourceSet) {
+    fn retain_resources(&self, resources: &kinds::ResourceSet) {
         let names: HashSet<_> =
             resources.iter().map(|resource| (&*resource.group, &*resource.plural)).collect();
         let exists = |series: &Series<'_>| {

@@ -5,10 +5,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
 };
-use api::{
-    ResourceSet, admission::policy::expression_warnings,
-    kinds::api_objects::custom_resource_definition::is_served,
-};
+use kinds::{ResourceSet, admission::policy::expression_warnings, api_objects::custom_resource_definition::is_served};
 use client::{Api, ObjectKey};
 use k8s_openapi::api::admissionregistration::v1::{TypeChecking, ValidatingAdmissionPolicy};
 use kube::{

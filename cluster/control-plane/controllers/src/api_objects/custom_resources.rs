@@ -13,7 +13,7 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     gc::Dependents,
 };
-use api::kinds::api_objects::custom_resource_definition::{FINALIZER, is_served};
+use kinds::api_objects::custom_resource_definition::{FINALIZER, is_served};
 use client::{Api, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;

@@ -12,13 +12,11 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
 };
 use api::json::Value;
-use api::{
-    kinds::api_objects::flow_control::{
+use api::writes::steps::default;
+use kinds::api_objects::flow_control::{
         bootstrap::{mandatory, suggested},
         maintain::{dangling_condition, revised, unwanted},
-    },
-    writes::steps::default,
-};
+    };
 use client::{Api, Cache, Cacheable, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;

@@ -1,6 +1,6 @@
 //! Built-in resources.
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use std::sync::LazyLock;
 
 /// ResourceSet of the built-in resources, created once.

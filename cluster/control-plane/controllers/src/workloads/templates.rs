@@ -11,7 +11,7 @@ pub(crate) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
 
 fn with_defaults(template: &PodTemplateSpec) -> Value {
     let mut value = api::json::to_value(template).expect("a pod template is JSON");
-    api::kinds::default_pod_template(&mut value);
+    kinds::default_pod_template(&mut value);
     value
 }
 

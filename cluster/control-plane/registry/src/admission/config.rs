@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::admission::pod_security;
-use api::admission::quota::LimitedResource;
+use kinds::admission::pod_security;
+use kinds::admission::quota::LimitedResource;
 
 use super::enabled::{EnabledPlugins, Plugin};
 use super::{AdmissionExtension, ClusterTolerations, DefaultTolerations, EventLimits, ImagePolicy};

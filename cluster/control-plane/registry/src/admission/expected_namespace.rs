@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use api::json::json;
 use api::status::Cause;
 use api::writes::steps::{default, prepare_create, validate_create};
-use api::{Ctx, ResourceSet, Status};
+use api::{Ctx, Status};
+use kinds::ResourceSet;
 use serde::Deserialize;
 use store::Put;
 

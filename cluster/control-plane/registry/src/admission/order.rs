@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::Status;
-use api::admission::pod_security;
-use api::admission::quota::LimitedResource;
+use kinds::admission::pod_security;
+use kinds::admission::quota::LimitedResource;
 use api::json::Value;
 use futures::future::BoxFuture;
 

@@ -11,7 +11,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use api::{Ctx, FieldError, Resource, ResourceSet, Status};
+use api::{Ctx, FieldError, Resource, Status};
+use kinds::ResourceSet;
 use ipnet::IpNet;
 use store::Put;
 
@@ -72,7 +73,7 @@ pub fn allocate(
     if !is_service(write.storage) || write.subresource.is_some() {
         return Ok(());
     }
-    let errors_of = |service| match api::kinds::validate_service_addresses(service) {
+    let errors_of = |service| match kinds::validate_service_addresses(service) {
         errors if errors.is_empty() => missing_families(ranges, service),
         errors => errors,
     };

@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn all_resources_with_byte_values_are_known() {
-        let resource_set = api::ResourceSet::builtin();
+        let resource_set = kinds::ResourceSet::builtin();
         let with_bytes =
             resource_set.iter().filter(|r| r.is_stored() && has_bytes(&r.schema(), &mut HashSet::new()));
         let mut found: Vec<(&str, &str)> =

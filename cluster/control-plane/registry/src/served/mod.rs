@@ -8,11 +8,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use api::json::Value;
-use api::kinds::api_objects::custom_resource_definition::is_served;
+use kinds::api_objects::custom_resource_definition::is_served;
 use api::resource::Custom;
-use api::responses::discovery;
-use api::responses::openapi::{self, Foreign, Served};
-use api::{Resource, ResourceSet, Status};
+use kinds::discovery;
+use kinds::openapi::{self, Foreign, Served};
+use api::{Resource, Status};
+use kinds::ResourceSet;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::StreamExt;

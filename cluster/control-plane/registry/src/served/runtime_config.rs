@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::formats::settings::switch;
 use api::json::Value;
-use api::{Resource, ResourceSet};
+use api::Resource;
+use kinds::ResourceSet;
 
 /// Keys of the built-in resource metrics. Only these keys affect them: in Kubernetes another server provides them.
 const RESOURCE_METRICS: [&str; 2] = ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"];

@@ -5,7 +5,8 @@ use super::{
     inventory::PublishedDevice,
     request::{Consumption, Request},
 };
-use api::{admission::quota::MAX_CLAIMED_DEVICES, formats::quantity::Quantity};
+use api::formats::quantity::Quantity;
+use api::pods::MAX_CLAIMED_DEVICES;
 use k8s_openapi::api::resource::v1::{DeviceAttribute, DeviceConstraint};
 use rules::resource_claims::is_request;
 use std::ptr;

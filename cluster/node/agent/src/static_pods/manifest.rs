@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use api::admission::node_restriction;
+use kinds::admission::node_restriction;
 use api::json::{Value, json};
 use api::well_known::{CONFIG_SOURCE_ANNOTATION, MIRROR_ANNOTATION};
 use api::writes::codec::FieldValidation;
 use api::writes::steps;
-use api::{Ctx, ResourceSet, Status, User};
+use api::{Ctx, Status, User};
+use kinds::ResourceSet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use sha2::{Digest, Sha256};

@@ -11,12 +11,12 @@ use std::path::Path;
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::fixture::{Fixture, paths, wait_for_tick};
-use crate::tree::content::BLOCK_BYTES;
-use crate::tree::source::{Entry, Source};
-use crate::tree::stage::TREE;
-use crate::tree::stamp::SETTLE_SECONDS;
-use crate::tree::wire::{Message, VERSION, Wire};
-use crate::tree::{Attributes, Control, Kind, Pass, receive, send};
+use crate::content::BLOCK_BYTES;
+use crate::source::{Entry, Source};
+use crate::stage::TREE;
+use crate::stamp::SETTLE_SECONDS;
+use crate::wire::{Message, VERSION, Wire};
+use crate::{Attributes, Control, Kind, Pass, receive, send};
 
 const BIG: u64 = 1 << 20;
 

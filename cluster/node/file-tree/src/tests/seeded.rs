@@ -13,9 +13,9 @@ use rand::{RngExt, SeedableRng};
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use super::fixture::{Fixture, assert_same, paths};
-use crate::tree::inode::remove;
-use crate::tree::stage::INDEX;
-use crate::tree::{Control, Pass, Treatment, copy_selected};
+use crate::inode::remove;
+use crate::stage::INDEX;
+use crate::{Control, Pass, Treatment, copy_selected};
 
 const SEEDS: u64 = 60;
 

@@ -15,7 +15,7 @@ use super::source::TreeSource;
 use super::stored::Stored;
 use super::writer::store_file;
 use super::{indexes, node, rewrite, verify};
-use crate::tree::{Original, Walk, invalid};
+use file_tree::{Original, Walk, invalid};
 
 /// Result of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::holes::Layout;
 use super::session::Session;
-use crate::tree::{Control, Inode, Meter, invalid, named};
+use file_tree::{Control, Inode, Meter, invalid, named};
 
 /// State that the files of a backup share.
 pub(super) struct Reading {

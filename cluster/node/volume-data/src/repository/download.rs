@@ -11,7 +11,7 @@ use rustic_core::repofile::BlobType;
 
 use super::session::{MAX_CPUS, checksum};
 use super::stored::{Chunk, Stored};
-use crate::tree::{Inode, invalid};
+use file_tree::{Inode, invalid};
 
 /// The chunks of a request begin in one aligned window of their pack, with limited gaps between them.
 const WINDOW_BYTES: u64 = 1 << 20;

@@ -10,7 +10,7 @@ use rustic_core::{DataId, Id};
 
 use super::node::CHUNK_BYTES;
 use super::session::{Session, checksum};
-use crate::tree::{invalid, next_data};
+use file_tree::{invalid, next_data};
 
 const CHUNK: u64 = CHUNK_BYTES as u64;
 /// Size of restic's largest chunks. They keep the lists of long holes short.

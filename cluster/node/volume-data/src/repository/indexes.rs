@@ -9,7 +9,7 @@ use rustic_core::repofile::{IndexFile, IndexId};
 use super::pack;
 use super::session::{IntoIo, Opened, Session};
 use super::writer::{Writer, store_file};
-use crate::tree::invalid;
+use file_tree::invalid;
 
 pub(super) fn each(
     repository: &Opened,

@@ -9,7 +9,7 @@ use poly1305::Poly1305;
 use rustic_core::repofile::{KeyFile, MasterKey};
 
 use super::session::IntoIo;
-use crate::tree::invalid;
+use file_tree::invalid;
 
 const MIN_PASSWORD_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;

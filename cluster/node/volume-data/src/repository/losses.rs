@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rustic_core::repofile::Node;
 
 use super::session::Session;
-use crate::tree::{Inode, remove};
+use file_tree::{Inode, remove};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnDamage {

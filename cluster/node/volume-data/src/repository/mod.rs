@@ -59,8 +59,8 @@ use session::{IntoIo, Session, checksum};
 use stored::Stored;
 use writer::{COMPRESSION, DATA_PACK_BYTES, TREE_PACK_BYTES};
 
-use crate::tree::Control;
-pub use crate::tree::Original;
+use file_tree::Control;
+pub use file_tree::Original;
 
 /// restic requires an irreducible polynomial. Chunks of a fixed size do not use it.
 const POLYNOMIAL: u64 = 0x003d_a335_8b4d_c173;

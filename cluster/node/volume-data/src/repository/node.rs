@@ -8,7 +8,7 @@ use std::path::Path;
 use rustic_core::jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 
-use crate::tree::{Attributes, Inode, Kind, invalid};
+use file_tree::{Attributes, Inode, Kind, invalid};
 
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// The set-user-ID, set-group-ID and sticky bits of Linux, and of Go's `fs.FileMode`, which the format uses.

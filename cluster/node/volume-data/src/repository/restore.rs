@@ -15,7 +15,7 @@ use super::download::{self, Piece};
 use super::losses::{self, Losses, OnDamage};
 use super::node;
 use super::stored::{Chunk, Stored};
-use crate::tree::{Attributes, Control, Inode, Kind, Meter, check_depth, named, remove};
+use file_tree::{Attributes, Control, Inode, Kind, Meter, check_depth, named, remove};
 
 /// Limits of a batch. Each of its files holds a descriptor.
 const BATCH_FILES: usize = if cfg!(test) { 4 } else { 256 };

@@ -11,7 +11,7 @@ use rustic_core::{Id, TreeId};
 use super::holes::{Layout, ZEROS};
 use super::stored::Stored;
 use super::writer::Writer;
-use crate::tree::invalid;
+use file_tree::invalid;
 
 /// Returns the new root directory.
 pub(super) fn run(stored: &Stored, root: TreeId, layouts: &BTreeMap<PathBuf, Layout>) -> io::Result<TreeId> {

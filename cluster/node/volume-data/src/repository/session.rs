@@ -21,7 +21,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity}
 
 use super::cache::PackCache;
 use super::files::Files;
-use crate::tree::{Control, Progress, invalid};
+use file_tree::{Control, Progress, invalid};
 
 /// Number of CPUs that an operation uses at most.
 pub(super) const MAX_CPUS: usize = 4;

@@ -14,7 +14,7 @@ use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 use super::content::{Content, Reading};
 use super::holes::{self, Layout};
 use super::node::{self, CHUNK_BYTES};
-use crate::tree::{Original, Visit, Walk, invalid, named};
+use file_tree::{Original, Visit, Walk, invalid, named};
 
 /// Limit for the nodes of a directory and its parents, which the archiver holds in memory: about a million names.
 const MAX_LISTING_BYTES: u64 = 512 << 20;

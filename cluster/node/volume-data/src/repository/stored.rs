@@ -14,7 +14,7 @@ use rustic_core::{DataId, FileType, Id, IndexedFullStatus, ReadBackend, Reposito
 use super::holes::zero_bytes;
 use super::node::{self, CHUNK_BYTES};
 use super::session::{IntoIo, Session, checksum};
-use crate::tree::{Attributes, check_name, invalid};
+use file_tree::{Attributes, check_name, invalid};
 
 /// Limit for a chunk before and after decoding. restic's largest ones have 8 MiB.
 const MAX_CHUNK_BYTES: u64 = 9 << 20;

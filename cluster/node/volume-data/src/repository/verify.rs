@@ -9,7 +9,7 @@ use rustic_core::TreeId;
 use super::session::Session;
 use super::stored::{Chunk, Stored};
 use super::{download, node};
-use crate::tree::check_depth;
+use file_tree::check_depth;
 
 /// Number of chunks that are sorted into requests together.
 const BATCH_CHUNKS: usize = 4096;

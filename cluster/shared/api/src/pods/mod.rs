@@ -3,3 +3,6 @@
 pub mod extended_resources;
 pub mod references;
 pub mod resources;
+
+/// Maximum number of devices of one ResourceClaim.
+pub const MAX_CLAIMED_DEVICES: usize = 32;

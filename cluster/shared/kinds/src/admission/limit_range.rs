@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::formats::amounts::{Amounts, amounts};
-use crate::formats::quantity::Quantity;
-use crate::json::{Value, ensure, items, items_mut, text};
-use crate::pods::resources::PodResources;
+use api::formats::amounts::{Amounts, amounts};
+use api::formats::quantity::Quantity;
+use api::json::{Value, ensure, items, items_mut, text};
+use api::pods::resources::PodResources;
 
 /// Annotation that lists the defaults that were set.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Sets missing requests and limits of the pod's containers to the defaults.
 pub fn fill(range: &Value, pod: &mut Value) {
-    let mut requests = crate::json::Map::new();
-    let mut limits = crate::json::Map::new();
+    let mut requests = api::json::Map::new();
+    let mut limits = api::json::Map::new();
     for limit in items(range, "spec.limits").iter().filter(|limit| text(limit, "type") == "Container") {
         requests.extend(limit["defaultRequest"].as_object().cloned().unwrap_or_default());
         limits.extend(limit["default"].as_object().cloned().unwrap_or_default());
@@ -39,7 +39,7 @@ pub fn fill(range: &Value, pod: &mut Value) {
 }
 
 /// Sets missing values and returns their names.
-fn merge<'d>(container: &mut Value, field: &str, defaults: &'d crate::json::Map) -> BTreeSet<&'d str> {
+fn merge<'d>(container: &mut Value, field: &str, defaults: &'d api::json::Map) -> BTreeSet<&'d str> {
     let mut set = BTreeSet::new();
     for (name, amount) in defaults {
         let given = ensure(container, &format!("resources.{field}"));
@@ -147,7 +147,7 @@ fn exceeded_ratio(allowed: &Quantity, request: &Quantity, limit: &Quantity) -> O
 
 #[cfg(test)]
 mod tests {
-    use crate::json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::json::{Map, Value};
-use crate::pods::references;
-use crate::well_known::MIRROR_ANNOTATION;
+use api::json::{Map, Value};
+use api::pods::references;
+use api::well_known::MIRROR_ANNOTATION;
 
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
@@ -192,10 +192,10 @@ pub fn update_claim_status(node: &str, new: &Value, old: &Value) -> Result<(), S
     let rest = |claim: &Value| {
         let mut claim = claim.clone();
         for field in ["resourceVersion", "managedFields"] {
-            crate::json::remove(&mut claim, &format!("metadata.{field}"));
+            api::json::remove(&mut claim, &format!("metadata.{field}"));
         }
         for field in OWN {
-            crate::json::remove(&mut claim, &format!("status.{field}"));
+            api::json::remove(&mut claim, &format!("status.{field}"));
         }
         claim
     };
@@ -389,7 +389,7 @@ pub fn request_pod_certificate(
 
 #[cfg(test)]
 mod tests {
-    use crate::json::json;
+    use api::json::json;
 
     use super::*;
 

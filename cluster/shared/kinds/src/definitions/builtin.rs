@@ -2,9 +2,9 @@
 
 use std::sync::OnceLock;
 
-use crate::meta::NameRule;
-use crate::resource::columns::Column;
-use crate::resource::{Plain, Resource, SelectableField, StatusMetadata, Storage, Strategy, Subresource};
+use api::meta::NameRule;
+use api::resource::columns::Column;
+use api::resource::{Plain, Resource, SelectableField, StatusMetadata, Storage, Strategy, Subresource};
 
 const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];

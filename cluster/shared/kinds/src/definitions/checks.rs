@@ -4,11 +4,11 @@ use std::collections::HashSet;
 
 use std::net::IpAddr;
 
-use crate::field::{self, FieldError};
-use crate::formats::names;
-use crate::formats::quantity::Quantity;
-use crate::json::{Value, get, has, int, items, same, text, texts};
-use crate::meta::{self, IMMUTABLE};
+use api::field::{self, FieldError};
+use api::formats::names;
+use api::formats::quantity::Quantity;
+use api::json::{Value, get, has, int, items, same, text, texts};
+use api::meta::{self, IMMUTABLE};
 
 const NEGATIVE: &str = "must be greater than or equal to 0";
 

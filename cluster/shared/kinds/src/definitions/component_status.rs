@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 
 use super::builtin::{Builtin, Col};
-use crate::json::{Value, items, text};
-use crate::resource::columns::name_cell;
-use crate::resource::{Resource, Strategy};
+use api::json::{Value, items, text};
+use api::resource::columns::name_cell;
+use api::resource::{Resource, Strategy};
 
 pub const COMPONENT_STATUS: Builtin = Builtin::new("", "v1", "ComponentStatus", "componentstatuses", "")
     .short(&["cs"])

@@ -3,13 +3,13 @@
 use jiff::Timestamp;
 
 use super::checks::Errors;
-use crate::field::FieldError;
-use crate::json::{Value, get, members, same};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, members, same};
+use api::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use crate::formats::names;
-use crate::resource::columns::{age_cell, name_cell};
+use api::formats::names;
+use api::resource::columns::{age_cell, name_cell};
 
 pub const CONFIG_MAP: Builtin = Builtin::new("", "v1", "ConfigMap", "configmaps", "qFsyl6wFWjQ=")
     .namespaced()
@@ -68,10 +68,10 @@ pub fn decoded_size(value: &Value) -> usize {
 /// Checks that an object marked as immutable keeps its data and the mark.
 pub fn immutable_data(fields: &[&str], new: &Value, old: &Value, errors: &mut Errors) {
     const DETAIL: &str = "field is immutable when `immutable` is set";
-    if !crate::json::flag(old, "immutable") {
+    if !api::json::flag(old, "immutable") {
         return;
     }
-    if !crate::json::flag(new, "immutable") {
+    if !api::json::flag(new, "immutable") {
         errors.forbidden("immutable", DETAIL);
     }
     for field in fields {

@@ -5,15 +5,15 @@ use std::collections::HashSet;
 use jiff::Timestamp;
 
 use super::checks::Errors;
-use crate::field::FieldError;
-use crate::json::{Value, get, has, int, json, remove, same, set_default, text, texts};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, has, int, json, remove, same, set_default, text, texts};
+use api::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use crate::formats::names;
-use crate::meta::{self, NameRule};
-use crate::resource::columns::{since, text_cell};
-use crate::writes::metadata_rules::unqualified_finalizer;
+use api::formats::names;
+use api::meta::{self, NameRule};
+use api::resource::columns::{since, text_cell};
+use api::writes::metadata_rules::unqualified_finalizer;
 
 pub const EVENT: Builtin = Builtin::new("", "v1", "Event", "events", "r2yiGXH7wu8=")
     .namespaced()
@@ -231,7 +231,7 @@ const FIXED: [&str; 13] = [
 impl Strategy for NewEvent {
     /// Stricter than `v1`, whose deprecated fields must not be set.
     fn validate_create(&self, r: &Resource, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors(crate::writes::metadata_rules::validate(r, object));
+        let mut errors = Errors(api::writes::metadata_rules::validate(r, object));
         validate(object, "reportingController", &mut errors);
         validate_finalizers(object, &mut errors);
         validate_series(object, &mut errors);
@@ -274,7 +274,7 @@ impl Strategy for NewEvent {
         }
         // A refusal ends the request before the stored version is validated.
         if !errors.0.is_empty() {
-            errors.extend(crate::writes::metadata_rules::validate_update(r, new, old));
+            errors.extend(api::writes::metadata_rules::validate_update(r, new, old));
             validate(new, "reportingController", &mut errors);
         }
         errors.0

@@ -3,13 +3,13 @@
 use jiff::Timestamp;
 
 use super::checks::Errors;
-use crate::field::FieldError;
-use crate::json::{Value, get, has, int, remove, text};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, has, int, remove, text};
+use api::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use crate::context::Ctx;
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::context::Ctx;
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const LEASE: Builtin = Builtin::new("coordination.k8s.io", "v1", "Lease", "leases", "gqkMMb/YqFM=")
     .namespaced()

@@ -3,15 +3,15 @@
 use jiff::Timestamp;
 
 use super::checks::Errors;
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, copy, items, json, set, set_text, text, texts};
-use crate::resource::{Resource, Strategy};
-use crate::well_known::NAMESPACE_NAME_LABEL;
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, copy, items, json, set, set_text, text, texts};
+use api::resource::{Resource, Strategy};
+use api::well_known::NAMESPACE_NAME_LABEL;
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::{self, NameRule};
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::meta::{self, NameRule};
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const NAMESPACE: Builtin = Builtin::new("", "v1", "Namespace", "namespaces", "Q3oi5N2YM8M=")
     .short(&["ns"])
@@ -31,7 +31,7 @@ impl Strategy for Namespace {
     fn default(&self, _r: &Resource, object: &mut Value) {
         let name = meta::name(object).to_owned();
         if !name.is_empty() {
-            crate::json::ensure(object, "metadata.labels").insert(NAMESPACE_NAME_LABEL.into(), name.into());
+            api::json::ensure(object, "metadata.labels").insert(NAMESPACE_NAME_LABEL.into(), name.into());
         }
     }
 
@@ -90,7 +90,7 @@ impl Strategy for Namespace {
 
     fn prepare_delete(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
         set(object, "status.phase", "Terminating");
-        crate::json::remove(object, "metadata.deletionGracePeriodSeconds");
+        api::json::remove(object, "metadata.deletionGracePeriodSeconds");
     }
 
     fn waits_for_spec_finalizers(&self) -> bool {
@@ -106,8 +106,8 @@ impl Strategy for Namespace {
 fn finalizers(object: &Value, path: impl Fn(usize) -> String) -> Vec<FieldError> {
     let mut errors = Errors::default();
     for (i, finalizer) in texts(object, "spec.finalizers").enumerate() {
-        errors.reasons(&path(i), finalizer, crate::formats::names::qualified(finalizer));
-        errors.extend(crate::writes::metadata_rules::unqualified_finalizer(finalizer, path(i)));
+        errors.reasons(&path(i), finalizer, api::formats::names::qualified(finalizer));
+        errors.extend(api::writes::metadata_rules::unqualified_finalizer(finalizer, path(i)));
     }
     errors.0
 }

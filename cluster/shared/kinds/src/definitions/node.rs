@@ -5,16 +5,16 @@ use std::collections::HashSet;
 use jiff::Timestamp;
 
 use super::checks::Errors;
-use crate::field::{FieldError, FieldErrorKind};
-use crate::json::{Value, flag, get, has, int, items, members, remove, set, text, texts};
-use crate::resource::{Resource, Strategy};
+use api::field::{FieldError, FieldErrorKind};
+use api::json::{Value, flag, get, has, int, items, members, remove, set, text, texts};
+use api::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use super::pod_spec::EFFECTS;
 use super::{resources, warn};
-use crate::context::Ctx;
-use crate::formats::names;
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::context::Ctx;
+use api::formats::names;
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const NODE: Builtin = Builtin::new("", "v1", "Node", "nodes", "XwShjMxG9Fs=")
     .short(&["no"])
@@ -195,12 +195,12 @@ fn roles(object: &Value) -> String {
     }
     roles.sort_unstable();
     roles.dedup();
-    crate::resource::columns::or_none(&roles.join(","))
+    api::resource::columns::or_none(&roles.join(","))
 }
 
 fn address(object: &Value, kind: &str) -> String {
     let found = items(object, "status.addresses").iter().find(|a| text(a, "type") == kind);
-    crate::resource::columns::or_none(found.map_or("", |a| text(a, "address")))
+    api::resource::columns::or_none(found.map_or("", |a| text(a, "address")))
 }
 
 fn validate_status(object: &Value, errors: &mut Errors) {
@@ -247,7 +247,7 @@ fn validate_annotations(annotations: &Value, errors: &mut Errors) {
         Some(Err(error)) => errors.invalid(PATH, TAINTS, error.to_string()),
         _ => {}
     }
-    let avoided = match given(AVOID).map(serde_json::from_str::<Option<crate::json::Map>>) {
+    let avoided = match given(AVOID).map(serde_json::from_str::<Option<api::json::Map>>) {
         Some(Ok(Some(avoided))) => Value::Object(avoided),
         Some(Err(error)) => return errors.invalid(format!("{PATH}.AvoidPods"), AVOID, error.to_string()),
         _ => return,

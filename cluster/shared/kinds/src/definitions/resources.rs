@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::checks::Errors;
-use crate::field::{FieldError, FieldErrorKind};
-use crate::formats::names;
-use crate::formats::quantity::Quantity;
-use crate::json::{Value, get, has, items, members, text};
-use crate::pods::resources::PodResources;
+use api::field::{FieldError, FieldErrorKind};
+use api::formats::names;
+use api::formats::quantity::Quantity;
+use api::json::{Value, get, has, items, members, text};
+use api::pods::resources::PodResources;
 
 /// Objects whose number a quota can limit.
 const COUNTED: [&str; 9] = [
@@ -101,7 +101,7 @@ pub fn of_container(resources: &Value, path: &str, claims: &Claims<'_>, errors: 
 /// Validates the overhead of a pod or RuntimeClass; errors have the form of those for limits.
 pub fn overhead(amounts: &Value, path: &str, errors: &mut Errors) {
     if !amounts.is_null() {
-        requirements(&crate::json::json!({"limits": amounts}), path, container_name, errors);
+        requirements(&api::json::json!({"limits": amounts}), path, container_name, errors);
     }
 }
 

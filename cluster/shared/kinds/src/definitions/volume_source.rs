@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::checks::Errors;
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, flag, get, has, int, items, members, text};
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, flag, get, has, int, items, members, text};
 
 /// The object that has the source.
 #[derive(Clone, Copy, PartialEq)]

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use crate::formats::names;
-use crate::formats::quantity::Quantity;
-use crate::json::{Value, get, items, text, texts};
+use api::formats::names;
+use api::formats::quantity::Quantity;
+use api::json::{Value, get, items, text, texts};
 
 /// Deprecated node labels.
 const NODE_LABELS: [(&str, &str); 8] = [
@@ -87,7 +87,7 @@ pub fn claim_spec(spec: &Value, path: &str, found: &mut Vec<String>) {
 
 /// Warns about a name that is not a DNS label, because host names are derived from it.
 pub fn pod_names(object: &Value, what: &str, found: &mut Vec<String>) {
-    let reasons = names::label(crate::meta::name(object));
+    let reasons = names::label(api::meta::name(object));
     if !reasons.is_empty() {
         found.push(format!(
             "metadata.name: this is used in {what}, which can result in surprising behavior; a DNS label is recommended: [{}]",

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use super::Version;
-use crate::json::{Map, Value, json};
-use crate::schema::builtin::generator;
+use api::json::{Map, Value, json};
+use api::schema::builtin::generator;
 
 /// Extension with the selectable fields of a served resource.
 pub const SELECTABLE: &str = "x-kubernetes-selectable-fields";

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Served, Version, custom, enums};
-use crate::json::{Map, Value, json};
-use crate::schema::builtin::generator;
-use crate::schema::builtin::kinds::{KINDS, Kind};
-use crate::schema::builtin::markers::{FieldMarkers, TypeMarkers, markers};
-use crate::schema::{ListType, MapType};
+use api::json::{Map, Value, json};
+use api::schema::builtin::generator;
+use api::schema::builtin::kinds::{KINDS, Kind};
+use api::schema::builtin::markers::{FieldMarkers, TypeMarkers, markers};
+use api::schema::{ListType, MapType};
 
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::enum_table::ENUMS;
-use crate::json::Value;
+use api::json::Value;
 
 /// Fields and their values, by definition.
 static FIELDS: LazyLock<HashMap<&'static str, Vec<(&'static str, &'static str)>>> = LazyLock::new(|| {
@@ -35,8 +35,8 @@ pub(super) fn add(definition: &str, schema: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::builtin::generator;
-    use crate::schema::builtin::kinds::KINDS;
+    use api::schema::builtin::generator;
+    use api::schema::builtin::kinds::KINDS;
 
     #[test]
     fn the_table_names_existing_fields() {

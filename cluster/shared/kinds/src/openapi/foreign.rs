@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::definitions::Definitions;
 use super::{Served, Version};
-use crate::json::{Map, Value};
+use api::json::{Map, Value};
 
 const DEFINITION: &str = "#/definitions/";
 const PARAMETER: &str = "#/parameters/";
@@ -155,7 +155,7 @@ fn inline_parameters(value: &mut Value, parameters: &Map) {
 
 #[cfg(test)]
 mod tests {
-    use crate::json::json;
+    use api::json::json;
 
     use super::*;
 

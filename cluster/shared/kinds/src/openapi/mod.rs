@@ -17,7 +17,7 @@ mod foreign;
 mod paths;
 mod protobuf;
 
-use crate::json::{Map, Value, json};
+use api::json::{Map, Value, json};
 use bytes::Bytes;
 use sha2::{Digest, Sha512};
 

@@ -2,7 +2,7 @@
 
 use super::definitions::{self, DELETE_OPTIONS, PATCH, STATUS};
 use super::{Served, Version};
-use crate::json::{Map, Value, json};
+use api::json::{Map, Value, json};
 
 const PATCH_TYPES: [&str; 3] =
     ["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"];

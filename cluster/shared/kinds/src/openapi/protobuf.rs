@@ -1,7 +1,7 @@
 //! The v2 document as an `openapi.v2.Document` message (gnostic's encoding of Swagger 2.0).
 
-use crate::json::{Map, Value};
-use crate::protobuf::{put_bytes as bytes, put_tag, put_varint as varint, wrap};
+use api::json::{Map, Value};
+use api::protobuf::{put_bytes as bytes, put_tag, put_varint as varint, wrap};
 
 /// The parts written so far; the lengths of messages are only known at the end.
 pub(super) struct Document {

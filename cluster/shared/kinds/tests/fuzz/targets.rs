@@ -7,7 +7,8 @@ use api::json::{Value, json};
 use api::selector::{FieldSelector, LabelSelector};
 use api::writes::codec::{FieldValidation, PatchKind, decode, parse_body};
 use api::writes::steps::{apply_patch, default, server_side_apply, validate_create};
-use api::{Resource, ResourceSet, protobuf, schema};
+use api::{Resource, protobuf, schema};
+use kinds::ResourceSet;
 
 /// Fuzz target: one decoder.
 pub struct Target {

@@ -1,5 +1,5 @@
-use api::ResourceSet;
-use api::admission::policy::MutatingPolicy;
+use kinds::ResourceSet;
+use kinds::admission::policy::MutatingPolicy;
 use api::json::{Value, json};
 
 use super::support::Case;

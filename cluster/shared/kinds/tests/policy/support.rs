@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use api::admission::policy::{Decisions, Input};
+use kinds::admission::policy::{Decisions, Input};
 use api::cel::{Activation, Check, Decision, EvalError, Program, ResourceCheck, Val, evaluate, to_json};
 use api::json::{Value, json};
 

@@ -1,5 +1,5 @@
-use api::ResourceSet;
-use api::admission::policy::expression_warnings;
+use kinds::ResourceSet;
+use kinds::admission::policy::expression_warnings;
 use api::cel::admission::{Environment, Returns};
 use api::json::{Value, json};
 

@@ -1,4 +1,4 @@
-use api::admission::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
+use kinds::admission::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
 use api::cel::{Check, Decision};
 use api::json::{Value, json};
 

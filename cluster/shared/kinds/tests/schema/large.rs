@@ -7,7 +7,8 @@ use api::json::{Value, json};
 use api::writes::codec::PatchKind;
 use api::writes::managed::{self, Writer};
 use api::writes::steps::{apply_patch, default, validate_create, validate_update};
-use api::{FieldError, Resource, ResourceSet, Status, schema};
+use api::{FieldError, Resource, Status, schema};
+use kinds::ResourceSet;
 use test_support::cpu_time;
 
 const ITEMS: usize = 100_000;

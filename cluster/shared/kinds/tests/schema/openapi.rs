@@ -1,7 +1,7 @@
 //! OpenAPI documents, parsed as kubectl and client-go do.
 
 use api::json::{Value, json};
-use api::responses::openapi::{self, Foreign, Served, Subresource};
+use kinds::openapi::{self, Foreign, Served, Subresource};
 
 fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_string).collect()

@@ -3,7 +3,7 @@
 
 use api::Status;
 use api::json::Value;
-use api::responses::discovery;
+use kinds::discovery;
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH, VARY};

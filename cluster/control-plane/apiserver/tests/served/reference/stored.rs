@@ -2,7 +2,8 @@
 
 use api::json::{Value, json};
 use api::writes::steps::{self, FieldValidation};
-use api::{Ctx, Resource, ResourceSet, Status, User};
+use api::{Ctx, Resource, Status, User};
+use kinds::ResourceSet;
 
 use super::table;
 

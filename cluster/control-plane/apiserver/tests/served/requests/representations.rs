@@ -71,7 +71,7 @@ async fn all_built_in_lists_support_protobuf() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
     let mut count = 0;
-    for resource in api::ResourceSet::builtin().iter().filter(|r| r.is_stored() && r.allows("list")) {
+    for resource in kinds::ResourceSet::builtin().iter().filter(|r| r.is_stored() && r.allows("list")) {
         let base = match resource.group.as_str() {
             "" => "/api/v1".to_owned(),
             group => format!("/apis/{group}/{}", resource.version),

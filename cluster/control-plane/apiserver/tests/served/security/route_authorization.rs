@@ -84,7 +84,7 @@ fn request(verb: &str, collection: &str, sub: &str) -> (Method, String) {
 /// Returns every verb of every built-in resource and subresource.
 fn resource_routes() -> Vec<Route> {
     let mut routes = Vec::new();
-    for resource in api::ResourceSet::builtin().iter() {
+    for resource in kinds::ResourceSet::builtin().iter() {
         let root = match resource.group.as_str() {
             "" => format!("/api/{}", resource.version),
             group => format!("/apis/{group}/{}", resource.version),

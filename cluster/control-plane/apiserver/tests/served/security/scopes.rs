@@ -126,7 +126,7 @@ async fn namespace_permissions_do_not_apply_elsewhere() {
 async fn path_scope_must_match_the_resource_scope() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
-    for resource in api::ResourceSet::builtin().iter() {
+    for resource in kinds::ResourceSet::builtin().iter() {
         let root = match resource.group.as_str() {
             "" => format!("/api/{}", resource.version),
             group => format!("/apis/{group}/{}", resource.version),

@@ -487,7 +487,7 @@ async fn unused_generated_tokens_are_invalidated() {
         let annotations = json!({"kubernetes.io/service-account.name": "old"});
         let secret = json!({"kind": "Secret", "apiVersion": "v1", "type": kind, "metadata": {"name": name,
             "namespace": "default", "uid": name, "creationTimestamp": "2020-01-01T00:00:00Z", "annotations": annotations}});
-        let resource = api::ResourceSet::builtin().get("", "v1", "secrets").unwrap().clone();
+        let resource = kinds::ResourceSet::builtin().get("", "v1", "secrets").unwrap().clone();
         let put =
             registry::write::encoded(&resource, format!("/core/secrets/default/{name}"), &secret.into())
                 .unwrap();

@@ -6,7 +6,7 @@ use crate::{
     context::ControllerContext,
     controller::Keys,
 };
-use api::admission::quota::GroupResource;
+use kinds::admission::quota::GroupResource;
 use client::{Api, Cache, Change, ObjectKey};
 use futures::{StreamExt, stream};
 use kube::ResourceExt;

@@ -13,11 +13,8 @@ use crate::{
     controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, run_controller},
 };
 use api::json::{Value, json};
-use api::{
-    admission::quota::{GroupResource, counts, extended, total, usage},
-    formats::amounts::{Amounts, amounts, written},
-    pods::extended_resources::claim_status,
-};
+use api::{formats::amounts::{Amounts, amounts, written}, pods::extended_resources::claim_status};
+use kinds::admission::quota::{GroupResource, counts, extended, total, usage};
 use client::{Api, Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -141,7 +138,7 @@ impl Controller for ResourceQuotaController {
             let of = GroupResource::new(&group, &plural);
             match self.objects(of, &key.namespace, &quota).await? {
                 Some(objects) => used.extend(usage_of(&current, of, &objects)),
-                None => unknown.extend(api::admission::quota::limits(of, &hard)),
+                None => unknown.extend(kinds::admission::quota::limits(of, &hard)),
             }
         }
         used.extend(self.extended_usage(&key.namespace, &quota, &current).await);
@@ -271,13 +268,13 @@ fn counted(quota: &Value) -> BTreeSet<(String, String)> {
     let mut found: BTreeSet<_> = CACHED
         .iter()
         .filter(|(group, plural)| {
-            api::admission::quota::limits(GroupResource::new(group, plural), &hard).next().is_some()
+            kinds::admission::quota::limits(GroupResource::new(group, plural), &hard).next().is_some()
         })
         .map(|(group, plural)| ((*group).to_owned(), (*plural).to_owned()))
         .collect();
     let others = hard.keys().map(|name| named(name));
     found.extend(others.filter(|(group, plural)| {
-        api::admission::quota::limits(GroupResource::new(group, plural), &hard).next().is_some()
+        kinds::admission::quota::limits(GroupResource::new(group, plural), &hard).next().is_some()
     }));
     found
 }

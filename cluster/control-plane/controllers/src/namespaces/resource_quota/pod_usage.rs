@@ -3,14 +3,11 @@
 
 use super::value;
 use api::json::Value;
-use api::{
-    admission::quota::{GroupResource, counts, usage},
-    formats::{
+use api::{formats::{
         amounts::{Amounts, amounts},
         quantity::Quantity,
-    },
-    json::{int, text},
-};
+    }, json::{int, text}};
+use kinds::admission::quota::{GroupResource, counts, usage};
 use client::{Cache, Changes, ObjectKey};
 use futures::{FutureExt, StreamExt};
 use jiff::{SignedDuration, Timestamp};

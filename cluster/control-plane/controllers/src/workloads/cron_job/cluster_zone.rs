@@ -6,7 +6,7 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
 };
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
-use api::kinds::time_zones;
+use kinds::time_zones;
 use api::well_known::SYSTEM_NAMESPACE;
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::Namespace;

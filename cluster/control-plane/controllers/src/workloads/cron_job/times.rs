@@ -2,7 +2,7 @@
 
 use crate::common::objects::creation_time;
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
-use api::kinds::{CronSchedule, CronTimes, time_zones};
+use kinds::{CronSchedule, CronTimes, time_zones};
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;

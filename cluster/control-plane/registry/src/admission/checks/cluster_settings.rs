@@ -5,7 +5,7 @@
 
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::json::Value;
-use api::kinds::time_zones;
+use kinds::time_zones;
 use api::well_known::SYSTEM_NAMESPACE;
 use api::{FieldError, Status};
 

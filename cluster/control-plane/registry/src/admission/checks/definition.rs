@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::json::{Value, json};
 
 use crate::served::DEFINITIONS;

@@ -4,7 +4,7 @@
 //! served again, as in Kubernetes: they may own data, and this is the way to replace a definition that is stuck or unreadable.
 
 use api::json::{Value, text};
-use api::kinds::api_objects::custom_resource_definition::is_served;
+use kinds::api_objects::custom_resource_definition::is_served;
 use store::Op;
 
 use crate::admission::Attributes;

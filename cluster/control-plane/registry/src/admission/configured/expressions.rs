@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::admission::policy::{Ask, Decisions, Input, RequestParts, request};
+use kinds::admission::policy::{Ask, Decisions, Input, RequestParts, request};
 use api::cel::{Check, Decision, Principal, ResourceCheck};
 use api::json::Value;
 use api::{Resource, Status};

@@ -9,7 +9,7 @@ use crate::write::{Stored, Write};
 
 pub(crate) fn mutate(write: &Write<'_>, view: &View, pod: &mut Value) -> Result<(), Status> {
     for range in ranges(write, view)? {
-        api::admission::limit_range::fill(&range.value, pod);
+        kinds::admission::limit_range::fill(&range.value, pod);
     }
     Ok(())
 }
@@ -34,7 +34,7 @@ pub(crate) fn check(
         return Ok(());
     }
     for range in ranges(write, view)? {
-        api::admission::limit_range::check(&range.value, plural, object).map_err(|why| {
+        kinds::admission::limit_range::check(&range.value, plural, object).map_err(|why| {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             Status::forbidden("", plural, name, why)
         })?;

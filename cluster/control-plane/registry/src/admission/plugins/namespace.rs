@@ -5,7 +5,8 @@
 use api::json::{Value, json};
 use api::status::Cause;
 use api::writes::steps::{default, prepare_create};
-use api::{Ctx, ResourceSet, Status};
+use api::{Ctx, Status};
+use kinds::ResourceSet;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use store::{Op, Precondition, Put};

@@ -1,9 +1,9 @@
-//! NodeRestriction: restricts the writes of nodes. The decisions are in `api::admission::node_restriction`; this file collects
+//! NodeRestriction: restricts the writes of nodes. The decisions are in `kinds::admission::node_restriction`; this file collects
 //! their inputs.
 
 use crate::storage::View;
 use api::Status;
-use api::admission::node_restriction as decide;
+use kinds::admission::node_restriction as decide;
 use api::json::Value;
 use api::pods::references;
 

@@ -1,10 +1,10 @@
 //! PodSecurity: enforces the Pod Security Standards that the labels of a namespace select. The policy is in
-//! `api::admission::pod_security`.
+//! `kinds::admission::pod_security`.
 
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::admission::pod_security::{
+use kinds::admission::pod_security::{
     Configuration, LevelVersion, NamespaceReview, Outcome, Pod, changes_security, review_namespace,
     review_pod, review_pods, template_of,
 };

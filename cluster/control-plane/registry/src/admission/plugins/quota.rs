@@ -2,7 +2,7 @@
 //! same transaction, so that two servers cannot both use the last of a quota.
 
 use api::Status;
-use api::admission::quota::{GroupResource, LimitedResource, charge_with, extended, uncovered};
+use kinds::admission::quota::{GroupResource, LimitedResource, charge_with, extended, uncovered};
 use api::formats::amounts::{Amounts, written};
 use api::json::Value;
 use api::pods::extended_resources::claim_prefix;

@@ -16,7 +16,7 @@ use rules::volume_usage::format_bytes;
 use runtime::{is_disk_full, remove_tree};
 use serde::Serialize;
 use tokio::sync::{Mutex, Notify};
-use volume_data::tree::Walk;
+use file_tree::Walk;
 
 use super::kept_age::Ages;
 use super::kept_entry::{self, Directory, Entry, Location, State};

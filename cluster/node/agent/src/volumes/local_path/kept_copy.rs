@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use runtime::{remove_tree, tree_usage};
-use volume_data::tree::{Control, Mirrored, Pass, mirror};
+use file_tree::{Control, Mirrored, Pass, mirror};
 
 use super::kept::{KeptVolumes, now_ms};
 use super::kept_entry::{Entry, Location};

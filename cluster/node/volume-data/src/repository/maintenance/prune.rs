@@ -14,7 +14,7 @@ use crate::repository::indexes;
 use crate::repository::session::{IntoIo, Opened, Session};
 use crate::repository::stored::Stored;
 use crate::repository::writer::{Writer, store_file};
-use crate::tree::invalid;
+use file_tree::invalid;
 
 /// Creation time of a pinned pack, in the year 8307. Pruning leaves packs from the future alone.
 const PINNED: Timestamp = Timestamp::constant(200_000_000_000, 0);

@@ -10,8 +10,8 @@ use std::{fs, io};
 use parking_lot::Mutex;
 
 use crate::repository::{Checked, Files, Repository, Saved, Share};
-use crate::tree::tests::fixture::assert_same;
-use crate::tree::{Control, Original};
+use test_support::trees::assert_same;
+use file_tree::{Control, Original};
 
 pub(super) const PASSWORD: &str = "0123456789abcdef0123456789abcdef";
 

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::lab::Lab;
 use crate::repository::Files;
-use crate::tree::tests::fixture::paths;
+use test_support::trees::paths;
 
 const SEEDS: u64 = 10;
 /// Number of repaired repositories that restic checks, which takes a while.

@@ -1,7 +1,7 @@
 //! Checks of the level `baseline`, which prevents known privilege escalations.
 
 use super::{Pod, Violation, Words, counted, listed, quoted, setters, text, words};
-use crate::json::Value;
+use api::json::Value;
 
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP_POD_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";

@@ -19,7 +19,7 @@ pub use review::{
 
 use std::collections::BTreeSet;
 
-use crate::json::Value;
+use api::json::Value;
 
 /// A pod or pod template.
 #[derive(Clone, Copy)]

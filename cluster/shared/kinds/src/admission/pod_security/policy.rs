@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::Value;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::Value;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 

@@ -113,7 +113,7 @@ pub(super) fn run_as_non_root(pod: &Pod<'_>) -> Option<Violation> {
     if let Some(subject) = setters(of_pod == false, &wrong) {
         return Violation::new(REASON, format!("{subject} must not set securityContext.runAsNonRoot=false"));
     }
-    let unset = |c: &crate::json::Value| c["securityContext"]["runAsNonRoot"].is_null() && of_pod != true;
+    let unset = |c: &api::json::Value| c["securityContext"]["runAsNonRoot"].is_null() && of_pod != true;
     let unset = pod.containers_where(unset);
     if unset.is_empty() {
         return None;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::{Configuration, Level, LevelVersion, Pod, Policy, Violation, evaluate, in_detail, text};
-use crate::field::FieldError;
-use crate::json::Value;
+use api::field::FieldError;
+use api::json::Value;
 
 /// Maximum existing pods that are checked when the labels of their namespace change.
 const MOST_PODS: usize = 3000;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::json::json;
+use api::json::json;
 
 fn policy(text: &str) -> LevelVersion {
     let (level, version) = text.split_once(':').unwrap();

@@ -2,9 +2,9 @@
 
 use super::run::{EXHAUSTED, Run, RunError};
 use super::{Ask, CONDITIONS_BUDGET, Input};
-use crate::cel::admission::{Environment, Returns};
-use crate::cel::{Program, Val};
-use crate::json::{Value, text};
+use api::cel::admission::{Environment, Returns};
+use api::cel::{Program, Val};
+use api::json::{Value, text};
 
 /// The compiled conditions of a webhook or policy.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::cel::{Check, Decision, ResourceCheck};
-use crate::json::{Value, json};
+use api::cel::{Check, Decision, ResourceCheck};
+use api::json::{Value, json};
 
 /// Known decisions of the authorizer.
 pub type Decisions = HashMap<Check, Decision>;

@@ -20,7 +20,7 @@ pub use mutating::MutatingPolicy;
 pub use type_check::{kinds as kinds_to_check, warnings as expression_warnings};
 pub use validating::{Annotated, Validated, ValidatingPolicy, Verdict};
 
-use crate::cel::Check;
+use api::cel::Check;
 
 /// The result depends on a decision of the authorizer that is not known yet.
 #[derive(Clone, Debug, PartialEq)]

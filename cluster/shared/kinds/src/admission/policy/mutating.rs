@@ -4,11 +4,11 @@ use super::conditions::Conditions;
 use super::run::{EXHAUSTED, Run, RunError, Variable};
 use super::validating::variables;
 use super::{Ask, BUDGET, Input};
-use crate::cel::admission::{Environment, Returns};
-use crate::cel::{Constructed, Program, Val, to_json};
-use crate::json::{Value, get, has, items, json, text};
-use crate::schema::Schema;
-use crate::writes::{managed, patch};
+use api::cel::admission::{Environment, Returns};
+use api::cel::{Constructed, Program, Val, to_json};
+use api::json::{Value, get, has, items, json, text};
+use api::schema::Schema;
+use api::writes::{managed, patch};
 
 /// A compiled policy. An expression with a compile error fails when it is evaluated.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ fn constructed(value: &Val) -> Option<&Constructed> {
 
 fn applied(made: &Val, object: &Value, schema: &Schema) -> Result<Value, String> {
     let Some(root) = constructed(made).filter(|c| c.type_name == "Object") else {
-        let kind = crate::cel::type_name(made);
+        let kind = api::cel::type_name(made);
         return Err(format!("unsupported return type from ApplyConfiguration expression: {kind}"));
     };
     check_names(root)?;
@@ -169,7 +169,7 @@ fn operation_of(value: &Val) -> Result<Value, String> {
     let Some(operation) = constructed(value).filter(|c| c.type_name == "JSONPatch") else {
         return Err(format!(
             "type mismatch: JSONPatchType.expression should evaluate to array of JSONPatch, got element of {}",
-            crate::cel::type_name(value)
+            api::cel::type_name(value)
         ));
     };
     let field = |name: &str| operation.fields.get(name).map(to_json).transpose();

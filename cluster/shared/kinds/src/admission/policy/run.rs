@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::Input;
-use crate::cel::{Activation, Authorizer, Check, Decision, EvalError, Program, Val, evaluate, evaluate_here};
-use crate::json::Value;
+use api::cel::{Activation, Authorizer, Check, Decision, EvalError, Program, Val, evaluate, evaluate_here};
+use api::json::Value;
 
 /// Kubernetes' message when the cost budget is exhausted.
 pub(super) const EXHAUSTED: &str =

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::cel::admission::{Composed, Environment, Returns};
-use crate::json::{Value, get, has, items, json, text, texts};
-use crate::resource::Resource;
+use api::cel::admission::{Composed, Environment, Returns};
+use api::json::{Value, get, has, items, json, text, texts};
+use api::resource::Resource;
 use crate::resource_set::ResourceSet;
-use crate::schema;
+use api::schema;
 
 /// Maximum kinds that a rule is checked against.
 const MOST_KINDS: usize = 10;

@@ -3,9 +3,9 @@
 use super::conditions::{Conditions, Matched};
 use super::run::{EXHAUSTED, Run, RunError, Variable};
 use super::{Ask, BUDGET, Input};
-use crate::cel::admission::{Composed, Environment, Returns};
-use crate::cel::{Program, Val, type_name};
-use crate::json::{Value, get, has, items, text};
+use api::cel::admission::{Composed, Environment, Returns};
+use api::cel::{Program, Val, type_name};
+use api::json::{Value, get, has, items, text};
 
 /// Maximum length of a message from a `messageExpression`, in bytes.
 const LONGEST_MESSAGE: usize = 5 << 10;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{DEVICES_OF_CLASS, devices, pod};
-use crate::formats::amounts::{Amounts, add};
-use crate::json::{Value, items, text};
-use crate::pods::extended_resources::{CLAIM_ANNOTATION, CLASS_PREFIX, claim_prefix};
+use api::formats::amounts::{Amounts, add};
+use api::json::{Value, items, text};
+use api::pods::extended_resources::{CLAIM_ANNOTATION, CLASS_PREFIX, claim_prefix};
 
 /// `spec.extendedResourceName` by the name of the DeviceClass.
 pub type ResourceNames = BTreeMap<String, String>;
@@ -62,10 +62,10 @@ pub fn is_covered(claim: &Value, pod: &Value, claims: &[Value]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::json::json;
+    use api::json::json;
 
     use super::*;
-    use crate::formats::amounts::written;
+    use api::formats::amounts::written;
 
     const IMPLICIT: &str = "requests.deviceclass.resource.kubernetes.io/gpu";
     const EXPLICIT: &str = "requests.example.com/gpu";

@@ -4,8 +4,8 @@
 use serde::Deserialize;
 
 use super::{GroupResource, counts, limits, scope, usage};
-use crate::formats::amounts::amounts;
-use crate::json::{Value, get};
+use api::formats::amounts::amounts;
+use api::json::{Value, get};
 
 /// A resource whose use requires a quota.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
@@ -60,13 +60,13 @@ pub fn uncovered(
 
 #[cfg(test)]
 mod tests {
-    use crate::json::json;
+    use api::json::json;
 
     use super::*;
 
     #[test]
     fn limited_resources_need_a_covering_quota() {
-        let limited: Vec<LimitedResource> = crate::json::from_value(json!([
+        let limited: Vec<LimitedResource> = api::json::from_value(json!([
             {"resource": "pods", "matchScopes": [{"scopeName": "PriorityClass", "operator": "In", "values": ["critical"]}]},
             {"resource": "persistentvolumeclaims", "matchContains": [".storageclass.storage.k8s.io/requests.storage"]},
         ]))

@@ -10,9 +10,9 @@ mod scope;
 
 pub use limited::{LimitedResource, uncovered};
 
-use crate::formats::amounts::{Amounts, add, amounts};
-use crate::formats::quantity::Quantity;
-use crate::json::{Value, get, items, text};
+use api::formats::amounts::{Amounts, add, amounts};
+use api::formats::quantity::Quantity;
+use api::json::{Value, get, items, text};
 
 /// Resources of the core group that quotas also count under their plain name, without `count/`.
 const PLAIN_COUNTS: [&str; 7] = [
@@ -203,8 +203,6 @@ fn service(service: &Value) -> Amounts {
 
 const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
 const DEVICES_OF_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
-/// Maximum number of devices of one ResourceClaim.
-pub const MAX_CLAIMED_DEVICES: usize = 32;
 
 /// Returns the most devices of each class that a ResourceClaim can get.
 fn devices(claim: &Value) -> Amounts {
@@ -216,7 +214,7 @@ fn devices(claim: &Value) -> Amounts {
             let name =
                 format!("{}{DEVICES_OF_CLASS}", choice["deviceClassName"].as_str().unwrap_or_default());
             let count = if choice["allocationMode"] == "All" {
-                MAX_CLAIMED_DEVICES as i64
+                api::pods::MAX_CLAIMED_DEVICES as i64
             } else {
                 choice["count"].as_i64().unwrap_or(1)
             };
@@ -257,7 +255,7 @@ fn claim(claim: &Value) -> Amounts {
 
 #[cfg(test)]
 mod tests {
-    use crate::json::json;
+    use api::json::json;
 
     use super::*;
 

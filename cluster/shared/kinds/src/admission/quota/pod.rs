@@ -1,9 +1,9 @@
 //! Resource usage of a pod: its requests and limits, as the scheduler counts them.
 
-use crate::formats::amounts::Amounts;
-use crate::formats::quantity::Quantity;
-use crate::json::{Value, has, items, text};
-use crate::pods::resources::{PodResources, QosClass};
+use api::formats::amounts::Amounts;
+use api::formats::quantity::Quantity;
+use api::json::{Value, has, items, text};
+use api::pods::resources::{PodResources, QosClass};
 
 /// Resources that a quota may name with and without the prefix `requests.`.
 const NATIVE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];

@@ -1,7 +1,7 @@
 //! Matching of objects against a quota's scopes.
 
 use super::{GroupResource, pod};
-use crate::json::{Value, get, has, items, json, text, texts};
+use api::json::{Value, get, has, items, json, text, texts};
 
 /// Returns whether all scopes of the quota match the object. Scopes apply to pods (and one to claims): a quota with
 /// scopes counts no other objects.

@@ -2,16 +2,16 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, flag, get, has, int, items, json, set_default, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, flag, get, has, int, items, json, set_default, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::formats::{byte_string, names};
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::NameRule;
-use crate::resource::columns::{age_cell, name_cell};
+use api::formats::{byte_string, names};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta::NameRule;
+use api::resource::columns::{age_cell, name_cell};
 
 pub const API_SERVICE: Builtin =
     Builtin::new("apiregistration.k8s.io", "v1", "APIService", "apiservices", "InPBPD7+PqM=")
@@ -57,7 +57,7 @@ impl Strategy for ApiService {
         let spec = get(object, "spec");
         let group = text(spec, "group");
         let version = text(spec, "version");
-        let name = crate::meta::name(object);
+        let name = api::meta::name(object);
         let wanted = format!("{version}.{group}");
         if !name.is_empty() && name != wanted {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");

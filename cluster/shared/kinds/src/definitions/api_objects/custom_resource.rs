@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use base64::Engine;
 use sha2::{Digest, Sha256};
 
-use crate::json::{Value, flag, get, has, int, items, text, texts};
-use crate::kinds::builtin::GET_PATCH_UPDATE;
-use crate::meta::NameRule;
-use crate::resource::columns::Column;
-use crate::resource::{
+use api::json::{Value, flag, get, has, int, items, text, texts};
+use crate::definitions::builtin::GET_PATCH_UPDATE;
+use api::meta::NameRule;
+use api::resource::columns::Column;
+use api::resource::{
     Custom, Family, Member, Resource, SelectableField, StatusMetadata, Storage, Strategy, Subresource,
 };
 

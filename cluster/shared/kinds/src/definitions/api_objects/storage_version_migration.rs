@@ -2,13 +2,13 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, items, text};
-use crate::kinds::builtin::{Builtin, GET_PATCH_UPDATE};
-use crate::kinds::checks::Errors;
-use crate::resource::columns::name_cell;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, items, text};
+use crate::definitions::builtin::{Builtin, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
+use api::resource::columns::name_cell;
+use api::resource::{Resource, Strategy};
 
 pub const STORAGE_VERSION_MIGRATION: Builtin = Builtin::new(
     "storagemigration.k8s.io",

@@ -2,16 +2,16 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, items, items_mut, set_text, text};
-use crate::kinds::checks::{Errors, is_invalid_selector};
-use crate::resource::{Resource, Strategy};
-use crate::well_known::RBAC_GROUP;
+use api::field::FieldError;
+use api::json::{Value, get, items, items_mut, set_text, text};
+use crate::definitions::checks::{Errors, is_invalid_selector};
+use api::resource::{Resource, Strategy};
+use api::well_known::RBAC_GROUP;
 
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col};
-use crate::meta::NameRule;
-use crate::resource::columns::{age_cell, default_row, name_cell};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col};
+use api::meta::NameRule;
+use api::resource::columns::{age_cell, default_row, name_cell};
 
 pub const CLUSTER_ROLE_BINDING: Builtin = Builtin::new(
     "rbac.authorization.k8s.io",

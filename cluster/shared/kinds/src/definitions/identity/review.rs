@@ -1,10 +1,10 @@
 //! Reviews, which are answered on create but never stored: TokenReview, SubjectAccessReview and others.
 
-use crate::field::FieldError;
-use crate::json::{Value, get, has, items, text};
-use crate::kinds::builtin::Builtin;
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, has, items, text};
+use crate::definitions::builtin::Builtin;
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 pub const SELF_SUBJECT_REVIEW: Builtin =
     Builtin::new("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews", "")

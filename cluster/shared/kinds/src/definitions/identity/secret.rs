@@ -2,18 +2,18 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, ensure, get, members, remove, set_text, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, ensure, get, members, remove, set_text, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::formats::{byte_string, names};
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::config_map::{MAX_SIZE, decoded_size, immutable_data};
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::formats::{byte_string, names};
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::config_map::{MAX_SIZE, decoded_size, immutable_data};
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const SECRET: Builtin = Builtin::new("", "v1", "Secret", "secrets", "S6u1pOWzb84=")
     .namespaced()

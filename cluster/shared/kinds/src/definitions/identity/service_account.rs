@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::json::{Value, get, items_mut};
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::warn;
-use crate::resource::columns::{age_cell, name_cell};
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::json::{Value, get, items_mut};
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::warn;
+use api::resource::columns::{age_cell, name_cell};
+use api::resource::{Resource, Strategy};
 
 pub const SERVICE_ACCOUNT: Builtin =
     Builtin::new("", "v1", "ServiceAccount", "serviceaccounts", "pbx9ZvyFpBE=")

@@ -1,10 +1,10 @@
 //! Rules about signers, which certificate requests, trust bundles and projected volumes share.
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, members};
-use crate::kinds::checks::{Errors, NameCheck};
-use crate::meta::NameRule;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, members};
+use crate::definitions::checks::{Errors, NameCheck};
+use api::meta::NameRule;
 
 const MAX_NAME_BYTES: usize = 571;
 const MAX_ANNOTATION_BYTES: usize = 256 << 10;

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::signer;
-use crate::field::FieldError;
-use crate::formats::pem;
-use crate::json::{Value, text};
-use crate::kinds::builtin::Builtin;
-use crate::kinds::checks::Errors;
-use crate::meta::NameRule;
-use crate::resource::columns::{name_cell, or_none};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::formats::pem;
+use api::json::{Value, text};
+use crate::definitions::builtin::Builtin;
+use crate::definitions::checks::Errors;
+use api::meta::NameRule;
+use api::resource::columns::{name_cell, or_none};
+use api::resource::{Resource, Strategy};
 
 pub const CLUSTER_TRUST_BUNDLE: Builtin =
     Builtin::new("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles", "R/wbJqMRFu8=")

@@ -4,17 +4,17 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, get, int, items, items_mut, remove, same, set_default, text, texts};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, get, int, items, items_mut, remove, same, set_default, text, texts};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 use super::endpoints::{endpoint_ip, listed};
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::warn;
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::warn;
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const ENDPOINT_SLICE: Builtin =
     Builtin::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices", "qgS0xkrxYAI=")
@@ -57,7 +57,7 @@ impl Strategy for EndpointSlice {
             ["metadata.labels", "endpoints"].map(|path| !same(get(new, path), get(old, path)));
         // Labels determine the slice's Service, so that changing them increments the generation.
         if labels || endpoints {
-            crate::meta::raise_generation(new, old);
+            api::meta::raise_generation(new, old);
         }
         if endpoints {
             self.prepare_create(r, new, ctx);

@@ -4,15 +4,15 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, int, items, items_mut, set_text, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, int, items, items_mut, set_text, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::warn;
-use crate::resource::columns::{age_cell, name_cell};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::warn;
+use api::resource::columns::{age_cell, name_cell};
 
 pub const ENDPOINTS: Builtin = Builtin::new("", "v1", "Endpoints", "endpoints", "fWeeMqaN/OA=")
     .namespaced()

@@ -2,15 +2,15 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, items, text, texts};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, items, text, texts};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::{IMMUTABLE, NameRule};
-use crate::resource::columns::{age_cell, name_cell};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta::{IMMUTABLE, NameRule};
+use api::resource::columns::{age_cell, name_cell};
 
 pub const IP_ADDRESS: Builtin =
     Builtin::new("networking.k8s.io", "v1", "IPAddress", "ipaddresses", "3f/plJFChNE=")
@@ -36,7 +36,7 @@ struct Address;
 impl Strategy for Address {
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let name = crate::meta::name(object);
+        let name = api::meta::name(object);
         if !name.is_empty()
             && let Some(ip) = errors.ip("metadata.name", name)
         {
@@ -71,7 +71,7 @@ impl Strategy for Address {
         let shown = match parent.is_null() {
             true => "<none>".into(),
             false => {
-                let kind = crate::status::qualified(text(parent, "resource"), text(parent, "group"));
+                let kind = api::status::qualified(text(parent, "resource"), text(parent, "group"));
                 let parts = [kind.as_str(), text(parent, "namespace"), text(parent, "name")];
                 let parts: Vec<&str> = parts.into_iter().filter(|p| !p.is_empty()).collect();
                 parts.join("/").to_lowercase()

@@ -2,15 +2,15 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, has, int, items, items_mut, set, set_default, text, texts};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, has, int, items, items_mut, set, set_default, text, texts};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::warn;
-use crate::resource::columns::{age_cell, name_cell};
-use crate::selector;
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::warn;
+use api::resource::columns::{age_cell, name_cell};
+use api::selector;
 
 pub const NETWORK_POLICY: Builtin =
     Builtin::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies", "YpfwF18m1G8=")

@@ -1,8 +1,8 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
-use crate::json::{Value, get, has, int, text};
-use crate::kinds::checks::Errors;
-use crate::kinds::identity::signer;
+use api::json::{Value, get, has, int, text};
+use crate::definitions::checks::Errors;
+use crate::definitions::identity::signer;
 
 const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
 

@@ -1,6 +1,6 @@
 //! The containers of a pod spec, of all three lists.
 
-use crate::json::{Value, items};
+use api::json::{Value, items};
 
 /// Fields of a pod spec with containers.
 pub const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::container_list::CONTAINER_LISTS;
-use crate::json::{
+use api::json::{
     Value, ensure, flag, get, get_mut, has, int, items_mut, json, members, set, set_default, set_text, text,
 };
-use crate::pods::resources::PodResources;
+use api::pods::resources::PodResources;
 
 /// Sets defaults of the pod template at `path` (`spec.template`) in `object`.
 pub fn default_template(object: &mut Value, path: &str) {

@@ -1,11 +1,11 @@
 //! Validation of a container's environment variables.
 
 use super::references::{ENV_FIELDS, field_reference, resource_reference};
-use crate::formats::names;
-use crate::json::{Value, get, has, items, text};
-use crate::kinds::checks::Errors;
-use crate::kinds::volume_source::no_backsteps;
-use crate::meta::NameRule;
+use api::formats::names;
+use api::json::{Value, get, has, items, text};
+use crate::definitions::checks::Errors;
+use crate::definitions::volume_source::no_backsteps;
+use api::meta::NameRule;
 
 const ONLY_ONE: &str = "may not have more than one field specified at a time";
 

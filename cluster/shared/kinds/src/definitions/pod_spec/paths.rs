@@ -1,7 +1,7 @@
 //! Validation of paths in volumes, mounts and security profiles.
 
-use crate::kinds::checks::Errors;
-use crate::kinds::volume_source::no_backsteps;
+use crate::definitions::checks::Errors;
+use crate::definitions::volume_source::no_backsteps;
 
 /// Validates a relative path without `..`.
 pub fn descending_path(value: &str, path: &str, errors: &mut Errors) {

@@ -1,7 +1,7 @@
 //! The QoS class of a pod spec.
 
-use crate::json::Value;
-use crate::pods::resources::PodResources;
+use api::json::Value;
+use api::pods::resources::PodResources;
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(spec: &Value) -> &'static str {

@@ -6,12 +6,12 @@ use super::container_list::with_paths;
 use super::containers::{self, PodFacts};
 use super::security::pod_security_context;
 use super::{Holder, placement, profiles, volumes, windows};
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, flag, get, has, int, items, text, texts};
-use crate::kinds::checks::{Errors, NameCheck};
-use crate::kinds::resources::{self, Claims};
-use crate::well_known::MIRROR_ANNOTATION;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, flag, get, has, int, items, text, texts};
+use crate::definitions::checks::{Errors, NameCheck};
+use crate::definitions::resources::{self, Claims};
+use api::well_known::MIRROR_ANNOTATION;
 
 /// Validates the pod template at `path` (`spec.template`).
 pub fn validate_template(object: &Value, path: &str, errors: &mut Errors) {
@@ -23,7 +23,7 @@ pub fn validate_template_value(template: &Value, path: &str, errors: &mut Errors
     // Kubernetes' messages have these paths, without `metadata`.
     errors.labels(get(template, "metadata.labels"), &format!("{path}.labels"));
     let at = format!("{path}.annotations");
-    crate::meta::validate_annotations(get(template, "metadata.annotations"), &at, &mut errors.0);
+    api::meta::validate_annotations(get(template, "metadata.annotations"), &at, &mut errors.0);
     annotations(template, &at, errors);
     let at = format!("{path}.spec");
     validate_spec(get(template, "spec"), &at, Holder { name: "", is_pod: false }, errors);
@@ -38,7 +38,7 @@ pub fn validate_template_value(template: &Value, path: &str, errors: &mut Errors
 pub fn validate_pod(pod: &Value, errors: &mut Errors) {
     let spec = get(pod, "spec");
     annotations(pod, "metadata.annotations", errors);
-    validate_spec(spec, "spec", Holder { name: crate::meta::name(pod), is_pod: true }, errors);
+    validate_spec(spec, "spec", Holder { name: api::meta::name(pod), is_pod: true }, errors);
     if get(pod, "metadata.annotations").get(MIRROR_ANNOTATION).is_some()
         && !items(spec, "resourceClaims").is_empty()
     {

@@ -6,7 +6,7 @@ use super::super::warn;
 use super::container_list::with_paths;
 use super::profiles::{APP_ARMOR_OF_CONTAINER, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD};
 use super::{PREFERRED, REQUIRED};
-use crate::json::{Value, get, has, int, items, text};
+use api::json::{Value, get, has, int, items, text};
 
 /// Annotations without effect.
 const ANNOTATIONS: [(&str, &str); 3] = [

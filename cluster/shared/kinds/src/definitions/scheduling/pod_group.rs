@@ -4,13 +4,13 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, has, int, items, text};
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::checks::Errors;
-use crate::resource::columns::{age_cell, name_cell, or_none};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, int, items, text};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
+use api::resource::columns::{age_cell, name_cell, or_none};
+use api::resource::{Resource, Strategy};
 
 pub const POD_GROUP: Builtin =
     Builtin::new("scheduling.k8s.io", "v1alpha2", "PodGroup", "podgroups", "YYgX3v5V204=")

@@ -2,15 +2,15 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, flag, int, set_default};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, flag, int, set_default};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::context::Ctx;
-use crate::kinds::builtin::{Builtin, Col};
-use crate::meta;
-use crate::resource::columns::{age_cell, int_cell, name_cell, text_cell};
+use api::context::Ctx;
+use crate::definitions::builtin::{Builtin, Col};
+use api::meta;
+use api::resource::columns::{age_cell, int_cell, name_cell, text_cell};
 
 pub const PRIORITY_CLASS: Builtin =
     Builtin::new("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", "1QwjyaZjj3Y=")
@@ -69,7 +69,7 @@ impl Strategy for PriorityClass {
             let detail = format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");
             errors.forbidden("value", detail);
         }
-        let policy = crate::json::text(object, "preemptionPolicy");
+        let policy = api::json::text(object, "preemptionPolicy");
         errors.one_of("preemptionPolicy", policy, &["PreemptLowerPriority", "Never"]);
         errors.0
     }

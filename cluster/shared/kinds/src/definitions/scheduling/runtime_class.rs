@@ -4,15 +4,15 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, items, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, items, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::{pod_spec, resources, warn};
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::{pod_spec, resources, warn};
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const RUNTIME_CLASS: Builtin =
     Builtin::new("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses", "WQTu1GL3T2Q=")

@@ -4,16 +4,16 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, flag, get, has, int, items, json, remove, same, set, set_default, text, texts};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, flag, get, has, int, items, json, remove, same, set, set_default, text, texts};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::context::Ctx;
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::warn;
-use crate::meta::IMMUTABLE;
-use crate::resource::columns::{age_cell, default_row, name_cell};
+use api::context::Ctx;
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::warn;
+use api::meta::IMMUTABLE;
+use api::resource::columns::{age_cell, default_row, name_cell};
 
 pub const CSI_DRIVER: Builtin =
     Builtin::new("storage.k8s.io", "v1", "CSIDriver", "csidrivers", "hL6j/rwBV5w=")
@@ -214,7 +214,7 @@ fn topology_keys(driver: &Value, path: &str, errors: &mut Errors) {
             errors.duplicate(path, key);
         }
         seen.insert(key);
-        errors.reasons(path, key, crate::formats::names::qualified(key));
+        errors.reasons(path, key, api::formats::names::qualified(key));
     }
 }
 
@@ -225,7 +225,7 @@ impl Strategy for Capacity {
         let mut errors = Errors::default();
         errors.label_selector(get(object, "nodeTopology"), "nodeTopology");
         let class = text(object, "storageClassName");
-        errors.reasons("storageClassName", class, crate::formats::names::subdomain(class));
+        errors.reasons("storageClassName", class, api::formats::names::subdomain(class));
         if has(object, "capacity") {
             errors.quantity(get(object, "capacity"), "capacity");
         }

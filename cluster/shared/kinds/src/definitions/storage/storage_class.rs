@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, flag, items, members, set_default, text, texts};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, flag, items, members, set_default, text, texts};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::network::ingress::with_default_mark;
-use crate::kinds::warn;
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::network::ingress::with_default_mark;
+use crate::definitions::warn;
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const STORAGE_CLASS: Builtin =
     Builtin::new("storage.k8s.io", "v1", "StorageClass", "storageclasses", "K+m6uJwbjGY=")
@@ -98,7 +98,7 @@ fn provisioner(object: &Value, field: &str, errors: &mut Errors) {
         "" => errors.required(field, ""),
         name => {
             let name = name.to_lowercase();
-            errors.reasons(field, &name, crate::formats::names::qualified(&name));
+            errors.reasons(field, &name, api::formats::names::qualified(&name));
         }
     }
 }
@@ -140,7 +140,7 @@ fn topologies(terms: &[Value], errors: &mut Errors) {
                     errors.duplicate(format!("{at}.values[{i}]"), value);
                 }
             }
-            errors.reasons(&format!("{at}.key"), key, crate::formats::names::qualified(key));
+            errors.reasons(&format!("{at}.key"), key, api::formats::names::qualified(key));
             if keys.insert(key, values).is_some() {
                 errors.duplicate(format!("{at}.key"), key);
             }

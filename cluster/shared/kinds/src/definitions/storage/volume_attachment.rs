@@ -2,15 +2,15 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, flag, get, has, json, members, set, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, flag, get, has, json, members, set, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 use super::volume_spec;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const VOLUME_ATTACHMENT: Builtin =
     Builtin::new("storage.k8s.io", "v1", "VolumeAttachment", "volumeattachments", "tJx/ezt6UDU=")
@@ -61,9 +61,9 @@ impl Strategy for VolumeAttachment {
                 volume_spec::validate_inline(volume, "spec.source.inlineVolumeSpec", &mut errors);
             }
         }
-        errors.name_if_set(source, "spec.source", "persistentVolumeName", crate::formats::names::subdomain);
+        errors.name_if_set(source, "spec.source", "persistentVolumeName", api::formats::names::subdomain);
         let node = text(spec, "nodeName");
-        errors.reasons("spec.nodeName", node, crate::formats::names::subdomain(node));
+        errors.reasons("spec.nodeName", node, api::formats::names::subdomain(node));
         errors.0
     }
 

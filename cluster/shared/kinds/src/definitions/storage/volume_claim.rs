@@ -2,21 +2,21 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{
     Value, copy, get, has, items, json, members, remove, same, set, set_default, set_text, text, texts,
 };
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 use super::{volume_spec, volume_transfer};
-use crate::formats::names;
-use crate::formats::quantity::Quantity;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::{pod_spec, warn};
-use crate::meta;
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use api::formats::names;
+use api::formats::quantity::Quantity;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::{pod_spec, warn};
+use api::meta;
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const PERSISTENT_VOLUME_CLAIM: Builtin =
     Builtin::new("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", "QWTyNDq0dC4=")

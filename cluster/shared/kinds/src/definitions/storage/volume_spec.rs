@@ -1,12 +1,12 @@
 //! Validation of a PersistentVolume's spec, which may also be inline in a VolumeAttachment.
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, has, items, members, remove, same, text};
-use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec;
-use crate::kinds::volume_source::{self, Owner};
-use crate::meta::IMMUTABLE;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, items, members, remove, same, text};
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec;
+use crate::definitions::volume_source::{self, Owner};
+use api::meta::IMMUTABLE;
 
 /// Sources of a PersistentVolume. If several are set, the first one applies.
 const SOURCES: [&str; 22] = [
@@ -140,7 +140,7 @@ fn access_modes(spec: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn capacity(capacity: &Value, path: &str, errors: &mut Errors) {
-    let names = capacity.as_object().map_or(0, crate::json::Map::len);
+    let names = capacity.as_object().map_or(0, api::json::Map::len);
     if names == 0 {
         errors.required(path, "");
     }

@@ -3,10 +3,10 @@
 //! Invariant: only the commit of a transfer changes a volume's path and node affinity, and an earlier version of the object,
 //! as an undo or an old manifest writes it, cannot take back a phase.
 
-use crate::json::{Value, copy, get, text};
-use crate::kinds::checks::Errors;
-use crate::meta;
-use crate::well_known::TRANSFER_ANNOTATION;
+use api::json::{Value, copy, get, text};
+use crate::definitions::checks::Errors;
+use api::meta;
+use api::well_known::TRANSFER_ANNOTATION;
 
 const PHASES: [&str; 8] =
     ["Placing", "Copying", "Stopping", "Finishing", "Prepared", "Committed", "Done", "Failed"];

@@ -1,9 +1,9 @@
 //! Validation that the kinds with a pod template share.
 
-use crate::json::{Value, get, has, int, items, members, text};
-use crate::kinds::checks::{Errors, is_invalid_selector};
-use crate::kinds::pod_spec;
-use crate::selector::LabelSelector;
+use api::json::{Value, get, has, int, items, members, text};
+use crate::definitions::checks::{Errors, is_invalid_selector};
+use crate::definitions::pod_spec;
+use api::selector::LabelSelector;
 
 const SELECTOR: &str = "spec.selector";
 

@@ -2,14 +2,14 @@
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, flag, get, items, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, flag, get, items, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col};
-use crate::resource::columns::{age_cell, int_cell, name_cell};
-use crate::status::qualified;
+use crate::definitions::builtin::{Builtin, Col};
+use api::resource::columns::{age_cell, int_cell, name_cell};
+use api::status::qualified;
 
 pub const CONTROLLER_REVISION: Builtin =
     Builtin::new("apps", "v1", "ControllerRevision", "controllerrevisions", "85nkx63pcBU=")

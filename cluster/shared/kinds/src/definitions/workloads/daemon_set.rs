@@ -2,18 +2,18 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, ensure, get, has, json, same, set, set_default, set_text, text};
-use crate::kinds::checks::{Errors, is_zero};
-use crate::kinds::pod_spec;
-use crate::resource::{Resource, Strategy};
-use crate::well_known::TEMPLATE_GENERATION_ANNOTATION;
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, ensure, get, has, json, same, set, set_default, set_text, text};
+use crate::definitions::checks::{Errors, is_zero};
+use crate::definitions::pod_spec;
+use api::resource::{Resource, Strategy};
+use api::well_known::TEMPLATE_GENERATION_ANNOTATION;
 
 use super::common;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, int_cell, name_cell, template_cells};
-use crate::selector;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, int_cell, name_cell, template_cells};
+use api::selector;
 
 pub const DAEMON_SET: Builtin = Builtin::new("apps", "v1", "DaemonSet", "daemonsets", "dd7pWHUlMKQ=")
     .namespaced()

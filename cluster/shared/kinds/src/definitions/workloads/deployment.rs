@@ -2,17 +2,17 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, copy, get, has, int, same, set_default, set_text, text};
-use crate::kinds::checks::{Errors, is_zero};
-use crate::kinds::pod_spec;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, copy, get, has, int, same, set_default, set_text, text};
+use crate::definitions::checks::{Errors, is_zero};
+use crate::definitions::pod_spec;
+use api::resource::{Resource, Strategy};
 
 use super::common;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, int_cell, name_cell, template_cells};
-use crate::{meta, selector};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, int_cell, name_cell, template_cells};
+use api::{meta, selector};
 
 pub const DEPLOYMENT: Builtin = Builtin::new("apps", "v1", "Deployment", "deployments", "8aSe+NMegvE=")
     .namespaced()
@@ -133,7 +133,7 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
             let surge = get(rolling, "maxSurge");
             errors.count_or_percent(unavailable, &format!("{PATH}.maxUnavailable"));
             if let Value::String(text) = surge {
-                if crate::kinds::checks::percent(text).is_none() {
+                if crate::definitions::checks::percent(text).is_none() {
                     errors.count_or_percent(surge, &format!("{PATH}.maxSurge"));
                 }
             } else {

@@ -2,15 +2,15 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, get, items, json, set};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, get, items, json, set};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::NameRule;
-use crate::resource::columns::{age_cell, int_cell, name_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta::NameRule;
+use api::resource::columns::{age_cell, int_cell, name_cell};
 
 pub const POD_DISRUPTION_BUDGET: Builtin =
     Builtin::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets", "EVWiDmWqyJw=")

@@ -4,15 +4,15 @@ use std::sync::LazyLock;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, json};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, json};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col};
-use crate::kinds::pod_spec;
-use crate::resource::columns::{name_cell, template_cells};
-use crate::selector;
+use crate::definitions::builtin::{Builtin, Col};
+use crate::definitions::pod_spec;
+use api::resource::columns::{name_cell, template_cells};
+use api::selector;
 
 pub const POD_TEMPLATE: Builtin = Builtin::new("", "v1", "PodTemplate", "podtemplates", "LIXB2x4IFpk=")
     .namespaced()
@@ -31,7 +31,7 @@ const POD_TEMPLATE_COLUMNS: &[Col] = &[
 pub fn default_pod_template(template: &mut Value) {
     static KIND: LazyLock<Resource> = LazyLock::new(|| POD_TEMPLATE.resource());
     let mut object = json!({ "template": template.take() });
-    crate::writes::steps::default(&KIND, &mut object);
+    api::writes::steps::default(&KIND, &mut object);
     *template = object["template"].take();
 }
 

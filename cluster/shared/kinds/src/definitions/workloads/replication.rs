@@ -2,17 +2,17 @@
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, get, has, json, members, set, set_default};
-use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, get, has, json, members, set, set_default};
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec;
+use api::resource::{Resource, Strategy};
 
 use super::common;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, int_cell, name_cell, template_cells};
-use crate::selector;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, int_cell, name_cell, template_cells};
+use api::selector;
 
 pub const REPLICATION_CONTROLLER: Builtin =
     Builtin::new("", "v1", "ReplicationController", "replicationcontrollers", "Jond2If31h0=")

@@ -4,20 +4,20 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{
     Value, copy, get, get_mut, int, items, items_mut, json, remove, same, set, set_default, set_text, text,
 };
-use crate::kinds::checks::{Errors, is_zero};
-use crate::kinds::{pod_spec, warn};
-use crate::resource::{Resource, Strategy};
+use crate::definitions::checks::{Errors, is_zero};
+use crate::definitions::{pod_spec, warn};
+use api::resource::{Resource, Strategy};
 
 use super::common;
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::NameRule;
-use crate::resource::columns::{age_cell, name_cell, template_cells};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta::NameRule;
+use api::resource::columns::{age_cell, name_cell, template_cells};
 
 pub const STATEFUL_SET: Builtin = Builtin::new("apps", "v1", "StatefulSet", "statefulsets", "H+vl74LkKdo=")
     .namespaced()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use api::admission::policy::{MutatingPolicy, ValidatingPolicy};
+use kinds::admission::policy::{MutatingPolicy, ValidatingPolicy};
 use api::json::Value;
 
 use super::super::expressions::names_controller_manager;

@@ -5,7 +5,7 @@
 //! - `params`: parameters of a binding; `permission`: authorization to write policies with parameters
 //! - `validating`, `mutating`: the two kinds of policies
 //!
-//! The expressions are evaluated by `api::admission::policy`.
+//! The expressions are evaluated by `kinds::admission::policy`.
 
 mod index;
 mod mutating;

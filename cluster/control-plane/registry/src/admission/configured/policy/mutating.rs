@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use api::admission::policy::{Input, Matched, MutatingPolicy};
+use kinds::admission::policy::{Input, Matched, MutatingPolicy};
 use api::json::Value;
 use api::schema::{Schema, builtin};
 use api::status::Cause;

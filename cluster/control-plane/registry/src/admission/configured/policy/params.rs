@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::storage::{Object, View};
 use api::json::Value;
 use api::selector::LabelSelector;
-use api::{Resource, ResourceSet, Status};
+use api::{Resource, Status};
+use kinds::ResourceSet;
 
 use super::index::{Bound, ParamRef, Policies};
 use crate::admission::{Attributes, unreadable};

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::admission::policy::{Annotated, Input, Validated, ValidatingPolicy, Verdict};
+use kinds::admission::policy::{Annotated, Input, Validated, ValidatingPolicy, Verdict};
 use api::json::{Value, json};
 use api::status::Cause;
 

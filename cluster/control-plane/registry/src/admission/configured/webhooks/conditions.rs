@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use api::Status;
-use api::admission::policy::Matched as Met;
+use kinds::admission::policy::Matched as Met;
 use api::json::Value;
 
 use super::super::expressions::{EvaluationInput, Expressions};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::admission::policy::Conditions;
+use kinds::admission::policy::Conditions;
 use api::json::Value;
 
 use super::super::expressions::names_controller_manager;

@@ -41,7 +41,7 @@ pub(crate) fn merge(
         Operation::Create => listed(attributes, DEFAULTS)?.unwrap_or_else(|| cluster.default.clone()),
         _ => Vec::new(),
     };
-    if api::kinds::qos_class(&pod["spec"]) != "BestEffort" {
+    if kinds::qos_class(&pod["spec"]) != "BestEffort" {
         let key = "node.kubernetes.io/memory-pressure";
         more.push(json!({"key": key, "operator": "Exists", "effect": "NoSchedule"}));
     }

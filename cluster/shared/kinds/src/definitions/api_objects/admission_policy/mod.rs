@@ -4,12 +4,12 @@ mod validate;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, get_mut, has, items, items_mut, json, set_default, text};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, get_mut, has, items, items_mut, json, set_default, text};
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, name_cell, text_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const MUTATING_ADMISSION_POLICY: Builtin = Builtin::new(
     "admissionregistration.k8s.io",
@@ -157,7 +157,7 @@ impl Strategy for Binding {
     fn row(&self, _r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
         let param = get(object, "spec.paramRef");
         let shown = match (text(param, "name"), text(param, "namespace")) {
-            ("", _) if has(param, "selector") => crate::selector::format_value(get(param, "selector")),
+            ("", _) if has(param, "selector") => api::selector::format_value(get(param, "selector")),
             ("", _) => "<unset>".into(),
             (name, "") => format!("*/{name}"),
             (name, namespace) => format!("{namespace}/{name}"),

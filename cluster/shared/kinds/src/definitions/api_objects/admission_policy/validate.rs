@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
-use crate::cel::admission::{Composed, Environment, Returns};
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, has, items, json, same, text, texts};
-use crate::kinds::api_objects::webhook::{match_conditions, rule_with_operations};
-use crate::kinds::checks::Errors;
-use crate::meta;
+use api::cel::admission::{Composed, Environment, Returns};
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, items, json, same, text, texts};
+use crate::definitions::api_objects::webhook::{match_conditions, rule_with_operations};
+use crate::definitions::checks::Errors;
+use api::meta;
 
 const MAX_ANNOTATIONS: usize = 20;
 const MAX_ANNOTATION_EXPRESSION: usize = 5 << 10;
@@ -86,7 +86,7 @@ fn expression(
 }
 
 fn is_identifier(name: &str) -> bool {
-    names::c_identifier(name).is_empty() && !crate::cel::is_reserved(name)
+    names::c_identifier(name).is_empty() && !api::cel::is_reserved(name)
 }
 
 fn validations(object: &Value, spec: &Value, environment: &Environment, errors: &mut Errors) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::versions::SCHEMA;
-use crate::json::{Value, get, items, members, text};
+use api::json::{Value, get, items, members, text};
 
 /// Formats of strings, without their dashes.
 const OF_STRINGS: &str = "bsonobjectid byte cidr creditcard date datetime duration email hexcolor hostname ipv4 ipv6 isbn isbn10 \

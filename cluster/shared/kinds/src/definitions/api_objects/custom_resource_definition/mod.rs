@@ -7,15 +7,15 @@ mod versions;
 use std::collections::HashSet;
 
 use super::webhook::{client_config, review_versions};
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{
+use api::context::Ctx;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{
     Value, flag, get, get_mut, has, items, items_mut, json, remove, set, set_default, set_text, text, texts,
 };
-use crate::kinds::builtin::{Builtin, GET_PATCH_UPDATE};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use crate::definitions::builtin::{Builtin, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 /// Finalizer that keeps a definition until its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -182,7 +182,7 @@ const REVIEW_VERSIONS: &str = "spec.conversion.conversionReviewVersions";
 
 /// Returns the CA bundle of the conversion webhook if it is set but has no certificate.
 fn bad_bundle(object: &Value) -> Option<Vec<u8>> {
-    let bytes = crate::formats::byte_string::decode(text(object, BUNDLE)).ok()?;
+    let bytes = api::formats::byte_string::decode(text(object, BUNDLE)).ok()?;
     (!bytes.is_empty() && !String::from_utf8_lossy(&bytes).contains("-----BEGIN CERTIFICATE-----"))
         .then_some(bytes)
 }

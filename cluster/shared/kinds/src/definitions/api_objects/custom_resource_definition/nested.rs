@@ -1,7 +1,7 @@
 //! Schemas below `items` and `additionalProperties`. These fields have several possible types, so that decoding skips them.
 
-use crate::json::{Value, get_mut, items_mut};
-use crate::schema::{self, Schema};
+use api::json::{Value, get_mut, items_mut};
+use api::schema::{self, Schema};
 
 /// Checks the types of the nested schemas of an `openAPIV3Schema`, and drops their unknown and empty keywords.
 pub(super) fn fit(root: &mut Value) -> Result<(), String> {

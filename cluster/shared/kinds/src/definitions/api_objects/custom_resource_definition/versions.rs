@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, flag, get, has, items, same, text};
-use crate::kinds::checks::Errors;
-use crate::schema;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, flag, get, has, items, same, text};
+use crate::definitions::checks::Errors;
+use api::schema;
 
 const VERSIONS: &str = "spec.versions";
 pub(super) const SCHEMA: &str = "schema.openAPIV3Schema";

@@ -1,7 +1,7 @@
 //! Default FlowSchemas and PriorityLevelConfigurations: mandatory ones with a fixed spec, and suggested ones, which
 //! an operator may change (Kubernetes' apiserver/pkg/apis/flowcontrol/bootstrap).
 
-use crate::json::{Value, json};
+use api::json::{Value, json};
 
 /// Unless this annotation is `false`, the server updates the spec of a suggested object.
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
@@ -104,7 +104,7 @@ const SUGGESTED: &[Schema] = &[
         precedence: 100,
         distinguisher: BY_USER,
         subjects: &[
-            Subject::User(crate::user::CONTROLLER_MANAGER),
+            Subject::User(api::user::CONTROLLER_MANAGER),
             Subject::User("system:kube-scheduler"),
             Subject::Accounts("kube-system"),
         ],
@@ -127,7 +127,7 @@ const SUGGESTED: &[Schema] = &[
         "workload-high",
         800,
         BY_NAMESPACE,
-        &[Subject::User(crate::user::CONTROLLER_MANAGER)],
+        &[Subject::User(api::user::CONTROLLER_MANAGER)],
     ),
     of_everything(
         "kube-scheduler",

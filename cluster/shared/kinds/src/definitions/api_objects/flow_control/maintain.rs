@@ -2,7 +2,7 @@
 //! the objects at its start, and a controller maintains them.
 
 use super::bootstrap::{AUTO_UPDATE, mandatory, suggested};
-use crate::json::{Value, json};
+use api::json::{Value, json};
 
 const DANGLING: &str = "Dangling";
 
@@ -35,7 +35,7 @@ fn same_spec(name: &str, held: &Value, wanted: &Value) -> bool {
     if name == "exempt" && held["exempt"].is_object() && wanted["exempt"].is_object() {
         wanted["exempt"] = held["exempt"].clone();
     }
-    crate::json::same(held, &wanted)
+    api::json::same(held, &wanted)
 }
 
 /// Parses like Go's ParseBool.

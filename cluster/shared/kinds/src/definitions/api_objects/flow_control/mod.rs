@@ -6,13 +6,13 @@ mod validate;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, has, int, items, set, set_default, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, has, int, items, set, set_default, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, int_cell, name_cell, text_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, int_cell, name_cell, text_cell};
 
 pub const FLOW_SCHEMA: Builtin =
     Builtin::new("flowcontrol.apiserver.k8s.io", "v1", "FlowSchema", "flowschemas", "GJVAJZSZBIw=")
@@ -79,7 +79,7 @@ impl Strategy for Schema {
             name_cell(object),
             text_cell(object, "spec.priorityLevelConfiguration.name"),
             int_cell(object, "spec.matchingPrecedence"),
-            crate::resource::columns::or_none(text(object, "spec.distinguisherMethod.type")).into(),
+            api::resource::columns::or_none(text(object, "spec.distinguisherMethod.type")).into(),
             age_cell(object, now),
             dangling.map_or("?", |c| text(c, "status")).into(),
         ]

@@ -1,11 +1,11 @@
 //! Validation of FlowSchema and PriorityLevelConfiguration.
 
 use super::bootstrap::fixed_spec;
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, flag, get, has, int, items, same, text, texts};
-use crate::kinds::checks::Errors;
-use crate::meta;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, flag, get, has, int, items, same, text, texts};
+use crate::definitions::checks::Errors;
+use api::meta;
 
 const MAX_PRECEDENCE: i64 = 10_000;
 const MAX_QUEUES: i64 = 10_000_000;

@@ -4,12 +4,12 @@ mod validate;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, has, items, items_mut, set_default};
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, has, items, items_mut, set_default};
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col};
-use crate::resource::columns::{age_cell, name_cell};
+use crate::definitions::builtin::{Builtin, Col};
+use api::resource::columns::{age_cell, name_cell};
 
 pub use validate::{client_config, match_conditions, review_versions, rule_with_operations};
 
@@ -57,8 +57,8 @@ impl Strategy for Webhooks {
         for hook in items_mut(object, "webhooks") {
             set_default(hook, "failurePolicy", "Fail");
             set_default(hook, "matchPolicy", "Equivalent");
-            set_default(hook, "namespaceSelector", crate::json::json!({}));
-            set_default(hook, "objectSelector", crate::json::json!({}));
+            set_default(hook, "namespaceSelector", api::json::json!({}));
+            set_default(hook, "objectSelector", api::json::json!({}));
             set_default(hook, "timeoutSeconds", 10);
             if self.mutating {
                 set_default(hook, "reinvocationPolicy", "Never");

@@ -4,14 +4,14 @@ mod validate;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, copy, has, int, items, remove, set, set_default, text};
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, copy, has, int, items, remove, set, set_default, text};
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta;
-use crate::resource::columns::{age_cell, human_duration, name_cell, or_none, text_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta;
+use api::resource::columns::{age_cell, human_duration, name_cell, or_none, text_cell};
 
 pub const CERTIFICATE_SIGNING_REQUEST: Builtin = Builtin::new(
     "certificates.k8s.io",
@@ -56,7 +56,7 @@ impl Strategy for Request {
             set(object, "spec.groups", user.groups.clone());
         }
         for (key, values) in &user.extra {
-            let extra = crate::json::ensure(object, "spec.extra");
+            let extra = api::json::ensure(object, "spec.extra");
             extra.insert(key.clone(), values.clone().into());
         }
     }
@@ -72,7 +72,7 @@ impl Strategy for Request {
         }
         let now = Value::from(meta::time(ctx.now));
         let stored = items(old, "status.conditions");
-        for condition in crate::json::items_mut(new, "status.conditions") {
+        for condition in api::json::items_mut(new, "status.conditions") {
             let before = stored.iter().find(|before| before["type"] == condition["type"]);
             // Only the subresource `approval` changes an approval or denial.
             if let Some(before) =

@@ -4,15 +4,15 @@ mod validate;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, has, items, set_default, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
-use crate::well_known::INGRESS_CLASS_ANNOTATION;
+use api::field::FieldError;
+use api::json::{Value, get, has, items, set_default, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
+use api::well_known::INGRESS_CLASS_ANNOTATION;
 
 use super::service::load_balancers;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, name_cell, or_none, text_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, name_cell, or_none, text_cell};
 
 pub const INGRESS_CLASS: Builtin =
     Builtin::new("networking.k8s.io", "v1", "IngressClass", "ingressclasses", "l/iqIbDgFyQ=")
@@ -153,7 +153,7 @@ impl Strategy for IngressClass {
 /// Returns the name, with ` (default)` if the annotation marks the class as default.
 pub fn with_default_mark(object: &Value, annotation: &str) -> Value {
     let marked = get(object, "metadata.annotations").get(annotation);
-    let name = crate::meta::name(object);
+    let name = api::meta::name(object);
     match marked.and_then(Value::as_str) {
         Some("true") => format!("{name} (default)").into(),
         _ => name.into(),

@@ -7,17 +7,17 @@ use std::collections::{HashMap, HashSet};
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{
     Value, copy, get, has, int, items, items_mut, json, remove, same, set, set_default, set_text, text, texts,
 };
-use crate::resource::{Resource, Strategy};
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::NameRule;
-use crate::resource::columns::{age_cell, name_cell, or_none, text_cell};
-use crate::selector;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta::NameRule;
+use api::resource::columns::{age_cell, name_cell, or_none, text_cell};
+use api::selector;
 
 pub const SERVICE: Builtin = Builtin::new("", "v1", "Service", "services", "0/CO1lhkEBI=")
     .namespaced()

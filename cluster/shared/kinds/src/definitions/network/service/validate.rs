@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use super::{addresses, is_external, is_headless, needs_health_check_port};
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, has, int, items, json, text, texts};
-use crate::kinds::checks::Errors;
-use crate::kinds::network::endpoints::endpoint_ip;
-use crate::kinds::warn;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, int, items, json, text, texts};
+use crate::definitions::checks::Errors;
+use crate::definitions::network::endpoints::endpoint_ip;
+use crate::definitions::warn;
 
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
@@ -195,7 +195,7 @@ pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         && has(old, port)
         && get(new, port) != get(old, port)
     {
-        errors.forbidden(port, crate::meta::IMMUTABLE);
+        errors.forbidden(port, api::meta::IMMUTABLE);
     }
     errors.0
 }

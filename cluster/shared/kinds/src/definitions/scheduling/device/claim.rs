@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, has, int, items, text};
-use crate::kinds::checks::Errors;
-use crate::kinds::resources;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, int, items, text};
+use crate::definitions::checks::Errors;
+use crate::definitions::resources;
 
 const MAX_REQUESTS: usize = 32;
 const MAX_CONSTRAINTS: usize = 32;
@@ -135,7 +135,7 @@ fn selectors(of: &Value, path: &str, errors: &mut Errors) {
             errors.required(at, "");
         } else if text(selector, "cel.expression").len() > MAX_EXPRESSION {
             errors.push(FieldError::too_long(format!("{at}.expression"), MAX_EXPRESSION));
-        } else if let Err(error) = crate::cel::DeviceSelector::compile(text(selector, "cel.expression")) {
+        } else if let Err(error) = api::cel::DeviceSelector::compile(text(selector, "cel.expression")) {
             errors.invalid(format!("{at}.expression"), text(selector, "cel.expression"), error);
         }
     }

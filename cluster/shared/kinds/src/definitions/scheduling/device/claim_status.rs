@@ -6,12 +6,12 @@ use super::claim::{
     MAX_CONFIGS, any_object, bounded, configuration, distinct, pool_name, reference, references,
 };
 use super::slice::binding;
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, get_mut, has, items, remove, same, text};
-use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec::node_selector;
-use crate::meta::IMMUTABLE;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, get_mut, has, items, remove, same, text};
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec::node_selector;
+use api::meta::IMMUTABLE;
 
 const MAX_RESULTS: usize = 32;
 const MAX_CONSUMERS: usize = 256;
@@ -64,7 +64,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     if !items(is, "reservedFor").is_empty() && allocation.is_null() {
         let detail = "may not be specified when `allocated` is not set";
         errors.forbidden("status.reservedFor", detail);
-    } else if crate::meta::is_deleting(new) && added() {
+    } else if api::meta::is_deleting(new) && added() {
         let detail =
             "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         errors.forbidden("status.reservedFor", detail);

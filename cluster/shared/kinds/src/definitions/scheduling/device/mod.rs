@@ -10,15 +10,15 @@ pub use taint_rule::DEVICE_TAINT_RULE;
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, get_mut, has, int, items, items_mut, set, set_default, set_text, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, get_mut, has, int, items, items_mut, set, set_default, set_text, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::context::Ctx;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta;
-use crate::resource::columns::{age_cell, name_cell, or_none, text_cell};
+use api::context::Ctx;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta;
+use api::resource::columns::{age_cell, name_cell, or_none, text_cell};
 
 pub const DEVICE_CLASS: Builtin =
     Builtin::new("resource.k8s.io", "v1", "DeviceClass", "deviceclasses", "Yk2PTc1Ybxk=")

@@ -3,15 +3,15 @@
 use jiff::Timestamp;
 
 use super::claim::{effect, pool_name};
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, get, items, set, set_default, text};
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::checks::Errors;
-use crate::meta;
-use crate::resource::columns::{age_cell, name_cell, since, text_cell};
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, items, set, set_default, text};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
+use api::meta;
+use api::resource::columns::{age_cell, name_cell, since, text_cell};
+use api::resource::{Resource, Strategy};
 
 pub const DEVICE_TAINT_RULE: Builtin =
     Builtin::new("resource.k8s.io", "v1", "DeviceTaintRule", "devicetaintrules", "qvhYPLi0ox4=")

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, ensure, get, items_mut, members, set, set_text, text, texts};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, ensure, get, items_mut, members, set, set_text, text, texts};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::formats::quantity::Quantity;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::meta::IMMUTABLE;
-use crate::resource::columns::{age_cell, name_cell};
+use api::formats::quantity::Quantity;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::meta::IMMUTABLE;
+use api::resource::columns::{age_cell, name_cell};
 
 pub const LIMIT_RANGE: Builtin = Builtin::new("", "v1", "LimitRange", "limitranges", "EBKMFVe6cwo=")
     .namespaced()
@@ -72,7 +72,7 @@ struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
     fn prepare_create(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
-        set(object, "status", crate::json::json!({}));
+        set(object, "status", api::json::json!({}));
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {

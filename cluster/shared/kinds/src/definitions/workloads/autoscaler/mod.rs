@@ -5,14 +5,14 @@ mod validate;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, get, get_mut, int, items, json, set, set_default, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, get, get_mut, int, items, json, set, set_default, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::resource::columns::{age_cell, int_cell, name_cell};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::resource::columns::{age_cell, int_cell, name_cell};
 
 pub const HORIZONTAL_POD_AUTOSCALER_V1: Builtin =
     Builtin::new("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers", "qwQve8ut294=")

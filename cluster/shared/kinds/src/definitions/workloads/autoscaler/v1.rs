@@ -3,11 +3,11 @@
 use jiff::Timestamp;
 
 use super::{Autoscaler, SOURCES, cpu_metric};
-use crate::json::{
+use api::json::{
     Value, ensure, get, get_mut, has, int, items, json, remove, remove_empty, set, set_default, text,
 };
-use crate::resource::{Resource, Strategy};
-use crate::schema;
+use api::resource::{Resource, Strategy};
+use api::schema;
 
 const METRICS: &str = "spec.metrics";
 const CURRENT: &str = "status.currentMetrics";

@@ -7,16 +7,16 @@ pub use schedule::{CronSchedule, CronTimes};
 
 use jiff::Timestamp;
 
-use crate::field::FieldError;
-use crate::json::{Value, get, has, items, set_default, set_text, text};
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use api::field::FieldError;
+use api::json::{Value, get, has, items, set_default, set_text, text};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 use super::job;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::pod_spec;
-use crate::resource::columns::{age_cell, name_cell, or_none, since, template_cells, text_cell};
-use crate::selector;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::pod_spec;
+use api::resource::columns::{age_cell, name_cell, or_none, since, template_cells, text_cell};
+use api::selector;
 
 pub const CRON_JOB: Builtin = Builtin::new("batch", "v1", "CronJob", "cronjobs", "sd5LIXh4Fjs=")
     .namespaced()
@@ -53,7 +53,7 @@ impl Strategy for CronJob {
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let name = crate::meta::name(object);
+        let name = api::meta::name(object);
         if name.len() > MAX_NAME {
             errors.invalid("metadata.name", name, format!("must be no more than {MAX_NAME} characters"));
         }
@@ -72,7 +72,7 @@ impl Strategy for CronJob {
             let value = get(template, "selector").clone();
             errors.invalid(format!("{TEMPLATE}.selector"), value, "`selector` will be auto-generated");
         }
-        if crate::json::flag(template, "manualSelector") {
+        if api::json::flag(template, "manualSelector") {
             let path = format!("{TEMPLATE}.manualSelector");
             errors.push(FieldError::not_supported(path, true, ["nil", "false"]));
         }

@@ -1,6 +1,6 @@
 //! Schedules of CronJobs, in the format that Kubernetes accepts.
 
-use crate::formats::duration;
+use api::formats::duration;
 use std::time::Duration;
 
 /// Parsed `spec.schedule` of a CronJob.

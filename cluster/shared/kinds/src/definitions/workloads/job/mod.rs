@@ -8,22 +8,22 @@ pub use spec::validate_spec;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{
     Value, copy, ensure, flag, get, has, int, items, items_mut, remove_empty, set, set_default, set_text,
     text,
 };
-use crate::kinds::checks::Errors;
-use crate::resource::{Resource, Strategy};
+use crate::definitions::checks::Errors;
+use api::resource::{Resource, Strategy};
 
 use super::common;
-use crate::formats::names;
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::pod_spec;
-use crate::meta;
-use crate::resource::columns::{age_cell, human_duration, name_cell, template_cells};
-use crate::selector::{self, LabelSelector};
+use api::formats::names;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::pod_spec;
+use api::meta;
+use api::resource::columns::{age_cell, human_duration, name_cell, template_cells};
+use api::selector::{self, LabelSelector};
 
 pub const JOB: Builtin = Builtin::new("batch", "v1", "Job", "jobs", "mudhfqk/qZY=")
     .namespaced()
@@ -188,7 +188,7 @@ fn is_stopped(job: &Value) -> bool {
 /// Sets defaults of a job spec, which may be in the template of a CronJob.
 pub fn default_spec(object: &mut Value, path: &str) {
     pod_spec::default_template(object, &format!("{path}.template"));
-    if let Some(spec) = crate::json::get_mut(object, path) {
+    if let Some(spec) = api::json::get_mut(object, path) {
         for rule in items_mut(spec, "podFailurePolicy.rules") {
             for pattern in items_mut(rule, "onPodConditions") {
                 set_text(pattern, "status", "True");

@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use super::{condition_is, has_condition, indexes};
-use crate::field::FieldError;
-use crate::json::{Value, flag, get, has, int, text, texts};
-use crate::kinds::checks::Errors;
-use crate::meta;
+use api::field::FieldError;
+use api::json::{Value, flag, get, has, int, text, texts};
+use crate::definitions::checks::Errors;
+use api::meta;
 
 const START: &str = "status.startTime";
 const COMPLETION: &str = "status.completionTime";

@@ -7,14 +7,14 @@ mod update;
 
 use jiff::Timestamp;
 
-use crate::context::Ctx;
-use crate::field::FieldError;
-use crate::json::{Value, get, int, items, json, remove, set, text};
-use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::kinds::checks::Errors;
-use crate::kinds::{pod_spec, warn};
-use crate::meta;
-use crate::resource::{Resource, Strategy};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, get, int, items, json, remove, set, text};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
+use crate::definitions::{pod_spec, warn};
+use api::meta;
+use api::resource::{Resource, Strategy};
 
 pub const BINDING: Builtin =
     Builtin::new("", "v1", "Binding", "bindings", "").namespaced().verbs(&["create"]);
@@ -66,14 +66,14 @@ struct Pod;
 impl Strategy for Pod {
     fn default(&self, _r: &Resource, pod: &mut Value) {
         pod_spec::default_spec(pod, "spec");
-        if let Some(spec) = crate::json::get_mut(pod, "spec") {
+        if let Some(spec) = api::json::get_mut(pod, "spec") {
             pod_spec::default_pod(spec);
         }
         status_update::default_pod_ips(pod);
     }
 
     fn prepare_create(&self, _r: &Resource, pod: &mut Value, ctx: &Ctx) {
-        if let Some(spec) = crate::json::get_mut(pod, "spec") {
+        if let Some(spec) = api::json::get_mut(pod, "spec") {
             pod_spec::mirror_service_account(spec);
         }
         pod_spec::merge_label_keys(pod);
@@ -94,7 +94,7 @@ impl Strategy for Pod {
     }
 
     fn prepare_update(&self, _r: &Resource, new: &mut Value, _old: &Value, _ctx: &Ctx) {
-        if let Some(spec) = crate::json::get_mut(new, "spec") {
+        if let Some(spec) = api::json::get_mut(new, "spec") {
             pod_spec::mirror_service_account(spec);
         }
     }

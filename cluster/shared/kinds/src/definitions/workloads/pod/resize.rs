@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::json::{Value, copy, get, has, items, items_mut, members, same, text};
-use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec::qos_class;
-use crate::well_known::MIRROR_ANNOTATION;
+use api::json::{Value, copy, get, has, items, items_mut, members, same, text};
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec::qos_class;
+use api::well_known::MIRROR_ANNOTATION;
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 
@@ -59,7 +59,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Errors) {
 }
 
 fn same_containers(spec: &Value, before: &Value, errors: &mut Errors) -> bool {
-    let count = crate::field::count(&errors.0);
+    let count = api::field::count(&errors.0);
     for list in LISTS {
         let new = items(spec, list);
         let old = items(before, list);
@@ -72,7 +72,7 @@ fn same_containers(spec: &Value, before: &Value, errors: &mut Errors) -> bool {
             errors.forbidden(format!("spec.{list}[{i}].name"), detail);
         }
     }
-    crate::field::count(&errors.0) == count
+    api::field::count(&errors.0) == count
 }
 
 fn containers(spec: &Value, before: &Value, list: &str, errors: &mut Errors) {

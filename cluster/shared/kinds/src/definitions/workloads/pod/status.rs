@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
-use crate::json::{Value, flag, get, has, int, items, text};
-use crate::meta;
-use crate::resource::columns::{age_cell, human_duration, name_cell, or_none};
+use api::json::{Value, flag, get, has, int, items, text};
+use api::meta;
+use api::resource::columns::{age_cell, human_duration, name_cell, or_none};
 
 /// Summary of the container statuses.
 #[derive(Default)]

@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::field::FieldError;
-use crate::formats::names;
-use crate::json::{Value, copy, get, has, int, items, items_mut, json, set, set_text, text};
-use crate::kinds::checks::Errors;
-use crate::meta::IMMUTABLE;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, copy, get, has, int, items, items_mut, json, set, set_text, text};
+use crate::definitions::checks::Errors;
+use api::meta::IMMUTABLE;
 
 /// Lists of container statuses, with those of their containers.
 const LISTS: [(&str, &str); 3] = [

@@ -20,7 +20,8 @@ use std::sync::{Arc, LazyLock};
 
 use api::json::Value;
 use api::writes::steps::{self, FieldValidation, decode, default, prepare_create, prepare_update};
-use api::{Ctx, Resource, ResourceSet, Status, User};
+use api::{Ctx, Resource, Status, User};
+use kinds::ResourceSet;
 
 static REGISTRY: LazyLock<ResourceSet> = LazyLock::new(ResourceSet::builtin);
 

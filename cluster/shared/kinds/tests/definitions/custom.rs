@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions and their custom resources.
 
-use api::ResourceSet;
+use kinds::ResourceSet;
 use api::json::{Value, json};
 use api::responses::table::IncludeObject;
 
@@ -162,7 +162,7 @@ fn custom_tables_and_discovery() {
     let names: Vec<&Value> =
         table["columnDefinitions"].as_array().unwrap().iter().map(|c| &c["name"]).collect();
     assert_eq!(names, ["Name", "Rowers", "Age"]);
-    let list = api::responses::discovery::resources(&resource_set, "example.com", "v1").unwrap();
+    let list = kinds::discovery::resources(&resource_set, "example.com", "v1").unwrap();
     assert_eq!(list["resources"][0]["shortNames"], json!(["bt"]));
     assert_eq!(list["resources"][1]["name"], "boats/scale");
     assert_eq!(list["resources"][1]["group"], "autoscaling");

@@ -172,7 +172,7 @@ fn other_kinds() {
 
 #[test]
 fn every_kind_prints_as_many_cells_as_it_has_columns() {
-    let resource_set = api::ResourceSet::builtin();
+    let resource_set = kinds::ResourceSet::builtin();
     for r in resource_set.iter().filter(|r| r.allows("list")) {
         let object = json!({"metadata": {"name": "x"}});
         let table = table(r, &[object], json!({}), IncludeObject::None, true, NOW.parse().unwrap());

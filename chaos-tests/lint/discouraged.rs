@@ -9,6 +9,14 @@ use proc_macro2::{TokenStream, TokenTree};
 use crate::tokens::{is_punct, is_test_file, is_word, without_tests};
 
 const RECORD: &str = "chaos-tests/lint/discouraged.txt";
+/// Directories that have none of the forms.
+const CLEAN: [&str; 5] = [
+    "src",
+    "cluster/additions/rehearse",
+    "cluster/additions/volumes",
+    "cluster/node/file-tree",
+    "cluster/node/volume-data",
+];
 
 /// Returns whether tokens begin with a form.
 type Matcher = fn(&[TokenTree]) -> bool;
@@ -76,8 +84,11 @@ fn no_discouraged_form_is_added() {
     let mut counts = [0; FORMS.len()];
     for path in super::sources().iter().filter(|path| is_product(path.strip_prefix(super::root()).unwrap())) {
         let code = without_tests(&std::fs::read_to_string(path).expect("readable source"));
-        for (total, (_, matches, _)) in counts.iter_mut().zip(FORMS) {
-            *total += count(code.clone(), matches);
+        let is_clean = CLEAN.iter().any(|dir| path.starts_with(super::root().join(dir)));
+        for (total, (form, matches, advice)) in counts.iter_mut().zip(FORMS) {
+            let found = count(code.clone(), matches);
+            assert!(found == 0 || !is_clean, "{} has `{form}`: {advice}", path.display());
+            *total += found;
         }
     }
     let recorded = std::fs::read_to_string(super::root().join(RECORD)).expect("readable record");

@@ -1,4 +1,4 @@
-//! Rules for the source tree: allowed imports between crates and modules, sizes of files and functions, top-level
+//! Rules for the source tree: allowed imports between crates and modules, sizes of files, top-level
 //! files, types of errors, and references from the documentation.
 //!
 //! The tests read `cargo metadata` and the sources, so that new crates, files and functions are covered automatically.
@@ -14,7 +14,6 @@ mod metrics;
 mod names;
 mod release;
 mod sizes;
-mod statements;
 mod tiers;
 mod tokens;
 mod top_level;

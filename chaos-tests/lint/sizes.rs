@@ -1,69 +1,40 @@
-//! Size limits of directories, and of files and functions in statements as `statements.rs` counts them.
+//! Size limits of files and directories. Those of functions are in `.clippy.toml`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::statements::Size;
-use crate::tokens::{is_test_file, without_tests};
+use crate::tokens::{TESTS_MODULE, is_test_file};
 
-/// Maximum statements of a file, without its tests module.
-const FILE_STATEMENTS_MAX: usize = 270;
-/// Maximum statements of a function.
-const FUNCTION_STATEMENTS_MAX: usize = 50;
+/// Maximum lines of a file, without its tests module.
+const FILE_LINES_MAX: usize = 650;
 /// Maximum entries of a directory with Rust files in or below it.
 const ENTRIES_MAX: usize = 22;
-/// Marks a file that consists of a data table. It is exempt from the limits.
+/// Marks a file that consists of a data table. It is exempt from the limit.
 const TABLE_MARK: &str = "// A table of facts.";
 
-/// Returns a message for each limit that the file exceeds.
-fn violations(path: &Path, text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    if text.lines().any(|line| line == TABLE_MARK) {
-        return found;
-    }
-    let size = Size::measure(without_tests(text));
-    if size.statements > FILE_STATEMENTS_MAX && !is_test_file(path) {
-        found.push(format!("{}: {} statements", path.display(), size.statements));
-    }
-    for (name, statements) in size.functions {
-        if statements > FUNCTION_STATEMENTS_MAX {
-            found.push(format!("{}: fn {name} has {statements} statements", path.display()));
-        }
-    }
-    found
+fn is_too_long(path: &Path, text: &str) -> bool {
+    let is_exempt = is_test_file(path) || text.lines().any(|line| line == TABLE_MARK);
+    let code = text.split_once(TESTS_MODULE).map_or(text, |(code, _)| code);
+    !is_exempt && code.lines().count() > FILE_LINES_MAX
 }
 
 #[test]
-fn files_and_functions_are_within_their_limits() {
-    let mut too_long = Vec::new();
-    for path in super::sources() {
-        let text = std::fs::read_to_string(&path).expect("readable source");
-        too_long.extend(violations(path.strip_prefix(super::root()).unwrap(), &text));
-    }
-    assert!(
-        too_long.is_empty(),
-        "a file may have {FILE_STATEMENTS_MAX} statements, a function {FUNCTION_STATEMENTS_MAX}; split by responsibility:\n{}",
-        too_long.join("\n")
-    );
-}
-
-#[test]
-fn long_functions_are_found() {
-    let check = |statements| {
-        let text = format!("impl A {{ pub async fn long(&self) {{ {} }} }}", "let x = 1;".repeat(statements));
-        violations(Path::new("a.rs"), &text)
-    };
-    assert!(check(FUNCTION_STATEMENTS_MAX).is_empty());
-    let too_many = FUNCTION_STATEMENTS_MAX + 1;
-    assert_eq!(check(too_many), [format!("a.rs: fn long has {too_many} statements")]);
+fn files_are_within_their_limit() {
+    let mut too_long = super::sources();
+    too_long.retain(|path| {
+        let text = std::fs::read_to_string(path).expect("readable source");
+        is_too_long(path.strip_prefix(super::root()).unwrap(), &text)
+    });
+    assert!(too_long.is_empty(), "a file may have {FILE_LINES_MAX} lines; split by responsibility: {too_long:#?}");
 }
 
 #[test]
 fn long_files_are_found_unless_they_are_tables_or_tests() {
-    let text = "fn f() {}\n".repeat(FILE_STATEMENTS_MAX + 1);
-    assert_eq!(violations(Path::new("a.rs"), &text).len(), 1);
-    assert!(violations(Path::new("tests/a.rs"), &text).is_empty());
-    assert!(violations(Path::new("a.rs"), &format!("{TABLE_MARK}\n{text}")).is_empty());
+    let text = "fn f() {}\n".repeat(FILE_LINES_MAX + 1);
+    assert!(is_too_long(Path::new("a.rs"), &text));
+    assert!(!is_too_long(Path::new("tests/a.rs"), &text));
+    assert!(!is_too_long(Path::new("a.rs"), &format!("{TABLE_MARK}\n{text}")));
+    assert!(!is_too_long(Path::new("a.rs"), &format!("{TESTS_MODULE}{text}}}")));
 }
 
 #[test]

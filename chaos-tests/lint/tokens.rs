@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
-use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use proc_macro2::{TokenStream, TokenTree};
+
+/// Beginning of the tests module of a file.
+pub const TESTS_MODULE: &str = "\n#[cfg(test)]\nmod tests {";
 
 /// Returns the tokens of a file without its tests module. Panics if the text is not Rust.
 pub fn without_tests(text: &str) -> TokenStream {
-    const TESTS: &str = "\n#[cfg(test)]\nmod tests {";
-    let Some((before, rest)) = text.split_once(TESTS) else { return parse(text) };
+    let Some((before, rest)) = text.split_once(TESTS_MODULE) else { return parse(text) };
     let after = parse(&format!("{{{rest}")).into_iter().skip(1);
     parse(before).into_iter().chain(after).collect()
 }
@@ -28,8 +30,4 @@ pub fn is_punct(token: &TokenTree, characters: &str) -> bool {
 
 pub fn is_word(token: &TokenTree, word: &str) -> bool {
     matches!(token, TokenTree::Ident(ident) if ident == word)
-}
-
-pub fn is_braced(token: &TokenTree) -> bool {
-    matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
 }

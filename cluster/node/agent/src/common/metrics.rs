@@ -75,6 +75,14 @@ pub fn http_requests(registry: &Registry) -> prometheus::Result<IntCounterVec> {
     Registrar(registry).counter("kubelet_http_requests_total", "Requests to the agent's server.", &labels)
 }
 
+fn pod_start_duration() -> Result<Histogram, prometheus::Error> {
+    let options = HistogramOpts::new(
+        "kubelet_pod_start_duration_seconds",
+        "Duration from when a pod is first observed until it is reported as running.",
+    );
+    Histogram::with_opts(options.buckets(start_buckets()))
+}
+
 fn start_buckets() -> Vec<f64> {
     vec![0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0]
 }
@@ -101,16 +109,12 @@ impl Metrics {
     pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let registrar = Registrar(registry);
         let operation = &["operation_type"];
-        let start = HistogramOpts::new(
-            "kubelet_pod_start_duration_seconds",
-            "Duration from when a pod is first observed until it is reported as running.",
-        );
         let containers = Opts::new("kubelet_running_containers", "Containers by state.");
         Ok(Metrics {
             running_pods: registrar
                 .register(IntGauge::new("kubelet_running_pods", "Pods that have a running sandbox.")?)?,
             running_containers: registrar.register(IntGaugeVec::new(containers, &["container_state"])?)?,
-            pod_start: registrar.register(Histogram::with_opts(start.buckets(start_buckets()))?)?,
+            pod_start: registrar.register(pod_start_duration()?)?,
             runtime_operations: registrar.histogram(
                 "kubelet_runtime_operations_duration_seconds",
                 "Operations of the container runtime.",

@@ -147,6 +147,7 @@ impl Agent {
         let record = Arc::<ContactRecord>::default();
         let offline = OfflineCopies::open(layout.offline(), cfg.start_pods_offline, record.clone())
             .map_err(|source| AgentError::File { path: layout.offline(), source })?;
+        let disk_usage = DiskUsageProvider::new(runtime.clone(), layout.clone(), cfg.log_dir.clone());
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
             kept_volumes: KeptVolumes::new(&layout, cfg.volume_retention, &cfg.registry)?
@@ -158,11 +159,7 @@ impl Agent {
             ),
             offline,
             services: follow_services(&client, &cfg.data_dir),
-            disk_usage: Arc::new(DiskUsageProvider::new(
-                runtime.clone(),
-                layout.clone(),
-                cfg.log_dir.clone(),
-            )),
+            disk_usage: Arc::new(disk_usage),
             log_links,
             retained_logs: RetainedLogs::new(
                 cfg.node_name.clone(),

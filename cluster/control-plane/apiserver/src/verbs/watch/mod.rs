@@ -127,6 +127,8 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
     // Watches indexed by a field's value are not counted: an event costs only those that it matches.
     let is_counted = selection.watch_index_field().is_none();
     let watcher_count = is_counted.then(|| watches.fairness.watchers.add(&call.request.info));
+    let resource = &call.resource;
+    let node = if bookmarks { call.user.node() } else { None };
     let state = WatchState {
         encoder,
         definition_changed: Box::pin(definition_changed(call.writer().served.clone(), call.resource.clone())),
@@ -137,11 +139,7 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         last_event_revision: start.from,
         is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
-        node_bookmarks: call
-            .user
-            .node()
-            .filter(|_| bookmarks)
-            .map(|node| NodeBookmarks::new(&watches.network_feeds, node)),
+        node_bookmarks: node.map(|node| NodeBookmarks::new(&watches.network_feeds, node)),
         pacer: (part == Part::Network).then(|| Pacer::new(&watches.network_feeds)),
         _node: network_feed::register_node(call, &watches.proxy_waits, start.from),
         start,
@@ -149,11 +147,7 @@ async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply
         deadline: Box::pin(tokio::time::sleep(timeout)),
         // Each poll locks the token, so each watch has its own.
         stop: Box::pin(watches.stop.child_token().cancelled_owned()),
-        count: watches.metrics.watch_events(
-            &call.resource.group,
-            &call.resource.version,
-            &call.resource.plural,
-        ),
+        count: watches.metrics.watch_events(&resource.group, &resource.version, &resource.plural),
         _open: watches.metrics.long_running(&call.request.info),
         _watcher_count: watcher_count,
         ended: false,

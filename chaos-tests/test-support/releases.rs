@@ -47,6 +47,8 @@ fn build(dir: &Path) -> PathBuf {
     let mut cargo = crate::cargo();
     cargo.current_dir(dir).env("CARGO_TARGET_DIR", dir.join("target")).env("CARGO_INCREMENTAL", "0");
     cargo.env("CARGO_BUILD_BUILD_DIR", crate::profile_dir().join("..")).env("TRIREME_COMMIT", &COMMIT[..7]);
+    // Today's lints do not apply to it.
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
     run(cargo.args(["build", "--locked", "--package", "trireme"]));
     dir.join("target/debug/trireme")
 }

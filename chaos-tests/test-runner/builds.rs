@@ -14,6 +14,7 @@ use crate::process::{Process, Times};
 /// Simulators and benchmarks. CI compiles them with optimisations, and runs all their tests.
 pub const PACKAGES_OF_CI: [&str; 6] =
     ["benches", "chaos-controllers", "chaos-tests", "cluster-chaos", "fake-api", "fencing-model"];
+const STORE_SIMULATOR: &str = "chaos-tests";
 
 pub struct Build {
     name: &'static str,
@@ -34,20 +35,29 @@ pub fn of_ci(arguments: &[String]) -> Vec<Build> {
     let ignored: Vec<String> = with("--ignored").collect();
     let mut previous = cargo("run");
     previous.args(["--package=test-support", "--example=previous-release"]);
-    let mut others = cargo("test");
-    others
-        .args(["--no-run", "--config=.ci/optimised.toml"])
-        .args(PACKAGES_OF_CI.map(|name| format!("--package={name}")));
+    let all: Vec<String> = with("--include-ignored").collect();
     vec![
         root_package(&ignored),
         Build { name: "the previous release", command: previous, arguments: Vec::new() },
         crates(&ignored),
-        Build {
-            name: "simulators and benchmarks",
-            command: others,
-            arguments: with("--include-ignored").collect(),
-        },
+        store_simulator(&all),
+        other_simulators(&all),
     ]
+}
+
+fn store_simulator(arguments: &[String]) -> Build {
+    let mut command = cargo("test");
+    command.args(["--no-run", "--config=.ci/optimised.toml", "--package", STORE_SIMULATOR]);
+    Build { name: "the simulator of the store", command, arguments: arguments.to_vec() }
+}
+
+/// These use the store of the first build. With the optimised one, the API server would be compiled again.
+fn other_simulators(arguments: &[String]) -> Build {
+    let mut command = cargo("test");
+    command.args(["--no-run", "--config=.ci/optimised.toml", "--config=profile.dev.package.store.opt-level=0"]);
+    let packages = PACKAGES_OF_CI.iter().filter(|name| **name != STORE_SIMULATOR);
+    command.args(packages.map(|name| format!("--package={name}")));
+    Build { name: "the other simulators and the benchmarks", command, arguments: arguments.to_vec() }
 }
 
 fn root_package(arguments: &[String]) -> Build {

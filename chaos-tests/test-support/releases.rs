@@ -49,6 +49,8 @@ fn build(dir: &Path) -> PathBuf {
     cargo.env("CARGO_BUILD_BUILD_DIR", crate::profile_dir().join("..")).env("TRIREME_COMMIT", &COMMIT[..7]);
     // Today's lints do not apply to it.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
+    // The tests send it few requests.
+    cargo.arg("--config=profile.dev.package.api.opt-level=0");
     run(cargo.args(["build", "--locked", "--package", "trireme"]));
     dir.join("target/debug/trireme")
 }

@@ -5,6 +5,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use rustix::time::{ClockId, clock_gettime};
+
+/// Waits until the clock of timestamps has passed all earlier changes.
+pub fn wait_for_tick() {
+    let start = clock_gettime(ClockId::Realtime);
+    crate::wait::until("a tick of the clock", || clock_gettime(ClockId::RealtimeCoarse) > start);
+}
+
 /// Returns `top` and everything below it, sorted.
 pub fn paths(top: &Path) -> Vec<PathBuf> {
     let mut all = vec![top.to_owned()];

@@ -22,7 +22,7 @@ pub(super) fn next_chunk(file: &File, within: Range<u64>) -> io::Result<Range<u6
 }
 
 /// Returns the offset of the first data in a range, or its end.
-pub(crate) fn next_data(file: &File, within: Range<u64>) -> io::Result<u64> {
+pub fn next_data(file: &File, within: Range<u64>) -> io::Result<u64> {
     find(file, SeekFrom::Data(within.start), within.end)
 }
 

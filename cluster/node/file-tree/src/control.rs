@@ -32,7 +32,7 @@ impl Control<'_> {
 }
 
 /// Counts the progress of a pass.
-pub(crate) struct Meter<'a> {
+pub struct Meter<'a> {
     pub control: Control<'a>,
     pub progress: Progress,
 }

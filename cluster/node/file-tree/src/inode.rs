@@ -214,7 +214,7 @@ fn read_xattrs(path: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
     Ok(xattrs)
 }
 
-pub(crate) fn check_name(name: &OsStr) -> io::Result<()> {
+pub fn check_name(name: &OsStr) -> io::Result<()> {
     if matches!(name.as_bytes(), b"" | b"." | b"..") || name.as_bytes().contains(&b'/') {
         return Err(invalid(format!("invalid file name {name:?}")));
     }
@@ -222,7 +222,7 @@ pub(crate) fn check_name(name: &OsStr) -> io::Result<()> {
 }
 
 /// Removes a file or a tree that this module has written, so that its depth is limited. Succeeds if it is missing.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
+pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::IsADirectory => fs::remove_dir_all(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -230,11 +230,11 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-pub(crate) fn invalid(reason: impl ToString) -> io::Error {
+pub fn invalid(reason: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
 
 /// Adds the name of a file or an attribute to an error.
-pub(crate) fn named(name: &OsStr, error: io::Error) -> io::Error {
+pub fn named(name: &OsStr, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{name:?}: {error}"))
 }

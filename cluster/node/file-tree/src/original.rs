@@ -26,23 +26,20 @@ impl Original {
         Ok(Original { stamper, open: vec![root] })
     }
 
-    /// Settles all earlier changes, on any file system.
-    #[cfg(test)]
-    pub(crate) fn settle_at_once(root: &Path) -> io::Result<Original> {
-        super::tests::fixture::wait_for_tick();
-        let mut original = Original::settle(root)?;
+    /// Takes all changes before the clock's last tick as settled, on any file system. Only tests can know that they are.
+    pub fn assume_settled(mut self) -> Original {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::RealtimeCoarse);
-        original.stamper.settled_before = Some((now.tv_sec, now.tv_nsec));
-        Ok(original)
+        self.stamper.settled_before = Some((now.tv_sec, now.tv_nsec));
+        self
     }
 
     /// Returns `false` if the file system has no reliable change times.
-    pub(crate) fn has_versions(&self) -> bool {
+    pub fn has_versions(&self) -> bool {
         self.stamper.settled_before.is_some()
     }
 
     /// Returns the version of a file. It must be called for each visit of a walk through the copy.
-    pub(crate) fn version(&mut self, visit: &Visit) -> io::Result<Option<u64>> {
+    pub fn version(&mut self, visit: &Visit) -> io::Result<Option<u64>> {
         self.open.truncate(visit.depth + 1);
         let Some(parent) = self.open.get(visit.depth) else { return Ok(None) };
         let Some(file) = parent.child(&visit.name)? else { return Ok(None) };

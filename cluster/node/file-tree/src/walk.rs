@@ -63,7 +63,7 @@ impl Iterator for Walk {
     }
 }
 
-pub(crate) fn check_depth(levels: usize) -> io::Result<()> {
+pub fn check_depth(levels: usize) -> io::Result<()> {
     if levels > MAX_DEPTH {
         return Err(invalid(format!("directories are nested deeper than {MAX_DEPTH} levels")));
     }

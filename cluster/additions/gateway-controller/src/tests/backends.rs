@@ -183,16 +183,17 @@ async fn responses_get_headers_and_are_compressed() {
 #[tokio::test]
 async fn clients_that_do_not_read_leave_an_http2_backend_to_others() {
     static LARGE: [u8; 32 << 20] = [0; 32 << 20];
+    async fn respond(request: http::Request<hyper::body::Incoming>) -> Result<http::Response<Full<Bytes>>, Infallible> {
+        let length = if request.uri().path() == "/large" { LARGE.len() } else { 1 << 20 };
+        Ok(http::Response::new(Full::new(Bytes::from_static(&LARGE[..length]))))
+    }
     for limit in [2, 100] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let objects = Objects::new("").service("a", "TCP", &[listener.local_addr().unwrap()]);
         let proxy = Proxy::start(&objects.and([site("grpc", &[("backend-protocol", "GRPC")])])).await;
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let service = service_fn(async |request: http::Request<_>| {
-                    let length = if request.uri().path() == "/large" { LARGE.len() } else { 1 << 20 };
-                    Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from_static(&LARGE[..length]))))
-                });
+                let service = service_fn(respond);
                 let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 tokio::spawn(
                     builder.max_concurrent_streams(limit).serve_connection(TokioIo::new(stream), service),

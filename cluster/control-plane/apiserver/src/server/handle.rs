@@ -128,12 +128,7 @@ pub(super) async fn handle(
     }
     let mut reply = match outcome {
         Ok(reply) => reply,
-        Err(status) => {
-            if status.code >= 500 {
-                tracing::warn!(path = record.path, verb = record.verb, code = status.code, "{status}");
-            }
-            reply::status(&status, Negotiated::for_error(header_text(accept.as_ref())), pretty)
-        }
+        Err(status) => error_reply(&status, &record, accept.as_ref(), pretty),
     };
     reply::warn(&mut reply, &stage_results.context.notes.warnings());
     reply.headers_mut().extend(stage_results.headers.get().cloned().unwrap_or_default());
@@ -153,6 +148,14 @@ pub(super) async fn handle(
         terminated: stage_results.terminated.load(Ordering::Relaxed),
     };
     stages.routes.metrics.request(&labels, &outcome, reply)
+}
+
+/// Returns the response for an error, and logs those of the server.
+fn error_reply(status: &Status, info: &RequestInfo, accept: Option<&http::HeaderValue>, pretty: bool) -> Reply {
+    if status.code >= 500 {
+        tracing::warn!(path = info.path, verb = info.verb, code = status.code, "{status}");
+    }
+    reply::status(status, Negotiated::for_error(header_text(accept)), pretty)
 }
 
 /// Like [`Box::pin`], but allocates first. A future of several KiB is then created in place instead of being copied.

@@ -240,10 +240,11 @@ impl Session {
             let work = async {
                 let mut results = std::pin::pin!(results);
                 while let Some(result) = results.next().await {
-                    if matches!(result, Ok(Ok(_))) {
-                        if let Some(wal) = awaited_log.take() {
-                            wal.until_written().await;
-                        }
+                    let is_accepted = matches!(result, Ok(Ok(_)));
+                    if is_accepted && let Some(wal) = awaited_log.take() {
+                        wal.until_written().await;
+                    }
+                    if is_accepted {
                         raft_timer.record_append();
                     }
                     let bytes = match result {

@@ -10,7 +10,8 @@ use std::path::Path;
 
 use rustix::mm::{MapFlags, ProtFlags};
 
-use super::fixture::{Fixture, paths, wait_for_tick};
+use super::fixture::Fixture;
+use test_support::trees::{paths, wait_for_tick};
 use crate::content::BLOCK_BYTES;
 use crate::source::{Entry, Source};
 use crate::stage::TREE;

@@ -1,11 +1,10 @@
 //! Runs passes.
 
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
-use rustix::time::{ClockId, clock_gettime};
-use test_support::trees::assert_same;
+use test_support::trees::{assert_same, wait_for_tick};
 
 use crate::local::mirror_source;
 use crate::source::Source;
@@ -65,10 +64,4 @@ impl Fixture {
         assert_same(&self.from, &mirrored.finish().unwrap());
         progress
     }
-}
-
-/// Waits until the clock of timestamps has passed all earlier changes.
-pub(crate) fn wait_for_tick() {
-    let start = clock_gettime(ClockId::Realtime);
-    test_support::wait::until("a tick of the clock", || clock_gettime(ClockId::RealtimeCoarse) > start);
 }

@@ -6,13 +6,14 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt, lchown, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use rand::rngs::Xoshiro256PlusPlus as Random;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
-use super::fixture::{Fixture, assert_same, paths};
+use super::fixture::Fixture;
+use test_support::trees::{assert_same, paths};
 use crate::inode::remove;
 use crate::stage::INDEX;
 use crate::{Control, Pass, Treatment, copy_selected};

@@ -133,7 +133,7 @@ impl Environment {
     }
 
     /// Checks an expression of any result type. The error is the compiler's or type checker's message.
-    pub(crate) fn check(&self, source: &str) -> Result<Type, String> {
+    pub fn check(&self, source: &str) -> Result<Type, String> {
         let program = Program::compile(source)?;
         cel::check(&program, &self.scope(Returns::Anything))
     }

@@ -26,7 +26,7 @@ const RESERVED: &[&str] = &[
 ];
 
 /// Returns whether the name is reserved, so that no variable can have it.
-pub(crate) fn is_reserved(name: &str) -> bool {
+pub fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 

@@ -20,7 +20,7 @@ pub fn written(amounts: &Amounts) -> Value {
 }
 
 /// Adds each amount of `more` to that of the same resource.
-pub(crate) fn add(total: &mut Amounts, more: &Amounts) {
+pub fn add(total: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let sum = total.get(name).map_or(*amount, |known| known.plus(amount));
         total.insert(name.clone(), sum);

@@ -25,7 +25,7 @@ pub use decode::{to_json, to_json_as};
 pub use encode::{
     ListWriter, Lossy, NotEncodable, encode, encode_lossy, from_json, from_json_lossy, is_known, watch_frame,
 };
-pub(crate) use wire::{put_bytes, put_tag, put_varint, wrap};
+pub use wire::{put_bytes, put_tag, put_varint, wrap};
 pub(crate) use zero_values::always_written;
 
 /// The media type.

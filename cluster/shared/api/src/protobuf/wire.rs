@@ -110,7 +110,7 @@ pub(super) const VARINT: u32 = 0;
 pub(super) const FIXED64: u32 = 1;
 pub(super) const LENGTH: u32 = 2;
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -119,19 +119,19 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Writes a field's tag: number and wire type.
-pub(crate) fn put_tag(out: &mut Vec<u8>, number: u32, wire: u32) {
+pub fn put_tag(out: &mut Vec<u8>, number: u32, wire: u32) {
     put_varint(out, u64::from(number) << 3 | u64::from(wire));
 }
 
 /// Writes a field of bytes.
-pub(crate) fn put_bytes(out: &mut Vec<u8>, number: u32, content: &[u8]) {
+pub fn put_bytes(out: &mut Vec<u8>, number: u32, content: &[u8]) {
     put_tag(out, number, LENGTH);
     put_varint(out, content.len() as u64);
     out.extend_from_slice(content);
 }
 
 /// Makes the bytes since `start` the content of a field.
-pub(crate) fn wrap(out: &mut Vec<u8>, start: usize, number: u32) {
+pub fn wrap(out: &mut Vec<u8>, start: usize, number: u32) {
     let end = out.len();
     put_tag(out, number, LENGTH);
     put_varint(out, (end - start) as u64);

@@ -34,12 +34,12 @@ pub struct Family {
     /// continue until the last object is deleted.
     pub terminating: AtomicBool,
     /// Selectable fields of the stored version.
-    pub(crate) stored_fields: Vec<SelectableField>,
-    pub(crate) members: Vec<Member>,
+    pub stored_fields: Vec<SelectableField>,
+    pub members: Vec<Member>,
 }
 
 /// One version of a family, served or not.
-pub(crate) struct Member {
+pub struct Member {
     pub name: String,
     pub given: Value,
     pub schema: OnceLock<Arc<Schema>>,

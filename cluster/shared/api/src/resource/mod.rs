@@ -1,6 +1,6 @@
 //! `Resource`: the definition of a kind in one version.
 
-pub(crate) mod columns;
+pub mod columns;
 mod custom;
 mod jsonpath;
 mod strategy;
@@ -16,11 +16,11 @@ use crate::selector::FieldSelector;
 use crate::status::Status;
 use columns::Column;
 
-pub(crate) use self::custom::Member;
+pub use self::custom::{Member};
 pub use self::custom::{Custom, Family};
-pub(crate) use self::strategy::{Plain, Strategy};
+pub use self::strategy::{Plain, Strategy};
 pub use self::version::api_version;
-pub(crate) use self::version::{VersionOrder, version_order};
+pub use self::version::{VersionOrder, version_order};
 
 /// A subresource of a kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,8 +105,8 @@ pub struct Resource {
     /// Accepts a status in created objects (kubelets register Nodes with theirs).
     pub status_on_create: bool,
     pub status_metadata: StatusMetadata,
-    pub(crate) strategy: &'static dyn Strategy,
-    pub(crate) schema: OnceLock<Arc<Schema>>,
+    pub strategy: &'static dyn Strategy,
+    pub schema: OnceLock<Arc<Schema>>,
 }
 
 impl Resource {

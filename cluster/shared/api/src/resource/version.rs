@@ -10,9 +10,9 @@ pub fn api_version(group: &str, version: &str) -> String {
 
 /// Sort key of versions in Kubernetes' order: GA before beta before alpha, newest first; other names last,
 /// alphabetically.
-pub(crate) type VersionOrder = (u8, i64, i64, String);
+pub type VersionOrder = (u8, i64, i64, String);
 
-pub(crate) fn version_order(version: &str) -> VersionOrder {
+pub fn version_order(version: &str) -> VersionOrder {
     let odd = || (3, 0, 0, version.to_owned());
     let Some(rest) = version.strip_prefix('v') else {
         return odd();

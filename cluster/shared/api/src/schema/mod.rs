@@ -40,7 +40,7 @@ pub fn builtin(group: &str, version: &str, kind: &str) -> Option<Arc<Schema>> {
 }
 
 /// Returns the type of a whole object in CEL.
-pub(crate) fn object_type(schema: &Arc<Schema>) -> cel::Type {
+pub fn object_type(schema: &Arc<Schema>) -> cel::Type {
     cel_type::object_type(schema)
 }
 

@@ -212,7 +212,7 @@ fn validate_owners(owners: &[Value], errors: &mut Vec<FieldError>) {
 }
 
 /// Returns the error of a finalizer that has no domain and is not one of Kubernetes.
-pub(crate) fn unqualified_finalizer(finalizer: &str, path: String) -> Option<FieldError> {
+pub fn unqualified_finalizer(finalizer: &str, path: String) -> Option<FieldError> {
     let is_valid = finalizer.contains('/') || ["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer);
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
     (!is_valid).then(|| FieldError::invalid(path, finalizer, detail))

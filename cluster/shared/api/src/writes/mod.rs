@@ -6,7 +6,7 @@ pub mod codec;
 pub mod conversion;
 pub mod delete;
 pub mod managed;
-pub(crate) mod metadata_rules;
+pub mod metadata_rules;
 pub mod patch;
 mod ratchet;
 pub mod scale;

@@ -87,10 +87,10 @@ impl NodeLogs {
                     if !query.selects(&source) {
                         continue;
                     }
-                    for (modified, inode, file) in open_all(&container.path(), &since)? {
-                        if seen.insert(inode) {
-                            visit(&source, &file, &modified)?;
-                        }
+                    let mut files = open_all(&container.path(), &since)?;
+                    files.retain(|(_, inode, _)| seen.insert(*inode));
+                    for (modified, _, file) in files {
+                        visit(&source, &file, &modified)?;
                     }
                 }
             }

@@ -99,15 +99,18 @@ async fn costly_requests_are_refused_with_their_limit() {
 async fn the_ninth_examination_of_a_user_is_refused_also_after_disconnecting() {
     static STARTED: AtomicUsize = AtomicUsize::new(0);
     static FINISH: Semaphore = Semaphore::const_new(0);
+    async fn examine(name: &str) {
+        if name == "slow" {
+            STARTED.fetch_add(1, Ordering::Relaxed);
+            let _ = FINISH.acquire().await;
+        }
+    }
     let cluster = Cluster::start_with(|config| {
         config.extensions.add_view(apiserver::View::Why, |request| {
             Box::pin(async move {
                 let (api, name) = (request.begin_examination()?, request.info.name.clone());
                 let examination = tokio::spawn(async move {
-                    if name == "slow" {
-                        STARTED.fetch_add(1, Ordering::Relaxed);
-                        let _ = FINISH.acquire().await;
-                    }
+                    examine(&name).await;
                     drop(api);
                 });
                 Ok(examination.await.is_ok().into())

@@ -45,18 +45,7 @@ impl Converter {
                 let mode = shared.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let answer = service_fn(|request: http::Request<hyper::body::Incoming>| {
-                        let mode = *mode.lock().unwrap();
-                        async move {
-                            let body = request.into_body().collect().await?.to_bytes();
-                            let review: Value = serde_json::from_slice(&body).unwrap();
-                            let code = if mode == "away" { 503 } else { 200 };
-                            let answer = Full::new(Bytes::from(answer(&review, mode).to_string()));
-                            Ok::<_, hyper::Error>(
-                                http::Response::builder().status(code).body(answer).unwrap(),
-                            )
-                        }
-                    });
+                    let answer = service_fn(|request| respond(request, *mode.lock().unwrap()));
                     // Returns an error when the client disconnects.
                     _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), answer)
@@ -124,4 +113,12 @@ fn convert(mut object: Value, wanted: &str) -> Value {
     };
     object["apiVersion"] = wanted.into();
     object
+}
+
+async fn respond(request: http::Request<hyper::body::Incoming>, mode: &'static str) -> hyper::Result<http::Response<Full<Bytes>>> {
+    let body = request.into_body().collect().await?.to_bytes();
+    let review: Value = serde_json::from_slice(&body).unwrap();
+    let code = if mode == "away" { 503 } else { 200 };
+    let answer = Full::new(Bytes::from(answer(&review, mode).to_string()));
+    Ok(http::Response::builder().status(code).body(answer).unwrap())
 }

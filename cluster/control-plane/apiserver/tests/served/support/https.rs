@@ -39,22 +39,7 @@ impl HttpsServer {
                 let (acceptor, (requests, handler)) = (acceptor.clone(), shared.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let service = service_fn(|request: http::Request<hyper::body::Incoming>| {
-                        let requests = requests.clone();
-                        let handler = handler.lock().unwrap().clone();
-                        async move {
-                            let path = request.uri().path().to_owned();
-                            let body = request.into_body().collect().await?.to_bytes();
-                            let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
-                            let (code, response) = handler(&path, &body);
-                            requests.lock().unwrap().push((path, body));
-                            let text = response.as_str().map_or_else(|| response.to_string(), str::to_owned);
-                            let response = Full::new(Bytes::from(text));
-                            Ok::<_, hyper::Error>(
-                                http::Response::builder().status(code).body(response).unwrap(),
-                            )
-                        }
-                    });
+                    let service = service_fn(|request| respond(request, handler.lock().unwrap().clone(), requests.clone()));
                     // Returns an error when the client disconnects.
                     _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), service)
@@ -99,4 +84,14 @@ pub fn tls(pki: &Pki) -> ServerConfig {
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .unwrap()
+}
+
+async fn respond(request: http::Request<hyper::body::Incoming>, handler: Arc<Handler>, requests: Arc<Mutex<Vec<(String, Value)>>>) -> hyper::Result<http::Response<Full<Bytes>>> {
+    let path = request.uri().path().to_owned();
+    let body = request.into_body().collect().await?.to_bytes();
+    let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
+    let (code, response) = handler(&path, &body);
+    requests.lock().unwrap().push((path, body));
+    let text = response.as_str().map_or_else(|| response.to_string(), str::to_owned);
+    Ok(http::Response::builder().status(code).body(Full::new(Bytes::from(text))).unwrap())
 }

@@ -106,7 +106,7 @@ impl Lab {
     pub fn back_up_changes(&self) -> io::Result<Saved> {
         self.repository.back_up(
             &self.volume,
-            Some(Original::settle_at_once(&self.volume)?),
+            Some(settle_at_once(&self.volume)?),
             Control::UNLIMITED,
         )
     }
@@ -159,4 +159,10 @@ impl Lab {
         let output = restic.env("RESTIC_PASSWORD", PASSWORD).current_dir(self.dir.path()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
+}
+
+/// Settles all earlier changes of a tree, on any file system.
+pub(super) fn settle_at_once(root: &std::path::Path) -> std::io::Result<Original> {
+    test_support::trees::wait_for_tick();
+    Ok(Original::settle(root)?.assume_settled())
 }

@@ -52,7 +52,7 @@ fn a_tree_that_keeps_changing_is_restored() {
     let back_up = |_| {
         lab.repository.back_up_live(
             &lab.volume,
-            Some(Original::settle_at_once(&lab.volume)?),
+            Some(super::lab::settle_at_once(&lab.volume)?),
             Control::UNLIMITED,
         )
     };

@@ -65,7 +65,7 @@ fn another_copy_adds_only_a_snapshot() {
 fn only_unchanged_files_are_skipped() {
     let lab = Lab::new("mkdir a b; printf 1 > a/f; printf 2 > b/f; touch -d @9 a/f b/f");
     let round = |after_copy: &str| {
-        let original = Original::settle_at_once(&lab.volume).unwrap();
+        let original = super::lab::settle_at_once(&lab.volume).unwrap();
         lab.shell(&format!("rm -rf ../copy; cp -a . ../copy; {after_copy}"));
         let saved = lab.repository.back_up(&lab.dir.path().join("copy"), Some(original), Control::UNLIMITED);
         fs::read_to_string(lab.restore(&saved.unwrap().snapshot).unwrap().join("a/f")).unwrap()

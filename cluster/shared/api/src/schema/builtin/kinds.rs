@@ -5,7 +5,7 @@ use k8s_openapi as k;
 use schemars::{Schema, SchemaGenerator};
 
 /// A built-in kind.
-pub(crate) struct Kind {
+pub struct Kind {
     pub group: &'static str,
     pub version: &'static str,
     pub kind: &'static str,
@@ -30,7 +30,7 @@ macro_rules! kinds {
 }
 
 /// Sorted by group, version, kind.
-pub(crate) static KINDS: &[Kind] = kinds! {
+pub static KINDS: &[Kind] = kinds! {
     "" "v1" "Binding" "io.k8s.api.core.v1.Binding" k::api::core::v1::Binding;
     "" "v1" "ComponentStatus" "io.k8s.api.core.v1.ComponentStatus" k::api::core::v1::ComponentStatus;
     "" "v1" "ConfigMap" "io.k8s.api.core.v1.ConfigMap" k::api::core::v1::ConfigMap;

@@ -12,7 +12,7 @@ static LINES: LazyLock<HashMap<&'static str, Vec<&'static str>>> = LazyLock::new
 
 /// Markers of a field: one word of [`MARKERS`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FieldMarkers {
+pub struct FieldMarkers {
     pub list: Option<ListType>,
     pub list_keys: Vec<&'static str>,
     pub map: Option<MapType>,
@@ -28,13 +28,13 @@ pub(crate) struct FieldMarkers {
 
 /// Markers of a definition: whether it is atomic, and its fields.
 #[derive(Debug, Default)]
-pub(crate) struct TypeMarkers {
+pub struct TypeMarkers {
     pub atomic: bool,
     pub fields: HashMap<&'static str, FieldMarkers>,
 }
 
 /// Returns the markers of a definition, given its full name.
-pub(crate) fn markers(definition: &str) -> TypeMarkers {
+pub fn markers(definition: &str) -> TypeMarkers {
     let mut markers = TypeMarkers::default();
     let Some(name) = definition.strip_prefix("io.k8s.") else {
         return markers;

@@ -1,8 +1,8 @@
 //! Schemas of the built-in kinds: the type descriptions of k8s-openapi, combined with the markers in `marker_table.rs`.
 
-pub(crate) mod kinds;
+pub mod kinds;
 pub(crate) mod marker_table;
-pub(crate) mod markers;
+pub mod markers;
 mod promoted;
 
 use std::collections::HashMap;
@@ -47,7 +47,7 @@ pub(crate) fn object_meta_schema() -> Option<&'static Schema> {
 }
 
 /// Returns a generator that names definitions as Kubernetes does.
-pub(crate) fn generator() -> SchemaGenerator {
+pub fn generator() -> SchemaGenerator {
     SchemaSettings::draft2020_12().with(|settings| settings.transforms.clear()).into_generator()
 }
 

@@ -211,10 +211,10 @@ impl Setup {
 }
 
 /// A process that is killed when dropped.
-struct Process(Child);
+pub struct Process(Child);
 
 impl Process {
-    fn start(command: &mut Command) -> Self {
+    pub fn start(command: &mut Command) -> Self {
         Self(command.env("TRIREME_LOG", "error").stdin(Stdio::null()).spawn().unwrap())
     }
 

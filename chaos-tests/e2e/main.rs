@@ -5,6 +5,7 @@
 //! - `passive.rs`: two active servers and a passive one
 //! - `encrypted.rs`: a server that encrypts all resources
 //! - `envtest.rs`: single servers without root: for envtest, and with the options that it uses
+//! - `kubeconfigs/`: commands and kubectl with the same kubeconfigs
 //! - `simulators.rs`: a short run of each simulator
 //! - `install/`: release files on Debian machines with systemd
 //! - `machine/`: release files on virtual machines with their own kernels
@@ -16,6 +17,7 @@ mod cluster;
 mod encrypted;
 mod envtest;
 mod install;
+mod kubeconfigs;
 mod machine;
 mod passive;
 mod restore;
@@ -54,6 +56,7 @@ fn main() -> std::process::ExitCode {
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));
     tests.push(steps::test("passive::either_active_server_may_be_killed", passive::run));
     tests.push(steps::test("encrypted::a_server_restarts_with_other_keys", encrypted::run));
+    tests.push(steps::test("kubeconfigs::commands_connect_as_kubectl_does", kubeconfigs::run));
     tests.extend(envtest::tests());
     tests.extend(simulators::tests());
     tests.extend(install::tests());

@@ -25,6 +25,7 @@ const CI: &[&str] = &[
     "faults::",
     "foreground::",
     "kind_file::",
+    "kubeconfigs::",
     "laptop::",
     "names::",
     "passive::",

@@ -10,7 +10,7 @@ use crate::commands::{
     admin, check, config, console, envtest, image, logs, node, rehearse, reset, status, upgrade,
 };
 use crate::daemons::{agent, gateway, server, with_agent};
-use crate::support::config::foreign_options;
+use crate::support::config::{Flags, foreign_options};
 use crate::support::logging::LogOptions;
 use crate::support::{help, tips};
 use local::local_cluster::user_namespace::members;
@@ -53,10 +53,10 @@ enum Command {
     Local(Local),
     /// Run an API server.
     #[command(after_help = OWN_NAME)]
-    Server(Box<server::Options>),
+    Server(Flags<server::Options>),
     /// Run a node agent.
     #[command(after_help = OWN_NAME)]
-    Agent(Box<agent::Options>),
+    Agent(Flags<agent::Options>),
     /// Run a TCP load balancer for the API servers.
     Balancer(balancer::Options),
     /// Run the proxy of a Gateway or an IngressClass. The servers start it in pods.
@@ -263,8 +263,8 @@ impl Arguments {
             Command::Logs(options) => logs::run(options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),
-            Command::Server(options) => with_agent::run_server(&options, &self.log),
-            Command::Agent(options) => agent::run(&options, &self.log),
+            Command::Server(flags) => with_agent::run_server(&flags, &self.log),
+            Command::Agent(flags) => agent::run(&flags, &self.log),
             Command::Dns(options) => agent::dns::run(&options),
             Command::HoldNamespaces(options) => members::hold(&options),
             Command::Gateway(options) => gateway::run(options),
@@ -307,7 +307,6 @@ mod tests {
             ("t local stop", "t local down"),
             ("t image rm a", "t image delete a"),
             ("t image ls", "t image get"),
-            ("t server --audit-webhook-batch-max-wait 60", "t server --audit-webhook-batch-max-wait 1m"),
             ("t --log-level debug status", "t status --log-level debug"),
         ] {
             assert_eq!(parse(alias), parse(name));
@@ -387,7 +386,7 @@ mod tests {
         assert!(page.contains("For developers") && page.contains("--log-level"), "{page}");
     }
 
-    fn assert_options_or_advice<T: clap::Args + serde::de::DeserializeOwned>() {
+    fn assert_options_or_advice<T: clap::Args>() {
         let keys = crate::support::config::keys::all::<T>();
         let lists = include_str!("support/config/foreign_names.txt").split("\n\n").skip(1);
         for (title, names) in lists.map(|list| list.split_once(":\n").unwrap()) {

@@ -3,8 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use clap::{Args, FromArgMatches};
+use serde::de::DeserializeOwned;
 
 use crate::daemons::{agent, server};
+use crate::support::config::{self, Flags};
 
 const SERVER_FILE: &str = "/etc/trireme/server.yaml";
 const AGENT_FILE: &str = "/etc/trireme/agent.yaml";
@@ -45,13 +48,14 @@ impl ConfigFiles {
 
     /// Validates the files and resolves their settings.
     pub fn resolve(&self) -> Result<Installation> {
-        let server =
-            self.server().map(|file| server::Settings::resolve(&server::Options::of_file(Some(file))));
+        let server = self.server().map(|file| server::Settings::resolve(&config::read(Some(&file))?));
         let server = server.transpose()?;
         server.as_ref().map(server::validate).transpose()?;
         let agent = match &server {
             Some(server) if server.with_agent => Some(agent_of(server, self.agent_config.as_deref())?.1),
-            _ => self.agent().map(|file| agent::Options::of_file(Some(file)).resolve()).transpose()?,
+            _ => {
+                self.agent().map(|file| config::read::<agent::Options>(Some(&file))?.resolve()).transpose()?
+            }
         };
         agent.as_ref().map(agent::validate).transpose()?;
         Ok(Installation { server, agent })
@@ -60,10 +64,10 @@ impl ConfigFiles {
     /// Returns the directories of the server and the agent. Needs neither a network nor the files that the
     /// configuration names.
     pub fn directories(&self) -> Result<(server::Directories, agent::Directories)> {
-        let server = server::Options::of_file(self.server()).directories()?;
+        let server = config::read::<server::Options>(self.server().as_deref())?.directories();
         let file =
             given_or_existing(self.agent_config.as_deref().or(server.agent_config.as_deref()), AGENT_FILE);
-        Ok((server, agent::Options::of_file(file).directories()?))
+        Ok((server, config::read::<agent::Options>(file.as_deref())?.directories()))
     }
 }
 
@@ -87,11 +91,11 @@ pub fn agent_of(server: &server::Settings, config: Option<&Path>) -> Result<(Vec
     Ok((arguments, settings))
 }
 
-/// Parses the flags of `trireme server` or `trireme agent`.
-pub fn parse<T: clap::Args + clap::FromArgMatches>(arguments: &[String]) -> Result<T> {
-    let command = T::augment_args(clap::Command::new("trireme").no_binary_name(true));
-    let command = <crate::support::logging::LogOptions as clap::Args>::augment_args(command);
-    Ok(T::from_arg_matches(&command.try_get_matches_from(arguments)?)?)
+/// Returns the options of `trireme server` or `trireme agent` with these arguments: its file, overlaid with its flags.
+pub fn parse<T: Args + DeserializeOwned + Default>(arguments: &[String]) -> Result<T> {
+    let command = Flags::<T>::augment_args(clap::Command::new("trireme").no_binary_name(true));
+    let command = crate::support::logging::LogOptions::augment_args(command);
+    Flags::<T>::from_arg_matches(&command.try_get_matches_from(arguments)?)?.options()
 }
 
 fn given_or_existing(given: Option<&Path>, default: &str) -> Option<PathBuf> {
@@ -101,6 +105,67 @@ fn given_or_existing(given: Option<&Path>, default: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Pairs of values. Each option takes at least one of them.
+    const SAMPLES: [[&str; 2]; 6] = [
+        ["7", "9"],
+        ["true", "false"],
+        ["192.0.2.7", "192.0.2.9"],
+        ["192.0.2.7:1", "192.0.2.9:1"],
+        ["10.7.0.0/16", "10.9.0.0/16"],
+        ["7@192.0.2.7", "9@192.0.2.9"],
+    ];
+
+    /// Returns a value for the file, another one, and the flag that sets the other one.
+    fn sample<T: Args + DeserializeOwned + Default>(key: &config::keys::Key) -> [String; 3] {
+        let long = key.flag.get_long().unwrap();
+        if !key.flag.get_action().takes_values() {
+            return ["false".into(), "true".into(), format!("--{long}")];
+        }
+        let names = key.flag.get_possible_values();
+        let choices = names.windows(2).map(|pair| [pair[0].get_name(), pair[1].get_name()]);
+        let is_valid = |value: &&str| parse::<T>(&[format!("--{long}={value}")]).is_ok();
+        let [first, second] = choices.chain(SAMPLES).find(|pair| pair.iter().all(is_valid)).expect(long);
+        [first.into(), second.into(), format!("--{long}={second}")]
+    }
+
+    fn assert_flags_override_only_their_keys<T: Args + DeserializeOwned + Default + std::fmt::Debug>() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let overlay = |text: &str, flags: &[String]| {
+            std::fs::write(file.path(), text).unwrap();
+            let arguments = [&[format!("--config={}", file.path().display())], flags].concat();
+            format!("{:?}", parse::<T>(&arguments).unwrap())
+        };
+        let keys = config::keys::all::<T>();
+        let samples = Vec::from_iter(keys.iter().map(sample::<T>));
+        let lines = |column: usize| {
+            let pairs = keys.iter().zip(&samples);
+            Vec::from_iter(pairs.map(|(key, values)| format!("{}: '{}'\n", key.name, values[column])))
+        };
+        let (firsts, seconds) = (lines(0), lines(1));
+        let all_flags = Vec::from_iter(samples.iter().map(|[.., flag]| flag.clone()));
+        assert_eq!(overlay(&seconds.concat(), &[]), overlay("", &all_flags));
+        let unchanged = overlay(&firsts.concat(), &[]);
+        for (index, key) in keys.iter().enumerate() {
+            let mut edited = firsts.clone();
+            edited[index].clone_from(&seconds[index]);
+            let overlaid = overlay(&firsts.concat(), &all_flags[index..=index]);
+            assert_eq!(
+                overlaid,
+                format!("{:?}", config::parse::<T>(&edited.concat()).unwrap()),
+                "{}",
+                key.name
+            );
+            let is_redacted = key.flag.get_value_parser().type_id() == std::any::TypeId::of::<base::Secret>();
+            assert!(overlaid != unchanged || is_redacted, "{}", key.name);
+        }
+    }
+
+    #[test]
+    fn every_flag_is_a_key_and_overrides_only_that() {
+        assert_flags_override_only_their_keys::<server::Options>();
+        assert_flags_override_only_their_keys::<agent::Options>();
+    }
 
     #[test]
     fn the_agent_of_a_server_takes_from_it_what_its_own_file_does_not_set() {

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::daemons::server::restart;
 use crate::daemons::{agent, installation, server};
+use crate::support::config::Flags;
 use crate::support::logging::LogOptions;
 use host::process::Process;
 use host::process::record::ProcessRecord;
@@ -31,12 +32,12 @@ const TOKEN_TTL: Duration = Duration::from_secs(600);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a server, and its agent if the options ask for one.
-pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
+pub fn run_server(flags: &Flags<server::Options>, log: &LogOptions) -> Result<()> {
     // Before an upgrade replaces the file, after which the kernel reports no path.
     let program = std::env::current_exe().context("find the path of this program")?;
-    let settings = server::Settings::resolve(options)?;
+    let settings = server::Settings::resolve(&flags.options()?)?;
     let check = || {
-        let next = server::Settings::resolve(options)?;
+        let next = server::Settings::resolve(&flags.options()?)?;
         restart::check_program(&program).and_then(|()| restart::check_settings(&settings, &next))?;
         if next.with_agent { agent_of(&next).map(drop) } else { Ok(()) }
     };

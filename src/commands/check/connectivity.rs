@@ -45,8 +45,7 @@ async fn check_server(server: &server::Settings) -> Vec<Finding> {
         findings.push(port(server.listen, "tcp", "or set listen"));
         findings.push(port(server.peer_listen, "tcp", "or set peerListen"));
     }
-    // A passive server never has the address, so it may be in another subnet.
-    if let Some(address) = server.virtual_ip.filter(|_| !server.passive) {
+    if let Some(address) = server.claimable_virtual_ip() {
         let is_new_cluster = server.join.is_empty() && !host::member_file::has_keys(&server.data_dir);
         findings.push(virtual_ip(address, is_new_cluster).await);
     }

@@ -10,7 +10,7 @@ use network::Encryption;
 use serde::Deserialize;
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
-#[group(skip)]
+#[group(id = "network")]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AddOnOptions {
     /// Implementation of the pod network and of NetworkPolicies: the agent, or CNI plugins [default: builtin].
@@ -91,15 +91,16 @@ impl AddOns {
 }
 
 impl AddOnOptions {
-    /// Merges the flags with the configuration file, which they override, and fills in the defaults.
-    pub fn resolve(&self, file: &Self, map: &HostPathMap) -> Result<AddOns> {
-        let bin_dirs = [&self.cni_bin_dirs, &file.cni_bin_dirs].into_iter().find(|dirs| !dirs.is_empty());
-        let bin_dirs = bin_dirs.cloned().unwrap_or(vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()]);
-        let conf_dir =
-            self.cni_conf_dir.clone().or(file.cni_conf_dir.clone()).unwrap_or("/etc/cni/net.d".into());
+    /// Validates the options and fills in the defaults.
+    pub fn resolve(&self, map: &HostPathMap) -> Result<AddOns> {
+        let bin_dirs = match self.cni_bin_dirs.as_slice() {
+            [] => vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
+            given => given.to_vec(),
+        };
+        let conf_dir = self.cni_conf_dir.clone().unwrap_or("/etc/cni/net.d".into());
         let mapped = |dir: &PathBuf| map.find(dir).map(|mapped| mapped.path);
-        let uses_cni = self.pod_network.or(file.pod_network) == Some(PodNetwork::Cni);
-        let encryption = match self.wireguard.or(file.wireguard) {
+        let uses_cni = self.pod_network == Some(PodNetwork::Cni);
+        let encryption = match self.wireguard {
             None | Some(WireGuard::Off) => Encryption::Off,
             Some(WireGuard::Preferred) => Encryption::Preferred,
             Some(WireGuard::Required) => Encryption::Required,
@@ -109,7 +110,7 @@ impl AddOnOptions {
             "--wireguard needs the built-in pod network: with --pod-network=cni, enable encryption in the CNI plugin"
         );
         Ok(AddOns {
-            is_network_only: self.network_only || file.network_only,
+            is_network_only: self.network_only,
             encryption,
             uses_cni,
             cni: network::CniConfig {
@@ -118,10 +119,9 @@ impl AddOnOptions {
                 bin_dirs: bin_dirs.iter().filter_map(mapped).chain(bin_dirs.clone()).collect(),
                 netns_dir: "/var/run/netns".into(),
             },
-            has_service_proxy: self.service_proxy.or(file.service_proxy) != Some(ServiceProxy::Off),
-            has_firewall_rules: !uses_cni
-                && self.firewall_rules.or(file.firewall_rules) != Some(FirewallRules::Off),
-            cluster_dns: self.cluster_dns.or(file.cluster_dns),
+            has_service_proxy: self.service_proxy != Some(ServiceProxy::Off),
+            has_firewall_rules: !uses_cni && self.firewall_rules != Some(FirewallRules::Off),
+            cluster_dns: self.cluster_dns,
         })
     }
 }

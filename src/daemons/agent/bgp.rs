@@ -7,7 +7,7 @@ use network::{BgpConfig, BgpPassword, BgpPeer, Stack};
 use serde::Deserialize;
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
-#[group(skip)]
+#[group(id = "bgp")]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct BgpOptions {
     /// Router to which this node announces the addresses of LoadBalancer Services with BGP (repeatable).
@@ -25,10 +25,10 @@ pub struct BgpOptions {
 }
 
 impl BgpOptions {
-    /// Merges the flags with the configuration file, which they override. Returns `None` without peers.
-    pub fn resolve(&self, file: &Self, stacks: &[Stack]) -> Result<Option<BgpConfig>> {
-        let peers = if self.bgp_peers.is_empty() { &file.bgp_peers } else { &self.bgp_peers };
-        let asn = match (self.bgp_asn.or(file.bgp_asn), peers.is_empty()) {
+    /// Validates the options. Returns `None` without peers.
+    pub fn resolve(&self, stacks: &[Stack]) -> Result<Option<BgpConfig>> {
+        let peers = &self.bgp_peers;
+        let asn = match (self.bgp_asn, peers.is_empty()) {
             (None, true) => return Ok(None),
             (Some(_), true) => bail!("--bgp-asn has no effect without --bgp-peer"),
             (None | Some(0), false) => {
@@ -44,10 +44,10 @@ impl BgpOptions {
                 "--bgp-peer {address} is given twice"
             );
         }
-        let hold_time = self.bgp_hold_time.as_deref().or(file.bgp_hold_time.as_deref()).unwrap_or("9s");
+        let hold_time = self.bgp_hold_time.as_deref().unwrap_or("9s");
         let seconds = terminal::duration::parse(hold_time).context("--bgp-hold-time")?.as_secs();
         let hold_seconds = u16::try_from(seconds).ok().filter(|seconds| *seconds >= 3);
-        let password = self.bgp_password_file.as_ref().or(file.bgp_password_file.as_ref()).map(|path| {
+        let password = self.bgp_password_file.as_ref().map(|path| {
             let context = || format!("--bgp-password-file {}", path.display());
             let text = std::fs::read(path).and_then(base::config_file::decode).with_context(context)?;
             BgpPassword::new(text.trim_end_matches(['\n', '\r'])).with_context(|| {
@@ -72,8 +72,7 @@ mod tests {
     fn incomplete_and_invalid_options_are_refused() {
         let network = "10.0.0.0/8".parse().unwrap();
         let stack = Stack { node_ip: [192, 0, 2, 1].into(), service_cidr: network, cluster_cidr: network };
-        let resolve =
-            |text: &str| BgpOptions::default().resolve(&base::config_file::read(text).unwrap(), &[stack]);
+        let resolve = |text: &str| base::config_file::read::<BgpOptions>(text).unwrap().resolve(&[stack]);
         assert!(resolve("{}").unwrap().is_none());
         assert_eq!(resolve("{bgpAsn: 1, bgpPeers: [2@192.0.2.9]}").unwrap().unwrap().hold_seconds, 9);
         for (text, expected) in [

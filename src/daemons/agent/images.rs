@@ -13,7 +13,7 @@ use host::user_settings::registries;
 const PROVIDER_DIR: &str = "/usr/libexec/trireme/credential-providers";
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
-#[group(skip)]
+#[group(id = "images")]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ImageOptions {
     /// Registry configuration (mirrors, credentials, certificates), in the format of k3s [default:
@@ -73,45 +73,6 @@ pub struct ImageOptions {
 }
 
 impl ImageOptions {
-    /// Merges the flags with the configuration file. Flags override the file.
-    pub fn or(&self, file: &Self) -> Self {
-        let path = |flag: &Option<PathBuf>, file: &Option<PathBuf>| flag.clone().or_else(|| file.clone());
-        let text = |flag: &Option<String>, file: &Option<String>| flag.clone().or_else(|| file.clone());
-        let allowed = [self, file].map(|options| &options.preloaded_images_verification_allowlist);
-        Self {
-            registries: path(&self.registries, &file.registries),
-            user_settings: path(&self.user_settings, &file.user_settings),
-            image_cache_dir: path(&self.image_cache_dir, &file.image_cache_dir),
-            image_import_dir: path(&self.image_import_dir, &file.image_import_dir),
-            loaded_images_dir: path(&self.loaded_images_dir, &file.loaded_images_dir),
-            image_credential_provider_config: path(
-                &self.image_credential_provider_config,
-                &file.image_credential_provider_config,
-            ),
-            image_credential_provider_bin_dir: path(
-                &self.image_credential_provider_bin_dir,
-                &file.image_credential_provider_bin_dir,
-            ),
-            image_pull_credentials_verification_policy: text(
-                &self.image_pull_credentials_verification_policy,
-                &file.image_pull_credentials_verification_policy,
-            ),
-            minimum_image_ttl_duration: text(
-                &self.minimum_image_ttl_duration,
-                &file.minimum_image_ttl_duration,
-            ),
-            image_maximum_gc_age: text(&self.image_maximum_gc_age, &file.image_maximum_gc_age),
-            disable_default_registry_endpoint: self.disable_default_registry_endpoint
-                || file.disable_default_registry_endpoint,
-            max_parallel_image_pulls: self.max_parallel_image_pulls.or(file.max_parallel_image_pulls),
-            serialize_image_pulls: self.serialize_image_pulls.or(file.serialize_image_pulls),
-            image_gc_shared_disk: self.image_gc_shared_disk || file.image_gc_shared_disk,
-            preloaded_images_verification_allowlist: allowed[usize::from(allowed[0].is_empty())].clone(),
-            image_gc_high_threshold: self.image_gc_high_threshold.or(file.image_gc_high_threshold),
-            image_gc_low_threshold: self.image_gc_low_threshold.or(file.image_gc_low_threshold),
-        }
-    }
-
     /// Returns `base` with the mirrors, credentials and certificates of the registry configuration.
     pub fn registries(&self, base: runtime::RegistryConfig) -> Result<runtime::RegistryConfig> {
         let registries::Registries { mirrors, hosts } = registries::read(self.registries.as_deref())?;
@@ -199,14 +160,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_override_the_file_and_invalid_values_are_errors() {
+    fn options_are_resolved_and_invalid_values_are_errors() {
         let file: ImageOptions = serde_saphyr::from_str(
             "imageGcHighThreshold: 70\nimageGcLowThreshold: 60\nimageMaximumGcAge: 48h\nimageGcSharedDisk: true",
         )
         .unwrap();
-        let flags = ImageOptions { image_gc_high_threshold: Some(90), ..ImageOptions::default() };
-        let gc = flags.or(&file).settings().unwrap().gc;
-        assert_eq!((gc.high_percent, gc.low_percent, gc.shared_disk), (90, 60, true));
+        let gc = file.settings().unwrap().gc;
+        assert_eq!((gc.high_percent, gc.low_percent, gc.shared_disk), (70, 60, true));
         assert_eq!(gc.maximum_age.map(|age| age.as_secs()), Some(172_800));
         for (text, expected) in [
             ("imageGcHighThreshold: 50\nimageGcLowThreshold: 60", "threshold"),

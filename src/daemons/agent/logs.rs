@@ -6,7 +6,7 @@ use api::formats::settings::{plausible_size, size};
 use serde::Deserialize;
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
-#[group(skip)]
+#[group(id = "logs")]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct LogOptions {
     /// Disk space for the logs of removed pods and containers; 0 removes them at once [default: 512Mi].
@@ -21,16 +21,6 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// Merges the flags with the configuration file. Flags override the file.
-    pub fn or(&self, file: &Self) -> Self {
-        let text = |field: fn(&Self) -> &Option<String>| field(self).clone().or_else(|| field(file).clone());
-        Self {
-            log_retention_size: text(|o| &o.log_retention_size),
-            log_retention_age: text(|o| &o.log_retention_age),
-            log_archive: text(|o| &o.log_archive),
-        }
-    }
-
     /// Validates the options and writes them to the agent's configuration.
     pub fn apply(&self, config: &mut AgentConfig) -> Result<()> {
         if let Some(text) = &self.log_retention_size {

@@ -15,7 +15,7 @@ use serde::Deserialize;
 const MAX_PIDS: u64 = 1 << 22;
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
-#[group(skip)]
+#[group(id = "machine")]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct MachineOptions {
     /// Taints to register the node with (KEY=VALUE:EFFECT or KEY:EFFECT, comma-separated, repeatable).
@@ -58,7 +58,6 @@ pub struct MachineOptions {
     node_status_report_frequency: Option<String>,
     /// Maximum number of processes and threads per pod; -1 or 0 disables the limit [default: -1].
     #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
-    #[serde(alias = "podPidsLimit")]
     pod_max_pids: Option<i64>,
     /// Runtime name in the container IDs of new pods: containerd or trireme [default: containerd, or trireme on a node that
     /// ran a release before 0.5].
@@ -109,43 +108,6 @@ fn parse_id_prefix(name: &str) -> Result<IdPrefix> {
 }
 
 impl MachineOptions {
-    /// Merges the flags with the configuration file. Flags override the file.
-    pub fn or(&self, file: &Self) -> Self {
-        let list = |field: fn(&Self) -> &Vec<String>| {
-            let flags = field(self);
-            if flags.is_empty() { field(file).clone() } else { flags.clone() }
-        };
-        let text = |field: fn(&Self) -> &Option<String>| field(self).clone().or_else(|| field(file).clone());
-        Self {
-            register_with_taints: list(|o| &o.register_with_taints),
-            cloud_provider: text(|o| &o.cloud_provider),
-            provider_id: text(|o| &o.provider_id),
-            static_pod_path: self.static_pod_path.clone().or_else(|| file.static_pod_path.clone()),
-            system_reserved: list(|o| &o.system_reserved),
-            kube_reserved: list(|o| &o.kube_reserved),
-            cpu_cfs_quota: self.cpu_cfs_quota.or(file.cpu_cfs_quota),
-            single_process_oom_kill: self.single_process_oom_kill.or(file.single_process_oom_kill),
-            allow_missing_cgroups: self.allow_missing_cgroups.or(file.allow_missing_cgroups),
-            max_container_restart_period: text(|o| &o.max_container_restart_period),
-            node_status_report_frequency: text(|o| &o.node_status_report_frequency),
-            pod_max_pids: self.pod_max_pids.or(file.pod_max_pids),
-            container_id_prefix: text(|o| &o.container_id_prefix),
-            eviction_hard: list(|o| &o.eviction_hard),
-            eviction_soft: list(|o| &o.eviction_soft),
-            eviction_soft_grace_period: list(|o| &o.eviction_soft_grace_period),
-            eviction_minimum_reclaim: list(|o| &o.eviction_minimum_reclaim),
-            eviction_max_pod_grace_period: self
-                .eviction_max_pod_grace_period
-                .or(file.eviction_max_pod_grace_period),
-            eviction_pressure_transition_period: text(|o| &o.eviction_pressure_transition_period),
-            pod_logs_dir: self.pod_logs_dir.clone().or_else(|| file.pod_logs_dir.clone()),
-            container_log_max_size: text(|o| &o.container_log_max_size),
-            container_log_max_files: self.container_log_max_files.or(file.container_log_max_files),
-            shutdown_grace_period: text(|o| &o.shutdown_grace_period),
-            shutdown_grace_period_critical_pods: text(|o| &o.shutdown_grace_period_critical_pods),
-        }
-    }
-
     /// Validates the options and writes them to the agent's configuration.
     pub fn apply(&self, config: &mut AgentConfig, data_dir: &Path) -> Result<()> {
         config.taints =
@@ -324,16 +286,12 @@ mod tests {
     }
 
     #[test]
-    fn flags_override_the_file_and_errors_name_the_option() {
-        let file: MachineOptions = serde_saphyr::from_str(
-            "systemReserved: [memory=1Gi]\ncontainerLogMaxFiles: 3\nevictionHard: ['nodefs.available<1Gi']\n",
-        )
-        .unwrap();
-        let flags = MachineOptions { container_log_max_files: Some(1), ..MachineOptions::default() };
-        let both = flags.or(&file);
-        assert_eq!((both.system_reserved.len(), both.container_log_max_files), (1, Some(1)));
-        assert_eq!(both.eviction().unwrap().thresholds.len(), 1);
-        let error = both.logs(&mut runtime::LogLimits::default()).unwrap_err().to_string();
+    fn errors_name_the_option() {
+        let file: MachineOptions =
+            serde_saphyr::from_str("containerLogMaxFiles: 1\nevictionHard: ['nodefs.available<1Gi']\n")
+                .unwrap();
+        assert_eq!(file.eviction().unwrap().thresholds.len(), 1);
+        let error = file.logs(&mut runtime::LogLimits::default()).unwrap_err().to_string();
         assert!(error.contains("1: must be at least 2"), "{error}");
         let longer = MachineOptions {
             shutdown_grace_period_critical_pods: Some("1s".into()),
@@ -350,16 +308,14 @@ mod tests {
             ("podMaxPids: -1", None),
             ("podMaxPids: 0", None),
             ("podMaxPids: 100", Some(100)),
-            ("podPidsLimit: 4194304", Some(4_194_304)),
+            ("podMaxPids: 4194304", Some(4_194_304)),
         ] {
-            assert_eq!(MachineOptions::default().or(&file(text)).pids_limit().unwrap(), expected, "{text}");
+            assert_eq!(file(text).pids_limit().unwrap(), expected, "{text}");
         }
         for text in ["podMaxPids: -2", "podMaxPids: 4194305"] {
             let error = file(text).pids_limit().unwrap_err().to_string();
             assert!(error.starts_with("invalid --pod-max-pids"), "{error}");
         }
-        let flags = MachineOptions { pod_max_pids: Some(-1), ..MachineOptions::default() };
-        assert_eq!(flags.or(&file("podMaxPids: 100")).pids_limit().unwrap(), None);
     }
 
     #[test]

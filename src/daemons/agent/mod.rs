@@ -34,6 +34,7 @@ use rustix::mount::MountPropagationFlags;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::support::config::Flags;
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
 use host::process::reexec;
@@ -49,11 +50,11 @@ const MAX_WORKERS: usize = 4;
 const MAX_BLOCKING_THREADS: usize = 16;
 
 /// Runs the node until a signal stops it, and restarts it when its address changes. Its containers continue to run.
-pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
+pub fn run(flags: &Flags<Options>, log: &LogOptions) -> Result<()> {
     host::privilege::check()?;
     // Users of containers must be able to read the root directories, layers and files that the agent creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    let settings = options.resolve()?;
+    let settings = flags.options()?.resolve()?;
     join::check_name(&settings)?;
     validate_for_start(&settings)?;
     if runtime::rootless::is_rootless() {
@@ -397,10 +398,10 @@ mod tests {
             agent_config(&settings(keys), watch::channel(None).1, prometheus::Registry::new(), neighbours)
         };
         let keys = "kubeReserved: {cpu: 100m}\nsystemReserved: {cpu: 1}\nevictionHard: {memory.available: 5%}\n\
-            crashLoopBackOff: {maxContainerRestartPeriod: 30s}\nserializeImagePulls: true\nimageGCHighThresholdPercent: 90";
+            crashLoopBackOff: {maxContainerRestartPeriod: 30s}\nserializeImagePulls: true\nimageGCHighThresholdPercent: 90\npodPidsLimit: 100";
         let built = build(keys).unwrap();
         assert_eq!((built.reserved_cpu_millis, built.eviction.thresholds.len()), (1100, 1));
-        assert_eq!(built.timings.max_restart_delay_s, Some(30));
+        assert_eq!((built.timings.max_restart_delay_s, built.pod_max_pids), (Some(30), Some(100)));
         let timings = build("nodeStatusReportFrequency: 1m").unwrap().timings;
         assert_eq!(timings.status_refresh.map(|interval| interval.as_secs()), Some(60));
         assert_eq!((built.images.max_parallel_pulls, built.images.gc.high_percent), (Some(1), 90));

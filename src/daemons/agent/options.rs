@@ -28,10 +28,6 @@ const LOG_DIRS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Options {
-    /// Configuration file (YAML). Flags override it.
-    #[arg(long, value_name = "FILE")]
-    #[serde(skip)]
-    config: Option<PathBuf>,
     /// Name of the node, which cannot change after it has joined [default: the name with which it has joined, or the host name].
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -208,7 +204,7 @@ impl ServerDefaults {
     /// Returns the flags for the agent's configuration file, and for each value that the file does not set.
     pub fn arguments(self, path: Option<&Path>) -> Result<Vec<String>> {
         let file: Options = config::read(path)?;
-        let data_dir = file.data_dir.unwrap_or_else(|| Defaults::default().agent());
+        let data_dir = file.directories().data_dir;
         let flags = [
             ("config", true, path.map(|path| path.display().to_string())),
             ("name", file.name.is_none(), joined_name(&data_dir).or(Some(self.name))),
@@ -241,115 +237,76 @@ pub(super) fn log_dirs(data_dir: &Path) -> (PathBuf, Option<PathBuf>) {
 }
 
 impl Options {
-    /// Returns the options of `trireme agent --config FILE`.
-    pub fn of_file(config: Option<PathBuf>) -> Options {
-        Options { config, ..Options::default() }
-    }
-
-    /// Returns the directories in the configuration file, or their defaults.
-    pub fn directories(&self) -> Result<Directories> {
-        let file: Options = config::read(self.config.as_deref())?;
-        let data_dir = file.data_dir.unwrap_or_else(|| Defaults::default().agent());
+    /// Returns the directories that the options set, or their defaults.
+    pub fn directories(&self) -> Directories {
+        let data_dir = self.data_dir.clone().unwrap_or_else(|| Defaults::default().agent());
         let (log_dir, log_links_dir) = log_dirs(&data_dir);
-        let cgroup_parent = file.cgroup_parent.unwrap_or_else(|| CGROUP_PARENT.into());
-        Ok(Directories {
+        Directories {
             data_dir,
-            cgroup_parent,
-            log_dir: file.machine.pod_logs_dir.unwrap_or(log_dir),
+            cgroup_parent: self.cgroup_parent.clone().unwrap_or_else(|| CGROUP_PARENT.into()),
+            log_dir: self.machine.pod_logs_dir.clone().unwrap_or(log_dir),
             log_links_dir,
-        })
+        }
     }
 
-    /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
-    pub fn resolve(&self) -> Result<Settings> {
-        let file: Options = config::read(self.config.as_deref())?;
-        let data_dir =
-            self.data_dir.clone().or(file.data_dir.clone()).unwrap_or_else(|| Defaults::default().agent());
-        let join = merge(&self.join, file.join.clone());
-        let stacks = self.stacks(&file, &data_dir, &join);
-        if join.is_empty() {
+    /// Validates the options and fills in the defaults.
+    pub fn resolve(self) -> Result<Settings> {
+        if self.join.is_empty() {
             bail!("--join is required: the URL of an API server, such as https://HOST:6443");
         }
-        let token_file = self.token_file.clone().or(file.token_file);
-        let labels = merge(&self.node_labels, file.node_labels);
-        let allowed_unsafe_sysctls = merge(&self.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
-        agent::check_allowed_sysctls(&allowed_unsafe_sysctls)
+        agent::check_allowed_sysctls(&self.allowed_unsafe_sysctls)
             .map_err(|reason| anyhow::anyhow!("--allowed-unsafe-sysctls: {reason}"))?;
-        let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
-        let (stacks, detected_addresses) = stacks?;
+        let Directories { data_dir, cgroup_parent, .. } = self.directories();
+        let (stacks, detected_addresses) = self.stacks(&data_dir)?;
         let has_ipv6 = stacks.iter().any(|stack| stack.node_ip.is_ipv6());
-        let host_path_map = agent::HostPathMap::parse(&merge(&self.host_path_map, file.host_path_map))
-            .context("hostPathMap")?;
-        let add_ons = self.network.resolve(&file.network, &host_path_map)?;
-        let name = self.name.clone().or(file.name).or_else(|| joined_name(&data_dir));
+        let healthz_address = self.healthz_bind_address.unwrap_or(default_healthz_address(has_ipv6));
+        let host_path_map = agent::HostPathMap::parse(&self.host_path_map).context("hostPathMap")?;
+        let add_ons = self.network.resolve(&host_path_map)?;
+        let name = self.name.or_else(|| joined_name(&data_dir));
         Ok(Settings {
             name: name.map_or_else(config::host_name, Ok)?,
-            join,
-            token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
-            bgp: self.bgp.resolve(&file.bgp, &stacks)?,
+            join: self.join,
+            token: config::token(self.token, self.token_file.as_deref())?,
+            bgp: self.bgp.resolve(&stacks)?,
             stacks,
             detected_addresses,
-            port: self.port.or(file.port).unwrap_or(if add_ons.is_network_only { 10251 } else { 10250 }),
-            cgroup_parent: self
-                .cgroup_parent
-                .clone()
-                .or(file.cgroup_parent)
-                .unwrap_or_else(|| CGROUP_PARENT.into()),
-            image_proxy: self.image_proxy.clone().or(file.image_proxy),
-            insecure_registries: merge(&self.insecure_registries, file.insecure_registries),
-            images: self.images.or(&file.images),
-            upstream_dns: merge(&self.upstream_dns, file.upstream_dns)
-                .iter()
-                .map(|server| server.0)
-                .collect(),
-            resolv_conf: self.resolv_conf.clone().or(file.resolv_conf),
-            healthz_address: self
-                .healthz_bind_address
-                .or(file.healthz_bind_address)
-                .or(Some(default_healthz_address(has_ipv6)))
-                .filter(|address| address.port() != 0),
-            labels: labels.iter().map(|label| parse_label(label)).collect::<Result<_>>()?,
-            max_pods: self.max_pods.or(file.max_pods).unwrap_or(110),
-            volume_retention: volume_retention(self.volume_retention.clone().or(file.volume_retention))?,
-            start_pods_offline: self.start_pods_offline || file.start_pods_offline,
+            port: self.port.unwrap_or(if add_ons.is_network_only { 10251 } else { 10250 }),
+            cgroup_parent,
+            image_proxy: self.image_proxy,
+            insecure_registries: self.insecure_registries,
+            images: self.images,
+            upstream_dns: self.upstream_dns.iter().map(|server| server.0).collect(),
+            resolv_conf: self.resolv_conf,
+            healthz_address: (healthz_address.port() != 0).then_some(healthz_address),
+            labels: self.node_labels.iter().map(|label| parse_label(label)).collect::<Result<_>>()?,
+            max_pods: self.max_pods.unwrap_or(110),
+            volume_retention: volume_retention(self.volume_retention)?,
+            start_pods_offline: self.start_pods_offline,
             security: agent::SecurityConfig {
-                seccomp_dir: self
-                    .seccomp_dir
-                    .clone()
-                    .or(file.seccomp_dir)
-                    .unwrap_or(data_dir.join("seccomp")),
-                seccomp_default: self.seccomp_default || file.seccomp_default,
-                allowed_unsafe_sysctls,
+                seccomp_dir: self.seccomp_dir.unwrap_or(data_dir.join("seccomp")),
+                seccomp_default: self.seccomp_default,
+                allowed_unsafe_sysctls: self.allowed_unsafe_sysctls,
             },
-            runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
+            runtime_handlers: runtime::Handler::load_all(&self.runtime_handlers)
+                .context("--runtime-handler")?,
             data_dir,
             host_path_map,
             add_ons,
-            logs: self.logs.or(&file.logs),
-            tracing_endpoint: self.tracing_endpoint.clone().or_else(|| file.tracing_endpoint.clone()),
-            machine: self.machine.or(&file.machine),
-            cluster_domain: self
-                .cluster_domain
-                .clone()
-                .or(file.cluster_domain)
-                .unwrap_or_else(|| "cluster.local".into()),
+            logs: self.logs,
+            tracing_endpoint: self.tracing_endpoint,
+            machine: self.machine,
+            cluster_domain: self.cluster_domain.unwrap_or_else(|| "cluster.local".into()),
         })
     }
 
-    fn stacks(
-        &self,
-        file: &Options,
-        data_dir: &Path,
-        join: &[String],
-    ) -> Result<(Vec<network::Stack>, Vec<DetectedAddress>)> {
-        let pods = families::cluster_cidrs(self.cluster_cidr.clone().or(file.cluster_cidr.clone()))?;
-        let services =
-            self.service_cidr.as_ref().or(file.service_cidr.as_ref()).map_or(&[][..], |all| &all.0);
+    fn stacks(&self, data_dir: &Path) -> Result<(Vec<network::Stack>, Vec<DetectedAddress>)> {
+        let pods = families::cluster_cidrs(self.cluster_cidr.clone())?;
+        let services = self.service_cidr.as_ref().map_or(&[][..], |all| &all.0);
         let services = families::service_cidrs(&pods, services)?;
-        let ips = self.node_ip.as_ref().or(file.node_ip.as_ref()).map_or(&[][..], |all| &all.0);
+        let ips = self.node_ip.as_ref().map_or(&[][..], |all| &all.0);
         let mut detected = Vec::new();
         let detect = |is_ipv6| -> Result<IpAddr> {
-            let address = DetectedAddress::detect("--node-ip", is_ipv6, data_dir, join)?;
+            let address = DetectedAddress::detect("--node-ip", is_ipv6, data_dir, &self.join)?;
             detected.push(address.clone());
             Ok(address.ip())
         };
@@ -367,10 +324,6 @@ impl Options {
 fn default_healthz_address(has_ipv6: bool) -> SocketAddr {
     let ip = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     SocketAddr::new(ip, network::HEALTHZ_PORT)
-}
-
-fn merge<T: Clone>(flags: &[T], file: Vec<T>) -> Vec<T> {
-    if flags.is_empty() { file } else { flags.to_vec() }
 }
 
 fn parse_label(text: &str) -> Result<(String, String)> {

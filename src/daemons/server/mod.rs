@@ -123,7 +123,7 @@ async fn serve(
     stop: &CancellationToken,
     check: OptionsCheck<'_>,
 ) -> Result<()> {
-    let address = settings.virtual_ip.filter(|_| !settings.passive);
+    let address = settings.claimable_virtual_ip();
     let mut virtual_ip = OptionFuture::from(address.map(virtual_ip::Holder::open)).await.transpose()?;
     host::private_files::create_dir(&settings.data_dir)?;
     let mut member = member::load(&settings.data_dir)?;

@@ -1,4 +1,4 @@
-//! Settings of a server: its options merged with the configuration file, with defaults.
+//! Settings of a server: its options, validated and with defaults.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,17 +12,16 @@ use api::formats::settings::plausible_size;
 use base::Secret;
 use ipnet::IpNet;
 
-use super::member_record;
 use super::options::backup_options::BackupSettings;
 use super::options::eviction::EvictionSettings;
 use super::options::identity::Identity;
 use super::options::observability::ObservabilityOptions;
 use super::options::set_options::set_options;
 use super::options::switches::Switches;
-use super::options::{Options, admission, audit, load_balancer};
+use super::options::{Directories, Options, admission, audit, load_balancer};
 use crate::support::config;
 use host::address::DetectedAddress;
-use host::data_dir::Defaults;
+
 use terminal::families;
 
 /// Resolved options of `trireme server`.
@@ -82,89 +81,72 @@ pub struct Standalone {
 }
 
 impl Settings {
-    /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
-    pub fn resolve(flags: &Options) -> Result<Settings> {
-        let file: Options = config::read(flags.config.as_deref())?;
-        let options = set_options(flags, &file)?;
-        let identity = Identity::resolve(flags, &file)?;
-        let passive = is_passive(flags, &file)?;
-        let switches = Switches::resolve(flags, &file)?;
-        let audit = audit::config(flags, &file)?;
-        let max_requests = max_requests(flags, &file);
-        let cluster_cidrs = cluster_cidrs(flags, &file)?;
+    /// Validates the options and fills in the defaults.
+    pub fn resolve(options: &Options) -> Result<Settings> {
+        if options.passive && options.join.is_empty() {
+            anyhow::bail!(
+                "a passive server cannot run a cluster alone: add --join https://SERVER:6443 with an active server, or remove --passive"
+            );
+        }
+        options.observability.validate()?;
+        let Directories { data_dir, member_record_dir, agent_config } = options.directories();
+        let cluster_cidrs = cluster_cidrs(options)?;
         let pods: Vec<IpNet> = cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
-        let any_address = |port: u16| SocketAddr::new(unspecified(pods[0]), port);
-        let listen = flags.listen.or(file.listen).unwrap_or_else(|| any_address(6443));
-        let (virtual_ip, tls_san) = virtual_ip_and_names(flags, &file, listen)?;
-        let pool = merge(&flags.load_balancer_addresses, &file.load_balancer_addresses);
-        let pool = load_balancer::parse(&pool, &pods)?;
-        load_balancer::check_outside(&pool, virtual_ip.map(IpNet::from).as_slice(), "--virtual-ip")?;
-        let admission = admission_config(flags, &file)?;
-        let services = flags.service_cidr.clone().or(file.service_cidr);
-        let token_file = flags.token_file.clone().or(file.token_file);
-        let member_record_dir = flags.member_record_dir.clone().or(file.member_record_dir);
-        let token = flags.token.clone().or(file.token);
-        let domain = flags.cluster_domain.clone().or(file.cluster_domain);
-        let data_dir =
-            flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
-        let ports = flags.service_node_port_range.clone().or(file.service_node_port_range);
-        let timeout = flags.request_timeout.clone().or(file.request_timeout);
-        let quota = flags.quota_backend_bytes.or(file.quota_backend_bytes);
-        let quota =
-            quota.map(|bytes| plausible_size(bytes, 1024)).transpose().context("--quota-backend-bytes")?;
-        let join = merge(&flags.join, &file.join);
+        let any_address = unspecified(pods[0]);
+        let listen = options.listen.unwrap_or(SocketAddr::new(any_address, 6443));
+        check_virtual_ip(options.virtual_ip, listen)?;
+        let services = options.service_cidr.as_ref().map(|given| families::service_cidrs(&pods, &given.0));
+        let quota = options.quota_backend_bytes.map(|bytes| plausible_size(bytes, 1024));
+        let quota = quota.transpose().context("--quota-backend-bytes")?;
+        let name = options.name.clone().or_else(|| super::member::recorded_name(&data_dir));
         let (advertise_address, detected_address) =
-            advertise_address(flags.advertise_address.or(file.advertise_address), pods[0], &data_dir, &join)?;
-        let name = flags.name.clone().or(file.name).or_else(|| super::member::recorded_name(&data_dir));
+            advertise_address(options.advertise_address, pods[0], &data_dir, &options.join)?;
+        // With a fallback address, the subnet of the virtual IP may be missing.
+        let has_fallback_address = detected_address.as_ref().is_some_and(DetectedAddress::is_fallback);
         Ok(Settings {
-            node_ports: ports.as_deref().map(node_ports).transpose()?,
-            request_timeout: timeout.as_deref().map(request_timeout).transpose()?,
-            options,
-            admission,
-            load_balancer_addresses: pool,
-            identity,
-            scheduler: scheduler_config(flags.scheduler_config.as_ref().or(file.scheduler_config.as_ref()))?,
-            audit,
-            max_requests,
-            eviction: flags.eviction.resolve(&file.eviction)?,
-            quota_backend_bytes: quota,
+            options: set_options(options)?,
             name: name.map_or_else(config::host_name, Ok)?,
-            backup: flags.backup.resolve(&file.backup, &data_dir)?,
-            history: flags.history.resolve(&file.history, quota)?,
-            observability: flags.observability.resolve(&file.observability)?,
-            manifests_dir: flags
-                .manifests_dir
-                .clone()
-                .or(file.manifests_dir)
-                .unwrap_or(data_dir.join("manifests")),
-            switches,
-            standalone: None,
-            verify_kubelet_certificates: flags.verify_kubelet_certificates
-                || file.verify_kubelet_certificates,
-            with_agent: flags.with_agent || file.with_agent,
-            agent_config: flags.agent_config.clone().or(file.agent_config),
-            // Its subnet may be missing.
-            virtual_ip: virtual_ip
-                .filter(|_| !detected_address.as_ref().is_some_and(DetectedAddress::is_fallback)),
-            data_dir,
             listen,
             advertise_address,
             detected_address,
-            peer_listen: flags.peer_listen.or(file.peer_listen).unwrap_or_else(|| any_address(2380)),
-            join,
-            learner: flags.learner || file.learner,
-            passive,
-            token: config::token(token, token_file.as_deref())?,
-            tls_san,
-            member_record_dir: member_record_dir.unwrap_or(member_record::DEFAULT_DIR.into()),
-            service_cidrs: services.map(|given| families::service_cidrs(&pods, &given.0)).transpose()?,
+            peer_listen: options.peer_listen.unwrap_or(SocketAddr::new(any_address, 2380)),
+            join: options.join.clone(),
+            learner: options.learner,
+            passive: options.passive,
+            token: config::token(options.token.clone(), options.token_file.as_deref())?,
+            with_agent: options.with_agent,
+            switches: Switches::resolve(options)?,
+            standalone: None,
+            verify_kubelet_certificates: options.verify_kubelet_certificates,
+            agent_config,
+            virtual_ip: if has_fallback_address { None } else { options.virtual_ip },
+            manifests_dir: options.manifests_dir.clone().unwrap_or(data_dir.join("manifests")),
+            tls_san: certificate_names(options),
+            member_record_dir,
+            service_cidrs: services.transpose()?,
             cluster_cidrs,
-            cluster_domain: domain.unwrap_or("cluster.local".into()),
-            encryption_provider_config: flags
-                .encryption_provider_config
-                .clone()
-                .or(file.encryption_provider_config),
+            load_balancer_addresses: load_balancer_addresses(options, &pods)?,
+            cluster_domain: options.cluster_domain.clone().unwrap_or("cluster.local".into()),
+            encryption_provider_config: options.encryption_provider_config.clone(),
+            admission: admission_config(options)?,
+            scheduler: scheduler_config(options.scheduler_config.as_ref())?,
+            identity: Identity::resolve(options)?,
+            audit: audit::config(options)?,
+            node_ports: options.service_node_port_range.as_deref().map(node_ports).transpose()?,
+            request_timeout: options.request_timeout.as_deref().map(request_timeout).transpose()?,
+            max_requests: max_requests(options),
+            quota_backend_bytes: quota,
+            eviction: options.eviction.resolve()?,
+            backup: options.backup.resolve(&data_dir)?,
+            history: options.history.resolve(quota)?,
+            observability: options.observability.clone(),
+            data_dir,
         })
+    }
+
+    /// Returns the virtual IP if this server may hold it. A passive one never does, so it may be in another subnet.
+    pub fn claimable_virtual_ip(&self) -> Option<IpAddr> {
+        if self.passive { None } else { self.virtual_ip }
     }
 
     pub(super) fn copy(&self) -> Option<&rehearse::CopyServer> {
@@ -184,12 +166,13 @@ impl Settings {
 
     /// Returns the URL for kubeconfigs. Without a virtual IP, a passive server names another server of `--join`.
     pub fn public_url(&self) -> String {
-        let own = self.urls();
-        let other =
-            self.join.iter().map(|url| url.trim_end_matches('/').to_owned()).find(|url| !own.contains(url));
-        other
-            .filter(|_| self.passive && self.virtual_ip.is_none())
-            .unwrap_or_else(|| format!("https://{}", self.public_address()))
+        let own_urls = self.urls();
+        let mut join_urls = self.join.iter().map(|url| url.trim_end_matches('/').to_owned());
+        let needs_other_server = self.passive && self.virtual_ip.is_none();
+        if needs_other_server && let Some(url) = join_urls.find(|url| !own_urls.contains(url)) {
+            return url;
+        }
+        format!("https://{}", self.public_address())
     }
 
     /// Returns the address for clients that know only one: the virtual IP, if there is one.
@@ -208,49 +191,40 @@ impl Settings {
     }
 }
 
-fn merge(flags: &[String], file: &[String]) -> Vec<String> {
-    if flags.is_empty() { file } else { flags }.to_vec()
-}
-
-fn is_passive(flags: &Options, file: &Options) -> Result<bool> {
-    let is_passive = flags.passive || file.passive;
-    if is_passive && merge(&flags.join, &file.join).is_empty() {
-        anyhow::bail!(
-            "a passive server cannot run a cluster alone: add --join https://SERVER:6443 with an active server, or remove --passive"
-        );
-    }
-    Ok(is_passive)
-}
-
-/// Returns the virtual IP, and the additional names of the serving certificate.
-fn virtual_ip_and_names(
-    flags: &Options,
-    file: &Options,
-    listen: SocketAddr,
-) -> Result<(Option<IpAddr>, Vec<String>)> {
-    let mut names = merge(&flags.tls_san, &file.tls_san);
-    let Some(address) = flags.virtual_ip.or(file.virtual_ip) else { return Ok((None, names)) };
+fn check_virtual_ip(address: Option<IpAddr>, listen: SocketAddr) -> Result<()> {
+    let Some(address) = address else { return Ok(()) };
     if !listen.ip().is_unspecified() || (address.is_ipv6() && listen.is_ipv4()) {
         let all = SocketAddr::new(unspecified(address.into()), listen.port());
         anyhow::bail!("--virtual-ip {address} needs --listen {all}, not {listen}");
     }
-    names.push(address.to_string());
-    Ok((Some(address), names))
+    Ok(())
 }
 
-fn admission_config(flags: &Options, file: &Options) -> Result<apiserver::AdmissionConfig> {
+fn certificate_names(options: &Options) -> Vec<String> {
+    let virtual_ip = options.virtual_ip.map(|address| address.to_string());
+    options.tls_san.iter().cloned().chain(virtual_ip).collect()
+}
+
+fn load_balancer_addresses(options: &Options, pods: &[IpNet]) -> Result<Vec<controllers::AddressRange>> {
+    let pool = load_balancer::parse(&options.load_balancer_addresses, pods)?;
+    load_balancer::check_outside(&pool, options.virtual_ip.map(IpNet::from).as_slice(), "--virtual-ip")?;
+    Ok(pool)
+}
+
+fn admission_config(options: &Options) -> Result<apiserver::AdmissionConfig> {
     admission::config(
-        &merge(&flags.enable_admission_plugins, &file.enable_admission_plugins),
-        &merge(&flags.disable_admission_plugins, &file.disable_admission_plugins),
-        flags.admission_control_config_file.as_deref().or(file.admission_control_config_file.as_deref()),
+        &options.enable_admission_plugins,
+        &options.disable_admission_plugins,
+        options.admission_control_config_file.as_deref(),
     )
 }
 
 /// Returns the sum of Kubernetes' two in-flight limits, which API priority and fairness shares among its levels.
-fn max_requests(flags: &Options, file: &Options) -> Option<usize> {
-    let reads = flags.max_requests_inflight.or(file.max_requests_inflight);
-    let writes = flags.max_mutating_requests_inflight.or(file.max_mutating_requests_inflight);
-    reads.or(writes).map(|_| reads.unwrap_or(0) + writes.unwrap_or(0))
+fn max_requests(options: &Options) -> Option<usize> {
+    match (options.max_requests_inflight, options.max_mutating_requests_inflight) {
+        (None, None) => None,
+        (reads, writes) => Some(reads.unwrap_or(0) + writes.unwrap_or(0)),
+    }
 }
 
 /// Parses `FIRST-LAST`, `FIRST+OFFSET` or one port, as kube-apiserver does. Port 0 is left out: it means "not set".
@@ -273,10 +247,10 @@ fn request_timeout(text: &str) -> Result<Duration> {
         .with_context(|| format!("invalid --request-timeout {text:?}: must be a duration such as 300s"))
 }
 
-fn cluster_cidrs(flags: &Options, file: &Options) -> Result<Vec<(IpNet, u8)>> {
-    let size = flags.node_cidr_mask_size.or(file.node_cidr_mask_size).unwrap_or(24);
+fn cluster_cidrs(options: &Options) -> Result<Vec<(IpNet, u8)>> {
+    let size = options.node_cidr_mask_size.unwrap_or(24);
     anyhow::ensure!((16..=28).contains(&size), "--node-cidr-mask-size must be from 16 to 28, not {size}");
-    let size_ipv6 = flags.node_cidr_mask_size_ipv6.or(file.node_cidr_mask_size_ipv6).unwrap_or(64);
+    let size_ipv6 = options.node_cidr_mask_size_ipv6.unwrap_or(64);
     let with_size = |cidr: IpNet| match cidr {
         IpNet::V4(_) => Ok((cidr, size)),
         IpNet::V6(_) if (48..=120).contains(&size_ipv6) && size_ipv6 > cidr.prefix_len() => {
@@ -286,10 +260,7 @@ fn cluster_cidrs(flags: &Options, file: &Options) -> Result<Vec<(IpNet, u8)>> {
             "--node-cidr-mask-size-ipv6 must be from 48 to 120 and longer than the prefix of --cluster-cidr {cidr}, not {size_ipv6}"
         ),
     };
-    families::cluster_cidrs(flags.cluster_cidr.clone().or(file.cluster_cidr.clone()))?
-        .into_iter()
-        .map(with_size)
-        .collect()
+    families::cluster_cidrs(options.cluster_cidr.clone())?.into_iter().map(with_size).collect()
 }
 
 /// Pods reach the servers through a Service of the first family, whose range is `pods`.

@@ -1,5 +1,6 @@
 //! Shared by `trireme server` and `trireme agent`: the configuration file, and defaults detected from the machine.
 
+mod flags;
 pub mod foreign_options;
 pub mod keys;
 mod options_file;
@@ -10,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base::{Secret, config_file};
 use serde::de::DeserializeOwned;
 
+pub use flags::Flags;
 pub use options_file::parse;
 
 /// Reads a YAML configuration file. Without a path it returns the defaults; unknown fields are errors.

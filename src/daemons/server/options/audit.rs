@@ -9,12 +9,11 @@ use super::Options;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Merges the audit options of flags and configuration file. Flags override the file.
-pub fn config(flags: &Options, file: &Options) -> Result<Option<AuditConfig>> {
-    let log = log(flags, file)?;
-    let webhook = webhook(flags, file)?;
-    let policy = flags.audit_policy_file.clone().or_else(|| file.audit_policy_file.clone());
-    match policy {
+/// Validates the audit options. Returns `None` if auditing is disabled.
+pub fn config(options: &Options) -> Result<Option<AuditConfig>> {
+    let log = log(options)?;
+    let webhook = webhook(options)?;
+    match options.audit_policy_file.clone() {
         None if log.is_some() || webhook.is_some() => {
             bail!("--audit-log-path and --audit-webhook-config-file require --audit-policy-file")
         }
@@ -26,49 +25,46 @@ pub fn config(flags: &Options, file: &Options) -> Result<Option<AuditConfig>> {
     }
 }
 
-fn log(flags: &Options, file: &Options) -> Result<Option<LogConfig>> {
-    let Some(path) = flags.audit_log_path.as_ref().or(file.audit_log_path.as_ref()) else { return Ok(None) };
+fn log(options: &Options) -> Result<Option<LogConfig>> {
+    let Some(path) = options.audit_log_path.as_ref() else { return Ok(None) };
     let mut log = LogConfig::new(path);
-    if let Some(days) = flags.audit_log_maxage.or(file.audit_log_maxage) {
+    if let Some(days) = options.audit_log_maxage {
         log.rotation.max_age = DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX));
     }
-    if let Some(mib) = flags.audit_log_maxsize.or(file.audit_log_maxsize) {
+    if let Some(mib) = options.audit_log_maxsize {
         log.rotation.max_bytes = mib.saturating_mul(1 << 20);
     }
-    log.rotation.max_backups = flags.audit_log_maxbackup.or(file.audit_log_maxbackup).unwrap_or(0);
-    if let Some(mode) = flags.audit_log_mode.as_ref().or(file.audit_log_mode.as_ref()) {
+    log.rotation.max_backups = options.audit_log_maxbackup.unwrap_or(0);
+    if let Some(mode) = options.audit_log_mode.as_ref() {
         log.mode = parse_mode("--audit-log-mode", mode)?;
     }
-    log.truncation = truncation([flags, file].map(|o| Truncate {
+    log.truncation = truncation(&Truncate {
         backend: "log",
-        enabled: o.audit_log_truncate_enabled,
-        event: o.audit_log_truncate_max_event_size,
-        batch: o.audit_log_truncate_max_batch_size,
-    }))?;
+        enabled: options.audit_log_truncate_enabled,
+        event: options.audit_log_truncate_max_event_size,
+        batch: options.audit_log_truncate_max_batch_size,
+    })?;
     Ok(Some(log))
 }
 
-fn webhook(flags: &Options, file: &Options) -> Result<Option<WebhookConfig>> {
-    let path = flags.audit_webhook_config_file.as_ref().or(file.audit_webhook_config_file.as_ref());
-    let Some(path) = path else { return Ok(None) };
+fn webhook(options: &Options) -> Result<Option<WebhookConfig>> {
+    let Some(path) = &options.audit_webhook_config_file else { return Ok(None) };
     let mut webhook = WebhookConfig::new(path);
-    if let Some(mode) = flags.audit_webhook_mode.as_ref().or(file.audit_webhook_mode.as_ref()) {
+    if let Some(mode) = options.audit_webhook_mode.as_ref() {
         webhook.mode = parse_mode("--audit-webhook-mode", mode)?;
     }
     let batching = &mut webhook.batching;
-    let buffer = flags.audit_webhook_batch_buffer_size.or(file.audit_webhook_batch_buffer_size);
-    batching.buffer = buffer.unwrap_or(batching.buffer);
-    let max_size = flags.audit_webhook_batch_max_size.or(file.audit_webhook_batch_max_size);
-    batching.max_size = max_size.unwrap_or(batching.max_size);
-    let wait = flags.audit_webhook_batch_max_wait.or(file.audit_webhook_batch_max_wait);
-    batching.max_wait =
-        wait.map_or(batching.max_wait, |s| api::formats::duration::seconds(s.try_into().unwrap_or(i64::MAX)));
-    webhook.truncation = truncation([flags, file].map(|o| Truncate {
+    batching.buffer = options.audit_webhook_batch_buffer_size.unwrap_or(batching.buffer);
+    batching.max_size = options.audit_webhook_batch_max_size.unwrap_or(batching.max_size);
+    batching.max_wait = options
+        .audit_webhook_batch_max_wait
+        .map_or(batching.max_wait, |s| api::formats::duration::seconds(s.try_into().unwrap_or(i64::MAX)));
+    webhook.truncation = truncation(&Truncate {
         backend: "webhook",
-        enabled: o.audit_webhook_truncate_enabled,
-        event: o.audit_webhook_truncate_max_event_size,
-        batch: o.audit_webhook_truncate_max_batch_size,
-    }))?;
+        enabled: options.audit_webhook_truncate_enabled,
+        event: options.audit_webhook_truncate_max_event_size,
+        batch: options.audit_webhook_truncate_max_batch_size,
+    })?;
     Ok(Some(webhook))
 }
 
@@ -80,19 +76,19 @@ struct Truncate {
     batch: Option<u64>,
 }
 
-/// Merges the options; flags override the file. As in Kubernetes, sizes are validated even if truncation is disabled.
-fn truncation([flags, file]: [Truncate; 2]) -> Result<Option<Truncation>> {
+/// As in Kubernetes, sizes are validated even if truncation is disabled.
+fn truncation(options: &Truncate) -> Result<Option<Truncation>> {
     let default = Truncation::default();
-    let event = flags.event.or(file.event).map_or(Ok(default.max_event_bytes), usize::try_from)?;
-    let batch = flags.batch.or(file.batch).map_or(Ok(default.max_batch_bytes), usize::try_from)?;
-    let name = format!("--audit-{}-truncate-max", flags.backend);
+    let event = options.event.map_or(Ok(default.max_event_bytes), usize::try_from)?;
+    let batch = options.batch.map_or(Ok(default.max_batch_bytes), usize::try_from)?;
+    let name = format!("--audit-{}-truncate-max", options.backend);
     if event == 0 {
         bail!("{name}-event-size must be a positive number");
     }
     if batch < event {
         bail!("{name}-batch-size {batch} must not be less than {name}-event-size {event}");
     }
-    let enabled = flags.enabled.or(file.enabled).unwrap_or(false);
+    let enabled = options.enabled.unwrap_or(false);
     Ok(enabled.then_some(Truncation { max_event_bytes: event, max_batch_bytes: batch }))
 }
 
@@ -114,21 +110,30 @@ mod tests {
     }
 
     #[test]
-    fn flags_override_the_file() {
+    fn sizes_and_ages_have_the_units_of_kubernetes() {
         let file = "auditPolicyFile: p.yaml\nauditLogPath: a.log\nauditLogMaxsize: 5\nauditLogMaxage: 2\nauditLogMode: batch\n";
-        let found = config(&options("auditLogPath: b.log\nauditWebhookConfigFile: w"), &options(file));
+        let found = config(&options(&format!("{file}auditWebhookConfigFile: w")));
         let found = found.unwrap().unwrap();
         let log = found.log.unwrap();
-        assert_eq!((log.path.to_str(), log.mode), (Some("b.log"), AuditMode::Batch));
+        assert_eq!((log.path.to_str(), log.mode), (Some("a.log"), AuditMode::Batch));
         assert_eq!((log.rotation.max_bytes, log.rotation.max_age), (5 << 20, DAY * 2));
         assert_eq!(found.webhook.unwrap().batching.max_size, 400);
+    }
+
+    #[test]
+    fn the_wait_for_a_batch_is_seconds_or_a_duration() {
+        for value in ["60", "1m"] {
+            let flag = format!("--audit-webhook-batch-max-wait={value}");
+            let options: Options = crate::daemons::installation::parse(&[flag]).unwrap();
+            assert_eq!(options.audit_webhook_batch_max_wait, Some(60), "{value}");
+        }
     }
 
     #[test]
     fn truncation_is_disabled_by_default() {
         let read = |more: &str| {
             let text = format!("auditPolicyFile: p\nauditWebhookConfigFile: w\nauditLogPath: l\n{more}");
-            let found = config(&options(&text), &options("auditWebhookTruncateMaxEventSize: 5")).ok()??;
+            let found = config(&options(&format!("auditWebhookTruncateMaxEventSize: 5\n{text}"))).ok()??;
             Some((found.log.unwrap().truncation, found.webhook.unwrap().truncation))
         };
         assert_eq!(read(""), Some((None, None)));
@@ -148,8 +153,8 @@ mod tests {
     fn incomplete_options_are_errors() {
         for yaml in ["auditLogPath: a.log", "auditPolicyFile: p.yaml", "auditLogPath: a\nauditLogMode: fast"]
         {
-            assert!(config(&options(yaml), &Options::default()).is_err(), "{yaml}");
+            assert!(config(&options(yaml)).is_err(), "{yaml}");
         }
-        assert!(config(&Options::default(), &Options::default()).unwrap().is_none());
+        assert!(config(&Options::default()).unwrap().is_none());
     }
 }

@@ -51,40 +51,33 @@ pub struct BackupSettings {
 }
 
 impl BackupOptions {
-    /// Merges the options, validates them and fills in the defaults. Flags override the file.
-    pub fn resolve(&self, file: &Self, data_dir: &Path) -> Result<BackupSettings> {
-        let schedule = self.backup_schedule.as_ref().or(file.backup_schedule.as_ref());
-        let retention = self.backup_retention.or(file.backup_retention);
-        if retention == Some(0) {
+    /// Validates the options and fills in the defaults.
+    pub fn resolve(&self, data_dir: &Path) -> Result<BackupSettings> {
+        if self.backup_retention == Some(0) {
             bail!(
                 "invalid --backup-retention 0: must be at least 1. `--backup-schedule off` disables backups"
             );
         }
-        let target = match self.backup_target.as_ref().or(file.backup_target.as_ref()) {
+        let target = match self.backup_target.as_ref() {
             Some(target) => target.parse().context("--backup-target")?,
             None => Target::Directory(std::path::absolute(data_dir.join(DEFAULT_DIR))?),
         };
-        let key = self.backup_public_key.as_ref().or(file.backup_public_key.as_ref());
-        let public_key = key.map(|key| key.parse()).transpose().context("--backup-public-key")?;
+        let public_key =
+            self.backup_public_key.as_deref().map(str::parse).transpose().context("--backup-public-key")?;
         if public_key.is_none() && backup::requires_key(&target, data_dir) {
             bail!(
                 "--backup-target {target} requires --backup-public-key: it is outside of the data directory, or a link \
                  that leaves it, and backups must be encrypted there. `trireme admin snapshot create-key FILE` creates a key"
             );
         }
-        let rules = self.volume_backup_retention.as_ref().or(file.volume_backup_retention.as_ref());
-        let trials = self.volume_verify_schedule.as_ref().or(file.volume_verify_schedule.as_ref());
+        let volume_retention = self.volume_backup_retention.as_deref().map(str::parse);
+        let trials = self.volume_verify_schedule.as_deref().unwrap_or("off");
+        let schedule = self.backup_schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE);
         Ok(BackupSettings {
-            volume_retention: rules
-                .map(|rules| rules.parse())
-                .transpose()
-                .context("--volume-backup-retention")?,
-            trials: trials.map_or("off", String::as_str).parse().context("--volume-verify-schedule")?,
-            schedule: schedule
-                .map_or(DEFAULT_SCHEDULE, String::as_str)
-                .parse()
-                .context("--backup-schedule")?,
-            retention,
+            volume_retention: volume_retention.transpose().context("--volume-backup-retention")?,
+            trials: trials.parse().context("--volume-verify-schedule")?,
+            schedule: schedule.parse().context("--backup-schedule")?,
+            retention: self.backup_retention,
             target,
             public_key,
         })
@@ -108,7 +101,7 @@ mod tests {
     #[test]
     fn the_default_target_needs_no_key() {
         for data_dir in ["/data", "data", "../data"] {
-            let resolved = BackupOptions::default().resolve(&BackupOptions::default(), Path::new(data_dir));
+            let resolved = BackupOptions::default().resolve(Path::new(data_dir));
             assert!(resolved.is_ok(), "{data_dir}: {resolved:?}");
         }
     }
@@ -128,9 +121,7 @@ mod tests {
             (BackupOptions { backup_retention: Some(0), ..options("", "", "") }, "", "off"),
         ];
         for (options, target, error) in cases {
-            let resolved = options.resolve(&BackupOptions::default(), Path::new("/data"));
-            let in_file = BackupOptions::default().resolve(&options, Path::new("/data"));
-            assert_eq!(resolved.is_ok(), in_file.is_ok());
+            let resolved = options.resolve(Path::new("/data"));
             match resolved {
                 Ok(settings) => assert_eq!(settings.target.to_string(), target, "{options:?}"),
                 Err(found) => assert!(!error.is_empty() && format!("{found:#}").contains(error), "{found:#}"),

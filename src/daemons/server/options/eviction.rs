@@ -67,52 +67,21 @@ pub struct EvictionSettings {
 }
 
 impl EvictionOptions {
-    /// Merges the flags with the configuration file. Flags override the file.
-    fn or(&self, file: &Self) -> Self {
-        let text = |flag: &Option<String>, file: &Option<String>| flag.clone().or_else(|| file.clone());
-        Self {
-            node_monitor_grace_period: text(&self.node_monitor_grace_period, &file.node_monitor_grace_period),
-            node_startup_grace_period: text(&self.node_startup_grace_period, &file.node_startup_grace_period),
-            node_eviction_rate: self.node_eviction_rate.or(file.node_eviction_rate),
-            secondary_node_eviction_rate: self
-                .secondary_node_eviction_rate
-                .or(file.secondary_node_eviction_rate),
-            large_cluster_size_threshold: self
-                .large_cluster_size_threshold
-                .or(file.large_cluster_size_threshold),
-            unhealthy_zone_threshold: self.unhealthy_zone_threshold.or(file.unhealthy_zone_threshold),
-            default_not_ready_toleration_seconds: self
-                .default_not_ready_toleration_seconds
-                .or(file.default_not_ready_toleration_seconds),
-            default_unreachable_toleration_seconds: self
-                .default_unreachable_toleration_seconds
-                .or(file.default_unreachable_toleration_seconds),
-            fence_by_default: self.fence_by_default.or(file.fence_by_default),
-            terminated_pod_gc_threshold: self
-                .terminated_pod_gc_threshold
-                .or(file.terminated_pod_gc_threshold),
-            replace_before_eviction: self.replace_before_eviction.or(file.replace_before_eviction),
-        }
-    }
-
-    /// Merges the options, validates them and fills in the defaults. Flags override the file.
-    pub fn resolve(&self, file: &Self) -> Result<EvictionSettings> {
-        let merged = self.or(file);
+    /// Validates the options and fills in the defaults.
+    pub fn resolve(&self) -> Result<EvictionSettings> {
         let default = DefaultTolerations::default();
         Ok(EvictionSettings {
-            node_monitoring: merged.node_monitoring()?,
+            node_monitoring: self.node_monitoring()?,
             default_tolerations: DefaultTolerations {
-                not_ready_seconds: merged
+                not_ready_seconds: self
                     .default_not_ready_toleration_seconds
                     .unwrap_or(default.not_ready_seconds),
-                unreachable_seconds: merged
+                unreachable_seconds: self
                     .default_unreachable_toleration_seconds
                     .unwrap_or(default.unreachable_seconds),
             },
-            terminated_pod_gc_threshold: merged
-                .terminated_pod_gc_threshold
-                .unwrap_or(DEFAULT_POD_GC_THRESHOLD),
-            replace_before_eviction: merged.replace_before_eviction.unwrap_or(false),
+            terminated_pod_gc_threshold: self.terminated_pod_gc_threshold.unwrap_or(DEFAULT_POD_GC_THRESHOLD),
+            replace_before_eviction: self.replace_before_eviction.unwrap_or(false),
         })
     }
 
@@ -176,15 +145,11 @@ mod tests {
     use crate::daemons::server::options::Options;
 
     fn resolve(flags: &[&str], file: &str) -> Result<EvictionSettings> {
-        #[derive(clap::Parser)]
-        struct Program {
-            #[command(flatten)]
-            options: Options,
-        }
-        let arguments = std::iter::once(&"trireme").chain(flags);
-        let program = <Program as clap::Parser>::try_parse_from(arguments)?;
-        let file: Options = base::config_file::read(file)?;
-        program.options.eviction.resolve(&file.eviction)
+        let config = tempfile::NamedTempFile::new()?;
+        std::fs::write(config.path(), file)?;
+        let mut arguments = vec![format!("--config={}", config.path().display())];
+        arguments.extend(flags.iter().map(ToString::to_string));
+        crate::daemons::installation::parse::<Options>(&arguments)?.eviction.resolve()
     }
 
     #[test]

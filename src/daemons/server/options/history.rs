@@ -27,18 +27,21 @@ pub struct HistoryOptions {
 }
 
 impl HistoryOptions {
-    /// Merges the flags with the configuration file, which they override. `quota`: the option for the store's size limit.
-    pub fn resolve(&self, file: &Self, quota: Option<u64>) -> Result<HistoryLimits> {
+    /// Validates the options and fills in the defaults. `quota`: the option for the store's size limit.
+    pub fn resolve(&self, quota: Option<u64>) -> Result<HistoryLimits> {
         let defaults = HistoryLimits::default();
-        let retention = self.history_retention.as_ref().or(file.history_retention.as_ref());
-        let retention =
-            retention.map(|text| duration::parse(text)).transpose().context("--history-retention")?;
+        let retention = self
+            .history_retention
+            .as_deref()
+            .map(duration::parse)
+            .transpose()
+            .context("--history-retention")?;
         let retention = retention.unwrap_or(defaults.retention);
         ensure!(retention <= MAX_RETENTION, "--history-retention must be at most 3650d");
         let quota =
             quota.filter(|bytes| *bytes > 0).unwrap_or_else(|| store::Limits::of_this_machine().total_bytes);
         let allowed = quota / STORE_DIVISOR;
-        let given = self.history_max_bytes.or(file.history_max_bytes).map(|bytes| plausible_size(bytes, 64));
+        let given = self.history_max_bytes.map(|bytes| plausible_size(bytes, 64));
         let max_bytes =
             given.transpose().context("--history-max-bytes")?.unwrap_or(defaults.max_bytes.min(allowed));
         ensure!(
@@ -57,7 +60,7 @@ mod tests {
     fn the_history_takes_a_small_part_of_the_store() {
         let resolve = |history_max_bytes, quota| {
             let options = HistoryOptions { history_retention: None, history_max_bytes };
-            options.resolve(&HistoryOptions::default(), Some(quota)).map(|limits| limits.max_bytes).ok()
+            options.resolve(Some(quota)).map(|limits| limits.max_bytes).ok()
         };
         assert_eq!(resolve(None, 8 << 30), Some(64 << 20));
         assert_eq!(resolve(None, 16 << 20), Some(1 << 20));

@@ -48,72 +48,36 @@ impl Identity {
         .chain(self.serving_certificate.iter().flat_map(|(chain, key)| [chain, key]))
     }
 
-    /// Merges and validates the options. Flags override the file.
-    pub(crate) fn resolve(flags: &Options, file: &Options) -> Result<Self> {
-        let parse = |text: Option<String>, option: &str| match text {
-            Some(text) => duration::parse(&text).map(Some).with_context(|| option.to_owned()),
-            None => Ok(None),
-        };
-        let kubeconfig = either(
-            &flags.authentication_token_webhook_config_file,
-            &file.authentication_token_webhook_config_file,
-        );
-        let version = token_review_version(flags, file)?;
-        let cache_ttl = either(
-            &flags.authentication_token_webhook_cache_ttl,
-            &file.authentication_token_webhook_cache_ttl,
-        );
-        let cache_ttl = parse(cache_ttl, "--authentication-token-webhook-cache-ttl")?;
-        let max_expiration =
-            either(&flags.service_account_max_token_expiration, &file.service_account_max_token_expiration);
-        let max_expiration = parse(max_expiration, "--service-account-max-token-expiration")?;
-        if max_expiration.is_some_and(|limit| limit < MIN_TOKEN_LIMIT) {
-            bail!("--service-account-max-token-expiration must be at least 1h");
-        }
-        let extend =
-            flags.service_account_extend_token_expiration.or(file.service_account_extend_token_expiration);
-        let issuers = match flags.service_account_issuer.is_empty() {
-            true => file.service_account_issuer.clone(),
-            false => flags.service_account_issuer.clone(),
-        };
-        check_issuers(&issuers)?;
-        let jwks_uri = either(&flags.service_account_jwks_uri, &file.service_account_jwks_uri);
-        if let Some(uri) = jwks_uri.as_deref().filter(|uri| !uri.starts_with("https://")) {
+    /// Validates the options and fills in the defaults.
+    pub(crate) fn resolve(options: &Options) -> Result<Self> {
+        if let Some(uri) = &options.service_account_jwks_uri
+            && !uri.starts_with("https://")
+        {
             bail!("service-account-jwks-uri requires https scheme, parsed as: {uri}");
         }
-        let authentication_config = either(&flags.authentication_config, &file.authentication_config);
-        let oidc = oidc::configuration(flags, file)?;
-        if authentication_config.is_some() && oidc.is_some() {
+        check_issuers(&options.service_account_issuer)?;
+        let oidc = oidc::configuration(options)?;
+        if options.authentication_config.is_some() && oidc.is_some() {
             bail!(
                 "--authentication-config and the --oidc-* options are mutually exclusive: configure the issuer in the file"
             );
         }
         Ok(Self {
-            authentication_config,
-            algorithms: oidc.iter().flat_map(|_| oidc::algorithms(flags, file)).collect(),
+            authentication_config: options.authentication_config.clone(),
+            algorithms: if oidc.is_some() { oidc::algorithms(options) } else { Vec::new() },
             oidc,
-            anonymous_auth: either(&flags.anonymous_auth, &file.anonymous_auth),
-            renew_expired_node_certificates: either(
-                &flags.renew_expired_node_certificates,
-                &file.renew_expired_node_certificates,
-            ),
-            token_webhook: kubeconfig.map(|kubeconfig| TokenWebhookConfig {
-                kubeconfig,
-                version,
-                cache: cache_ttl.unwrap_or(TokenWebhookConfig::CACHE),
-            }),
-            authorization_config: either(&flags.authorization_config, &file.authorization_config),
-            issuers,
-            jwks_uri,
-            signing_key_file: either(
-                &flags.service_account_signing_key_file,
-                &file.service_account_signing_key_file,
-            ),
-            max_token_expiration: max_expiration,
-            extend_tokens: extend.unwrap_or(true),
-            serving_certificate: serving_certificate(flags, file)?,
-            client_ca_file: either(&flags.client_ca_file, &file.client_ca_file),
-            token_auth_file: either(&flags.token_auth_file, &file.token_auth_file),
+            anonymous_auth: options.anonymous_auth,
+            renew_expired_node_certificates: options.renew_expired_node_certificates,
+            token_webhook: token_webhook(options)?,
+            authorization_config: options.authorization_config.clone(),
+            issuers: options.service_account_issuer.clone(),
+            jwks_uri: options.service_account_jwks_uri.clone(),
+            signing_key_file: options.service_account_signing_key_file.clone(),
+            max_token_expiration: max_token_expiration(options)?,
+            extend_tokens: options.service_account_extend_token_expiration.unwrap_or(true),
+            serving_certificate: serving_certificate(options)?,
+            client_ca_file: options.client_ca_file.clone(),
+            token_auth_file: options.token_auth_file.clone(),
         })
     }
 
@@ -136,27 +100,34 @@ impl Identity {
     }
 }
 
-fn either<T: Clone>(a: &Option<T>, b: &Option<T>) -> Option<T> {
-    a.clone().or_else(|| b.clone())
-}
-
-fn token_review_version(flags: &Options, file: &Options) -> Result<TokenReviewVersion> {
-    let version =
-        either(&flags.authentication_token_webhook_version, &file.authentication_token_webhook_version);
-    match version.as_deref() {
-        None | Some("v1") => Ok(TokenReviewVersion::V1),
-        Some("v1beta1") => Ok(TokenReviewVersion::V1beta1),
+fn token_webhook(options: &Options) -> Result<Option<TokenWebhookConfig>> {
+    let version = match options.authentication_token_webhook_version.as_deref() {
+        None | Some("v1") => TokenReviewVersion::V1,
+        Some("v1beta1") => TokenReviewVersion::V1beta1,
         Some(other) => bail!("--authentication-token-webhook-version is v1 or v1beta1, not {other:?}"),
-    }
+    };
+    let cache = match &options.authentication_token_webhook_cache_ttl {
+        Some(text) => duration::parse(text).context("--authentication-token-webhook-cache-ttl")?,
+        None => TokenWebhookConfig::CACHE,
+    };
+    let kubeconfig = options.authentication_token_webhook_config_file.clone();
+    Ok(kubeconfig.map(|kubeconfig| TokenWebhookConfig { kubeconfig, version, cache }))
 }
 
-fn serving_certificate(flags: &Options, file: &Options) -> Result<Option<(PathBuf, PathBuf)>> {
-    let chain = either(&flags.tls_cert_file, &file.tls_cert_file);
-    let key = either(&flags.tls_private_key_file, &file.tls_private_key_file);
-    if chain.is_some() != key.is_some() {
+fn max_token_expiration(options: &Options) -> Result<Option<Duration>> {
+    let Some(text) = &options.service_account_max_token_expiration else { return Ok(None) };
+    let limit = duration::parse(text).context("--service-account-max-token-expiration")?;
+    if limit < MIN_TOKEN_LIMIT {
+        bail!("--service-account-max-token-expiration must be at least 1h");
+    }
+    Ok(Some(limit))
+}
+
+fn serving_certificate(options: &Options) -> Result<Option<(PathBuf, PathBuf)>> {
+    if options.tls_cert_file.is_some() != options.tls_private_key_file.is_some() {
         bail!("--tls-cert-file and --tls-private-key-file require each other");
     }
-    Ok(chain.zip(key))
+    Ok(options.tls_cert_file.clone().zip(options.tls_private_key_file.clone()))
 }
 
 fn check_issuers(issuers: &[String]) -> Result<()> {
@@ -179,21 +150,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_override_the_file_and_invalid_values_are_errors() {
-        let flags = Options {
+    fn options_are_resolved_and_invalid_values_are_errors() {
+        let options = Options {
             authentication_config: Some("/a".into()),
             service_account_issuer: vec!["https://one".into(), "two".into()],
-            ..Options::default()
-        };
-        let file = Options {
-            authentication_config: Some("/b".into()),
+
             anonymous_auth: Some(false),
             authentication_token_webhook_config_file: Some("/hook".into()),
             authentication_token_webhook_cache_ttl: Some("30s".into()),
             authentication_token_webhook_version: Some("v1beta1".into()),
             ..Options::default()
         };
-        let resolved = Identity::resolve(&flags, &file).unwrap();
+        let resolved = Identity::resolve(&options).unwrap();
         assert_eq!(resolved.authentication_config, Some("/a".into()));
         assert_eq!(resolved.anonymous_auth, Some(false));
         let webhook = resolved.token_webhook.unwrap();
@@ -207,8 +175,8 @@ mod tests {
             Options { authentication_token_webhook_cache_ttl: Some("soon".into()), ..Options::default() },
             Options { authentication_token_webhook_version: Some("v2".into()), ..Options::default() },
         ];
-        for flags in invalid {
-            assert!(Identity::resolve(&flags, &Options::default()).is_err(), "{flags:?}");
+        for options in invalid {
+            assert!(Identity::resolve(&options).is_err(), "{options:?}");
         }
     }
 }

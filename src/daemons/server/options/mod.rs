@@ -38,10 +38,6 @@ const AUDIT: &str = "Audit";
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Options {
-    /// Configuration file (YAML). Flags override it.
-    #[arg(long, value_name = "FILE")]
-    #[serde(skip)]
-    pub(super) config: Option<PathBuf>,
     /// Name of this server, unique in the cluster [default: its last name, or the host name].
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<String>,
@@ -326,18 +322,15 @@ pub struct Directories {
 }
 
 impl Options {
-    /// Returns the options of `trireme server --config FILE`.
-    pub fn of_file(config: Option<PathBuf>) -> Options {
-        Options { config, ..Options::default() }
-    }
-
-    /// Returns the locations in the configuration file, or their defaults.
-    pub fn directories(&self) -> anyhow::Result<Directories> {
-        let file: Options = crate::support::config::read(self.config.as_deref())?;
-        Ok(Directories {
-            data_dir: file.data_dir.unwrap_or_else(|| host::data_dir::Defaults::default().server()),
-            member_record_dir: file.member_record_dir.unwrap_or(super::member_record::DEFAULT_DIR.into()),
-            agent_config: file.agent_config,
-        })
+    /// Returns the locations that the options set, or their defaults.
+    pub fn directories(&self) -> Directories {
+        Directories {
+            data_dir: self.data_dir.clone().unwrap_or_else(|| host::data_dir::Defaults::default().server()),
+            member_record_dir: self
+                .member_record_dir
+                .clone()
+                .unwrap_or(super::member_record::DEFAULT_DIR.into()),
+            agent_config: self.agent_config.clone(),
+        }
     }
 }

@@ -36,31 +36,18 @@ pub(crate) struct ObservabilityOptions {
 }
 
 impl ObservabilityOptions {
-    /// Merges the flags with the configuration file, which they override, and validates them.
-    pub fn resolve(&self, file: &Self) -> Result<Self> {
-        let text = |field: fn(&Self) -> &Option<String>| field(self).clone().or_else(|| field(file).clone());
-        let merged = Self {
-            console: self.console.or(file.console),
-            console_cluster_name: text(|o| &o.console_cluster_name),
-            console_oidc_issuer_url: text(|o| &o.console_oidc_issuer_url),
-            console_oidc_client_id: text(|o| &o.console_oidc_client_id),
-            console_oidc_scopes: text(|o| &o.console_oidc_scopes),
-            log_archive: text(|o| &o.log_archive),
-            tracing_endpoint: text(|o| &o.tracing_endpoint),
-            tracing_sampling_rate_per_million: self
-                .tracing_sampling_rate_per_million
-                .or(file.tracing_sampling_rate_per_million),
-        };
+    /// Refuses invalid and incomplete options.
+    pub fn validate(&self) -> Result<()> {
         anyhow::ensure!(
-            merged.console_oidc_issuer_url.is_some() == merged.console_oidc_client_id.is_some(),
+            self.console_oidc_issuer_url.is_some() == self.console_oidc_client_id.is_some(),
             "--console-oidc-issuer-url and --console-oidc-client-id require each other"
         );
-        let is_https = merged.console_oidc_issuer_url.as_ref().is_none_or(|url| url.starts_with("https://"));
+        let is_https = self.console_oidc_issuer_url.as_ref().is_none_or(|url| url.starts_with("https://"));
         anyhow::ensure!(is_https, "--console-oidc-issuer-url must begin with https://");
-        merged.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;
-        let rate = merged.tracing_sampling_rate_per_million.unwrap_or(0);
+        self.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;
+        let rate = self.tracing_sampling_rate_per_million.unwrap_or(0);
         anyhow::ensure!(rate <= 1_000_000, "--tracing-sampling-rate-per-million must be at most 1000000");
-        Ok(merged)
+        Ok(())
     }
 
     pub fn apply(&self, name: &str, config: &mut apiserver::Config) -> Result<()> {

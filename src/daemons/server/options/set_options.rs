@@ -7,16 +7,11 @@ use serde_json::Value;
 
 use super::Options;
 
-/// Returns names and values of the options that are set as flags or in the configuration file. Flags override the file.
-/// Credentials are not included.
-pub(crate) fn set_options(flags: &Options, file: &Options) -> Result<BTreeMap<String, String>> {
-    let mut set = BTreeMap::new();
-    for options in [file, flags] {
-        let value = serde_json::to_value(options).context("list the options")?;
-        let fields = value.as_object().into_iter().flatten();
-        set.extend(fields.filter_map(|(name, value)| Some((flag_name(name), text(value)?))));
-    }
-    Ok(set)
+/// Returns names and values of the options that are set, without credentials.
+pub(crate) fn set_options(options: &Options) -> Result<BTreeMap<String, String>> {
+    let value = serde_json::to_value(options).context("list the options")?;
+    let fields = value.as_object().into_iter().flatten();
+    Ok(fields.filter_map(|(name, value)| Some((flag_name(name), text(value)?))).collect())
 }
 
 /// Converts `dataDir` to `data-dir`.
@@ -48,11 +43,9 @@ mod tests {
     #[test]
     fn set_options_are_listed_without_credentials() {
         let file = "name: a\ntoken: secret\ntlsSan: [x, y]\nanonymousAuth: false\nquotaBackendBytes: 5";
-        let file: Options = base::config_file::read(file).unwrap();
-        let flags = Options { name: Some("b".to_owned()), ..Options::default() };
-        let set = set_options(&flags, &file).unwrap();
+        let set = set_options(&base::config_file::read(file).unwrap()).unwrap();
         let expected =
-            [("anonymous-auth", "false"), ("name", "b"), ("quota-backend-bytes", "5"), ("tls-san", "x,y")];
+            [("anonymous-auth", "false"), ("name", "a"), ("quota-backend-bytes", "5"), ("tls-san", "x,y")];
         assert_eq!(set, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
     }
 }

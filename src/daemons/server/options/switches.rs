@@ -12,20 +12,18 @@ pub(crate) struct Switches {
 }
 
 impl Switches {
-    /// Merges and validates the options. Flags override the file.
-    pub(crate) fn resolve(flags: &Options, file: &Options) -> Result<Self> {
-        let mut names =
-            flags.controllers.clone().or(file.controllers.clone()).unwrap_or(vec!["*".to_owned()]);
+    /// Validates the options.
+    pub(crate) fn resolve(options: &Options) -> Result<Self> {
+        let mut names = options.controllers.clone().unwrap_or(vec!["*".to_owned()]);
         if !names.is_empty() && names.iter().all(|name| name.starts_with('-')) {
             tracing::warn!("--controllers enables no controller: add `*` to run all that it does not name");
         }
-        if flags.disable_gateway_controller || file.disable_gateway_controller {
+        if options.disable_gateway_controller {
             names.insert(0, "-gateway".to_owned());
         }
-        let apis = if flags.runtime_config.is_empty() { &file.runtime_config } else { &flags.runtime_config };
         Ok(Self {
             controllers: Selection::parse(&names).map_err(|why| anyhow!("invalid --controllers: {why}"))?,
-            runtime_config: RuntimeConfig::parse(apis)
+            runtime_config: RuntimeConfig::parse(&options.runtime_config)
                 .map_err(|why| anyhow!("invalid --runtime-config: {why}"))?,
         })
     }

@@ -1,13 +1,10 @@
 //! `docs/reference/configuration.md`: all keys of the configuration files, from the definitions of the options.
 
-use std::any::TypeId;
+use clap::{ArgAction, Args};
 
-use clap::{Arg, ArgAction, Args, Command};
-use serde::de::DeserializeOwned;
-
-use super::page::{header, is_boolean, meaning_and_default, row};
+use super::page::{header, meaning_and_default, row};
 use crate::daemons::{agent, server};
-use crate::support::config;
+use crate::support::config::keys::{self, Key, ValueType};
 
 const INTRODUCTION: &str = "# Configuration files
 
@@ -28,47 +25,30 @@ Flags, files and annotations read a type in the same way, and refuse every other
 ";
 
 pub fn page() -> String {
-    let server = keys::<server::Options>("trireme server");
-    let agent = keys::<agent::Options>("trireme agent");
+    let server = table::<server::Options>();
+    let agent = table::<agent::Options>();
     format!("{INTRODUCTION}\n## Server\n\n{server}\n## Agent\n\n{agent}")
 }
 
-fn keys<T: Args + DeserializeOwned>(command: &str) -> String {
-    let keys = config::keys::all::<T>();
-    for arg in T::augment_args(Command::new("options")).get_arguments().filter(|arg| arg.get_id() != "config")
-    {
-        assert!(
-            keys.iter().any(|key| key.flag == *arg),
-            "the configuration file of `{command}` has no key for {arg:?}"
-        );
-    }
+fn table<T: Args>() -> String {
     let mut table = header(&["key", "type", "default", "meaning"]);
-    for key in keys.iter().filter(|key| !key.flag.is_hide_set()) {
+    for key in keys::all::<T>().iter().filter(|key| !key.flag.is_hide_set()) {
         let (meaning, default) = meaning_and_default(&key.flag);
-        table += &row(&[&format!("`{}`", key.path()), &value_type(&key.flag), &default, &meaning]);
+        table += &row(&[&format!("`{}`", key.path()), &value_type(key), &default, &meaning]);
     }
     table
 }
 
-fn value_type(arg: &Arg) -> String {
-    let id = arg.get_value_parser().type_id();
-    let integers = [TypeId::of::<u8>(), TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
-    let more_integers = [TypeId::of::<usize>(), TypeId::of::<i64>()];
-    if is_boolean(arg) {
-        return "boolean".to_owned();
-    }
-    if arg.get_value_names().is_some_and(|names| names == ["SIZE"]) {
-        return "size".to_owned();
-    }
-    let name = if integers.iter().chain(&more_integers).any(|integer| id == *integer) {
-        "integer"
-    } else if id == TypeId::of::<f64>() {
-        "number"
-    } else {
-        "string"
+fn value_type(key: &Key) -> String {
+    let name = match key.value_type() {
+        ValueType::Boolean => return "boolean".to_owned(),
+        ValueType::Size => return "size".to_owned(),
+        ValueType::Integer => "integer",
+        ValueType::Number => "number",
+        ValueType::Path | ValueType::Text => "string",
     };
-    let format = arg.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str());
-    match arg.get_action() {
+    let format = key.flag.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str());
+    match key.flag.get_action() {
         ArgAction::Append => format!("list of {name}s: {format}"),
         _ => format!("{name}: {format}"),
     }

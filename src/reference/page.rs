@@ -38,6 +38,6 @@ pub fn takes_value(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Set | ArgAction::Append)
 }
 
-pub fn is_boolean(arg: &Arg) -> bool {
+fn is_boolean(arg: &Arg) -> bool {
     !takes_value(arg) || arg.get_value_parser().type_id() == std::any::TypeId::of::<bool>()
 }

@@ -1,10 +1,12 @@
 //! Keys of the configuration files, derived from the definitions of the flags.
 
+use std::any::TypeId;
+use std::path::PathBuf;
+
 use base::config_file;
 use clap::{Arg, Args, Command};
-use serde::de::DeserializeOwned;
 
-/// Sections of the agent's file. Keys outside of them are at the top level.
+/// Sections of the agent's file: each is the group of flags with that ID. Keys outside of them are at the top level.
 pub const SECTIONS: [&str; 6] = ["", "images", "network", "bgp", "machine", "logs"];
 
 /// The key for one flag.
@@ -15,7 +17,37 @@ pub struct Key {
     pub flag: Arg,
 }
 
+/// Type of a key's value, or of each item of its list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ValueType {
+    Boolean,
+    Size,
+    Integer,
+    Number,
+    Path,
+    Text,
+}
+
 impl Key {
+    pub fn value_type(&self) -> ValueType {
+        const INTEGERS: [TypeId; 6] = [
+            TypeId::of::<u8>(),
+            TypeId::of::<u16>(),
+            TypeId::of::<u32>(),
+            TypeId::of::<u64>(),
+            TypeId::of::<usize>(),
+            TypeId::of::<i64>(),
+        ];
+        match self.flag.get_value_parser().type_id() {
+            _ if self.flag.get_value_names().is_some_and(|names| names == ["SIZE"]) => ValueType::Size,
+            id if id == TypeId::of::<bool>() => ValueType::Boolean,
+            id if INTEGERS.iter().any(|integer| id == *integer) => ValueType::Integer,
+            id if id == TypeId::of::<f64>() => ValueType::Number,
+            id if id == TypeId::of::<PathBuf>() => ValueType::Path,
+            _ => ValueType::Text,
+        }
+    }
+
     /// Returns `SECTION.NAME`, or the name of a key at the top level.
     pub fn path(&self) -> String {
         if self.section.is_empty() { self.name.clone() } else { format!("{}.{}", self.section, self.name) }
@@ -32,24 +64,23 @@ impl Key {
 }
 
 /// Returns the keys of the options `T`, in the order of their flags.
-pub fn all<T: Args + DeserializeOwned>() -> Vec<Key> {
+pub fn all<T: Args>() -> Vec<Key> {
     let options = T::augment_args(Command::new("options"));
-    let key = |flag: &Arg| {
-        let name = camel_case(flag.get_id().as_str());
-        let section = SECTIONS.into_iter().find(|section| accepts::<T>(section, &name))?;
-        Some(Key { section, name, flag: flag.clone() })
+    let key = |flag: &Arg| Key {
+        section: section(&options, flag),
+        name: camel_case(flag.get_id().as_str()),
+        flag: flag.clone(),
     };
-    options.get_arguments().filter_map(key).collect()
+    options.get_arguments().map(key).collect()
+}
+
+fn section(options: &Command, flag: &Arg) -> &'static str {
+    let group = options.get_groups().find(|group| group.get_args().any(|id| id == flag.get_id()));
+    group.and_then(|group| SECTIONS.into_iter().find(|section| group.get_id() == section)).unwrap_or_default()
 }
 
 fn camel_case(name: &str) -> String {
     let mut words = name.split(['_', '-']);
     let first = words.next().unwrap_or_default().to_owned();
     words.fold(first, |name, word| name + &word[..1].to_uppercase() + &word[1..])
-}
-
-/// Returns whether the file has this key. The value is invalid for some keys, which is another error.
-fn accepts<T: DeserializeOwned>(section: &str, key: &str) -> bool {
-    let text = if section.is_empty() { format!("{key}: 1\n") } else { format!("{section}:\n  {key}: 1\n") };
-    config_file::read::<T>(&text).err().is_none_or(|error| !error.to_string().contains("unknown field"))
 }

@@ -1,8 +1,7 @@
 //! Reads the configuration file of a server or an agent. A key may stand at the top level or in its section, and be spelt as
 //! its flag; a value may be written as on the command line.
 
-use std::any::TypeId;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, anyhow, bail};
 use api::formats::settings::{size, switch};
@@ -11,7 +10,7 @@ use clap::{ArgAction, Args};
 use serde::de::DeserializeOwned;
 
 use super::foreign_options;
-use super::keys::{self, Key};
+use super::keys::{self, Key, ValueType};
 
 /// Section of a KubeletConfiguration whose keys the agent has.
 const KUBELET_SECTION: &str = "crashLoopBackOff";
@@ -80,38 +79,33 @@ fn checked<T: DeserializeOwned>(key: &Key, entry: &Entry) -> Result<Option<Entry
     if entry.value.is_null() {
         return Ok(None);
     }
-    let check = |content: Content| {
-        let entry =
-            Entry { key: key.name.clone(), line: entry.line, value: Node { line: entry.line, content } };
-        document(&[(key, entry.clone())]).read::<T>().map(|_| Some(entry))
-    };
     let content =
-        match parsed(key, &entry.value).map_err(|reason| Unusable::at(entry.line, reason.to_string()))? {
-            Some(text) => Content::Plain(text),
-            None => as_flag_takes_it(key, &entry.value),
-        };
-    // serde reads the keys of flattened options before it knows their types.
-    check(content.clone()).or_else(|error| match content {
-        Content::Plain(text) => check(Content::Quoted(text)).or(Err(error)),
-        Content::Quoted(text) => check(Content::Plain(text)).or(Err(error)),
-        _ => Err(error),
-    })
+        content(key, &entry.value).map_err(|reason| Unusable::at(entry.line, reason.to_string()))?;
+    let entry = Entry { key: key.name.clone(), line: entry.line, value: Node { line: entry.line, content } };
+    document(&[(key, entry.clone())]).read::<T>()?;
+    Ok(Some(entry))
 }
 
-/// Applies the parser of the flag to a switch or a size, and checks a path. Returns the value in the spelling of YAML.
-fn parsed(key: &Key, value: &Node) -> Result<Option<String>> {
-    let Some(text) = value.text() else { return Ok(None) };
-    let is_switch = key.flag.get_value_parser().type_id() == TypeId::of::<bool>();
-    let is_size = key.flag.get_value_names().is_some_and(|names| names == ["SIZE"]);
-    if key.flag.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+/// Returns the value in the spelling of YAML for the type of its flag. serde reads flattened options before it knows their
+/// types, so text must be quoted, and a number must not be.
+fn content(key: &Key, value: &Node) -> Result<Content> {
+    let Some(text) = value.text() else { return Ok(as_flag_takes_it(key, value)) };
+    let is_list = matches!(key.flag.get_action(), ArgAction::Append);
+    if key.value_type() == ValueType::Path {
         super::check_path(Path::new(text))?;
     }
-    let parsed = match (is_switch, is_size) {
-        (true, _) => switch(text).map(|value| value.to_string()),
-        (_, true) => value.read::<u64>().or_else(|_| size(text)).map(|bytes| bytes.to_string()),
-        _ => return Ok(None),
-    };
-    parsed.map(Some).map_err(|error| anyhow!(error.reason))
+    Ok(match key.value_type() {
+        _ if is_list => as_flag_takes_it(key, value),
+        ValueType::Boolean => {
+            Content::Plain(switch(text).map_err(|error| anyhow!(error.reason))?.to_string())
+        }
+        ValueType::Size => {
+            let bytes = value.read::<u64>().or_else(|_| size(text)).map_err(|error| anyhow!(error.reason))?;
+            Content::Plain(bytes.to_string())
+        }
+        ValueType::Integer | ValueType::Number => Content::Plain(text.to_owned()),
+        ValueType::Path | ValueType::Text => Content::Quoted(text.to_owned()),
+    })
 }
 
 /// Splits values at commas, or joins them, as the flag does.

@@ -140,7 +140,7 @@ enum Local {
     #[command(visible_alias = "stop")]
     Down(down::Options),
     /// List your local clusters.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List(list::Options),
     /// Show the servers and nodes of the local cluster.
     #[command(after_help = STATUS_AND_LOCAL_STATUS)]
@@ -295,29 +295,15 @@ mod tests {
     }
 
     #[test]
-    fn former_names_and_those_of_kubectl_select_the_same_commands() {
+    fn the_verbs_of_kubectl_and_kind_select_the_same_commands() {
         let parse = |line: &str| format!("{:?}", Arguments::try_parse_from(line.split(' ')).unwrap());
         for (alias, name) in [
-            ("t admin member remove 1", "t admin member delete 1"),
-            ("t admin member lead", "t admin member transfer-leadership"),
             ("t admin member get -o yaml", "t admin member list -o yaml"),
-            ("t admin secrets status", "t admin encryption status"),
-            ("t admin token rm abc123", "t admin token delete abc123"),
             ("t local create --name a", "t local up --name a"),
             ("t local stop", "t local down"),
-            ("t image rm a", "t image delete a"),
-            ("t image ls", "t image get"),
             ("t --log-level debug status", "t status --log-level debug"),
         ] {
             assert_eq!(parse(alias), parse(name));
-        }
-        for line in [
-            "t up --nodes 1",
-            "t down --purge",
-            "t node shell node-1 -- ls",
-            "t admin certs rotate --no-wait",
-        ] {
-            parse(line);
         }
     }
 
@@ -412,6 +398,7 @@ mod tests {
             ("t server --disable=traefik", "no Traefik"),
             ("t server --max-pods 250", "a flag of `trireme agent`"),
             ("t --log-level debug agent --fail-swap-on=false", "machine with swap"),
+            ("t agent --label=a=b", "`nodeLabels`"),
             ("t agent -v 2", "TRIREME_LOG"),
             ("t agent --max-pdos 1", "--max-pods"),
             ("t status --disable server", "Usage:"),

@@ -93,7 +93,7 @@ fn move_volume_backups(from: &Path, to: &Path) -> Result<()> {
 
 /// Begins a rotation, which goes on during later faults. The command fails without the API, and during another rotation.
 pub fn rotate_certificates(injection: &Injection) -> Result<()> {
-    let started = admin(&injection.cluster, &["certs", "rotate", "--all", "--distribute=5s", "--no-wait"]);
+    let started = admin(&injection.cluster, &["certs", "rotate", "--all", "--distribute=5s", "--wait=false"]);
     note_failure(injection, started.map_err(last_line));
     Ok(())
 }
@@ -123,7 +123,7 @@ pub fn replace_stolen_keys(injection: &Injection) -> Result<()> {
     let cluster = &injection.cluster;
     until_healthy(cluster)?;
     // After an error, another rotation is in progress.
-    note_failure(injection, admin(cluster, &["certs", "rotate", "--all", "--no-wait"]).map_err(last_line));
+    note_failure(injection, admin(cluster, &["certs", "rotate", "--all", "--wait=false"]).map_err(last_line));
     admin(cluster, &["certs", "rotate", "--finish"])?;
     admin(cluster, &["encryption", "rotate"]).map(drop)
 }

@@ -36,9 +36,9 @@ pub fn data_path(cluster: &Cluster, name: &str) -> String {
 
 pub fn members_and_snapshots(cluster: &Cluster) {
     let next = if cluster.leader() == "server-2" { "10.200.0.13" } else { "10.200.0.12" };
-    let table = succeeded(&admin(cluster, &["member", "lead", next]));
+    let table = succeeded(&admin(cluster, &["member", "transfer-leadership", next]));
     assert!(table.contains("leader") && table.matches("voter").count() == 2, "{table}");
-    let refused = admin(cluster, &["member", "remove", "10.200.0.99"]);
+    let refused = admin(cluster, &["member", "delete", "10.200.0.99"]);
     assert!(!refused.status.success() && text(&refused).contains("10.200.0.11:2380"), "{}", text(&refused));
     let folder = tempfile::tempdir().expect("a folder");
     let [file, into] = ["saved.snap", "restored"].map(|name| folder.path().join(name).display().to_string());
@@ -66,7 +66,7 @@ pub fn lost_data_dir(cluster: &Cluster) {
 
 pub fn lost_quorum(cluster: &Cluster) {
     // The leader has every acknowledged write.
-    succeeded(&admin(cluster, &["member", "lead", "10.200.0.12"]));
+    succeeded(&admin(cluster, &["member", "transfer-leadership", "10.200.0.12"]));
     cluster.k("create configmap kept --from-literal=a=1");
     for server in ["server-1", "server-2", "server-3"] {
         cluster.kill(server);

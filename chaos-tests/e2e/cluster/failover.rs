@@ -72,7 +72,7 @@ fn request_lease(cluster: &Cluster, server: &str, query: &str) -> Command {
     let kubectl = tools::kubectl().display().to_string();
     let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
     cluster.command(&[
-        "node",
+        "local",
         "shell",
         server,
         "--",

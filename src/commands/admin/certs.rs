@@ -75,9 +75,6 @@ pub struct Rotate {
     /// Print the phases until the new keys sign. With `=false`, return immediately; the rotation continues [default: true].
     #[arg(long, value_name = "BOOL", value_parser = switch, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     wait: Option<bool>,
-    /// Alias of `--wait=false`.
-    #[arg(long, hide = true)]
-    no_wait: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -271,7 +268,7 @@ async fn rotate(options: &Rotate) -> Result<()> {
         .headers_mut()
         .insert("content-type", http::HeaderValue::from_static("application/merge-patch+json"));
     let _: Value = client.request(patch).await.map_err(api_error)?;
-    if options.no_wait || options.wait == Some(false) {
+    if options.wait == Some(false) {
         if !options.finish {
             wait_for_start(&client, &before).await?;
         }

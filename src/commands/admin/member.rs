@@ -12,7 +12,7 @@ use terminal::requests::{api_error, request};
 #[derive(clap::Subcommand, Debug)]
 pub enum Action {
     /// List the members, as reported by the leader.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List(Common),
     /// Add a server that is waiting to join. `trireme server --join` does this itself.
     Add {
@@ -27,12 +27,12 @@ pub enum Action {
         common: Common,
     },
     /// Remove a member. Stop its server before or right after this.
-    #[command(name = "delete", aliases = ["remove", "rm"])]
+    #[command(name = "delete")]
     Remove(Selected),
     /// Promote a learner that has caught up to a voter.
     Promote(Selected),
     /// Transfer leadership to another member.
-    #[command(name = "transfer-leadership", alias = "lead")]
+    #[command(name = "transfer-leadership")]
     Lead {
         /// ID or address of the new leader [default: the most suitable member].
         member: Option<String>,

@@ -37,7 +37,7 @@ pub enum Action {
     /// Print a kubeconfig for a user, with a new client certificate.
     Kubeconfig(kubeconfig::Options),
     /// Show and rotate the encryption keys of Secrets.
-    #[command(subcommand, alias = "secrets")]
+    #[command(subcommand)]
     Encryption(secrets::Action),
     /// Let each server lead, restart each, and report the effects. Stops at the first problem.
     Drill(drill::Options),

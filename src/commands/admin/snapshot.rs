@@ -30,7 +30,7 @@ pub enum Action {
         target: Target,
     },
     /// List the backups of a running cluster, or those in a directory or bucket.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List {
         /// Directory or s3://BUCKET/PREFIX. Needs no running cluster.
         location: Option<String>,

@@ -41,7 +41,7 @@ pub enum Action {
         target: Target,
     },
     /// List the tokens, without their secrets.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List {
         /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
@@ -50,7 +50,6 @@ pub enum Action {
         target: Target,
     },
     /// Delete a token. It becomes invalid immediately.
-    #[command(aliases = ["remove", "rm"])]
     Delete {
         /// ID of the token, as shown by `list`, or the whole token.
         token: Secret,

@@ -57,7 +57,7 @@ pub enum Action {
         target: Target,
     },
     /// List images.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List {
         /// Output format.
         #[arg(short, long, value_enum, default_value_t)]
@@ -73,7 +73,7 @@ pub enum Action {
         target: Target,
     },
     /// Remove an image.
-    #[command(name = "delete", aliases = ["rm", "remove"])]
+    #[command(name = "delete")]
     Rm {
         /// Name, ID or ID prefix of the image.
         image: String,

@@ -16,7 +16,6 @@ use serde_json::json;
 use crate::daemons::installation::ConfigFiles;
 use host::data_dir::{self, Kind};
 use local::local_cluster::user_namespace;
-use local::shell;
 use select::Selector;
 use terminal::output::{self, OutputFormat};
 
@@ -67,9 +66,6 @@ pub enum Action {
         #[command(flatten)]
         node: Node,
     },
-    /// Alias of `trireme local shell`.
-    #[command(hide = true)]
-    Shell(shell::Options),
 }
 
 /// Selects the agent.
@@ -106,7 +102,6 @@ impl Node {
 pub fn run(action: Action) -> Result<()> {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
     match action {
-        Action::Shell(options) => shell::run(options),
         Action::Ps { all, output, node } => runtime()?.block_on(list(&node.runtime_root()?, all, output)),
         Action::Logs { selector, follow, previous, tail, timestamps, node } => {
             let options = agent::LogOptions { follow, tail, timestamps, ..agent::LogOptions::default() };

@@ -59,8 +59,7 @@ pub fn run(options: &Options) -> Result<()> {
     );
     let mut services = Vec::new();
     for unit in Unit::ALL.into_iter().filter(|unit| options.only.is_none_or(|only| only == *unit)) {
-        services
-            .extend(Service::find(unit).with_context(|| format!("read the settings of {}", unit.name()))?);
+        services.extend(Service::find(unit)?);
     }
     let Some(program) = services.first().map(|service| service.program.clone()) else {
         let units = options.only.map_or("trireme-server or trireme-agent", Unit::name);
@@ -75,7 +74,19 @@ pub fn run(options: &Options) -> Result<()> {
     if options.rollback {
         return undo(&services, &program, new, options);
     }
+    check_settings_of_all(&program)?;
     upgrade(services, &program, new, options)
+}
+
+/// Refuses settings that this release does not accept in any service that starts `program`. Also one that `--only` leaves
+/// running gets the new program at its next start.
+fn check_settings_of_all(program: &Path) -> Result<()> {
+    for unit in Unit::ALL {
+        if unit.state()?.program.canonicalize().is_ok_and(|path| path == program) {
+            Service::find(unit)?;
+        }
+    }
+    Ok(())
 }
 
 /// Goes back, if this program is installed or runs.

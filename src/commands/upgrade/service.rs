@@ -33,6 +33,10 @@ pub struct Service {
 impl Service {
     /// Returns the service if it is started. Fails if this program does not accept its options.
     pub fn find(unit: Unit) -> Result<Option<Service>> {
+        Service::read(unit).with_context(|| format!("read the settings of {}", unit.name()))
+    }
+
+    fn read(unit: Unit) -> Result<Option<Service>> {
         let state = unit.state()?;
         if !state.is_started {
             return Ok(None);

@@ -19,8 +19,7 @@ const MAX_PIDS: u64 = 1 << 22;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct MachineOptions {
     /// Taints to register the node with (KEY=VALUE:EFFECT or KEY:EFFECT, comma-separated, repeatable).
-    #[arg(long, alias = "taint", value_name = "TAINT", value_delimiter = ',')]
-    #[serde(alias = "taints")]
+    #[arg(long, value_name = "TAINT", value_delimiter = ',')]
     register_with_taints: Vec<String>,
     /// Cloud provider: `external` if a cloud controller manager initializes the node and sets its addresses [default:
     /// none].
@@ -35,8 +34,7 @@ pub struct MachineOptions {
     static_pod_path: Option<PathBuf>,
     /// Resources reserved for the system, not allocatable to pods: cpu=200m, memory=500Mi, ephemeral-storage=1Gi
     /// (comma-separated, repeatable).
-    #[arg(long, alias = "reserved", value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
-    #[serde(alias = "reserved")]
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     system_reserved: Vec<String>,
     /// Resources reserved for the agent and the server, in addition to --system-reserved (comma-separated, repeatable).
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]

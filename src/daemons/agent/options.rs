@@ -74,8 +74,7 @@ pub struct Options {
     #[arg(long, value_name = "IP:PORT")]
     healthz_bind_address: Option<SocketAddr>,
     /// Labels to register the node with (comma-separated, repeatable).
-    #[arg(long, alias = "label", value_name = "KEY=VALUE", value_delimiter = ',')]
-    #[serde(alias = "labels")]
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     node_labels: Vec<String>,
     /// Maximum number of pods on this node [default: 110].
     #[arg(long, value_name = "N")]
@@ -337,25 +336,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn former_names_of_options_and_keys_still_work() {
-        #[derive(clap::Parser)]
-        struct Program {
-            #[command(flatten)]
-            options: Options,
+    fn removed_keys_are_refused_with_their_equivalents() {
+        for (text, key, equivalent) in [
+            ("labels: [a=b]", "`labels`", "`nodeLabels`"),
+            ("machine: {taints: ['k:NoExecute']}", "`taints`", "`registerWithTaints`"),
+            ("machine: {reserved: [cpu=1]}", "`reserved`", "`systemReserved`"),
+        ] {
+            let error = config::parse::<Options>(text).unwrap_err().to_string();
+            assert!(error.contains(key) && error.contains(equivalent), "{error}");
         }
-        let arguments = ["x", "--label=a=b", "--label=c=d", "--taint=k:NoExecute", "--reserved=cpu=1"];
-        let flags = <Program as clap::Parser>::parse_from(arguments).options;
-        assert_eq!(flags.node_labels, ["a=b", "c=d"]);
-        let text = "labels: [a=b, c=d]\nmachine: {taints: ['k:NoExecute'], reserved: [cpu=1]}\n";
-        let file: Options = base::config_file::read(text).unwrap();
-        assert_eq!(format!("{file:?}"), format!("{flags:?}"));
     }
 
     #[test]
     fn a_flag_in_camel_case_is_a_key() {
         let parse = |text: &str| config::parse::<Options>(text).map(|options| format!("{options:?}"));
         let guessed =
-            parse("insecureRegistry: [r]\nevictionHard: [x]\nlabel: [a=b]\nmachine: {podLogsDir: /l}");
+            parse("insecureRegistry: [r]\nevictionHard: [x]\nnodeLabel: [a=b]\nmachine: {podLogsDir: /l}");
         let documented =
             parse("insecureRegistries: [r]\nnodeLabels: [a=b]\nmachine: {evictionHard: [x], podLogsDir: /l}");
         assert_eq!(guessed.unwrap(), documented.unwrap());

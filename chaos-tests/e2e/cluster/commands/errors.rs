@@ -12,11 +12,11 @@ pub fn invalid_arguments(cluster: &Cluster) {
     };
     assert!(refused(&["up", "--severs", "3"]).contains("--servers"));
     assert!(refused(&["up", "--servers", "0"]).contains("1..=9"));
-    assert!(refused(&["node", "shell", "node-9", "--data-dir", "/nonexistent"]).contains("/nonexistent"));
+    assert!(refused(&["local", "shell", "node-9", "--data-dir", "/nonexistent"]).contains("/nonexistent"));
     assert!(refused(&["agent", "--name", "x"]).contains("--join"));
     let remote = ["server", "--name", "x", "--advertise-address", "127.0.0.1", "--backup-target", "s3://b"];
     assert!(refused(&remote).contains("--backup-public-key"));
-    assert!(text(&cluster.trireme(&["node", "shell", "node-9"])).contains("node-1"));
+    assert!(text(&cluster.trireme(&["local", "shell", "node-9"])).contains("node-1"));
     assert!(text(&cluster.trireme(&["up", "--servers=1"])).contains("cannot remove any"));
     assert!(refused(&["local", "chaos", "--fault=kill"]).contains("must be one of kill-server"));
     assert!(refused(&["local", "chaos", "-f", "/nonexistent.yaml"]).contains("/nonexistent.yaml"));

@@ -36,7 +36,7 @@ pub fn server_options(dir: &Path) -> Vec<String> {
 
 /// Screenshots are saved in the directory `$TRIREME_SCREENSHOTS`, if it is set.
 pub fn everyday_tasks(cluster: &Cluster, dir: &Path) {
-    let mut command = cluster.command(&["node", "shell", "node-1", "--", "/usr/bin/python3", "-B", SCRIPT]);
+    let mut command = cluster.command(&["local", "shell", "node-1", "--", "/usr/bin/python3", "-B", SCRIPT]);
     command.arg(tools::chromium()).arg(tools::kubectl()).arg(cluster.kubeconfig()).arg(dir).arg(BUSYBOX);
     command.env("TRIREME_PROGRAM", env!("CARGO_BIN_EXE_trireme"));
     let output = command.output().expect("python runs");
@@ -47,7 +47,7 @@ pub fn everyday_tasks(cluster: &Cluster, dir: &Path) {
 /// The browser runs beside server-1: on a node, the interfaces of new pods would make it abort its requests.
 pub fn operations(cluster: &Cluster, dir: &Path) {
     let mut command =
-        cluster.command(&["node", "shell", "server-1", "--", "/usr/bin/python3", "-B", OPERATIONS]);
+        cluster.command(&["local", "shell", "server-1", "--", "/usr/bin/python3", "-B", OPERATIONS]);
     command.arg(tools::chromium()).arg(tools::kubectl()).arg(cluster.kubeconfig()).arg(dir);
     let mut script = command.stdout(Stdio::piped()).spawn().expect("python runs");
     for line in BufReader::new(script.stdout.take().expect("a pipe")).lines() {

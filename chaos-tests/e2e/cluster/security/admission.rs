@@ -130,7 +130,7 @@ impl UnresponsiveServer {
         let python = tools::python_with_client().display().to_string();
         let script = "import socket, time\ns = socket.create_server(('', 9443))\nprint('listens', flush=True)\n\
                       time.sleep(600)";
-        let mut command = cluster.command(&["node", "shell", "node-1", "--", &python, "-c", script]);
+        let mut command = cluster.command(&["local", "shell", "node-1", "--", &python, "-c", script]);
         let mut process = command.stdout(Stdio::piped()).spawn().expect("python runs");
         let mut line = String::new();
         let mut output = BufReader::new(process.stdout.take().expect("a pipe"));

@@ -54,11 +54,11 @@ fn json_of(output: &std::process::Output) -> Value {
 }
 
 fn encryption(cluster: &Cluster) {
-    let status = json_of(&admin(cluster, &["secrets", "status", "-o", "json"]));
+    let status = json_of(&admin(cluster, &["encryption", "status", "-o", "json"]));
     assert_eq!((&status["inTheClear"], &status["withoutKey"]), (&json!(0), &json!(0)), "{status}");
     let before = status["keys"].as_array().map_or(0, Vec::len);
-    succeeded(&admin(cluster, &["secrets", "rotate"]));
-    let rotated = json_of(&admin(cluster, &["secrets", "status", "-o", "json"]));
+    succeeded(&admin(cluster, &["encryption", "rotate"]));
+    let rotated = json_of(&admin(cluster, &["encryption", "status", "-o", "json"]));
     assert_eq!(rotated["keys"].as_array().map_or(0, Vec::len), before + 1, "{rotated}");
 }
 

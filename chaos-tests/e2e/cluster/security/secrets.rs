@@ -199,7 +199,7 @@ fn restore_with_and_without_keys(cluster: &Cluster, snapshot: &str) {
     cluster.k_until(&format!("--kubeconfig {config} get configmap planted"), |_| true);
     let refused = cluster.k_fails(&format!("--kubeconfig {config} get secret planted"));
     assert!(refused.contains("is encrypted with the data key") && refused.contains("planted"), "{refused}");
-    let status = program().args(["admin", "secrets", "status", "--kubeconfig", &config]).output();
+    let status = program().args(["admin", "encryption", "status", "--kubeconfig", &config]).output();
     let status = text(&status.expect("the program runs"));
     assert!(status.contains("is not on this server"), "{status}");
     println!("    two clusters restored from a snapshot: {:.2} s", begun.elapsed().as_secs_f64());

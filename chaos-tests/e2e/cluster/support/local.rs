@@ -119,7 +119,7 @@ impl Cluster {
     /// As [`Cluster::trireme`], but returns the command without running it.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let (first, rest) =
-            arguments.split_at(if arguments[0] == "node" || arguments[0] == "image" { 2 } else { 1 });
+            arguments.split_at(if ["local", "node", "image"].contains(&arguments[0]) { 2 } else { 1 });
         let mut command = Command::new(&self.program);
         command.env("TRIREME_CACHE_DIR", self.scratch("cache"));
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
@@ -138,7 +138,7 @@ impl Cluster {
 
     /// Runs a command in the network namespace of a server or node.
     pub fn on(&self, host: &str, command: &[&str]) -> Output {
-        let mut arguments = vec!["node", "shell", host, "--"];
+        let mut arguments = vec!["local", "shell", host, "--"];
         arguments.extend(command);
         self.trireme(&arguments)
     }

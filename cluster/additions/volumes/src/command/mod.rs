@@ -37,7 +37,7 @@ pub use status::status_lines;
 #[derive(clap::Subcommand, Debug)]
 pub enum Action<C: Connection> {
     /// List the local volumes with their nodes, usage and last backups.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List(ListOptions<C>),
     /// List the backups of volumes, also of deleted ones.
     Backups(ListOptions<C>),

@@ -17,9 +17,9 @@ use local::local_cluster::user_namespace::members;
 use local::{balancer, chaos, down, list, saved, shell, up};
 
 const EXAMPLES: &str = "Try:
-  trireme local up      start a cluster on this machine (short: trireme up)
+  trireme local up      start a cluster on this machine 
   trireme console       open it in the browser
-  trireme local down    stop it (short: trireme down)";
+  trireme local down    stop it ";
 
 const SELECTION: &str = "--name or --data-dir selects the cluster. Without them, `up` starts `local` and makes it the current cluster, which
 the other commands use. A command that stops or destroys needs one of the options while another cluster is current.";
@@ -109,12 +109,6 @@ enum Command {
     Admin(admin::Action),
     /// Print a directory for KUBEBUILDER_ASSETS, with which tests of operators (envtest) run on Trireme.
     Envtest(envtest::Options),
-    /// Alias of `trireme local up`.
-    #[command(hide = true)]
-    Up(up::Options),
-    /// Alias of `trireme local down`.
-    #[command(hide = true)]
-    Down(down::Options),
     /// Answer the cluster DNS of a node. The agent starts it.
     #[command(hide = true)]
     Dns(agent::dns::Options),
@@ -236,8 +230,7 @@ impl Arguments {
     pub fn run(self) -> Result<()> {
         match self.command {
             Command::Local(Local::Up(options)) => up::run(*options),
-            Command::Up(options) => up::run(options),
-            Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
+            Command::Local(Local::Down(options)) => down::run(&options),
             Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()?),
             Command::Local(Local::Shell(options)) => shell::run(options),
@@ -311,6 +304,8 @@ mod tests {
     fn mistyped_commands_get_no_destructive_tip() {
         for (line, expected) in [
             ("t create cluster", "trireme local up"),
+            ("t up --nodes 1", "trireme local up"),
+            ("t down", "trireme local down"),
             ("t load image a", "trireme image load"),
             ("t local restart", "trireme local down"),
             ("t statsu", "'status'"),
@@ -341,7 +336,7 @@ mod tests {
         for (line, expected) in [
             ("t local create cluster", "omit 'cluster': `trireme local up`"),
             ("t local up dev", "`trireme local up --name dev`"),
-            ("t down --purge dev", "`trireme local down --name dev`"),
+            ("t local down --purge dev", "`trireme local down --name dev`"),
             ("t local get clusters", "`trireme local list`"),
             ("t reset seeded", "`trireme local reset`"),
             ("t reset --name=dev", "`trireme local reset`"),
@@ -359,7 +354,7 @@ mod tests {
         let local = program.find_subcommand("local").unwrap().get_subcommands();
         let words = local.flat_map(|command| command.get_all_aliases().chain([command.get_name()]));
         let shared = Vec::from_iter(words.filter(|word| program.find_subcommand(word).is_some()));
-        assert_eq!(shared, ["up", "down", "status", "reset"]);
+        assert_eq!(shared, ["status", "reset"]);
     }
 
     #[test]

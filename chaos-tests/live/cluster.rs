@@ -89,7 +89,7 @@ impl LiveCluster {
     /// `up` failed; contains its output.
     pub fn up(&self) -> Result<(), String> {
         let mut command = Command::new(&*self.program.lock());
-        command.arg("up").arg("--data-dir").arg(self.data()).env("TRIREME_EGRESS", "false");
+        command.args(["local", "up", "--data-dir"]).arg(self.data()).env("TRIREME_EGRESS", "false");
         run(command.args([&format!("--port={}", self.port), &format!("--servers={SERVERS}"), "--nodes=0"]))
     }
 
@@ -208,7 +208,7 @@ impl LiveCluster {
             drop(self.signal(server, libc::SIGCONT));
         }
         run(Command::new(&*self.program.lock())
-            .args(["down", "--purge", "--grace-period=0", "--data-dir"])
+            .args(["local", "down", "--purge", "--grace-period=0", "--data-dir"])
             .arg(self.data()))?;
         for server in 1..=SERVERS {
             // `down` leaves disks that it did not mount. This one may never have been mounted.

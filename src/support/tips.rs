@@ -9,8 +9,8 @@ const DESTRUCTIVE: &str = "reset delete remove rm prune restore recover rotate u
 
 /// Commands of other tools, and ours in the wrong place.
 const TIPS: [(&str, &str); 11] = [
-    ("create start cluster new init", "`trireme local up` creates or starts a cluster on this machine"),
-    ("stop pause", "`trireme local down` stops a local cluster"),
+    ("up create start cluster new init", "`trireme local up` creates or starts a cluster on this machine"),
+    ("down stop pause", "`trireme local down` stops a local cluster"),
     ("restart", "`trireme local down`, then `trireme local up`, restarts a local cluster"),
     (
         "delete destroy remove rm",

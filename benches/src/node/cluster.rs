@@ -51,7 +51,7 @@ impl OwnedCluster {
         let port = port.to_string();
         let servers = args.servers.to_string();
         let begun = std::time::Instant::now();
-        own.trireme(&["up", "--nodes", "1", "--servers", &servers, "--port", &port])?;
+        own.trireme(&["local", "up", "--nodes", "1", "--servers", &servers, "--port", &port])?;
         println!("up with {servers} servers and a node: {:.1} s", begun.elapsed().as_secs_f64());
         Ok(own)
     }
@@ -74,7 +74,7 @@ impl OwnedCluster {
 
 impl Drop for OwnedCluster {
     fn drop(&mut self) {
-        if let Err(error) = self.trireme(&["down", "--purge"]) {
+        if let Err(error) = self.trireme(&["local", "down", "--purge"]) {
             eprintln!("{error:#}");
         }
     }

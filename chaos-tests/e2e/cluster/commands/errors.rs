@@ -10,8 +10,8 @@ pub fn invalid_arguments(cluster: &Cluster) {
         assert!(!output.status.success(), "{arguments:?} succeeded: {}", text(&output));
         text(&output)
     };
-    assert!(refused(&["up", "--severs", "3"]).contains("--servers"));
-    assert!(refused(&["up", "--servers", "0"]).contains("1..=9"));
+    assert!(refused(&["local", "up", "--severs", "3"]).contains("--servers"));
+    assert!(refused(&["local", "up", "--servers", "0"]).contains("1..=9"));
     assert!(refused(&["local", "shell", "node-9", "--data-dir", "/nonexistent"]).contains("/nonexistent"));
     assert!(refused(&["agent", "--name", "x"]).contains("--join"));
     let remote = ["server", "--name", "x", "--advertise-address", "127.0.0.1", "--backup-target", "s3://b"];
@@ -55,9 +55,10 @@ fn port_in_use(refused: &dyn Fn(&[&str]) -> String) {
     let port = taken.local_addr().expect("an address").port().to_string();
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().display().to_string();
-    let error = refused(&["up", "--data-dir", &path, "--port", &port]);
+    let error = refused(&["local", "up", "--data-dir", &path, "--port", &port]);
     assert!(error.contains(&port) && error.contains("--port"), "{error}");
-    let down = program().args(["down", "--data-dir", &path, "--purge"]).output().expect("the program runs");
+    let down =
+        program().args(["local", "down", "--data-dir", &path, "--purge"]).output().expect("the program runs");
     assert!(down.status.success(), "{}", text(&down));
 }
 

@@ -75,8 +75,11 @@ pub fn all() {
 
 fn refusals(cluster: &Cluster) {
     let connected = cluster.trireme(&["up", "--connect-host"]);
-    let with_sudo =
-        program().args(["down", "--data-dir"]).arg(cluster.scratch("cluster")).output().expect("it runs");
+    let with_sudo = program()
+        .args(["local", "down", "--data-dir"])
+        .arg(cluster.scratch("cluster"))
+        .output()
+        .expect("it runs");
     for (output, expected) in [(connected, "--connect-host needs root"), (with_sudo, "without sudo")] {
         assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
     }

@@ -39,7 +39,7 @@ pub fn all() {
     let user = 1_800_000_000 + std::process::id();
     let home = Home { cluster: Cluster::up_as(user, &["--servers=1", "--nodes=1"]), user };
     home.check(&format!("mkdir .kube && echo '{FOREIGN}' > .kube/config"), true, "");
-    let up = home.output("trireme up --data-dir cluster --name dev --kubeconfig other --quiet -o json");
+    let up = home.output("trireme local up --data-dir cluster --name dev --kubeconfig other --quiet -o json");
     let result: Value = serde_json::from_slice(&up.stdout).unwrap_or_else(|_| panic!("{}", text(&up)));
     assert_eq!((&result["context"], &result["nodes"]), (&json!("trireme-dev"), &json!(1)));
     assert!(!text(&up).contains("nodes ready"), "{}", text(&up));
@@ -59,11 +59,11 @@ pub fn all() {
 }
 
 fn contexts(home: &Home) {
-    home.check("trireme up --port=0 --servers=1 --nodes=0", true, "is trireme-local. It was work.");
-    home.check("trireme down", true, "Stopping the cluster local.");
+    home.check("trireme local up --port=0 --servers=1 --nodes=0", true, "is trireme-local. It was work.");
+    home.check("trireme local down", true, "Stopping the cluster local.");
     home.check("trireme why pod/a", false, "the cluster local is stopped: start it with `trireme local up`");
     home.check("trireme local save", true, "`trireme local reset default --name local`");
-    home.check("trireme up --name dev", true, "is trireme-dev");
+    home.check("trireme local up --name dev", true, "is trireme-dev");
     home.check("trireme local status", true, "Cluster: dev");
     home.check("trireme local save", true, "Saved the cluster dev");
     for command in ["down", "down --purge", "reset", "save", "states --delete default", "chaos"] {
@@ -74,16 +74,16 @@ fn contexts(home: &Home) {
     // The context of another cluster redirects nothing, and does not become the current one.
     home.check("sed 's/^current-context.*/current-context: work/' .kube/config > work", true, "");
     home.check("KUBECONFIG=work trireme local status", true, "Cluster: local");
-    home.check("trireme up", true, "For that of the current context, add --name dev");
-    home.check("trireme down --purge", true, "is trireme-dev again");
-    home.check("trireme up --kubeconfig work --port=0 --servers=1 --nodes=0", true, "It was work.");
-    home.check("KUBECONFIG=work trireme down --purge", true, "`kubectl config use-context work`");
+    home.check("trireme local up", true, "For that of the current context, add --name dev");
+    home.check("trireme local down --purge", true, "is trireme-dev again");
+    home.check("trireme local up --kubeconfig work --port=0 --servers=1 --nodes=0", true, "It was work.");
+    home.check("KUBECONFIG=work trireme local down --purge", true, "`kubectl config use-context work`");
     let left = fs::read_to_string(home.cluster.scratch("work")).expect("a file");
     assert!(!left.contains("current-context: work") && !left.contains("trireme-local"), "{left}");
 }
 
 fn pressure(home: &Home) {
-    let up = "trireme up --name dev --quiet '--agent-arg=--eviction-hard=nodefs.available<1Pi'";
+    let up = "trireme local up --name dev --quiet '--agent-arg=--eviction-hard=nodefs.available<1Pi'";
     home.cluster.kill("node-1");
     home.check(up, true, "");
     wait::until("the node reports pressure", || {

@@ -48,7 +48,7 @@ pub fn all() {
     only_allowed_ports_of_the_host_answer(&cluster);
 
     let mut second = program();
-    second.args(["up", "--connect-host", "--data-dir"]).arg(cluster.scratch("second"));
+    second.args(["local", "up", "--connect-host", "--data-dir"]).arg(cluster.scratch("second"));
     let refused = text(&second.output().unwrap());
     assert!(refused.contains("the host has a route to 10.200.0.0/24"), "{refused}");
     cluster.down_leaves_no_trace();

@@ -111,15 +111,18 @@ impl Cluster {
         command.output().expect("the program runs")
     }
 
-    /// Runs `trireme` with this cluster's data directory.
+    /// Runs `trireme` with this cluster's data directory. `up` and `down` are those of `trireme local`.
     pub fn trireme(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().expect("the program runs")
     }
 
     /// As [`Cluster::trireme`], but returns the command without running it.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let (first, rest) =
-            arguments.split_at(if ["local", "node", "image"].contains(&arguments[0]) { 2 } else { 1 });
+        let (first, rest) = match arguments {
+            [verb @ ("up" | "down"), rest @ ..] => (vec!["local", *verb], rest),
+            ["local" | "node" | "image", ..] => (arguments[..2].to_vec(), &arguments[2..]),
+            _ => (arguments[..1].to_vec(), &arguments[1..]),
+        };
         let mut command = Command::new(&self.program);
         command.env("TRIREME_CACHE_DIR", self.scratch("cache"));
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());

@@ -169,7 +169,7 @@ async fn a_snapshot_transfer_resumes_after_a_broken_connection() {
     cluster.shutdown().await;
 }
 
-/// Equivalent to `trireme up`: all members join and write at the same time. Waiting for a timeout would exceed the
+/// Equivalent to `trireme local up`: all members join and write at the same time. Waiting for a timeout would exceed the
 /// limit of this test.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_join_together_write_without_delay() {
@@ -199,7 +199,7 @@ async fn members_that_join_together_write_without_delay() {
     }
 }
 
-/// Equivalent to `trireme up`: every member keeps its vote, however the steps of concurrent changes interleave.
+/// Equivalent to `trireme local up`: every member keeps its vote, however the steps of concurrent changes interleave.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_join_at_the_same_time_all_vote() {
     let mut cluster = Cluster::empty();

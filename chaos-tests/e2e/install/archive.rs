@@ -26,6 +26,7 @@ pub fn run() {
     assert!(!workstation.sh(UPGRADE).contains("trireme-server"), "a second run restarts nothing");
     workstation.sh(&format!("{UPGRADE} --rollback"));
     assert_runs(workstation, "previous", "m1 m2 m3");
+    refuse_a_removed_key(workstation, &machines[0]);
     stop_at_a_failure(workstation, &machines);
     workload::assert_none_lost(clients);
     let (count, errors) = api.stop();
@@ -79,6 +80,14 @@ fn assert_runs(workstation: &Machine, program: &str, machines: &str) {
     let running =
         workstation.sh(&format!("for machine in {machines}; do ssh $machine '{digests}'; done | uniq"));
     assert_eq!(running, workstation.sh(&format!("md5sum <{program}")), "{machines} run {program}");
+}
+
+/// The agent would not start again, so the program that it shares with the server must stay.
+fn refuse_a_removed_key(workstation: &Machine, first: &Machine) {
+    first.sh("echo 'labels: [disk=ssd]' >>/etc/trireme/agent.yaml");
+    workstation.refuses("release/upgrade.sh --servers m1", "unknown field `labels`: write `nodeLabels`");
+    assert_runs(workstation, "previous", "m1");
+    first.sh("sed -i /^labels:/d /etc/trireme/agent.yaml");
 }
 
 /// The new program does not start on the second machine.

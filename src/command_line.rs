@@ -155,10 +155,7 @@ enum Local {
 
 /// Returns an error with advice if a server or an agent got a flag of k3s or Kubernetes.
 fn with_advice(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
-    let flag = error
-        .get(ContextKind::InvalidArg)
-        .filter(|_| error.kind() == ErrorKind::UnknownArgument)?
-        .to_string();
+    let flag = tips::unknown_argument(error)?;
     let advice = foreign_options::advice(flag.strip_prefix('-')?.split('=').next()?)?;
     let program = Arguments::command();
     let command = words.iter().skip(1).find_map(|word| program.find_subcommand(word))?.get_name();

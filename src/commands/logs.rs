@@ -165,7 +165,7 @@ impl Options {
             client.request(request("GET", &path, None)?).await.map_err(|error| self.refusal(error))?;
         let found = api::json::items(&list, "items");
         let namespaces =
-            Vec::from_iter(found.iter().map(|own| api::json::text(&own["metadata"], "namespace")));
+            Vec::from_iter(found.iter().map(|object| api::json::text(&object["metadata"], "namespace")));
         let selector = match found {
             [] => {
                 self.use_object_as_pattern("was not found")?;

@@ -42,11 +42,14 @@ pub fn run_server(flags: &Flags<server::Options>, log: &LogOptions) -> Result<()
         if next.with_agent { agent_of(&next).map(drop) } else { Ok(()) }
     };
     let run = |ready: &CancellationToken| server::run(&settings, ready, &check);
-    let restarts = match settings.with_agent {
+    let after_stop = match settings.with_agent {
         true => beside_agent(&settings, &program, log, run)?,
         false => run(&CancellationToken::new())?,
     };
-    if restarts { host::process::reexec::execute_again(&program) } else { Ok(()) }
+    match after_stop {
+        server::AfterStop::Restart => host::process::reexec::execute_again(&program),
+        server::AfterStop::Exit => Ok(()),
+    }
 }
 
 /// Returns the arguments and the valid settings of the server's agent.

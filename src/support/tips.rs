@@ -52,15 +52,22 @@ fn for_argument(command: &str, argument: &str) -> Option<String> {
     })
 }
 
+/// Returns the argument, if the error is about an unknown one.
+pub fn unknown_argument(error: &clap::Error) -> Option<String> {
+    if error.kind() != ErrorKind::UnknownArgument {
+        return None;
+    }
+    error.get(ContextKind::InvalidArg).map(ToString::to_string)
+}
+
 /// Replaces the suggestions of an error. `command` has the names of the valid subcommands, such as `local up`.
 pub fn correct(mut error: clap::Error, command: &str) -> clap::Error {
-    let argument = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
-    if let Some(tip) = argument.and_then(|argument| for_argument(command, &argument.to_string())) {
+    if let Some(tip) = unknown_argument(&error).and_then(|argument| for_argument(command, &argument)) {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
-    let has = |words: &str, word: &str| words.split(' ').any(|own| own == word);
+    let has = |words: &str, word: &str| words.split(' ').any(|listed| listed == word);
     let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
     let applies = error.kind() == ErrorKind::InvalidSubcommand && matches!(command, "" | "local");
     if let Some((_, tip)) = TIPS.into_iter().find(|(words, _)| applies && has(words, &typed)) {

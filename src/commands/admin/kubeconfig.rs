@@ -126,19 +126,28 @@ async fn request_certificate(client: &kube::Client, options: &Options) -> Result
     let waiting = wait_for_object(api, &name, |request| decision(request.status.as_ref()?));
     let decided = tokio::time::timeout(SIGNATURE_TIMEOUT, waiting).await.with_context(pending)?;
     match decided.with_context(pending)? {
-        Ok(cert_pem) => Ok(IssuedCertificate { cert_pem, key_pem: key_pem.into() }),
-        Err(reason) => bail!("the certificate signing request {name} failed: {reason}"),
+        Decision::Signed(cert_pem) => Ok(IssuedCertificate { cert_pem, key_pem: key_pem.into() }),
+        Decision::Refused(reason) => bail!("the certificate signing request {name} failed: {reason}"),
     }
 }
 
-/// Returns the certificate, or the reason for its denial; `None` while the request is pending.
-fn decision(status: &CertificateSigningRequestStatus) -> Option<Result<String, String>> {
+/// Outcome of a certificate signing request.
+#[derive(Debug, PartialEq)]
+enum Decision {
+    /// With the certificate as PEM.
+    Signed(String),
+    /// Denied or failed, with the reason.
+    Refused(String),
+}
+
+/// Returns `None` while the request is pending.
+fn decision(status: &CertificateSigningRequestStatus) -> Option<Decision> {
     if let Some(certificate) = status.certificate.as_ref().filter(|certificate| !certificate.0.is_empty()) {
-        return Some(Ok(String::from_utf8_lossy(&certificate.0).into_owned()));
+        return Some(Decision::Signed(String::from_utf8_lossy(&certificate.0).into_owned()));
     }
     let mut conditions = status.conditions.iter().flatten();
     let failed = conditions.find(|condition| matches!(condition.type_.as_str(), "Denied" | "Failed"))?;
-    Some(Err(failed.message.clone().unwrap_or_default()))
+    Some(Decision::Refused(failed.message.clone().unwrap_or_default()))
 }
 
 /// Creates a certificate signing request and its key, both as PEM.
@@ -203,8 +212,8 @@ mod tests {
             conditions: Some(vec![condition(kind)]),
         };
         assert_eq!(decision(&status("Approved", None)), None);
-        assert_eq!(decision(&status("Approved", Some("pem"))), Some(Ok("pem".to_owned())));
-        assert_eq!(decision(&status("Failed", None)), Some(Err("why".to_owned())));
-        assert_eq!(decision(&status("Denied", None)), Some(Err("why".to_owned())));
+        assert_eq!(decision(&status("Approved", Some("pem"))), Some(Decision::Signed("pem".to_owned())));
+        assert_eq!(decision(&status("Failed", None)), Some(Decision::Refused("why".to_owned())));
+        assert_eq!(decision(&status("Denied", None)), Some(Decision::Refused("why".to_owned())));
     }
 }

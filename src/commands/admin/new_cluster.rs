@@ -183,10 +183,13 @@ fn copy_keys(from: &Path, to: &Path) -> Result<()> {
     std::fs::DirBuilder::new().mode(0o700).create(to).with_context(|| format!("create {}", to.display()))?;
     let files = std::fs::read_dir(from).with_context(|| format!("read {}", from.display()))?;
     for file in files {
-        let file = file?.path();
-        let Some(name) = file.file_name().filter(|_| file.is_file()) else { continue };
-        // `copy` also copies the permissions.
-        std::fs::copy(&file, to.join(name)).with_context(|| format!("copy {}", file.display()))?;
+        let file = file?;
+        let path = file.path();
+        if path.is_file() {
+            // `copy` also copies the permissions.
+            std::fs::copy(&path, to.join(file.file_name()))
+                .with_context(|| format!("copy {}", path.display()))?;
+        }
     }
     Ok(())
 }

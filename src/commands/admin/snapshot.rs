@@ -203,7 +203,9 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
     new.finish()?;
     println!("Restored to {}.", data_dir.display());
     print_summary(&summary);
-    print_ca(ca.as_deref().filter(|_| keys.is_default()));
+    if keys.is_default() {
+        print_ca(ca.as_deref());
+    }
     if has_lost_keys {
         println!(
             "\nSecrets and other encrypted objects were left out. Create them again, and let the nodes join again."

@@ -215,9 +215,13 @@ impl Needs {
             None => format!("nft insert rule {chain} {expression} accept"),
         };
         let mut commands = Vec::new();
-        for (port, protocol) in self.ports.iter().filter(|_| chain.hook != hook::FORWARD) {
-            commands
-                .push(command(format!("-p {protocol} --dport {port}"), format!("{protocol} dport {port}")));
+        if chain.hook != hook::FORWARD {
+            for (port, protocol) in &self.ports {
+                commands.push(command(
+                    format!("-p {protocol} --dport {port}"),
+                    format!("{protocol} dport {port}"),
+                ));
+            }
         }
         for pods in self.pods.iter().filter(|pods| includes_pods && has_family(pods.addr(), chain.family)) {
             let ip = if pods.addr().is_ipv4() { "ip" } else { "ip6" };

@@ -21,11 +21,11 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     findings.push(kernel(&rustix::system::uname().release().to_string_lossy()));
     findings.push(cgroups());
     if owns_machine(&agent.data_dir) && !agent.add_ons.is_network_only {
-        let obstacle = kubelet_dir::obstacle(Path::new(KUBELET_DIR), &agent.data_dir);
-        findings.extend(obstacle.map(|message| Finding::warning("kubelet directory", message, "")));
+        let obstacle = kubelet_dir::check(Path::new(KUBELET_DIR), &agent.data_dir).err();
+        findings.extend(obstacle.map(|error| Finding::warning("kubelet directory", error.to_string(), "")));
     }
     findings.push(super::selinux::check());
-    findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
+    findings.push(apparmor());
     findings
         .extend(ptrace(&std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default()));
     findings.push(overlayfs());
@@ -107,13 +107,17 @@ fn cgroups() -> Finding {
     }
 }
 
-/// `default_profile` is `None` without AppArmor.
-fn apparmor(default_profile: Option<Result<(), String>>) -> Finding {
-    match default_profile {
-        None if runtime::rootless::is_rootless() => Finding::ok("AppArmor", "not used without root"),
-        None => Finding::ok("AppArmor", "not enabled in this kernel"),
-        Some(Ok(())) => Finding::ok("AppArmor", "confines unprivileged containers"),
-        Some(Err(reason)) => Finding::warning(
+fn apparmor() -> Finding {
+    if !requirements::has_apparmor() {
+        let is_rootless = runtime::rootless::is_rootless();
+        return Finding::ok(
+            "AppArmor",
+            if is_rootless { "not used without root" } else { "not enabled in this kernel" },
+        );
+    }
+    match requirements::check_apparmor() {
+        Ok(()) => Finding::ok("AppArmor", "confines unprivileged containers"),
+        Err(reason) => Finding::warning(
             "AppArmor",
             format!("containers run unconfined: {reason}"),
             "Install the package apparmor, and mount securityfs at /sys/kernel/security",

@@ -104,7 +104,8 @@ pub fn remove_empty_directories() {
 fn remove(dir: &Path, paths: impl Iterator<Item = PathBuf>, purge: bool) -> Result<Vec<PathBuf>> {
     let mounted = mounts::below(dir)?;
     let user_data = USER_DATA.map(|name| dir.join(name));
-    for path in user_data.iter().filter(|_| purge).cloned().chain(paths) {
+    let purged = if purge { user_data.to_vec() } else { Vec::new() };
+    for path in purged.into_iter().chain(paths) {
         // A disk that is mounted for the store or the images is emptied. Other mounts may be shared, and stay as they are.
         let is_disk = mounted.contains(&path) && matches!(name(&path), "store" | "runtime");
         for path in if is_disk { entries(&path)? } else { vec![path] } {

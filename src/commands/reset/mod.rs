@@ -48,7 +48,7 @@ pub fn run(options: &Options) -> Result<()> {
     let server_dir = own_directory(&server.data_dir, Kind::Server)?;
     let agent_dir = own_directory(&agent.data_dir, Kind::Agent)?;
     let may_mean_local = !options.yes && has_local_clusters();
-    if may_mean_local && server_dir.is_none() && agent_dir.is_none() && !has_units()? {
+    if may_mean_local && server_dir.is_none() && agent_dir.is_none() && installed_units()?.is_empty() {
         anyhow::bail!(
             "nothing was changed: this machine has only local clusters. {NOT_LOCAL}; --yes runs it anyway"
         );
@@ -89,15 +89,26 @@ fn has_local_clusters() -> bool {
     of_caller || !data_dir::clusters().is_empty() || local::context::current().is_some()
 }
 
-fn has_units() -> Result<bool> {
-    let mut units = Unit::ALL.into_iter().filter(|_| services::has_manager());
-    units.try_fold(false, |found, unit| Ok(found || unit.state()?.is_installed))
+/// Returns the units that are installed. Without a service manager there are none.
+fn installed_units() -> Result<Vec<Unit>> {
+    let mut installed = Vec::new();
+    if services::has_manager() {
+        for unit in Unit::ALL {
+            if unit.state()?.is_installed {
+                installed.push(unit);
+            }
+        }
+    }
+    Ok(installed)
 }
 
 /// Refuses to continue if a unit has directories that the configuration files do not name.
 fn check_units(files: &ConfigFiles) -> Result<()> {
+    if !services::has_manager() {
+        return Ok(());
+    }
     let units = [(Unit::Server, files.server(), "server"), (Unit::Agent, files.agent(), "agent")];
-    for (unit, file, role) in units.into_iter().filter(|_| services::has_manager()) {
+    for (unit, file, role) in units {
         let state = unit.state()?;
         let words: Vec<&str> = state.arguments.iter().flat_map(|word| word.split('=')).collect();
         let config = words.windows(2).find(|pair| pair[0] == "--config").map(|pair| PathBuf::from(pair[1]));
@@ -153,10 +164,8 @@ fn plan(server: Option<&Path>, agent: Option<&Path>, purge: bool) -> String {
 
 /// Stops the units, and processes that were started without them.
 fn stop<'d>(data_dirs: impl Iterator<Item = &'d PathBuf>) -> Result<()> {
-    for unit in Unit::ALL.into_iter().filter(|_| services::has_manager()) {
-        if unit.state()?.is_installed {
-            unit.disable()?;
-        }
+    for unit in installed_units()? {
+        unit.disable()?;
     }
     for dir in data_dirs {
         if let Some(process) = Process::find(&ProcessRecord::path(dir))? {

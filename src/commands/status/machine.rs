@@ -37,7 +37,7 @@ pub(super) fn report(dir: &Path, kind: Kind, runtime: &tokio::runtime::Runtime) 
     };
     let unknown = State { state: "unknown", release: String::new() };
     let processes = vec![row(&path, &record.name, address, state.as_ref().unwrap_or(&unknown))];
-    let mut messages = backups.clone().unwrap_or_default();
+    let mut messages = backups.as_ref().cloned().unwrap_or_default();
     if is_running && state.is_ok() && backups.is_ok() {
         if kind == Kind::Server {
             messages.extend(volume_lines(runtime, || server_client(dir)));

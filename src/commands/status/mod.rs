@@ -272,14 +272,23 @@ fn readiness(node: &Node) -> &'static str {
     }
 }
 
-/// Runs a request to the API with a timeout. The error is the reason to show to the user.
+/// A request to the API has no result. It is displayed with all its causes.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("no response within {} s", API_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("{}", errors::with_causes(.0))]
+    Failed(anyhow::Error),
+}
+
+/// Runs a request to the API with a timeout.
 fn with_timeout<T>(
     runtime: &tokio::runtime::Runtime,
     request: impl Future<Output = Result<T>>,
-) -> Result<T, String> {
+) -> Result<T, RequestError> {
     match runtime.block_on(async { tokio::time::timeout(API_TIMEOUT, request).await }) {
-        Ok(result) => result.map_err(|error| errors::with_causes(&error)),
-        Err(_) => Err(format!("no response within {} s", API_TIMEOUT.as_secs())),
+        Ok(result) => result.map_err(RequestError::Failed),
+        Err(_) => Err(RequestError::Timeout),
     }
 }
 

@@ -12,9 +12,8 @@ pub(super) fn lines(nodes: &[Node]) -> Vec<String> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for node in nodes {
         let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        if let Some(message) =
-            conditions.find(|own| own.type_ == ROOTLESS).and_then(|own| own.message.as_deref())
-        {
+        let rootless = conditions.find(|condition| condition.type_ == ROOTLESS);
+        if let Some(message) = rootless.and_then(|condition| condition.message.as_deref()) {
             groups.entry(message).or_default().push(node.name_any());
         }
     }

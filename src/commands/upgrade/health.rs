@@ -127,7 +127,10 @@ async fn last_renewal(client: &kube::Client, name: &str, is_stored: bool) -> Res
     read.headers_mut().insert(api::meta::STORED_LEASES_HEADER, is_stored.to_string().try_into()?);
     let lease: Lease = client.request(read).await.map_err(api_error)?;
     let renewed = lease.spec.and_then(|spec| spec.renew_time).map(|time| time.0);
-    let Some(served) = renewed.filter(|_| !is_stored) else { return Ok(renewed) };
+    if is_stored {
+        return Ok(renewed);
+    }
+    let Some(served) = renewed else { return Ok(None) };
     let age = server_time(client).await?.duration_since(served);
     Ok(Some(Timestamp::now().checked_sub(age)?))
 }

@@ -86,8 +86,12 @@ impl Service {
         loop {
             let now = Instant::now();
             match health::check(&self.settings, Timestamp::now() - RECENT_HEARTBEAT, health::Members::All) {
-                Ok(()) if now - *healthy_since.get_or_insert(now) >= required => return Ok(()),
-                Ok(()) => {}
+                Ok(()) => {
+                    let since = *healthy_since.get_or_insert(now);
+                    if now - since >= required {
+                        return Ok(());
+                    }
+                }
                 Err(error) if start.elapsed() >= TIMEOUT => return Err(error),
                 Err(_) => healthy_since = None,
             }
@@ -101,24 +105,27 @@ impl Service {
             let start = Instant::now();
             let before = self.pid();
             self.unit.restart()?;
-            let mut process = (before, Timestamp::now());
+            let (mut last_pid, mut started) = (before, Timestamp::now());
             let mut healthy_since = None;
             loop {
                 let pid = self.pid();
-                if pid != process.0 {
-                    (process, healthy_since) =
-                        ((pid, pid.and_then(start_time).unwrap_or_else(Timestamp::now)), None);
+                if pid != last_pid {
+                    last_pid = pid;
+                    started = pid.and_then(start_time).unwrap_or_else(Timestamp::now);
+                    healthy_since = None;
                 }
                 let result = match pid {
                     None => Err(anyhow!("it exits")),
                     _ if pid == before => Err(anyhow!("it does not stop")),
-                    _ => health::check(&self.settings, process.1, health::Members::Own),
+                    _ => health::check(&self.settings, started, health::Members::Own),
                 };
                 match result {
-                    Ok(()) if healthy_since.get_or_insert_with(Instant::now).elapsed() >= SETTLE => {
-                        return Ok(());
+                    Ok(()) => {
+                        let since = *healthy_since.get_or_insert_with(Instant::now);
+                        if since.elapsed() >= SETTLE {
+                            return Ok(());
+                        }
                     }
-                    Ok(()) => {}
                     Err(error) if start.elapsed() >= timeout => {
                         let name = self.unit.name();
                         let time = duration::format(timeout);

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context, Error, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -25,15 +26,15 @@ pub fn run() -> ExitCode {
     match call() {
         Ok(Value::Null) => {}
         Ok(result) => println!("{result}"),
-        Err(message) => {
-            println!("{}", json!({"cniVersion": VERSION, "code": TEMPORARY, "msg": message}));
+        Err(error) => {
+            println!("{}", json!({"cniVersion": VERSION, "code": TEMPORARY, "msg": format!("{error:#}")}));
             return ExitCode::FAILURE;
         }
     }
     ExitCode::SUCCESS
 }
 
-fn call() -> Result<Value, String> {
+fn call() -> Result<Value> {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let request = agent::CniRequest {
         command: variable("CNI_COMMAND"),
@@ -45,7 +46,7 @@ fn call() -> Result<Value, String> {
     if matches!(request.command.as_str(), "VERSION" | "") {
         return Ok(json!({"cniVersion": VERSION, "supportedVersions": [VERSION]}));
     }
-    let configuration: Configuration = serde_json::from_reader(std::io::stdin())
-        .map_err(|error| format!("invalid network configuration: {error}"))?;
-    request.send(&configuration.socket)
+    let configuration: Configuration =
+        serde_json::from_reader(std::io::stdin()).context("invalid network configuration")?;
+    request.send(&configuration.socket).map_err(Error::msg)
 }

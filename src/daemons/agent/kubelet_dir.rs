@@ -3,10 +3,33 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Default data directory of a kubelet.
 pub const KUBELET_DIR: &str = "/var/lib/kubelet";
+
+/// The agent's data directory cannot be linked at `link`.
+#[derive(Debug, thiserror::Error)]
+#[error("CSI drivers and device plugins will not find this node at {link}: {obstacle}")]
+pub struct NotLinked {
+    link: PathBuf,
+    obstacle: Obstacle,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("a kubelet uses it. Stop and disable the kubelet, or start the agent with --network-only")]
+    Kubelet,
+    #[error("pods have CSI volumes at {0}. Drain the node, and restart the agent")]
+    CsiVolumes(PathBuf),
+    #[error("it is a mount point. Unmount it, or mount that disk at {0}")]
+    MountPoint(PathBuf),
+    #[error("it exists, and so does {0}. Remove one of them")]
+    AsideExists(PathBuf),
+    #[error("{0}")]
+    Io(io::Error),
+}
 
 fn aside(link: &Path) -> PathBuf {
     link.with_extension("before-trireme")
@@ -21,28 +44,29 @@ fn is_own(link: &Path, data_dir: &Path) -> bool {
     fs::read_link(link).is_ok_and(|found| found == data_dir || found == target(link, data_dir))
 }
 
-/// Returns the reason why the link cannot be made, with advice.
-pub fn obstacle(link: &Path, data_dir: &Path) -> Option<String> {
-    let found = fs::symlink_metadata(link).ok().filter(|_| !is_own(link, data_dir))?;
-    let device = |found: fs::Metadata| std::os::unix::fs::MetadataExt::dev(&found);
-    let advice = if link
-        .canonicalize()
-        .ok()
-        .is_some_and(|real| data_dir.canonicalize().is_ok_and(|own| own == real))
-    {
-        return None;
-    } else if has_kubelet() {
-        "a kubelet uses it. Stop and disable the kubelet, or start the agent with --network-only".to_owned()
+fn leads_to(link: &Path, data_dir: &Path) -> bool {
+    matches!((link.canonicalize(), data_dir.canonicalize()), (Ok(reached), Ok(wanted)) if reached == wanted)
+}
+
+/// Checks that the link can be made. Changes nothing.
+pub fn check(link: &Path, data_dir: &Path) -> Result<(), NotLinked> {
+    let Ok(existing) = fs::symlink_metadata(link) else { return Ok(()) };
+    if is_own(link, data_dir) || leads_to(link, data_dir) {
+        return Ok(());
+    }
+    let parent = link.parent().and_then(|parent| fs::metadata(parent).ok());
+    let obstacle = if has_kubelet() {
+        Obstacle::Kubelet
     } else if has_csi_volumes(data_dir) {
-        format!("pods have CSI volumes at {}. Drain the node, and restart the agent", data_dir.display())
-    } else if link.parent().and_then(|parent| fs::metadata(parent).ok()).map(device) != Some(device(found)) {
-        format!("it is a mount point. Unmount it, or mount that disk at {}", data_dir.display())
+        Obstacle::CsiVolumes(data_dir.to_owned())
+    } else if parent.is_none_or(|parent| parent.dev() != existing.dev()) {
+        Obstacle::MountPoint(data_dir.to_owned())
     } else if fs::symlink_metadata(aside(link)).is_ok() {
-        format!("it exists, and so does {}. Remove one of them", aside(link).display())
+        Obstacle::AsideExists(aside(link))
     } else {
-        return None;
+        return Ok(());
     };
-    Some(format!("CSI drivers and device plugins will not find this node at {}: {advice}", link.display()))
+    Err(NotLinked { link: link.to_owned(), obstacle })
 }
 
 /// The link would change the paths that the drivers know.
@@ -65,21 +89,17 @@ fn has_kubelet() -> bool {
             .any(|process| fs::read_to_string(process.path().join("comm")).is_ok_and(is_kubelet))
 }
 
-/// Makes the link. The error is a message for the user.
-pub fn link(link: &Path, data_dir: &Path) -> Result<(), String> {
-    if let Some(obstacle) = obstacle(link, data_dir) {
-        return Err(obstacle);
-    }
-    replace(link, data_dir).map_err(|error| {
-        format!("CSI drivers and device plugins will not find this node at {}: {error}", link.display())
-    })
+/// Makes the link.
+pub fn link(link: &Path, data_dir: &Path) -> Result<(), NotLinked> {
+    check(link, data_dir)?;
+    replace(link, data_dir)
+        .map_err(|error| NotLinked { link: link.to_owned(), obstacle: Obstacle::Io(error) })
 }
 
 fn replace(link: &Path, data_dir: &Path) -> io::Result<()> {
     let target = target(link, data_dir);
     let staged = link.with_extension("new-link");
-    let leads_there =
-        link.canonicalize().is_ok_and(|real| data_dir.canonicalize().is_ok_and(|own| own == real));
+    let leads_there = leads_to(link, data_dir);
     if leads_there && fs::read_link(link).ok().is_none_or(|found| found == target || found != data_dir) {
         return Ok(());
     }
@@ -122,7 +142,7 @@ mod tests {
         assert!(kubelet.join("pki").is_dir() && !aside(&kubelet).exists());
 
         fs::create_dir(aside(&kubelet)).unwrap();
-        assert!(link(&kubelet, &data).unwrap_err().contains("will not find this node"));
+        assert!(link(&kubelet, &data).unwrap_err().to_string().contains("will not find this node"));
         fs::remove_dir_all(&kubelet).unwrap();
         // Release 0.2 made an absolute link.
         std::os::unix::fs::symlink(&data, &kubelet).unwrap();

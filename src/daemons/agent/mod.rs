@@ -143,12 +143,12 @@ async fn run_node(settings: Settings, log: &LogOptions, stop: CancellationToken)
     claimed?;
     let linked = owns_machine(&settings.data_dir)
         .then(|| kubelet_dir::link(Path::new(KUBELET_DIR), &settings.data_dir));
-    let warning = linked.and_then(Result::err).inspect(|message| tracing::warn!("{message}"));
+    let warning = linked.and_then(Result::err).inspect(|error| tracing::warn!("{error}"));
     let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);
     config.trials = Some(trial_config(&settings, is_new)?);
-    config.warnings.extend(warning.map(|message| ("KubeletDirectoryNotLinked", message)));
+    config.warnings.extend(warning.map(|error| ("KubeletDirectoryNotLinked", error.to_string())));
     for stack in
         settings.stacks.iter().filter(|stack| network::kernel::placeholder::is_placeholder(stack.node_ip))
     {

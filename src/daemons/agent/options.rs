@@ -132,16 +132,16 @@ pub struct Options {
 struct NameServer(SocketAddr);
 
 impl std::str::FromStr for NameServer {
-    type Err = &'static str;
+    type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let address = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53)));
-        address.map(NameServer).or(Err("must be an IP address, or IP:PORT"))
+        address.map(NameServer).ok().context("must be an IP address, or IP:PORT")
     }
 }
 
 impl TryFrom<String> for NameServer {
-    type Error = &'static str;
+    type Error = anyhow::Error;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         text.parse()

@@ -11,7 +11,7 @@ use crate::support::config;
 
 /// Returns the first problem.
 pub fn check(settings: &Settings, taints: &[Taint]) -> Result<()> {
-    let token = settings.token.as_ref().filter(|_| !has_joined(&settings.data_dir));
+    let token = if has_joined(&settings.data_dir) { None } else { settings.token.as_ref() };
     config::check_join(&settings.join, token, "node")?;
     let name = &settings.name;
     refuse(&format!("node name {name:?} (--name)"), names::subdomain(name))?;

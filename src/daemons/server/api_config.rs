@@ -54,8 +54,8 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
 
 /// Validates the settings, and the files that they name, as a start would. Uses neither the data directory nor the network.
 pub fn validate(settings: &Settings) -> Result<()> {
-    let token =
-        settings.token.as_ref().filter(|_| !settings.join.is_empty() && !has_keys(&settings.data_dir));
+    let needs_token = !settings.join.is_empty() && !has_keys(&settings.data_dir);
+    let token = if needs_token { settings.token.as_ref() } else { None };
     config::check_join(&settings.join, token, "server")?;
     for name in &settings.tls_san {
         let is_valid = name.parse::<std::net::IpAddr>().is_ok()

@@ -34,7 +34,8 @@ pub fn recorded_name(data_dir: &Path) -> Option<String> {
 
 /// Records the server's name. A failure, as on a full disk, must not keep the server from starting.
 pub fn record_name(data_dir: &Path, member: &mut Member, name: &str) {
-    if member.name.replace(name.to_owned()).as_deref() != Some(name)
+    let previous = member.name.replace(name.to_owned());
+    if previous.as_deref() != Some(name)
         && let Err(error) = write(data_dir, member)
     {
         tracing::warn!("the name of this server is not recorded: {error:#}");

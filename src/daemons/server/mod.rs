@@ -60,10 +60,16 @@ const DISK_RETRY: Duration = Duration::from_secs(5);
 /// Timeout for background tasks when the runtime shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What the process does after its server has stopped.
+pub enum AfterStop {
+    Exit,
+    /// It executes its program again.
+    Restart,
+}
+
 /// Runs the server until a signal stops it. A full, read-only or failed disk stops the server, but not the process:
 /// the server restarts when the disk works again. `ready` is cancelled when the server is ready for the first time.
-/// Returns whether it has stopped in order to restart.
-pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'_>) -> Result<bool> {
+pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'_>) -> Result<AfterStop> {
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let terminated = control.block_on(async { host::signals::cancel_on_termination() })?;
     let stop = terminated.child_token();
@@ -90,7 +96,7 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         for runtime in [controllers, scheduler, nodes, heartbeats, runtime] {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
-        let Err(error) = result else { return Ok(reexec::is_due(&terminated)) };
+        let Err(error) = result else { return Ok(after_stop(&terminated)) };
         let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
         let retry_s = DISK_RETRY.as_secs();
         tracing::error!(
@@ -99,9 +105,13 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
         is_restart = true;
         let stopped = control.block_on(async { tokio::time::timeout(DISK_RETRY, stop.cancelled()).await });
         if stopped.is_ok() {
-            return Ok(reexec::is_due(&terminated));
+            return Ok(after_stop(&terminated));
         }
     }
+}
+
+fn after_stop(terminated: &CancellationToken) -> AfterStop {
+    if reexec::is_due(terminated) { AfterStop::Restart } else { AfterStop::Exit }
 }
 
 fn runtime_builder(thread_name: &str) -> tokio::runtime::Builder {

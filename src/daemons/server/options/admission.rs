@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Error, Result, bail};
 use api::admission::pod_security;
 use api::admission::quota::LimitedResource;
 use api::json::Value;
@@ -34,8 +34,8 @@ const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1a
 
 /// Returns the enabled plugins and their configuration.
 pub fn config(enable: &[String], disable: &[String], file: Option<&Path>) -> Result<AdmissionConfig> {
-    let mut config = AdmissionConfig::switched(enable, disable).map_err(|reason| anyhow!(reason))?;
-    let Some(file) = file else { return config.complete().map_err(|reason| anyhow!(reason)) };
+    let mut config = AdmissionConfig::switched(enable, disable).map_err(Error::msg)?;
+    let Some(file) = file else { return config.complete().map_err(Error::msg) };
     let configuration: Configuration = parse(file)?;
     let path = file.display();
     if !VERSIONS.contains(&configuration.api_version.as_str())
@@ -50,22 +50,25 @@ pub fn config(enable: &[String], disable: &[String], file: Option<&Path>) -> Res
             _ => bail!("{path}: the plugin {} requires either a path or a configuration", plugin.name),
         };
         configure(&mut config, &plugin.name, file, value)
-            .map_err(|reason| anyhow!("{path}: {}: {reason}", plugin.name))?;
+            .with_context(|| format!("{path}: {}", plugin.name))?;
     }
-    config.complete().map_err(|reason| anyhow!(reason))
+    config.complete().map_err(Error::msg)
 }
 
 /// Sets the configuration of one plugin. Paths in it are relative to `file`.
-fn configure(config: &mut AdmissionConfig, plugin: &str, file: &Path, value: Value) -> Result<(), String> {
+fn configure(config: &mut AdmissionConfig, plugin: &str, file: &Path, value: Value) -> Result<()> {
     match plugin {
-        "EventRateLimit" => config.event_limits = EventLimits::from_value(&value)?,
-        "ImagePolicyWebhook" => config.image_policy = Some(ImagePolicy::from_value(&value)?),
+        "EventRateLimit" => config.event_limits = EventLimits::from_value(&value).map_err(Error::msg)?,
+        "ImagePolicyWebhook" => {
+            config.image_policy = Some(ImagePolicy::from_value(&value).map_err(Error::msg)?)
+        }
         "MutatingAdmissionWebhook" => config.mutating_credentials = webhook_credentials(file, value)?,
         "ValidatingAdmissionWebhook" => config.validating_credentials = webhook_credentials(file, value)?,
         "PodNodeSelector" => config.node_selectors = read::<NodeSelectors>(value)?.selectors,
         "PodSecurity" => {
-            config.pod_security = pod_security::Configuration::from_value(&value)
-                .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
+            config.pod_security = pod_security::Configuration::from_value(&value).map_err(|errors| {
+                Error::msg(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "))
+            })?;
         }
         "PodTolerationRestriction" => {
             let kinds = [("podtolerationrestriction.admission.k8s.io/v1alpha1", "Configuration")];
@@ -80,7 +83,7 @@ fn configure(config: &mut AdmissionConfig, plugin: &str, file: &Path, value: Val
             ];
             config.limited_resources = read::<QuotaLimits>(without_kind(value, &kinds)?)?.limited_resources;
         }
-        _ => return Err("the admission plugin has no configuration".to_owned()),
+        _ => bail!("the admission plugin has no configuration"),
     }
     Ok(())
 }
@@ -93,14 +96,14 @@ struct WebhookAdmission {
     kube_config_file: PathBuf,
 }
 
-fn webhook_credentials(file: &Path, value: Value) -> Result<WebhookCredentials, String> {
+fn webhook_credentials(file: &Path, value: Value) -> Result<WebhookCredentials> {
     let kinds = [("apiserver.config.k8s.io/v1", "WebhookAdmissionConfiguration")];
     let kubeconfig = read::<WebhookAdmission>(without_kind(value, &kinds)?)?.kube_config_file;
     if kubeconfig.as_os_str().is_empty() {
         return Ok(WebhookCredentials::default());
     }
     let path = file.parent().unwrap_or(Path::new("")).join(kubeconfig);
-    WebhookCredentials::read(&path).map_err(|error| error.to_string())
+    Ok(WebhookCredentials::read(&path)?)
 }
 
 /// Configuration of the plugin PodNodeSelector, which has no version.
@@ -119,22 +122,22 @@ struct QuotaLimits {
     limited_resources: Vec<LimitedResource>,
 }
 
-fn read<T: serde::de::DeserializeOwned>(value: Value) -> Result<T, String> {
-    api::json::from_value(value).map_err(|error| error.to_string())
+fn read<T: serde::de::DeserializeOwned>(value: Value) -> Result<T> {
+    Ok(api::json::from_value(value)?)
 }
 
 /// Removes apiVersion and kind, which must be one of `kinds`.
-fn without_kind(mut value: Value, kinds: &[(&str, &str)]) -> Result<Value, String> {
+fn without_kind(mut value: Value, kinds: &[(&str, &str)]) -> Result<Value> {
     let mut take = |field: &str| {
         let removed = value.as_object_mut().and_then(|fields| fields.remove(field));
         removed.and_then(|text| text.as_str().map(str::to_owned)).unwrap_or_default()
     };
     let version = take("apiVersion");
     let kind = take("kind");
-    match kinds.contains(&(version.as_str(), kind.as_str())) {
-        true => Ok(value),
-        false => Err(format!("no kind {kind:?} is registered for version {version:?}")),
+    if !kinds.contains(&(version.as_str(), kind.as_str())) {
+        bail!("no kind {kind:?} is registered for version {version:?}");
     }
+    Ok(value)
 }
 
 fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
@@ -167,7 +170,7 @@ mod tests {
         assert_eq!(read.pod_security.defaults.enforce.to_string(), "baseline:latest");
         assert!(read.pod_security.exempts_namespace("kube-system"));
         std::fs::write(&own, format!("{head}defaults: {{enforce: nothing}}\n")).unwrap();
-        let error = config(&[], &[], Some(&file)).unwrap_err().to_string();
+        let error = format!("{:#}", config(&[], &[], Some(&file)).unwrap_err());
         assert!(error.contains("defaults.enforce: Invalid value: \"nothing\""), "{error}");
         assert!(config(&["NoSuchPlugin".to_owned()], &[], None).is_err());
 
@@ -201,7 +204,12 @@ mod tests {
         let config = configured("PodTolerationRestriction", tolerations).unwrap();
         assert_eq!(config.cluster_tolerations.default.len(), 1);
         let other = json!({"apiVersion": "v1", "kind": "Pod"});
-        assert!(configured("ResourceQuota", other).unwrap_err().contains("no kind \"Pod\""));
-        assert!(configured("NodeRestriction", json!({})).unwrap_err().contains("has no configuration"));
+        assert!(configured("ResourceQuota", other).unwrap_err().to_string().contains("no kind \"Pod\""));
+        assert!(
+            configured("NodeRestriction", json!({}))
+                .unwrap_err()
+                .to_string()
+                .contains("has no configuration")
+        );
     }
 }

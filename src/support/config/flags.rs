@@ -65,7 +65,7 @@ impl<T: Args> Args for Flags<T> {
 mod tests {
     use super::*;
 
-    #[derive(Args, Default, serde::Deserialize)]
+    #[derive(Args, Debug, Default, serde::Deserialize)]
     struct Sample {
         #[arg(long, env = "PATH")]
         token: Option<Secret>,

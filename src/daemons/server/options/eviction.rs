@@ -199,7 +199,7 @@ mod tests {
             ),
             ("--unhealthy-zone-threshold=NaN", "", "invalid --unhealthy-zone-threshold NaN"),
             ("--default-unreachable-toleration-seconds=-5", "", "--default-unreachable-toleration-seconds"),
-            ("--learner", "nodeEvictionRates: 1", "nodeEvictionRates"),
+            ("--learner", "nodeEvictionRat: 1", "nodeEvictionRat"),
         ] {
             let error = format!("{:#}", resolve(&[flag], file).unwrap_err());
             assert!(error.contains(expected), "{flag} {file}: {error}");

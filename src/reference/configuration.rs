@@ -45,7 +45,7 @@ fn value_type(key: &Key) -> String {
         ValueType::Size => return "size".to_owned(),
         ValueType::Integer => "integer",
         ValueType::Number => "number",
-        ValueType::Path | ValueType::Text => "string",
+        ValueType::Path | ValueType::Text | ValueType::Parsed => "string",
     };
     let format = key.flag.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str());
     match key.flag.get_action() {

@@ -348,6 +348,12 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_address_name_or_number_is_not_set() {
+        let options: Options = config::parse("{nodeIp: '', wireguard: '', maxPods: ''}").unwrap();
+        assert_eq!(format!("{options:?}"), format!("{:?}", Options::default()));
+    }
+
+    #[test]
     fn a_flag_in_camel_case_is_a_key() {
         let parse = |text: &str| config::parse::<Options>(text).map(|options| format!("{options:?}"));
         let guessed =

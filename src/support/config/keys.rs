@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::path::PathBuf;
 
-use base::config_file;
+use base::{Secret, config_file};
 use clap::{Arg, Args, Command};
 
 /// Sections of the agent's file: each is the group of flags with that ID. Keys outside of them are at the top level.
@@ -26,6 +26,8 @@ pub enum ValueType {
     Number,
     Path,
     Text,
+    /// Text with a syntax, such as an address or one of several names.
+    Parsed,
 }
 
 impl Key {
@@ -44,7 +46,8 @@ impl Key {
             id if INTEGERS.iter().any(|integer| id == *integer) => ValueType::Integer,
             id if id == TypeId::of::<f64>() => ValueType::Number,
             id if id == TypeId::of::<PathBuf>() => ValueType::Path,
-            _ => ValueType::Text,
+            id if id == TypeId::of::<String>() || id == TypeId::of::<Secret>() => ValueType::Text,
+            _ => ValueType::Parsed,
         }
     }
 

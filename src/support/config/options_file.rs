@@ -104,7 +104,9 @@ fn content(key: &Key, value: &Node) -> Result<Content> {
             Content::Plain(bytes.to_string())
         }
         ValueType::Integer | ValueType::Number => Content::Plain(text.to_owned()),
-        ValueType::Path | ValueType::Text => Content::Quoted(text.to_owned()),
+        // Templates write `""` for a value that is not set.
+        ValueType::Parsed if text.is_empty() => Content::Plain(String::new()),
+        ValueType::Path | ValueType::Text | ValueType::Parsed => Content::Quoted(text.to_owned()),
     })
 }
 

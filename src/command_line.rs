@@ -10,16 +10,16 @@ use crate::commands::{
     admin, check, config, console, envtest, image, logs, node, rehearse, reset, status, upgrade,
 };
 use crate::daemons::{agent, gateway, server, with_agent};
-use crate::support::config::foreign_options;
+use crate::support::config::{Flags, foreign_options};
 use crate::support::logging::LogOptions;
 use crate::support::{help, tips};
 use local::local_cluster::user_namespace::members;
 use local::{balancer, chaos, down, list, saved, shell, up};
 
 const EXAMPLES: &str = "Try:
-  trireme local up      start a cluster on this machine (short: trireme up)
+  trireme local up      start a cluster on this machine 
   trireme console       open it in the browser
-  trireme local down    stop it (short: trireme down)";
+  trireme local down    stop it ";
 
 const SELECTION: &str = "--name or --data-dir selects the cluster. Without them, `up` starts `local` and makes it the current cluster, which
 the other commands use. A command that stops or destroys needs one of the options while another cluster is current.";
@@ -53,10 +53,10 @@ enum Command {
     Local(Local),
     /// Run an API server.
     #[command(after_help = OWN_NAME)]
-    Server(Box<server::Options>),
+    Server(Flags<server::Options>),
     /// Run a node agent.
     #[command(after_help = OWN_NAME)]
-    Agent(Box<agent::Options>),
+    Agent(Flags<agent::Options>),
     /// Run a TCP load balancer for the API servers.
     Balancer(balancer::Options),
     /// Run the proxy of a Gateway or an IngressClass. The servers start it in pods.
@@ -109,12 +109,6 @@ enum Command {
     Admin(admin::Action),
     /// Print a directory for KUBEBUILDER_ASSETS, with which tests of operators (envtest) run on Trireme.
     Envtest(envtest::Options),
-    /// Alias of `trireme local up`.
-    #[command(hide = true)]
-    Up(up::Options),
-    /// Alias of `trireme local down`.
-    #[command(hide = true)]
-    Down(down::Options),
     /// Answer the cluster DNS of a node. The agent starts it.
     #[command(hide = true)]
     Dns(agent::dns::Options),
@@ -140,7 +134,7 @@ enum Local {
     #[command(visible_alias = "stop")]
     Down(down::Options),
     /// List your local clusters.
-    #[command(visible_alias = "get", alias = "ls")]
+    #[command(visible_alias = "get")]
     List(list::Options),
     /// Show the servers and nodes of the local cluster.
     #[command(after_help = STATUS_AND_LOCAL_STATUS)]
@@ -161,10 +155,7 @@ enum Local {
 
 /// Returns an error with advice if a server or an agent got a flag of k3s or Kubernetes.
 fn with_advice(error: &clap::Error, words: &[OsString]) -> Option<clap::Error> {
-    let flag = error
-        .get(ContextKind::InvalidArg)
-        .filter(|_| error.kind() == ErrorKind::UnknownArgument)?
-        .to_string();
+    let flag = tips::unknown_argument(error)?;
     let advice = foreign_options::advice(flag.strip_prefix('-')?.split('=').next()?)?;
     let program = Arguments::command();
     let command = words.iter().skip(1).find_map(|word| program.find_subcommand(word))?.get_name();
@@ -236,8 +227,7 @@ impl Arguments {
     pub fn run(self) -> Result<()> {
         match self.command {
             Command::Local(Local::Up(options)) => up::run(*options),
-            Command::Up(options) => up::run(options),
-            Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
+            Command::Local(Local::Down(options)) => down::run(&options),
             Command::Local(Local::List(options)) => list::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()?),
             Command::Local(Local::Shell(options)) => shell::run(options),
@@ -263,8 +253,8 @@ impl Arguments {
             Command::Logs(options) => logs::run(options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),
-            Command::Server(options) => with_agent::run_server(&options, &self.log),
-            Command::Agent(options) => agent::run(&options, &self.log),
+            Command::Server(flags) => with_agent::run_server(&flags, &self.log),
+            Command::Agent(flags) => agent::run(&flags, &self.log),
             Command::Dns(options) => agent::dns::run(&options),
             Command::HoldNamespaces(options) => members::hold(&options),
             Command::Gateway(options) => gateway::run(options),
@@ -295,30 +285,15 @@ mod tests {
     }
 
     #[test]
-    fn former_names_and_those_of_kubectl_select_the_same_commands() {
+    fn the_verbs_of_kubectl_and_kind_select_the_same_commands() {
         let parse = |line: &str| format!("{:?}", Arguments::try_parse_from(line.split(' ')).unwrap());
         for (alias, name) in [
-            ("t admin member remove 1", "t admin member delete 1"),
-            ("t admin member lead", "t admin member transfer-leadership"),
             ("t admin member get -o yaml", "t admin member list -o yaml"),
-            ("t admin secrets status", "t admin encryption status"),
-            ("t admin token rm abc123", "t admin token delete abc123"),
             ("t local create --name a", "t local up --name a"),
             ("t local stop", "t local down"),
-            ("t image rm a", "t image delete a"),
-            ("t image ls", "t image get"),
-            ("t server --audit-webhook-batch-max-wait 60", "t server --audit-webhook-batch-max-wait 1m"),
             ("t --log-level debug status", "t status --log-level debug"),
         ] {
             assert_eq!(parse(alias), parse(name));
-        }
-        for line in [
-            "t up --nodes 1",
-            "t down --purge",
-            "t node shell node-1 -- ls",
-            "t admin certs rotate --no-wait",
-        ] {
-            parse(line);
         }
     }
 
@@ -326,6 +301,8 @@ mod tests {
     fn mistyped_commands_get_no_destructive_tip() {
         for (line, expected) in [
             ("t create cluster", "trireme local up"),
+            ("t up --nodes 1", "trireme local up"),
+            ("t down", "trireme local down"),
             ("t load image a", "trireme image load"),
             ("t local restart", "trireme local down"),
             ("t statsu", "'status'"),
@@ -356,7 +333,7 @@ mod tests {
         for (line, expected) in [
             ("t local create cluster", "omit 'cluster': `trireme local up`"),
             ("t local up dev", "`trireme local up --name dev`"),
-            ("t down --purge dev", "`trireme local down --name dev`"),
+            ("t local down --purge dev", "`trireme local down --name dev`"),
             ("t local get clusters", "`trireme local list`"),
             ("t reset seeded", "`trireme local reset`"),
             ("t reset --name=dev", "`trireme local reset`"),
@@ -374,7 +351,7 @@ mod tests {
         let local = program.find_subcommand("local").unwrap().get_subcommands();
         let words = local.flat_map(|command| command.get_all_aliases().chain([command.get_name()]));
         let shared = Vec::from_iter(words.filter(|word| program.find_subcommand(word).is_some()));
-        assert_eq!(shared, ["up", "down", "status", "reset"]);
+        assert_eq!(shared, ["status", "reset"]);
     }
 
     #[test]
@@ -387,7 +364,7 @@ mod tests {
         assert!(page.contains("For developers") && page.contains("--log-level"), "{page}");
     }
 
-    fn assert_options_or_advice<T: clap::Args + serde::de::DeserializeOwned>() {
+    fn assert_options_or_advice<T: clap::Args>() {
         let keys = crate::support::config::keys::all::<T>();
         let lists = include_str!("support/config/foreign_names.txt").split("\n\n").skip(1);
         for (title, names) in lists.map(|list| list.split_once(":\n").unwrap()) {
@@ -413,6 +390,7 @@ mod tests {
             ("t server --disable=traefik", "no Traefik"),
             ("t server --max-pods 250", "a flag of `trireme agent`"),
             ("t --log-level debug agent --fail-swap-on=false", "machine with swap"),
+            ("t agent --label=a=b", "`nodeLabels`"),
             ("t agent -v 2", "TRIREME_LOG"),
             ("t agent --max-pdos 1", "--max-pods"),
             ("t status --disable server", "Usage:"),

@@ -111,15 +111,18 @@ impl Cluster {
         command.output().expect("the program runs")
     }
 
-    /// Runs `trireme` with this cluster's data directory.
+    /// Runs `trireme` with this cluster's data directory. `up` and `down` are those of `trireme local`.
     pub fn trireme(&self, arguments: &[&str]) -> Output {
         self.command(arguments).output().expect("the program runs")
     }
 
     /// As [`Cluster::trireme`], but returns the command without running it.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let (first, rest) =
-            arguments.split_at(if arguments[0] == "node" || arguments[0] == "image" { 2 } else { 1 });
+        let (first, rest) = match arguments {
+            [verb @ ("up" | "down"), rest @ ..] => (vec!["local", *verb], rest),
+            ["local" | "node" | "image", ..] => (arguments[..2].to_vec(), &arguments[2..]),
+            _ => (arguments[..1].to_vec(), &arguments[1..]),
+        };
         let mut command = Command::new(&self.program);
         command.env("TRIREME_CACHE_DIR", self.scratch("cache"));
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
@@ -138,7 +141,7 @@ impl Cluster {
 
     /// Runs a command in the network namespace of a server or node.
     pub fn on(&self, host: &str, command: &[&str]) -> Output {
-        let mut arguments = vec!["node", "shell", host, "--"];
+        let mut arguments = vec!["local", "shell", host, "--"];
         arguments.extend(command);
         self.trireme(&arguments)
     }

@@ -14,10 +14,6 @@ pub enum VolumeError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error(
-        "the ConfigMap kube-system/{name} is damaged: {source}. Delete it: servers rebuild it from the target"
-    )]
-    Record { name: String, source: serde_json::Error },
     #[error("the Secret kube-system/{0} has no valid key: restore it from a backup of the cluster")]
     Key(&'static str),
     #[error("the attached target {target} {problem}: run `trireme volume attach` again")]
@@ -74,13 +70,6 @@ pub enum VolumeError {
     Node { node: String, reason: String },
     #[error("cannot {action} the repository: {reason}")]
     Worker { action: &'static str, reason: String },
-}
-
-impl VolumeError {
-    /// Returns whether the API has responded with this status.
-    pub fn has_code(&self, code: u16) -> bool {
-        matches!(self, VolumeError::Api(error) if controllers::common::api_errors::has_status_code(error, code))
-    }
 }
 
 /// For the work queues of controllers.

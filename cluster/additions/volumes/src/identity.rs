@@ -121,7 +121,7 @@ impl Origin {
         let written = volume.annotations().get(ORIGIN).and_then(|text| serde_json::from_str(text).ok());
         // A copy of the object has another name.
         let written = written.filter(|origin: &Origin| origin.volume == volume.name_any());
-        // A controller of release 0.4 writes only the record of the transfer.
+        // A volume that awaits its data, or that release 0.4 has restored, has only the record of the transfer.
         let last = Transfer::read(volume)
             .filter(|last| matches!(last.phase, Phase::Committed | Phase::Done) || awaits_first_data(volume));
         let mut derived = last.and_then(|last| Origin::from_transfer(volume, &last));

@@ -18,7 +18,7 @@
 //! # Modules, in layers: each imports only those above it
 //! - Types: [`settings`], `retention`, `identity`, [`protocol`], [`kinds`], `error`; `sabotage`: bugs for the model test
 //! - `choice`: the pure function that chooses what to restore
-//! - `records`: reads and writes the records; `agents`: requests and jobs for nodes
+//! - `records`: reads and writes the records; `migration`: converts stored ones; `agents`: requests and jobs for nodes
 //! - `backups`: the target and its runs; `planner`: the facts for a choice; `transfers`: moves and restores
 //! - `objects`: controllers of the kinds; `admission`; `node`: the agent's part; `server`; [`command`]
 //! - `tests`: the seeded test of the rule against a model; `testing`: what all tests share
@@ -31,6 +31,7 @@ pub mod command;
 mod error;
 mod identity;
 pub mod kinds;
+mod migration;
 mod node;
 mod objects;
 mod planner;

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use kube::api::ListParams;
 use rules::volume_transfer::{Place, is_ready, place_of};
 
-use crate::agents::{self, Answer, Call};
+use crate::agents::{self, CallError};
 use crate::backups::{self, Site};
 use crate::choice::{Facts, Goal, NodeReport, Plan, Question, Subject, choose};
 use crate::error::VolumeError;
@@ -42,9 +42,9 @@ pub async fn plan(site: &Site, question: &Question) -> Result<Plan, VolumeError>
         let is_stopped = |name: &&String| !running.contains(name) && **name != site.options.server;
         facts.stopped_servers = servers.into_iter().filter(is_stopped).cloned().collect();
     }
-    let membership = (site.membership)();
-    (facts.was_restored, facts.has_earlier_server) = (membership.was_restored, membership.has_earlier);
-    Ok(answer(question, &facts))
+    facts.was_restored = (site.membership)().was_restored;
+    let verdicts = question.subjects.iter().map(|subject| choose(question, subject, &facts)).collect();
+    Ok(Plan { now: Timestamp::now(), verdicts })
 }
 
 /// Compares the records of the subjects with the target. Returns whether that exists.
@@ -60,16 +60,6 @@ async fn refresh(site: &Site, question: &Question) -> Result<bool, VolumeError> 
     backups::refresh(site, &names).await
 }
 
-/// Answers a question in a client whose server runs release 0.4, from the records as they are.
-pub async fn plan_in_client(client: &kube::Client, question: &Question) -> Result<Plan, VolumeError> {
-    Ok(answer(question, &Facts { has_earlier_server: true, ..gather(client, question).await? }))
-}
-
-fn answer(question: &Question, facts: &Facts) -> Plan {
-    let verdicts = question.subjects.iter().map(|subject| choose(question, subject, facts)).collect();
-    Plan { now: Timestamp::now(), verdicts }
-}
-
 fn volumes(question: &Question) -> impl Iterator<Item = &PersistentVolume> {
     question.subjects.iter().filter_map(|subject| match subject {
         Subject::Volume(volume) => Some(&**volume),
@@ -79,9 +69,7 @@ fn volumes(question: &Question) -> impl Iterator<Item = &PersistentVolume> {
 
 /// Returns the facts that the API has. No cache is used.
 async fn gather(client: &kube::Client, question: &Question) -> Result<Facts, VolumeError> {
-    let (records, errors) = Records::new(client).list().await?;
-    let mut facts =
-        Facts { records, target_problem: errors.first().map(VolumeError::to_string), ..Facts::default() };
+    let mut facts = Facts { records: Records::new(client).list().await?, ..Facts::default() };
     let reads =
         Vec::from_iter(volumes(question).map(|volume| read_claim(client, Owner::from_volume(volume))));
     let claims: Vec<_> = stream::iter(reads).buffered(CONCURRENCY).try_collect().await?;
@@ -93,23 +81,20 @@ async fn gather(client: &kube::Client, question: &Question) -> Result<Facts, Vol
     }
     let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await?;
     for (name, answer) in agents::list_all(client, nodes.iter().map(Node::name_any).collect()).await {
-        let silent = || NodeReport::Silent {
-            is_ready: nodes.iter().any(|own| own.name_any() == name && is_ready(own)),
-        };
         let report = match answer {
-            Answer::Body(body) => serde_json::from_value(body).map_or_else(|_| silent(), NodeReport::Listed),
-            Answer::Failed(_) => silent(),
-            Answer::Unsupported(_) => NodeReport::Unsupported,
+            Ok(list) => NodeReport::Listed(list),
+            Err(CallError::Failed { .. }) => NodeReport::Silent {
+                is_ready: nodes.iter().any(|node| node.name_any() == name && is_ready(node)),
+            },
+            Err(CallError::Kubelet { .. }) => NodeReport::Unsupported,
         };
         facts.nodes.insert(name, report);
     }
     let lost =
         Vec::from_iter(volumes(question).filter_map(|volume| lost_directory(question.goal, volume, &facts)));
     let report = |place: Place| async move {
-        let Answer::Body(body) = agents::send(client, &Call::Report(place.clone())).await else {
-            return None;
-        };
-        Some((place, serde_json::from_value(body).ok()?))
+        let report = agents::report(client, &place).await.ok()?;
+        Some((place, report))
     };
     let reports: Vec<_> = stream::iter(lost).map(report).buffered(CONCURRENCY).collect().await;
     facts.kept.extend(reports.into_iter().flatten());

@@ -9,10 +9,9 @@
 //! | `PUT DIRECTORY/source` makes it the source of a transfer | `SourceRequest` | [`SourceStatus`] |
 //! | `DELETE DIRECTORY/source?transfer=ID` ends a cancelled transfer, and lifts its seal | | `{}` |
 //! | `DELETE DIRECTORY/job` cancels its jobs, and removes their unfinished data | | `{}` |
-//! | `PUT DIRECTORY/job?quota=BYTES` starts or polls a job, in place of a VolumeJob | [`JobRequest`] | [`JobStatus`] |
 //!
-//! All are idempotent, and return at once. Nodes with a kubelet respond 404. The last one serves only while the node or a server
-//! runs release 0.4.
+//! All are idempotent, and return at once. Nodes with a kubelet respond 404. Jobs are API objects: see
+//! [`crate::kinds::VolumeJob`].
 //!
 //! # Relay
 //! A node reaches a repository through any server, below [`relay_path`]:
@@ -29,7 +28,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use rules::volume_transfer::{Cleanup, Place, SourceRequest, Transfer};
@@ -38,8 +36,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
 
-/// Time without a poll after which a job is cancelled and forgotten.
-pub const POLL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Start of the relay's paths.
 pub const RELAY: &str = "/trireme/v1/volume-backups/";
 /// Size of the largest file that the relay accepts.
@@ -68,6 +64,18 @@ pub struct JobRequest {
     /// Owner and origin of a new directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
+}
+
+impl JobRequest {
+    /// Returns the ID of a job for one pass of a transfer. The job of a backup has the ID of its run.
+    pub fn id_of_pass(transfer: &Transfer) -> String {
+        format!("{}-{}", transfer.id, transfer.passes)
+    }
+
+    /// Returns the ID of the transfer, or of the run of the backup, that the job belongs to.
+    pub fn run_id(&self) -> &str {
+        self.id.split_once('-').map_or(&self.id, |(transfer, _pass)| transfer)
+    }
 }
 
 /// Exactly one task. A new directory gets its name only when it is complete and synced; if it exists, the job is done.
@@ -115,7 +123,6 @@ pub enum JobStatus {
         bytes: u64,
     },
     Done(JobOutcome),
-    /// A failure is reported once. The next request starts the job again.
     Failed {
         reason: String,
         /// A restore has found its backup damaged, so another attempt would fail, too.
@@ -164,7 +171,7 @@ pub struct DirectoryList {
     /// By directory. Those of release 0.4 have none.
     #[serde(default)]
     pub identities: BTreeMap<String, Identity>,
-    /// The node runs its VolumeJobs.
+    /// Always true. Without it, a server of release 0.5 would send jobs as requests, which no route accepts.
     #[serde(default)]
     pub watches_jobs: bool,
 }
@@ -183,10 +190,23 @@ impl DirectoryList {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataReport {
-    /// `inPlace`, `kept` or `missing`.
-    pub state: String,
-    /// Cause of the state `missing`.
+    pub state: DataState,
+    /// Cause of [`DataState::Missing`].
     pub reason: Option<String>,
     pub expires: Option<String>,
     pub size: Option<String>,
+}
+
+/// Location of a directory's data on its node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum DataState {
+    InPlace,
+    /// The directory was deleted or replaced, and the node keeps its data for a time.
+    Kept,
+    Missing,
+    /// A state that this release does not know.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }

@@ -4,7 +4,6 @@ use std::sync::{Arc, Weak};
 
 use api::Status;
 use apiserver::{ByteStream, Extensions, Handler, Route};
-use base::Version;
 use bytes::Bytes;
 use controllers::{ExternalController, SharedCaches};
 use futures::future::BoxFuture;
@@ -21,11 +20,9 @@ use crate::choice::Question;
 use crate::error::VolumeError;
 use crate::kinds::{self, VolumeJob};
 use crate::protocol::RELAY;
-use crate::{objects, planner, transfers};
+use crate::{migration, objects, planner, transfers};
 use api::well_known::{OWN_GROUP, VOLUME_PLAN_PATH};
 
-/// The first release that has the kinds of this crate.
-const WITH_KINDS: Version = Version { major: 0, minor: 5 };
 const MAX_QUESTION_BYTES: usize = 64 << 20;
 
 /// The feature on one server. It exists before the API starts, and refuses requests until [`Server::run`] has begun.
@@ -67,6 +64,7 @@ impl Server {
         let server = self.clone();
         let work = async move {
             let cluster = backup::cluster_namespace(&client).await.uid().unwrap_or_default();
+            migration::run(&client).await;
             let mut leadership = store.leadership();
             let (sender, leads) = watch::channel(leadership.borrow_and_update().is_self);
             let follow = async {
@@ -133,12 +131,8 @@ impl Server {
 
 fn membership(store: &store::Store) -> Membership {
     let status = store.status();
-    let release = |member: &store::Member| Version::parse(status.releases.get(&member.id)?);
-    let releases = Vec::from_iter(status.members.iter().map(release));
     Membership {
         ids: status.members.iter().map(|member| member.id.to_string()).collect(),
-        has_earlier: releases.iter().flatten().any(|own| *own < WITH_KINDS),
-        is_upgraded: releases.iter().all(|own| own.is_some_and(|own| own >= WITH_KINDS)),
         was_restored: status.revision >= store::files::offline::MIN_SKIPPED_REVISIONS,
         state_bytes: status.bytes,
     }

@@ -6,13 +6,16 @@ use std::sync::Arc;
 use backup::{Options, Schedule, Target};
 use client::{Api, Cache};
 use fake_api::FakeApi;
+use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
+use rules::volume_transfer::Place;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::backups::{Caches, Membership, Site, VolumeOptions};
-use crate::kinds;
+use crate::kinds::{self, VolumeJob};
+use crate::protocol::{JobRequest, JobStatus};
 
 /// Creation time of all test objects.
 pub const START: &str = "2026-01-01T00:00:00Z";
@@ -38,6 +41,25 @@ pub async fn api() -> FakeApi {
         api.client().request::<Value>(request.unwrap()).await.unwrap();
     }
     api
+}
+
+/// Acts as the nodes: passes each new VolumeJob to `run`, which may block, and writes its result.
+pub fn run_jobs(api: &FakeApi, run: impl Fn(Place, JobRequest) -> JobStatus + Clone + Send + 'static) {
+    let (api, jobs) = (api.clone(), Cache::<VolumeJob>::start(Api::all(api.client())));
+    tokio::spawn(async move {
+        let mut changes = jobs.changes();
+        while let Some(change) = changes.next().await {
+            let (None, Some(job)) = (&change.old, &change.new) else { continue };
+            let path = format!("/apis/trireme.io/v1/volumejobs/{}", change.key.name);
+            let (api, run, VolumeJob { spec, status, .. }) =
+                (api.clone(), run.clone(), VolumeJob::clone(job));
+            tokio::task::spawn_blocking(move || {
+                let result =
+                    run(Place { node: spec.node_name, directory: spec.directory }, spec.request.unwrap());
+                api.edit(&path, |job| job["status"] = json!(status.next(result)));
+            });
+        }
+    });
 }
 
 /// Returns a server of the cluster `0123abcd` that has not waited for its caches. `count`: its `--backup-retention`.

@@ -87,19 +87,16 @@ impl Comparison<'_> {
             site.revisions.lock().get(repository).filter(|(id, _)| *id == self.label.id).cloned();
         let (_, revisions) = remembered.unwrap_or_default();
         for id in &ids {
-            let own = known.find(id);
-            // A server of release 0.4 drops the fields of a record that it does not know.
-            let stored = match own
-                .filter(|own| revisions.get(id) == Some(&own.revision) && !own.directory.is_empty())
-            {
-                Some(unchanged) => Some(unchanged.clone()),
-                None => serde_json::from_slice(&site.catalog(repository)?.get(id, None).await?).ok(),
+            let recorded = known.find(id);
+            let stored = match recorded {
+                Some(backup) if revisions.get(id) == Some(&backup.revision) => Some(backup.clone()),
+                _ => serde_json::from_slice(&site.catalog(repository)?.get(id, None).await?).ok(),
             };
-            match (stored, own) {
-                (Some(stored), own) if own.is_none_or(|own| own.revision <= stored.revision) => {
+            match (stored, recorded) {
+                (Some(stored), _) if recorded.is_none_or(|backup| backup.revision <= stored.revision) => {
                     self.found.insert(id.clone(), Backup { id: id.clone(), ..stored });
                 }
-                (_, Some(own)) => self.write_back(own).await?,
+                (_, Some(backup)) => self.write_back(backup).await?,
                 (_, None) => self.unreadable = Some(id.clone()),
             }
         }
@@ -159,9 +156,9 @@ impl Comparison<'_> {
                 backup.is_in_other_target |= site.is_own(backup) && known.find(&backup.id).is_some();
                 continue;
             };
-            if found.revision > backup.revision
-                || (backup.directory.is_empty() && !found.directory.is_empty())
-            {
+            // A record that release 0.4 has written lacks the later fields of the entry.
+            let lacks_fields = backup.directory.is_empty() && !found.directory.is_empty();
+            if found.revision > backup.revision || lacks_fields {
                 *backup = Backup { server: backup.server.clone(), ..found.clone() };
             }
             if absent.contains(&backup.server) || !backup.is_available() {

@@ -46,9 +46,7 @@ mod turns;
 mod worker;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::StreamExt;
 use tokio::sync::watch;
 
 pub use relay::Relay;
@@ -61,32 +59,13 @@ pub use site::{Caches, Membership, Site, VolumeOptions};
 pub use worker::Worker;
 pub use worker::{WORKER_COMMAND, run_worker};
 
-/// Interval at which the leader checks whether the records of release 0.4 can be migrated.
-const MIGRATION_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Runs on every active server. Only the leader of the store makes backups. Never returns.
 pub async fn run(site: &Arc<Site>, leads: watch::Receiver<bool>) {
     tokio::join!(
         site.keys.store_at_rotation(),
         runs::owner::guard(site),
-        migrate(site, leads.clone()),
         scan::run(site, leads.clone()),
         runs::checks::run(site, leads.clone()),
         scheduler::run(site, leads)
     );
-}
-
-async fn migrate(site: &Site, leads: watch::Receiver<bool>) {
-    let mut changes = site.records.changes();
-    while changes.next().await.is_some() {
-        while site.records.has_maps() {
-            if *leads.borrow()
-                && (site.membership)().is_upgraded
-                && let Err(error) = site.records.migrate().await
-            {
-                tracing::warn!(%error, "cannot migrate the records of volume backups");
-            }
-            tokio::time::sleep(MIGRATION_INTERVAL).await;
-        }
-    }
 }

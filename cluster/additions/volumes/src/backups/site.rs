@@ -20,9 +20,8 @@ use super::lock::Lock;
 use super::operations::{Operation, Order, Outcome, open_target};
 use super::repository::CONFIG;
 use super::worker::{self, Worker};
-use crate::agents::Agents;
 use crate::error::VolumeError;
-use crate::kinds::{Backup, BackupTarget, split_attached};
+use crate::kinds::{Backup, BackupTarget, VolumeJob, split_attached};
 use crate::records::Records;
 use crate::retention::Retention;
 use crate::sabotage::{self, Sabotage};
@@ -65,10 +64,6 @@ pub struct VolumeOptions {
 #[derive(Clone, Default)]
 pub struct Membership {
     pub ids: BTreeSet<String>,
-    /// One is known to run release 0.4.
-    pub has_earlier: bool,
-    /// All are known to run a later release.
-    pub is_upgraded: bool,
     /// The store was restored from a backup at some time, so it may have missed transfers.
     pub was_restored: bool,
     /// Size of the store.
@@ -109,7 +104,7 @@ pub struct Site {
     pub volumes: VolumeOptions,
     pub caches: Caches,
     pub records: Records,
-    pub agents: Agents,
+    pub jobs: Cache<VolumeJob>,
     pub targets: Cache<BackupTarget>,
     pub recorder: Recorder,
     pub membership: Arc<dyn Fn() -> Membership + Send + Sync>,
@@ -158,13 +153,9 @@ impl Site {
         membership: Arc<dyn Fn() -> Membership + Send + Sync>,
     ) -> Site {
         let peers = reqwest::Client::builder().no_proxy().connect_timeout(Duration::from_secs(10));
-        let has_earlier = || {
-            let membership = membership.clone();
-            Box::new(move || membership().has_earlier)
-        };
         Site {
-            records: Records::with_cache(&client, has_earlier()),
-            agents: Agents::new(&client, has_earlier()),
+            records: Records::with_cache(&client),
+            jobs: Cache::start(Api::all(client.clone())),
             targets: Cache::start(Api::all(client.clone())),
             keys: Keys::new(client.clone(), &volumes.seed, volumes.rotations.clone()),
             recorder: Recorder::new(client.clone(), "trireme-backup", &options.server),

@@ -6,10 +6,8 @@ use rules::volume_transfer::{Cleanup, Place, Source, Transfer, generation, place
 
 use super::lineage::Lineage;
 use super::question::{Action, Candidate, Entry, NodeReport, Question, Verdict};
-use crate::protocol::DirectoryList;
+use crate::protocol::{DataState, DirectoryList};
 use crate::sabotage::{self, Sabotage};
-
-const EARLIER_SERVER: &str = "a server runs release 0.4, which cannot do this: complete the upgrade first";
 
 /// A directory of a later transfer than the volume knows, as after a restore of the servers.
 struct Later<'l> {
@@ -60,10 +58,7 @@ fn refuse(lineage: &Lineage<'_>, text: impl Into<String>) -> Verdict {
     )
 }
 
-fn adopt(lineage: &Lineage<'_>, later: &Later<'_>) -> Verdict {
-    if lineage.facts.has_earlier_server {
-        return Verdict::refuse(format!("the {} has later data, but {EARLIER_SERVER}", later.describe()), []);
-    }
+fn adopt(later: &Later<'_>) -> Verdict {
     Verdict::new(
         Action::Adopt(later.place.clone()),
         format!("the {}, which a later move or restore has filled", later.describe()),
@@ -90,7 +85,7 @@ pub(super) fn recover(question: &Question, lineage: &Lineage<'_>) -> Option<Verd
     }
     let later = later(lineage);
     if let Some(named) = later.iter().find(|later| question.directories.contains(&later.place.directory)) {
-        return Some(adopt(lineage, named));
+        return Some(adopt(named));
     }
     if let Some((own, list)) = listing {
         return Some(with_own_directory(lineage, own, list, &later));
@@ -106,7 +101,7 @@ pub(super) fn recover(question: &Question, lineage: &Lineage<'_>) -> Option<Verd
     }
     let newest = later.first()?;
     Some(match newest.is_proven && !lineage.has_backup_beside(generation(&newest.place.directory)) {
-        true => adopt(lineage, newest),
+        true => adopt(newest),
         false => refuse(
             lineage,
             "it is not certain which data is the newest. Select it with --directory or --backup",
@@ -128,7 +123,7 @@ fn with_own_directory(
     let is_outdated = generation(&own.directory) < lineage.least_generation;
     match later.first() {
         Some(newest) if is_sealed && newest.is_proven => {
-            silent_node(lineage).unwrap_or_else(|| adopt(lineage, newest))
+            silent_node(lineage).unwrap_or_else(|| adopt(newest))
         }
         _ if is_sealed || is_outdated || later.iter().any(|own| own.is_proven) => refuse(
             lineage,
@@ -143,10 +138,10 @@ fn with_own_directory(
 fn doubt_about_loss(lineage: &Lineage<'_>, own: &Place) -> Option<Verdict> {
     let is_outdated = generation(&own.directory) < lineage.least_generation
         || later(lineage).iter().any(|own| own.is_proven);
-    let text = match (lineage.facts.nodes.get(&own.node), lineage.facts.kept.get(own).map(|report| report.state.as_str())) {
-        (None | Some(NodeReport::Silent { is_ready: false }), _) | (Some(NodeReport::Listed(_)), Some("missing")) => return None,
-        (Some(NodeReport::Listed(_)), Some("kept")) if is_outdated => return None,
-        (Some(NodeReport::Listed(_)), Some("kept")) => format!(
+    let text = match (lineage.facts.nodes.get(&own.node), lineage.facts.kept.get(own).map(|report| report.state)) {
+        (None | Some(NodeReport::Silent { is_ready: false }), _) | (Some(NodeReport::Listed(_)), Some(DataState::Missing)) => return None,
+        (Some(NodeReport::Listed(_)), Some(DataState::Kept)) if is_outdated => return None,
+        (Some(NodeReport::Listed(_)), Some(DataState::Kept)) => format!(
             "the node keeps its data as that of a deleted volume: kubectl annotate --overwrite pv {} trireme.io/restore-data=requested",
             lineage.volume.name_any()
         ),
@@ -188,8 +183,7 @@ pub(super) fn take_back(lineage: &Lineage<'_>) -> Verdict {
     };
     let node = &place.node;
     let obstacle = match lineage.facts.kept.get(&place) {
-        _ if lineage.facts.has_earlier_server => EARLIER_SERVER.to_owned(),
-        Some(report) if report.state == "kept" => {
+        Some(report) if report.state == DataState::Kept => {
             let [size, expires] =
                 [&report.size, &report.expires].map(|text| text.as_deref().unwrap_or("unknown"));
             let text = format!(
@@ -197,7 +191,7 @@ pub(super) fn take_back(lineage: &Lineage<'_>) -> Verdict {
             );
             return Verdict::new(Action::Recover(place), text);
         }
-        Some(report) if report.state == "inPlace" => {
+        Some(report) if report.state == DataState::InPlace => {
             format!("node {node} has not put the replaced data aside yet: repeat the command")
         }
         Some(report) => format!(

@@ -63,8 +63,6 @@ pub struct Facts {
     /// The target has no directory of this cluster.
     pub is_target_unused: bool,
     pub was_restored: bool,
-    /// A server runs release 0.4.
-    pub has_earlier_server: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -148,7 +148,7 @@ fn only_lost_data_is_restored_even_if_a_new_machine_has_the_old_name() {
         let mut facts = Facts { was_restored: true, ..facts(&Value::Null) };
         facts.nodes = [("n1".to_owned(), report(nodes[0])), ("n2".to_owned(), report(nodes[1]))].into();
         let own = Place { node: "n1".into(), directory: "db".into() };
-        facts.kept.insert(own, DataReport { state: kept.into(), ..DataReport::default() });
+        facts.kept.insert(own, object::<DataReport>(json!({"state": kept})));
         let found = outcome(&choose(
             &Question { directories: vec![named.into()], ..Question::default() },
             &subject("db"),

@@ -44,7 +44,7 @@ pub async fn back_up_all(
         let current = BTreeMap::from_iter(
             list::<PersistentVolume>(client).await?.into_iter().map(|own| (own.name_any(), own)),
         );
-        for record in Records::new(client).list().await?.0 {
+        for record in Records::new(client).list().await? {
             // A later request replaces this one: its backup is as good.
             let ended = current.get(&record.volume).filter(|volume| record.open_request(volume).is_none());
             if let Some(volume) = ended
@@ -68,12 +68,7 @@ pub async fn back_up_all(
         pause = POLL.max(begun.elapsed() * 10);
     }
     for claim in pending.values() {
-        report(
-            claim,
-            Some(
-                "the backup has not begun: the volume is being moved or restored, or the leader runs an earlier release",
-            ),
-        );
+        report(claim, Some("the backup has not begun: the volume is being moved or restored"));
     }
     Ok(())
 }

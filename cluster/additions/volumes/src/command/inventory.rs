@@ -27,8 +27,6 @@ pub(super) struct Inventory {
     /// Includes those of deleted volumes. The backups of one volume are ordered newest first.
     pub backups: Vec<Entry>,
     pub skipped: Vec<Skipped>,
-    /// A sentence for each record that cannot be read.
-    pub unreadable: Vec<String>,
     /// The claim to which the inventory was narrowed.
     pub subject: Owner,
 }
@@ -55,16 +53,14 @@ pub(super) struct Skipped {
 impl Inventory {
     pub async fn read(client: &kube::Client) -> kube::Result<Self> {
         let records = Records::new(client);
-        let (volumes, claims, namespaces, classes, (records, errors)) = futures::try_join!(
+        let (volumes, claims, namespaces, classes, records) = futures::try_join!(
             list::<PersistentVolume>(client),
             list::<PersistentVolumeClaim>(client),
             list::<Namespace>(client),
             list::<StorageClass>(client),
             records.list(),
         )?;
-        let unreadable =
-            errors.iter().map(|error| format!("Some backups cannot be listed: {error}.")).collect();
-        Ok(Self { unreadable, ..Self::join(volumes, claims, namespaces, &classes, records) })
+        Ok(Self::join(volumes, claims, namespaces, &classes, records))
     }
 
     pub fn join(

@@ -142,12 +142,11 @@ pub struct PinOptions<C: Connection> {
 impl<C: Connection> PinOptions<C> {
     async fn run(&self, is_pinned: bool) -> Result<()> {
         let (client, inventory) = self.scope.read(Some(&self.claim), false).await?;
-        require_recent_release(&client).await?;
         verify::pin(&client, inventory.named_backup(self.backup.as_deref())?, is_pinned).await
     }
 }
 
-/// Refuses a server that would drop or ignore a request.
+/// Refuses a server that could ignore a request, or store its records in another form.
 async fn require_recent_release(client: &kube::Client) -> Result<()> {
     let version = client.apiserver_version().await.map_err(api_error)?.git_version;
     let release = api::trireme_version(&version);
@@ -167,19 +166,8 @@ impl<C: Connection> Scope<C> {
             None => self.target.list_namespace(flag, wants_all, "the volumes of the others")?,
         };
         let client = self.target.client()?;
-        let inventory = Inventory::read(&client).await.map_err(api_error)?.narrow(namespace, claim);
-        inventory.unreadable.iter().for_each(|line| eprintln!("Warning: {line}"));
-        Ok((client, inventory))
-    }
-
-    /// Like [`Scope::read`], but refuses a server that would store a request and leave it until its upgrade.
-    async fn read_for_request(
-        &self,
-        claim: Option<&str>,
-        wants_all: bool,
-    ) -> Result<(kube::Client, Inventory)> {
-        let (client, inventory) = self.read(claim, wants_all).await?;
         require_recent_release(&client).await?;
+        let inventory = Inventory::read(&client).await.map_err(api_error)?.narrow(namespace, claim);
         Ok((client, inventory))
     }
 }
@@ -198,12 +186,11 @@ async fn dispatch<C: Connection>(action: Action<C>) -> Result<()> {
             list::backups(&scope.read(claim.as_deref(), all_namespaces).await?.1, output)
         }
         Action::Backup { claim, all_namespaces, scope } => {
-            let (client, inventory) = scope.read_for_request(claim.as_deref(), all_namespaces).await?;
+            let (client, inventory) = scope.read(claim.as_deref(), all_namespaces).await?;
             backup::run(&client, &inventory, claim.is_some()).await
         }
         Action::Restore { options, scope } => {
-            let (client, inventory) =
-                scope.read_for_request(options.claim.as_deref(), scope.namespace.is_none()).await?;
+            let (client, inventory) = scope.read(options.claim.as_deref(), scope.namespace.is_none()).await?;
             transfer::check_node(&client, options.to_node.as_deref()).await?;
             match &options.to {
                 Some(name) => restore::beside(&client, &inventory, name, &options).await,
@@ -214,11 +201,11 @@ async fn dispatch<C: Connection>(action: Action<C>) -> Result<()> {
             }
         }
         Action::Move { claim, to_node, scope } => {
-            let (client, inventory) = scope.read_for_request(Some(&claim), false).await?;
+            let (client, inventory) = scope.read(Some(&claim), false).await?;
             transfer::move_volume(&client, inventory.named_volume()?, to_node).await
         }
         Action::Cancel { claim, scope } => {
-            let (client, inventory) = scope.read_for_request(Some(&claim), false).await?;
+            let (client, inventory) = scope.read(Some(&claim), false).await?;
             match inventory.named_volume()? {
                 volume if volume.running_transfer().is_some() => transfer::cancel(&client, volume).await,
                 volume => backup::cancel(&client, volume).await,
@@ -226,7 +213,6 @@ async fn dispatch<C: Connection>(action: Action<C>) -> Result<()> {
         }
         Action::Verify { claim, backup, all_namespaces, scope } => {
             let (client, inventory) = scope.read(claim.as_deref(), all_namespaces).await?;
-            require_recent_release(&client).await?;
             let named = claim.map(|_| inventory.named_backup(backup.as_deref())).transpose()?;
             verify::verify(&client, &inventory, named).await
         }

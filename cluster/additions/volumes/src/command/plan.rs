@@ -10,7 +10,6 @@ use why::cause::printable;
 
 use super::inventory::age;
 use crate::choice::{Action, Plan, Question, Verdict};
-use crate::planner::plan_in_client;
 use api::well_known::VOLUME_PLAN_PATH;
 
 /// Time for which a server may be starting.
@@ -25,7 +24,6 @@ pub(super) async fn ask(client: &kube::Client, question: &Question) -> Result<Pl
             Err(error) if has_status_code(&error, 503) && begun.elapsed() < START_LIMIT => {
                 tokio::time::sleep(RETRY).await
             }
-            Err(error) if has_status_code(&error, 404) => return Ok(plan_in_client(client, question).await?),
             answer => return answer.map_err(api_error),
         }
     }

@@ -43,7 +43,7 @@ fn describe(mut inventory: Inventory, now: Timestamp) -> Vec<String> {
         line("Volume backup failed", &failed, ""),
         line("Volume transfers", &transfers, ""),
     ];
-    lines.into_iter().chain(doubts(&inventory, now)).flatten().chain(inventory.unreadable).collect()
+    lines.into_iter().chain(doubts(&inventory, now)).flatten().collect()
 }
 
 /// Returns the lines that tell how far the backups can be trusted.

@@ -1,10 +1,9 @@
-//! State of one job, which its threads share with the task or the requests that report it.
+//! State of one job, which its threads share with the task that reports it.
 
 use std::io;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +18,6 @@ pub struct Job {
     /// Cancelled before its scratch directory is evicted.
     pub eviction: OnceLock<CancellationToken>,
     status: watch::Sender<JobStatus>,
-    polled: Mutex<Instant>,
 }
 
 impl Job {
@@ -34,22 +32,11 @@ impl Job {
                 step: "waiting for other jobs of the node".to_owned(),
                 bytes: 0,
             }),
-            polled: Mutex::new(Instant::now()),
         }
-    }
-
-    pub fn poll(&self) -> JobStatus {
-        *self.polled.lock() = Instant::now();
-        self.status.borrow().clone()
     }
 
     pub fn watch(&self) -> watch::Receiver<JobStatus> {
         self.status.subscribe()
-    }
-
-    /// Returns whether nobody watches the job, and nobody has polled it for this time.
-    pub fn is_abandoned(&self, limit: Duration) -> bool {
-        self.status.receiver_count() == 0 && self.polled.lock().elapsed() > limit
     }
 
     pub fn begin(&self, step: &str) {

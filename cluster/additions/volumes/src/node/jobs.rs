@@ -19,11 +19,11 @@ use super::job::{self, Job};
 use super::relay::RelayClient;
 use super::staging::Stager;
 use super::tasks::TaskRunner;
-use crate::protocol::{JobOutcome, JobRequest, JobStatus, POLL_TIMEOUT, Task};
+use crate::protocol::{JobOutcome, JobRequest, Task};
 
 const PARALLEL_BACKUPS: usize = 2;
 const PARALLEL_TRANSFERS: usize = 2;
-/// Number of waiting, running and remembered jobs.
+/// Number of waiting and running jobs.
 const MAX_JOBS: usize = 4096;
 /// Interval of the cleanup while there are jobs or scratch directories.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,21 +62,6 @@ impl VolumeJobs {
             changed: Notify::new(),
             was_listed: Notify::new(),
         })
-    }
-
-    /// Starts a job unless it is known, and returns its state. A failure is reported once.
-    pub fn poll(
-        self: &Arc<Self>,
-        directory: &str,
-        request: JobRequest,
-        limit_bytes: Option<u64>,
-    ) -> io::Result<JobStatus> {
-        let job = self.start(directory, request, limit_bytes)?;
-        let status = job.poll();
-        if matches!(status, JobStatus::Failed { .. }) {
-            self.forget(&job);
-        }
-        Ok(status)
     }
 
     /// Cancels a job, unless it has ended.
@@ -122,7 +107,7 @@ impl VolumeJobs {
         Ok(())
     }
 
-    /// Cleans up after abandoned jobs, also those of the previous agent. Never returns; dropping it cancels all jobs.
+    /// Cleans up after ended jobs, also those of the previous agent. Never returns; dropping it cancels all jobs.
     pub async fn run(self: &Arc<Self>) {
         let _cancel = CancelAll(self);
         let jobs = self.clone();
@@ -132,7 +117,6 @@ impl VolumeJobs {
         self.backups.add_permits(PARALLEL_BACKUPS);
         let mut used: HashMap<String, Instant> = HashMap::new();
         loop {
-            self.cancel_where(|job| job.is_abandoned(POLL_TIMEOUT));
             let (jobs, before) = (self.clone(), used.clone());
             match run_apart(move || jobs.sweep(&before)).await.flatten() {
                 Ok(remaining) => used = remaining,

@@ -9,14 +9,14 @@ use agent::handlers::{Caller, ClientCertificate, Query, empty, of_certificate, r
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::response::Response;
-use axum::routing::{get, put};
+use axum::routing::{delete, get, put};
 use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use http::{StatusCode, Uri};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rules::volume_transfer::SourceRequest;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -33,21 +33,12 @@ type Jobs = State<Arc<VolumeJobs>>;
 
 pub fn router(jobs: Arc<VolumeJobs>) -> Router {
     Router::new()
-        .route("/localVolumes/{name}/job", put(poll).delete(cancel))
+        .route("/localVolumes/{name}/job", delete(cancel))
         .route("/localVolumes/{name}/source", put(open_source).delete(end_source))
         .route("/localVolumes/{name}/identity", put(identify))
         .route("/localVolumes/-/directories", put(list))
         .route("/volumeData/{name}", get(read))
         .with_state(jobs)
-}
-
-async fn poll(State(jobs): Jobs, Path(name): Path<String>, uri: Uri, body: Bytes) -> Response {
-    let poll = || -> io::Result<Value> {
-        let limit_bytes = Query::of(&uri).get("quota").map(str::parse::<u64>).transpose().map_err(invalid)?;
-        let status = jobs.poll(&name, serde_json::from_slice(&body).map_err(invalid)?, limit_bytes)?;
-        Ok(serde_json::to_value(status)?)
-    };
-    respond(poll())
 }
 
 async fn cancel(State(jobs): Jobs, Path(name): Path<String>) -> Response {

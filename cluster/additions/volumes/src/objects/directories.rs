@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use rules::volume_transfer::is_ready;
 
-use crate::agents::{self, Answer, Call};
+use crate::agents::{self, CallError};
 use crate::backups::{self, Site};
 use crate::identity::{Identity, Origin, backup_source};
 use crate::kinds::Record;
@@ -57,7 +57,11 @@ pub async fn identify(site: &Site, client: &kube::Client, volume: &PersistentVol
         // Backups report the problems of the target.
         is_stored = backups::refresh(site, &[volume.name_any()]).await.is_ok();
     }
-    let is_there = site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node));
-    let call = Call::Identify(place, Box::new(identity));
-    Ok(is_there && !matches!(agents::send(client, &call).await, Answer::Failed(_)) && is_stored)
+    if !site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node)) {
+        return Ok(false);
+    }
+    Ok(match agents::identify(client, &place, &identity).await {
+        Ok(()) | Err(CallError::Kubelet { .. }) => is_stored,
+        Err(CallError::Failed { .. }) => false,
+    })
 }

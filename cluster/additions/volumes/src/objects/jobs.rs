@@ -13,6 +13,7 @@ use rules::volume_transfer::Transfer;
 
 use crate::backups::Site;
 use crate::kinds::VolumeJob;
+use crate::protocol::JobRequest;
 
 struct Jobs {
     site: Arc<Site>,
@@ -21,12 +22,9 @@ struct Jobs {
 
 /// The keys are the names of volumes.
 pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let created = mapped_keys(&site.agents.jobs, |change| {
-        change
-            .new
-            .as_ref()
-            .filter(|_| change.old.is_none())
-            .map(|job| ObjectKey::new("", &*job.spec.volume_name))
+    let created = mapped_keys(&site.jobs, |change| {
+        let (None, Some(job)) = (&change.old, &change.new) else { return None };
+        Some(ObjectKey::new("", &*job.spec.volume_name))
     });
     let volumes = mapped_keys(&site.caches.volumes, |change| {
         let open =
@@ -47,7 +45,7 @@ impl Controller for Jobs {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let mut jobs = self.site.agents.jobs.list();
+        let mut jobs = self.site.jobs.list();
         jobs.retain(|job| job.spec.volume_name == *key.name);
         if jobs.is_empty() || !api::formats::names::subdomain(&key.name).is_empty() {
             return Ok(None);
@@ -56,10 +54,10 @@ impl Controller for Jobs {
         let transfer =
             self.site.volume(&key.name).await?.as_ref().and_then(Transfer::read).filter(Transfer::is_open);
         let backup = self.site.records.read(&key.name).await?.activity;
-        let runs = [transfer.map(|own| own.id), backup.map(|own| own.id)];
+        let runs = [transfer.map(|transfer| transfer.id), backup.map(|activity| activity.id)];
         for job in jobs {
-            let run = job.spec.request.as_ref().and_then(|request| request.id.split('-').next());
-            if !runs.iter().flatten().any(|own| Some(own.as_str()) == run) {
+            let run = job.spec.request.as_ref().map(JobRequest::run_id);
+            if !runs.iter().flatten().any(|id| Some(id.as_str()) == run) {
                 ignore_not_found(self.api.delete(&job.name_any(), &DeleteParams::default()).await)?;
             }
         }

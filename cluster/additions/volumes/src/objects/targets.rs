@@ -7,6 +7,7 @@ use client::{Api, ObjectKey};
 use controllers::{Controller, ControllerContext, mapped_keys};
 use futures::StreamExt;
 use kube::api::PostParams;
+use terminal::plural::counted;
 
 use crate::backups::{self, Site};
 use crate::kinds::{BackupTarget, State, TargetStatus, split_attached};
@@ -57,15 +58,9 @@ impl Controller for Targets {
             return Ok(None);
         };
         self.site.targets.record_write(target.clone());
-        let (phase, message) = match (self.site.membership)().has_earlier {
-            true => (State::Failed, "a server runs release 0.4: complete the upgrade first".to_owned()),
-            false => match backups::read_attached(&self.site, &key.name).await {
-                Ok(count) => (
-                    State::Complete,
-                    format!("backups of {}", terminal::plural::counted(count, "volume", "volumes")),
-                ),
-                Err(error) => (State::Failed, format!("server {}: {error}", self.site.options.server)),
-            },
+        let (phase, message) = match backups::read_attached(&self.site, &key.name).await {
+            Ok(count) => (State::Complete, format!("backups of {}", counted(count, "volume", "volumes"))),
+            Err(error) => (State::Failed, format!("server {}: {error}", self.site.options.server)),
         };
         let observed_generation = target.metadata.generation.unwrap_or_default();
         let status =

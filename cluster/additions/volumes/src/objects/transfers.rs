@@ -168,8 +168,6 @@ impl Transfers {
         let nodes = &self.site.caches.nodes;
         if object.spec.cancel {
             return fail("it was cancelled");
-        } else if (self.site.membership)().has_earlier {
-            return fail("a server runs release 0.4: complete the upgrade first");
         } else if to_node.is_some_and(|node| nodes.get("", node).is_none()) {
             return fail("the node of spec.toNode does not exist");
         } else if place_of(volume)

@@ -42,7 +42,6 @@ pub struct Machines {
     pub leader: String,
     /// Runs when a node has uploaded the next backup.
     pub interruption: Option<Box<dyn FnOnce() + Send>>,
-    pub jobs: BTreeMap<String, JobStatus>,
 }
 
 pub type Shared = Arc<Mutex<Machines>>;
@@ -66,7 +65,6 @@ pub fn respond(shared: &Shared, request: &Request) -> Option<Result<Value, Statu
             let state = own.map_or(if is_kept { "kept" } else { "missing" }, |_| "inPlace");
             return Some(Ok(json!({"state": state})));
         }
-        ("PUT", "job", _) => return Some(Ok(json!(machines.poll(shared, place, from_value(body).unwrap())))),
         ("PUT", "identity", Some(own)) => own.identity = from_value(body).unwrap(),
         ("PUT", "source", Some(own)) if body["seal"] == true => own.seal = from_value(body).unwrap(),
         ("DELETE", "source", Some(own)) => {
@@ -94,32 +92,19 @@ impl Machines {
         }
         list
     }
+}
 
-    fn poll(&mut self, shared: &Shared, place: Place, request: JobRequest) -> JobStatus {
-        let key = json!([place, request]).to_string();
-        match self.jobs.get(&key).cloned() {
-            Some(JobStatus::Failed { .. }) => return self.jobs.remove(&key).unwrap(),
-            Some(status) => return status,
-            None => {}
+/// Runs a job to its end. Blocks.
+pub fn run_job(shared: &Shared, place: &Place, request: JobRequest) -> JobStatus {
+    match run(shared, &Handle::current(), place, request) {
+        Ok(snapshot) => {
+            let path = format!("/volumes/{}", place.directory).into();
+            JobStatus::Done(JobOutcome { path, snapshot, ..JobOutcome::default() })
         }
-        let (shared, runtime, running) =
-            (shared.clone(), Handle::current(), JobStatus::Running { step: "working".into(), bytes: 0 });
-        self.jobs.insert(key.clone(), running.clone());
-        tokio::task::spawn_blocking(move || {
-            let status = match run(&shared, &runtime, &place, request) {
-                Ok(snapshot) => JobStatus::Done(JobOutcome {
-                    path: format!("/volumes/{}", place.directory).into(),
-                    snapshot,
-                    ..JobOutcome::default()
-                }),
-                Err(error) => JobStatus::Failed {
-                    is_damage: error.kind() == io::ErrorKind::InvalidData,
-                    reason: error.to_string(),
-                },
-            };
-            shared.lock().jobs.insert(key, status);
-        });
-        running
+        Err(error) => JobStatus::Failed {
+            is_damage: error.kind() == io::ErrorKind::InvalidData,
+            reason: error.to_string(),
+        },
     }
 }
 

@@ -78,6 +78,8 @@ impl World {
         self.api = testing::api().await;
         let machines = self.machines.clone();
         self.api.intercept(move |request| machines::respond(&machines, request));
+        let machines = self.machines.clone();
+        testing::run_jobs(&self.api, move |place, request| machines::run_job(&machines, &place, request));
     }
 
     pub fn add_node(&mut self) {

@@ -1,7 +1,7 @@
 //! Work after the end of a transfer. It holds up no later transfer, because its node may never return.
 
 use super::snapshot::{Halt, Snapshot};
-use crate::agents::Call;
+use crate::agents::Command;
 use controllers::common::pods::{is_active, is_deleting, node_name};
 use rules::volume_transfer::{Cleanup, Transfer, place_of};
 
@@ -40,28 +40,29 @@ fn run(snapshot: &Snapshot, cleanup: &Cleanup) -> Result<bool, Halt> {
     if !snapshot.is_ready(&place.node) {
         return Ok(snapshot.is_deleted());
     }
-    // An agent without transfers has neither seals nor jobs.
+    // A kubelet has neither seals nor jobs.
     let has_transfers = match snapshot.exists(place) {
         Err(Halt::Fail(_)) => false,
         other => other.map(|_| true)?,
     };
-    let own = place_of(&snapshot.volume);
-    let is_own = own.as_ref() == Some(place);
+    let current = place_of(&snapshot.volume);
+    let is_current = current.as_ref() == Some(place);
     match cleanup {
-        Cleanup::Unseal(_, id) if is_own && has_transfers => {
-            snapshot.execute(Call::Unseal(place.clone(), id.clone()))?
+        Cleanup::Unseal(_, id) if is_current && has_transfers => {
+            snapshot.execute(Command::Unseal(place.clone(), id.clone()))?
         }
-        Cleanup::Retire(_) if !is_own => {
+        Cleanup::Retire(_) if !is_current => {
             if has_transfers {
-                snapshot.execute(Call::CancelJobs(place.clone()))?;
+                snapshot.execute(Command::CancelJobs(place.clone()))?;
             }
             // The directory may be the last copy of the data.
-            if let Some(own) = own.filter(|_| !snapshot.is_deleted())
-                && !snapshot.exists(&own)?
+            if !snapshot.is_deleted()
+                && let Some(current) = current
+                && !snapshot.exists(&current)?
             {
                 return Ok(false);
             }
-            snapshot.execute(Call::Retire { place: place.clone(), keeps_data: snapshot.keeps_data })?;
+            snapshot.execute(Command::Retire { place: place.clone(), keeps_data: snapshot.keeps_data })?;
         }
         _ => {}
     }

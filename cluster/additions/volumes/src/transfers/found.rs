@@ -3,7 +3,7 @@
 //! Such a transfer may have committed, so it is completed, and its seal is never lifted. Its pods wait until both nodes answer.
 //! Each volume is treated alone, also if it was part of a group.
 
-use crate::agents::{self, Answer};
+use crate::agents::{self, CallError};
 use crate::backups::{self, Site};
 use crate::choice::{Facts, Lineage};
 use crate::protocol::DirectoryList;
@@ -104,11 +104,10 @@ fn is_unusable(place: &Place, listings: &Listings) -> bool {
 async fn list(client: &kube::Client, nodes: Vec<String>, listings: &mut Listings) -> bool {
     let mut is_complete = true;
     for (node, answer) in agents::list_all(client, nodes).await {
-        is_complete &= !matches!(answer, Answer::Failed(_));
-        if let Answer::Body(body) = answer
-            && let Ok(list) = serde_json::from_value::<DirectoryList>(body)
-        {
-            listings.insert(node, list);
+        match answer {
+            Ok(list) => _ = listings.insert(node, list),
+            Err(CallError::Kubelet { .. }) => {}
+            Err(CallError::Failed { .. }) => is_complete = false,
         }
     }
     is_complete

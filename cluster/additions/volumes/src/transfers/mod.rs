@@ -25,9 +25,11 @@ mod tests;
 pub use found::search;
 pub use request::{RequestError, Wish, update};
 
-use crate::agents::{Answer, Call};
+use crate::agents;
 use crate::backups::Site;
-use client::{Api, EventType, ObjectKey, Recorder};
+use crate::kinds::VolumeJob;
+use crate::protocol::JobStatus;
+use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
 use controllers::{Controller, ControllerContext, keeps_data, keys_of_changes, mapped_keys};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -41,59 +43,102 @@ use rules::{
     volumes::{LOCAL_PROVISIONER, claims_of, class_of_volume, volume_name},
 };
 use serde_json::json;
-use snapshot::Snapshot;
+use snapshot::{Answers, Call, Snapshot, is_cordoned};
 use std::{sync::Arc, time::Duration};
 
-/// Times until a transfer is looked at again: while pods are stopped, while it waits for other objects or asks a node of
-/// release 0.4, after an obstacle, and otherwise.
+/// Time until a transfer is looked at again while its pods are stopped.
 const FAST_POLL: Duration = Duration::from_millis(250);
+/// The same while it waits for other objects.
 const POLL: Duration = Duration::from_secs(1);
+/// The same after a failed job.
 const RETRY: Duration = Duration::from_secs(2);
+/// The same while a job runs, and after the end.
 const SLOW_POLL: Duration = Duration::from_secs(10);
 /// Interval of searches while a directory is missing or sealed.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Keys with a namespace are pods, those without are volumes. The empty key starts a search for unusable directories.
-pub async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let caches = &site.caches;
-    let volumes = mapped_keys(&caches.volumes, |change| {
-        // Progress must not trigger the next poll.
-        let state = |volume: Option<&PersistentVolume>| {
-            let own = Transfer::read(volume?)?;
-            Some((own.id, own.phase, own.passes, own.is_cancelled, own.cleanups))
-        };
-        (state(change.old.as_deref()) != state(change.new.as_deref())).then(|| change.key.clone())
-    });
-    let pods = keys_of_changes(context.ending_pods(), |change| {
-        change.new.as_deref().is_some_and(is_held).then(|| change.key.clone())
-    });
-    let all = caches.volumes.clone();
-    let nodes = mapped_keys(&caches.nodes, move |change| {
-        let [old, new] = [change.old.as_deref(), change.new.as_deref()];
-        let is_cordoned =
-            |node: &Node| node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
-        let is_back = new.is_some_and(is_ready) && !old.is_some_and(is_ready);
-        let mut keys = Vec::from_iter(is_back.then(|| ObjectKey::new("", "")));
-        if (is_back && old.is_some()) || (old.is_some_and(is_cordoned) && !new.is_some_and(is_cordoned)) {
-            let transfers = all.list().into_iter().filter_map(|volume| Transfer::read(&volume));
-            keys.extend(transfers.map(|own| ObjectKey::new("", own.volume)));
+/// An item of the controller's queue.
+enum Work {
+    /// Looks for volumes whose directory is missing or sealed.
+    FindLostDirectories,
+    /// Removes the finalizer of an evicted pod.
+    ReleasePod(ObjectKey),
+    /// Takes the next step of the transfer of this volume.
+    Advance(String),
+}
+
+/// The queue of a controller holds only keys of objects. These two functions are the only ones that know the mapping.
+impl Work {
+    fn into_key(self) -> ObjectKey {
+        match self {
+            Work::FindLostDirectories => ObjectKey::new("", ""),
+            Work::ReleasePod(pod) => pod,
+            Work::Advance(volume) => ObjectKey::new("", volume),
         }
-        keys
-    });
-    // The deletion of a failed job must not trigger the next attempt.
-    let jobs = mapped_keys(&site.agents.jobs, |change| {
-        let job = change
-            .new
-            .as_ref()
-            .filter(|job| change.old.as_ref().is_some_and(|old| old.status != job.status))?;
-        Some(ObjectKey::new("", &*job.spec.volume_name))
-    });
+    }
+
+    fn from_key(key: &ObjectKey) -> Work {
+        match (&*key.namespace, &*key.name) {
+            ("", "") => Work::FindLostDirectories,
+            ("", volume) => Work::Advance(volume.to_owned()),
+            _ => Work::ReleasePod(key.clone()),
+        }
+    }
+}
+
+/// Runs the controller until the term ends.
+pub async fn run(context: &ControllerContext, site: &Arc<Site>) {
+    let volumes = site.caches.volumes.clone();
+    let sources = vec![
+        mapped_keys(&site.caches.volumes, |change| work_for_volume(change).map(Work::into_key)),
+        keys_of_changes(context.ending_pods(), |change| work_for_pod(change).map(Work::into_key)),
+        mapped_keys(&site.caches.nodes, move |change| {
+            work_for_node(change, &volumes).into_iter().map(Work::into_key)
+        }),
+        mapped_keys(&site.jobs, |change| work_for_job(change).map(Work::into_key)),
+    ];
     let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &site.options.server);
-    let own = context.clone();
-    let pods_of_claim = Box::new(move |namespace: &str, claim: &str| own.pods_of_claim(namespace, claim));
-    let transfers =
-        VolumeTransfers { site: site.clone(), client: context.client.clone(), recorder, pods: pods_of_claim };
-    context.run(transfers, vec![volumes, pods, nodes, jobs]).await;
+    let pod_context = context.clone();
+    let pods = Box::new(move |namespace: &str, claim: &str| pod_context.pods_of_claim(namespace, claim));
+    let transfers = VolumeTransfers { site: site.clone(), client: context.client.clone(), recorder, pods };
+    context.run(transfers, sources).await;
+}
+
+/// Ignores the progress of a transfer, which would otherwise trigger the next poll at once.
+fn work_for_volume(change: &Change<PersistentVolume>) -> Option<Work> {
+    let without_progress = |volume: Option<&PersistentVolume>| {
+        let transfer = Transfer::read(volume?)?;
+        Some((transfer.id, transfer.phase, transfer.passes, transfer.is_cancelled, transfer.cleanups))
+    };
+    let has_changed = without_progress(change.old.as_deref()) != without_progress(change.new.as_deref());
+    has_changed.then(|| Work::Advance(change.key.name.to_string()))
+}
+
+fn work_for_pod(change: &Change<Pod>) -> Option<Work> {
+    change.new.as_deref().is_some_and(is_held).then(|| Work::ReleasePod(change.key.clone()))
+}
+
+/// A node that becomes ready may have later directories. Its return or its uncordon may end the wait of any transfer.
+fn work_for_node(change: &Change<Node>, volumes: &Cache<PersistentVolume>) -> Vec<Work> {
+    let (old, new) = (change.old.as_deref(), change.new.as_deref());
+    let becomes_ready = new.is_some_and(is_ready) && !old.is_some_and(is_ready);
+    let has_returned = becomes_ready && old.is_some();
+    let is_uncordoned = old.is_some_and(is_cordoned) && !new.is_some_and(is_cordoned);
+    let mut work = Vec::new();
+    if becomes_ready {
+        work.push(Work::FindLostDirectories);
+    }
+    if has_returned || is_uncordoned {
+        let transfers = volumes.list().into_iter().filter_map(|volume| Transfer::read(&volume));
+        work.extend(transfers.map(|transfer| Work::Advance(transfer.volume)));
+    }
+    work
+}
+
+/// Ignores the deletion of a failed job, which would otherwise trigger the next attempt at once.
+fn work_for_job(change: &Change<VolumeJob>) -> Option<Work> {
+    let (old, new) = (change.old.as_ref()?, change.new.as_ref()?);
+    (old.status != new.status).then(|| Work::Advance(new.spec.volume_name.clone()))
 }
 
 /// Returns the pods that use a claim of a namespace.
@@ -112,34 +157,65 @@ impl Controller for VolumeTransfers {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        if key.name.is_empty() {
-            let (volumes, is_repeated) = found::search(&self.site, &self.client).await;
-            for volume in &volumes {
-                self.write(volume, None).await?;
-            }
-            return Ok(is_repeated.then_some(SEARCH_INTERVAL));
-        }
-        if !key.namespace.is_empty() {
-            return self.release(key).await;
-        }
-        let Some(mut snapshot) = self.observe(&key.name).await? else { return Ok(None) };
-        loop {
-            match plan::plan(&snapshot) {
-                Step::Call(call) => {
-                    let answer = self.site.agents.send(&self.client, &call).await;
-                    self.remember_damage(&snapshot.transfer, &answer).await?;
-                    snapshot.answers.push((*call, answer));
-                    continue;
-                }
-                Step::Write(volume) => self.write(&volume, Some(snapshot.transfer.phase)).await?,
-                Step::Wait => {}
-            }
-            return Ok(self.next_poll(&snapshot));
+        match Work::from_key(key) {
+            Work::FindLostDirectories => self.search().await,
+            Work::ReleasePod(pod) => self.release(&pod).await,
+            Work::Advance(volume) => self.advance(&volume).await,
         }
     }
 }
 
 impl VolumeTransfers {
+    async fn search(&self) -> Result<Option<Duration>, kube::Error> {
+        let (volumes, is_repeated) = found::search(&self.site, &self.client).await;
+        for volume in &volumes {
+            self.write(volume, None).await?;
+        }
+        Ok(is_repeated.then_some(SEARCH_INTERVAL))
+    }
+
+    /// Makes the calls that the plan asks for, until it has decided.
+    async fn advance(&self, volume: &str) -> Result<Option<Duration>, kube::Error> {
+        let Some(mut snapshot) = self.observe(volume).await? else { return Ok(None) };
+        loop {
+            match plan::plan(&snapshot) {
+                Step::Call(call) => self.call(*call, &mut snapshot).await?,
+                Step::Write(volume) => {
+                    self.write(&volume, Some(snapshot.transfer.phase)).await?;
+                    return Ok(next_poll(&snapshot));
+                }
+                Step::Wait => return Ok(next_poll(&snapshot)),
+            }
+        }
+    }
+
+    /// Makes a call, and adds its result to the snapshot.
+    async fn call(&self, call: Call, snapshot: &mut Snapshot) -> Result<(), kube::Error> {
+        let (client, answers) = (&self.client, &mut snapshot.answers);
+        match call {
+            Call::List(node) => {
+                let list = agents::list(client, &node).await;
+                answers.lists.push((node, list));
+            }
+            Call::OpenSource((place, request)) => {
+                let status = agents::open_source(client, &place, &request).await;
+                answers.sources.push(((place, request), status));
+            }
+            Call::Job(assignment) => {
+                let status = agents::poll_job(client, &assignment).await;
+                if let Ok(JobStatus::Failed { is_damage: true, .. }) = status {
+                    self.suspect_backup(&snapshot.transfer).await?;
+                }
+                answers.jobs.push((assignment, status));
+            }
+            Call::Execute(command) => {
+                let result = agents::execute(client, &command).await;
+                answers.commands.push((command, result));
+            }
+        }
+        Ok(())
+    }
+
     fn volumes(&self) -> Api<PersistentVolume> {
         Api::all(self.client.clone())
     }
@@ -166,45 +242,23 @@ impl VolumeTransfers {
             peers,
             nodes: caches.nodes.list(),
             pods: pods.unwrap_or_default(),
-            answers: Vec::new(),
+            answers: Answers::default(),
             now: Timestamp::now(),
         }))
     }
 
-    /// Has the repository checked if a job has found its backup damaged.
-    async fn remember_damage(&self, transfer: &Transfer, answer: &Answer) -> Result<(), kube::Error> {
-        if let (Source::Backup(backup), Answer::Body(status)) = (&transfer.source, answer)
-            && status["failed"]["isDamage"] == true
-        {
+    /// Marks the backup of a restore as damaged, so that a server checks its repository.
+    async fn suspect_backup(&self, transfer: &Transfer) -> Result<(), kube::Error> {
+        if let Source::Backup(backup) = &transfer.source {
             self.site.records.update(&backup.repository, |record| record.suspect(&backup.snapshot)).await?;
         }
         Ok(())
     }
 
-    /// A VolumeJob reports its own progress. The timer covers limits, and objects whose changes trigger nothing.
-    fn next_poll(&self, snapshot: &Snapshot) -> Option<Duration> {
-        let transfer = &snapshot.transfer;
-        if transfer.has_ended() {
-            return (transfer.pods_return || !transfer.cleanups.is_empty()).then_some(SLOW_POLL);
-        }
-        let job = snapshot.answers.iter().find_map(|(call, answer)| match (call, answer) {
-            (Call::Job(place, ..), Answer::Body(status)) => Some((&place.node, status)),
-            _ => None,
-        });
-        Some(match job {
-            Some((node, status)) if status["running"].is_object() && self.site.agents.uses_objects(node) => {
-                SLOW_POLL
-            }
-            Some((_, status)) if status["failed"].is_object() => RETRY,
-            _ if transfer.phase >= Phase::Finishing && transfer.blocked_since_s.is_none() => FAST_POLL,
-            _ => POLL,
-        })
-    }
-
     /// Updates a volume, and reports a new phase in an event of its claim.
     async fn write(&self, volume: &PersistentVolume, last: Option<Phase>) -> Result<(), kube::Error> {
         self.volumes().replace(&volume.name_any(), &PostParams::default(), volume).await?;
-        let Some(transfer) = Transfer::read(volume).filter(|own| Some(own.phase) != last) else {
+        let Some(transfer) = Transfer::read(volume).filter(|transfer| Some(transfer.phase) != last) else {
             return Ok(());
         };
         let Transfer { phase, message, .. } = transfer;
@@ -230,12 +284,14 @@ impl VolumeTransfers {
         for claim in &claims {
             if !volume_name(claim).is_empty()
                 && let Some(volume) = self.volumes().get_opt(volume_name(claim)).await?
-                && Transfer::read(&volume).is_some_and(|own| own.is_open() && own.phase >= Phase::Stopping)
+                && Transfer::read(&volume)
+                    .is_some_and(|transfer| transfer.is_open() && transfer.phase >= Phase::Stopping)
             {
                 return Ok(Some(FAST_POLL));
             }
         }
-        let finalizers: Vec<_> = pod.finalizers().iter().filter(|own| *own != MOVE_FINALIZER).collect();
+        let finalizers: Vec<_> =
+            pod.finalizers().iter().filter(|finalizer| *finalizer != MOVE_FINALIZER).collect();
         let patch =
             json!({"metadata": {"resourceVersion": pod.metadata.resource_version, "finalizers": finalizers}});
         pods.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
@@ -243,6 +299,21 @@ impl VolumeTransfers {
     }
 }
 
+/// A VolumeJob reports its own progress. The timer covers limits, and objects whose changes trigger nothing.
+fn next_poll(snapshot: &Snapshot) -> Option<Duration> {
+    let transfer = &snapshot.transfer;
+    if transfer.has_ended() {
+        return (transfer.pods_return || !transfer.cleanups.is_empty()).then_some(SLOW_POLL);
+    }
+    let job = snapshot.answers.jobs.iter().find_map(|(_, status)| status.as_ref().ok());
+    Some(match job {
+        Some(JobStatus::Running { .. }) => SLOW_POLL,
+        Some(JobStatus::Failed { .. }) => RETRY,
+        _ if transfer.phase >= Phase::Finishing && transfer.blocked_since_s.is_none() => FAST_POLL,
+        _ => POLL,
+    })
+}
+
 fn is_held(pod: &Pod) -> bool {
-    pod.finalizers().iter().any(|own| own == MOVE_FINALIZER)
+    pod.finalizers().iter().any(|finalizer| finalizer == MOVE_FINALIZER)
 }

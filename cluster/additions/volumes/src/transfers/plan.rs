@@ -2,11 +2,11 @@
 
 use super::{
     cleanup,
-    snapshot::{Halt, Ownership, Snapshot},
+    snapshot::{Call, Halt, Ownership, Snapshot},
 };
-use crate::agents::{Call, Manner};
+use crate::agents::{Assignment, Manner};
 use crate::identity::{Identity, Origin};
-use crate::protocol::{DirectoryList, JobOutcome, JobRequest, JobStatus, RepositoryRef, SourceStatus, Task};
+use crate::protocol::{JobOutcome, JobRequest, JobStatus, RepositoryRef, Task};
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use controllers::common::pods::{is_active, is_terminal, node_name};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -72,11 +72,13 @@ pub(super) fn plan(snapshot: &Snapshot) -> Step {
 /// Returns the origin that the volume has after the commit. That of a found directory is known only to its node.
 fn next_origin(snapshot: &Snapshot) -> Option<Origin> {
     let Snapshot { volume, transfer, .. } = snapshot;
-    let on_node = || {
-        let Place { node, directory } = transfer.target().filter(|_| transfer.source == Source::Found)?;
-        snapshot.ask::<DirectoryList>(Call::List(node)).ok()?.identities.remove(&directory)?.origin
-    };
-    Origin::latest([Origin::from_volume(volume), on_node(), Origin::from_transfer(volume, transfer)])
+    let on_node = if transfer.source == Source::Found { origin_on_target(snapshot) } else { None };
+    Origin::latest([Origin::from_volume(volume), on_node, Origin::from_transfer(volume, transfer)])
+}
+
+fn origin_on_target(snapshot: &Snapshot) -> Option<Origin> {
+    let Place { node, directory } = snapshot.transfer.target()?;
+    snapshot.list(&node).ok()?.identities.get(&directory)?.origin.clone()
 }
 
 /// Returns whether the transfer gives up the old directory, so that it needs neither that nor its node.
@@ -126,7 +128,7 @@ fn may_fail(snapshot: &Snapshot) -> bool {
 }
 
 fn follow(snapshot: &Snapshot) -> Transfer {
-    let first = snapshot.members().find(|own| own.group.keys().next() == Some(&own.volume));
+    let first = snapshot.members().find(|member| member.group.keys().next() == Some(&member.volume));
     match first {
         Some(first) if first.is_open() => snapshot.transfer.clone(),
         Some(first) if first.phase == Phase::Failed => fail(snapshot, first.message.clone()),
@@ -138,8 +140,10 @@ fn follow(snapshot: &Snapshot) -> Transfer {
 /// Returns whether only the new directory of a move exists, as after a restore of the store. Nothing cancels such a move.
 fn has_happened(snapshot: &Snapshot) -> Result<bool, Halt> {
     let transfer = &snapshot.transfer;
-    let from = transfer.from.as_ref().filter(|_| transfer.source == Source::Node && !snapshot.is_deleted());
-    let (Some(from), Some(target)) = (from, transfer.target()) else { return Ok(false) };
+    if transfer.source != Source::Node || snapshot.is_deleted() {
+        return Ok(false);
+    }
+    let (Some(from), Some(target)) = (&transfer.from, transfer.target()) else { return Ok(false) };
     match snapshot.exists(from).and_then(|exists| Ok(!exists && snapshot.exists(&target)?)) {
         Err(Halt::Blocked(_)) => Ok(false),
         other => other,
@@ -149,9 +153,9 @@ fn has_happened(snapshot: &Snapshot) -> Result<bool, Halt> {
 fn check_wanted(snapshot: &Snapshot) -> Result<(), Halt> {
     let transfer = &snapshot.transfer;
     let age_s = snapshot.seconds_since(transfer.since_s);
-    let reason = if transfer.is_cancelled || snapshot.members().any(|own| own.is_cancelled) {
+    let reason = if transfer.is_cancelled || snapshot.members().any(|member| member.is_cancelled) {
         "it was cancelled".to_owned()
-    } else if let Some(failed) = snapshot.members().find(|own| own.phase == Phase::Failed) {
+    } else if let Some(failed) = snapshot.members().find(|member| member.phase == Phase::Failed) {
         format!("volume {}: {}", failed.volume, failed.message)
     } else if snapshot.is_deleted() {
         "the volume was deleted".to_owned()
@@ -190,7 +194,7 @@ fn open_source(snapshot: &Snapshot, target: &Place, is_complete: bool) -> Result
     let reader = (!is_restore).then(|| target.node.clone());
     let request =
         SourceRequest { transfer: transfer.id.clone(), reader, seal: transfer.phase >= Phase::Finishing };
-    Ok(snapshot.ask::<SourceStatus>(Call::Source(from.clone(), request))?.in_use)
+    Ok(snapshot.open_source(from, request)?.in_use)
 }
 
 fn run_job(snapshot: &Snapshot, target: Place) -> Result<Transfer, Halt> {
@@ -216,8 +220,9 @@ fn run_job(snapshot: &Snapshot, target: Place) -> Result<Transfer, Halt> {
     };
     let identity =
         Some(Identity { origin: next_origin(snapshot), ..Identity::from_volume(&snapshot.volume) });
-    let request = Box::new(JobRequest { id: format!("{}-{}", transfer.id, transfer.passes), task, identity });
-    match snapshot.ask::<JobStatus>(Call::Job(target, request, quota_bytes(&snapshot.volume)))? {
+    let request = JobRequest { id: JobRequest::id_of_pass(transfer), task, identity };
+    let assignment = Assignment { place: target, request, quota_bytes: quota_bytes(&snapshot.volume) };
+    match snapshot.poll_job(assignment)?.clone() {
         JobStatus::Running { step, bytes } => Ok(progress(transfer, &step, bytes)),
         JobStatus::Failed { reason, is_damage: true } if let Source::Backup(backup) = &transfer.source => {
             Err(Halt::Fail(format!(
@@ -259,7 +264,7 @@ fn group_has_reached(snapshot: &Snapshot, phase: Phase) -> Result<bool, Halt> {
     if snapshot.members().count() + 1 < snapshot.transfer.group.len() && !snapshot.is_target_used()? {
         return Err(Halt::Blocked("another volume of the pod does not take part".to_owned()));
     }
-    Ok(snapshot.members().all(|own| own.phase >= phase))
+    Ok(snapshot.members().all(|member| member.phase >= phase))
 }
 
 /// A restore ignores disruption budgets: the application may be unready because of its data.
@@ -326,7 +331,9 @@ fn fail(snapshot: &Snapshot, reason: String) -> Transfer {
     let transfer = &snapshot.transfer;
     let mut next = transfer.enter(Phase::Failed, reason, snapshot.now);
     next.pods_return |= transfer.phase >= Phase::Stopping;
-    if let Some(target) = transfer.target().filter(|_| transfer.source != Source::Found) {
+    if transfer.source != Source::Found
+        && let Some(target) = transfer.target()
+    {
         next.cleanups.extend(transfer.from.clone().map(|from| Cleanup::Unseal(from, transfer.id.clone())));
         next.cleanups.push(Cleanup::Retire(target));
     }

@@ -1,12 +1,11 @@
 //! Input of the decisions about a transfer.
 
-use crate::agents::{Answer, Call, Manner};
-use crate::protocol::DirectoryList;
+use crate::agents::{Assignment, CallError, Command, Manner};
+use crate::protocol::{DirectoryList, JobStatus, SourceStatus};
 use client::ObjectKey;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use rules::volume_transfer::{Place, Source, Transfer, is_ready, parse_directory};
-use serde::de::{DeserializeOwned, IgnoredAny};
+use rules::volume_transfer::{Place, Source, SourceRequest, Transfer, is_ready, parse_directory};
 use std::sync::Arc;
 
 pub(super) struct Snapshot {
@@ -19,10 +18,31 @@ pub(super) struct Snapshot {
     pub pods: Vec<Arc<Pod>>,
     pub keeps_data: bool,
     pub ownership: Ownership,
-    /// Calls that were made for this snapshot.
-    pub answers: Vec<(Call, Answer)>,
+    pub answers: Answers,
     pub now: Timestamp,
 }
+
+/// A request whose answer a decision needs.
+#[derive(Clone)]
+pub(super) enum Call {
+    /// Lists the directories of a node.
+    List(String),
+    OpenSource((Place, SourceRequest)),
+    /// Starts a job, or reads its state.
+    Job(Box<Assignment>),
+    Execute(Command),
+}
+
+/// The calls that were made for one snapshot, and their results.
+#[derive(Default)]
+pub(super) struct Answers {
+    pub lists: Answered<String, DirectoryList>,
+    pub sources: Answered<(Place, SourceRequest), SourceStatus>,
+    pub jobs: Answered<Box<Assignment>, JobStatus>,
+    pub commands: Answered<Command, ()>,
+}
+
+type Answered<Request, Response> = Vec<(Request, Result<Response, CallError>)>;
 
 /// Relation between the source of a transfer and the volume's tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -30,7 +50,7 @@ pub(super) enum Ownership {
     #[default]
     Own,
     Foreign,
-    /// No readable record lists the backup.
+    /// No record lists the backup.
     Unknown,
 }
 
@@ -43,23 +63,43 @@ pub(super) enum Halt {
     Fail(String),
 }
 
+/// Returns the response to a request. Until there is one, it halts the decision with the `call` that makes the request.
+fn answer<Request: PartialEq, Response>(
+    answered: &Answered<Request, Response>,
+    request: Request,
+    call: fn(Request) -> Call,
+) -> Result<&Response, Halt> {
+    match answered.iter().find(|(sent, _)| *sent == request) {
+        None => Err(Halt::Call(Box::new(call(request)))),
+        Some((_, Ok(response))) => Ok(response),
+        Some((_, Err(error @ CallError::Failed { .. }))) => Err(Halt::Blocked(error.to_string())),
+        Some((_, Err(error @ CallError::Kubelet { .. }))) => Err(Halt::Fail(error.to_string())),
+    }
+}
+
+pub(super) fn is_cordoned(node: &Node) -> bool {
+    node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+}
+
 impl Snapshot {
-    pub fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T, Halt> {
-        match self.answers.iter().find(|(own, _)| *own == call).map(|(_, answer)| answer.clone()) {
-            None => Err(Halt::Call(Box::new(call))),
-            Some(Answer::Body(body)) => serde_json::from_value(body)
-                .map_err(|error| Halt::Blocked(format!("invalid response of an agent: {error}"))),
-            Some(Answer::Failed(reason)) => Err(Halt::Blocked(reason)),
-            Some(Answer::Unsupported(reason)) => Err(Halt::Fail(reason)),
-        }
+    pub fn list(&self, node: &str) -> Result<&DirectoryList, Halt> {
+        answer(&self.answers.lists, node.to_owned(), Call::List)
     }
 
-    pub fn execute(&self, call: Call) -> Result<(), Halt> {
-        self.ask::<IgnoredAny>(call).map(|_| ())
+    pub fn open_source(&self, place: &Place, request: SourceRequest) -> Result<&SourceStatus, Halt> {
+        answer(&self.answers.sources, (place.clone(), request), Call::OpenSource)
+    }
+
+    pub fn poll_job(&self, assignment: Assignment) -> Result<&JobStatus, Halt> {
+        answer(&self.answers.jobs, Box::new(assignment), Call::Job)
+    }
+
+    pub fn execute(&self, command: Command) -> Result<(), Halt> {
+        answer(&self.answers.commands, command, Call::Execute).copied()
     }
 
     pub fn stop(&self, pod: &Pod, manner: Manner) -> Result<(), Halt> {
-        self.execute(Call::Stop {
+        self.execute(Command::Stop {
             pod: ObjectKey::from_object(pod),
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             manner,
@@ -72,38 +112,36 @@ impl Snapshot {
             let state = if self.node(&place.node).is_some() { "ready" } else { "in the cluster" };
             return Err(Halt::Blocked(format!("node {} is not {state}", place.node)));
         }
-        Ok(self.ask::<DirectoryList>(Call::List(place.node.clone()))?.directories.contains(&place.directory))
+        Ok(self.list(&place.node)?.directories.contains(&place.directory))
     }
 
     pub fn is_sealed(&self, place: &Place) -> Result<bool, Halt> {
-        Ok(self
-            .ask::<DirectoryList>(Call::List(place.node.clone()))?
-            .sealed_by
-            .contains_key(&place.directory))
+        Ok(self.list(&place.node)?.sealed_by.contains_key(&place.directory))
     }
 
     /// Returns whether a pod has had a new directory of the group. That proves a commit which a restore of the store has lost.
     pub fn is_target_used(&self) -> Result<bool, Halt> {
         let transfer = &self.transfer;
         // The failure of a found transfer lifts no seal, and retires nothing.
-        let target = transfer.target().filter(|_| transfer.source != Source::Found && !self.is_deleted());
-        let Some(target) = target else { return Ok(false) };
+        if transfer.source == Source::Found || self.is_deleted() {
+            return Ok(false);
+        }
+        let Some(target) = transfer.target() else { return Ok(false) };
         let is_of_group = |directory: &String| {
             *directory == target.directory
-                || parse_directory(directory)
-                    .is_some_and(|(volume, id)| transfer.group.get(volume).is_some_and(|own| own == id))
+                || parse_directory(directory).is_some_and(|(volume, id)| {
+                    transfer.group.get(volume).is_some_and(|member_id| member_id == id)
+                })
         };
         match self.exists(&target) {
-            Ok(true) => {
-                Ok(self.ask::<DirectoryList>(Call::List(target.node.clone()))?.used.iter().any(is_of_group))
-            }
+            Ok(true) => Ok(self.list(&target.node)?.used.iter().any(is_of_group)),
             Err(Halt::Call(call)) => Err(Halt::Call(call)),
             Ok(false) | Err(_) => Ok(false),
         }
     }
 
-    pub fn node(&self, node: &str) -> Option<&Node> {
-        self.nodes.iter().map(|own| &**own).find(|own| own.metadata.name.as_deref() == Some(node))
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().map(Arc::as_ref).find(|node| node.metadata.name.as_deref() == Some(name))
     }
 
     pub fn is_ready(&self, node: &str) -> bool {
@@ -112,7 +150,7 @@ impl Snapshot {
 
     pub fn is_source_uncordoned(&self) -> bool {
         let source = self.transfer.from.as_ref().and_then(|from| self.node(&from.node));
-        source.is_some_and(|node| node.spec.as_ref().and_then(|spec| spec.unschedulable) != Some(true))
+        source.is_some_and(|node| !is_cordoned(node))
     }
 
     /// Returns whether the volume is being deleted, and has no claim that holds this up.

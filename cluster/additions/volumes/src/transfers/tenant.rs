@@ -9,7 +9,6 @@ use rules::volume_transfer::{Source, Transfer};
 use rules::volumes::claim_ref;
 
 use super::snapshot::Ownership;
-use crate::error::VolumeError;
 use crate::identity::Origin;
 use crate::records::Records;
 use crate::sabotage::{self, Sabotage};
@@ -28,10 +27,7 @@ pub(super) async fn ownership(
     if !is_name(&&source.repository) {
         return Ok(Ownership::Unknown);
     }
-    let record = match Records::new(client).read(&source.repository).await {
-        Err(VolumeError::Api(error)) => return Err(*error),
-        read => read.unwrap_or_default(),
-    };
+    let record = Records::new(client).read(&source.repository).await?;
     let Some(backup) = record.find(&source.snapshot) else { return Ok(Ownership::Unknown) };
     let namespace = match claim_ref(volume).and_then(|claim| claim.namespace.as_ref()).filter(is_name) {
         Some(name) => Api::<Namespace>::all(client.clone()).get_opt(name).await?,
@@ -55,11 +51,7 @@ mod tests {
     async fn the_record_names_the_tenant_of_a_backup() {
         let api = crate::testing::api().await;
         let backups = json!([{"id": "1", "namespace": "first", "namespaceUid": "first"}]);
-        api.put(
-            "/api/v1/namespaces/kube-system/configmaps/trireme-backups-v",
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "trireme-backups-v"},
-                "data": {"status.json": json!({"backups": backups}).to_string()}}),
-        );
+        api.put("/apis/trireme.io/v1/volumerepositories/v", json!({"status": {"backups": backups}}));
         for (name, repository, expected) in [
             ("first", "v", Ownership::Own),
             ("second", "v", Ownership::Foreign),

@@ -3,17 +3,17 @@
 use super::{
     found::{self, Listings},
     plan::{Step, plan},
-    snapshot::Snapshot,
+    snapshot::{Answers, Call, Snapshot},
 };
-use crate::agents::{Answer, Call, Manner};
-use crate::protocol::{DirectoryList, JobOutcome, JobStatus, Task};
+use crate::agents::{CallError, Command, Manner};
+use crate::protocol::{DirectoryList, JobOutcome, JobStatus, SourceStatus, Task};
 use crate::testing::{START, at, object};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use rules::{
     volume_transfer::{BackupRef, Phase, Place, Source, SourceRequest, Transfer, cancel, place_of, set_node},
     volumes::{LOCAL_PROVISIONER, PROVISIONED_BY},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -133,46 +133,70 @@ impl World {
         }
     }
 
-    /// Executes a call; `None` if it fails.
-    fn serve(&mut self, call: &Call) -> Option<Value> {
-        let node = match call {
-            Call::List(node) => node,
-            Call::Stop { uid, manner, .. } => return self.stop(uid, *manner),
-            Call::Source(place, _)
-            | Call::Report(place)
-            | Call::Identify(place, _)
-            | Call::Unseal(place, _)
-            | Call::Job(place, ..)
-            | Call::CancelJobs(place)
-            | Call::Retire { place, .. } => &place.node,
-        };
-        match call {
-            _ if self.down.contains(node) => return None,
-            Call::List(node) => return Some(json!(self.listing(node))),
-            Call::Source(place, request) if !self.ended.contains(place) => {
-                self.seals.extend(request.seal.then(|| (place.clone(), request.clone())));
-                return Some(json!({"inUse": self.mounts.contains(place)}));
+    /// Executes a call, and adds its result to `answers`.
+    fn serve(&mut self, call: Call, loses_answer: bool, answers: &mut Answers) {
+        fn deliver<T>(response: Option<T>, is_lost: bool) -> Result<T, CallError> {
+            match response {
+                Some(response) if !is_lost => Ok(response),
+                _ => Err(CallError::Failed { callee: "callee".into(), reason: "refused".into() }),
             }
-            Call::Unseal(place, _) => {
+        }
+        match call {
+            Call::List(node) => {
+                let list = self.is_up(&node).then(|| self.listing(&node));
+                answers.lists.push((node, deliver(list, loses_answer)));
+            }
+            Call::OpenSource((place, request)) => {
+                let status = self.open_source(&place, &request);
+                answers.sources.push(((place, request), deliver(status, loses_answer)));
+            }
+            Call::Job(job) => {
+                let status = self.is_up(&job.place.node).then(|| self.job(&job.place, &job.request.task));
+                answers.jobs.push((job, deliver(status, loses_answer)));
+            }
+            Call::Execute(command) => {
+                let result = self.execute(&command);
+                answers.commands.push((command, deliver(result, loses_answer)));
+            }
+        }
+    }
+
+    fn is_up(&self, node: &str) -> bool {
+        !self.down.contains(node)
+    }
+
+    fn open_source(&mut self, place: &Place, request: &SourceRequest) -> Option<SourceStatus> {
+        if !self.is_up(&place.node) || self.ended.contains(place) {
+            return None;
+        }
+        self.seals.extend(request.seal.then(|| (place.clone(), request.clone())));
+        Some(SourceStatus { in_use: self.mounts.contains(place) })
+    }
+
+    fn execute(&mut self, command: &Command) -> Option<()> {
+        match command {
+            Command::Stop { uid, manner, .. } => return self.stop(uid, *manner),
+            Command::Unseal(place, _) if self.is_up(&place.node) => {
                 self.seals.remove(place);
                 self.ended.insert(place.clone());
             }
-            Call::Job(place, request, _) => return Some(json!(self.job(place, &request.task))),
-            Call::CancelJobs(place) => _ = self.jobs.remove(place),
-            Call::Retire { place, .. } if !self.mounts.contains(place) => _ = self.directories.remove(place),
+            Command::CancelJobs(place) if self.is_up(&place.node) => _ = self.jobs.remove(place),
+            Command::Retire { place, .. } if self.is_up(&place.node) && !self.mounts.contains(place) => {
+                self.directories.remove(place);
+            }
             _ => return None,
         }
-        Some(Value::Null)
+        Some(())
     }
 
-    fn stop(&mut self, node: &str, manner: Manner) -> Option<Value> {
+    fn stop(&mut self, node: &str, manner: Manner) -> Option<()> {
         if manner == Manner::Evict && self.budget_refuses {
             return None;
         }
         if manner == Manner::Force || !self.down.contains(node) {
             self.mounts.retain(|place| place.node != node);
         }
-        Some(Value::Null)
+        Some(())
     }
 
     fn job(&mut self, place: &Place, task: &Task) -> JobStatus {
@@ -202,7 +226,7 @@ impl World {
             pods: self.cached_pods.clone(),
             keeps_data: true,
             ownership: self.ownership,
-            answers: Vec::new(),
+            answers: Answers::default(),
             now: at(self.second),
         };
         self.running.push((index, snapshot));
@@ -213,9 +237,8 @@ impl World {
         let (index, mut snapshot) = self.running.remove(position);
         match plan(&snapshot) {
             Step::Call(call) => {
-                let body = self.serve(&call).filter(|_| !loses_answer);
                 self.sent.push(Call::clone(&call));
-                snapshot.answers.push((*call, body.map_or(Answer::Failed("refused".into()), Answer::Body)));
+                self.serve(*call, loses_answer, &mut snapshot.answers);
                 self.running.push((index, snapshot));
             }
             Step::Write(volume) if self.volumes[index] == snapshot.volume => {
@@ -244,7 +267,7 @@ impl World {
             24..30 => self.running.clear(),
             30..50 if !self.sent.is_empty() => {
                 let late = self.sent[any % self.sent.len()].clone();
-                self.serve(&late);
+                self.serve(late, true, &mut Answers::default());
             }
             50..75 => self.refresh_caches(),
             75..100 => self.run_pod(),
@@ -308,7 +331,7 @@ fn a_budget_keeps_the_pod_running_until_the_move_fails() {
     assert_eq!(world.settle(), [Phase::Stopping; 2]);
     world.second += 700;
     assert_eq!(world.settle(), [Phase::Failed; 2]);
-    assert_eq!(world.transfer(0).message, "refused");
+    assert_eq!(world.transfer(0).message, "callee: refused");
     assert!(world.mounts == world.places() && world.seals.is_empty());
 }
 

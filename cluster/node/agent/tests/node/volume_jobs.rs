@@ -5,11 +5,13 @@ use std::path::PathBuf;
 
 use api::annotations::{AFTER_BACKUP, BACKUP_MAX_PAUSE, BEFORE_BACKUP};
 use serde_json::{Value, json};
-use test_support::wait::{check, until_async};
+use test_support::wait::until_async;
 
 use crate::serving::{ask, ask_with_body};
 use crate::support::{Node, eventually};
 use crate::volumes::{claim, user};
+
+const JOBS: &str = "/apis/trireme.io/v1/volumejobs";
 
 async fn put(node: &Node, path: &str, body: &Value) -> Value {
     let (status, text) =
@@ -18,17 +20,37 @@ async fn put(node: &Node, path: &str, body: &Value) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
-async fn run(node: &Node, directory: &str, task: &Value) -> Value {
-    let (path, request) = (format!("{directory}/job"), json!({"id": "1", "task": task}));
-    until_async("the job ends", async || {
-        check(put(node, &path, &request).await, |job| job["running"].is_null())
-    })
-    .await
+/// Creates a VolumeJob, and returns its path.
+fn submit(node: &Node, directory: &str, task: &Value) -> String {
+    let path = format!("{JOBS}/job-{}", node.api.list(JOBS).len());
+    let spec = json!({"nodeName": "n1", "directory": directory, "request": {"id": "1", "task": task}});
+    node.api.put(&path, json!({"spec": spec}));
+    path
+}
+
+/// Waits for the end of a job, and returns its status.
+async fn result(node: &Node, job: &str, expected_phase: &str) -> Value {
+    let has_ended = |job: &Value| job["status"]["phase"] == "Complete" || job["status"]["phase"] == "Failed";
+    let status = node.api.wait(job, |job| job.is_some_and(has_ended)).await.unwrap()["status"].take();
+    assert_eq!(status["phase"], expected_phase, "{status}");
+    status
 }
 
 /// Starts a node whose pod uses the volume `v`. Returns the node, the directory and the path of the pod.
 async fn start(name: &str) -> (Node, PathBuf, String) {
     let node = Node::start_tuned(name, Some(160), |_| {}).await;
+    for (plural, definition) in ::volumes::kinds::objects() {
+        if plural == "customresourcedefinitions" {
+            let request = http::Request::post(format!("/apis/apiextensions.k8s.io/v1/{plural}"));
+            node.api
+                .client()
+                .request::<Value>(request.body(definition.to_string().into_bytes()).unwrap())
+                .await
+                .unwrap();
+        }
+    }
+    // This starts the watch of the jobs. Servers of the previous release use VolumeJobs only with this answer.
+    assert_eq!(put(&node, "-/directories", &json!({})).await["watchesJobs"], true);
     let dir = PathBuf::from(put(&node, "v", &json!({})).await["path"].as_str().unwrap());
     claim(&node, &dir, "Filesystem");
     let pod = node.bind("user", user("trap exit TERM; sleep 1000 & wait", false));
@@ -42,17 +64,22 @@ async fn a_copy_appears_only_after_the_last_pod_has_left() {
     let (node, dir, pod) = start("move").await;
     node.add_neighbour(node.port).await;
     let copy = |is_final: bool| json!({"copy": {"transfer": "t", "node": "n2", "directory": "v", "isFinal": is_final}});
-    assert!(run(&node, "w", &copy(false)).await["failed"].to_string().contains("403"));
+    let refused = result(&node, &submit(&node, "w", &copy(false)), "Failed").await;
+    assert!(refused["message"].to_string().contains("403"), "{refused}");
     let source = json!({"transfer": "t", "reader": "n1", "seal": false});
     assert_eq!(put(&node, "v/source", &source).await["inUse"], true);
     assert_eq!(ask(&node, "GET", "/volumeData/v?transfer=t", true).await.0, 403);
     fs::write(dir.join("rows"), "old").unwrap();
-    assert_eq!(run(&node, "w", &copy(false)).await["done"]["bytes"], 3);
-    put(&node, "w/job", &json!({"id": "1", "task": copy(true)})).await;
+    assert_eq!(result(&node, &submit(&node, "w", &copy(false)), "Complete").await["outcome"]["bytes"], 3);
+    let last_pass = submit(&node, "w", &copy(true));
+    node.api.wait(&last_pass, |job| job.is_some_and(|job| job["status"]["phase"] == "Running")).await;
     assert_eq!(put(&node, "-/directories", &json!({})).await["directories"], json!(["v"]));
     fs::write(dir.join("rows"), "new").unwrap();
     node.delete(&pod);
-    assert_eq!(run(&node, "w", &copy(true)).await["done"]["path"], json!(dir.with_file_name("w")));
+    assert_eq!(
+        result(&node, &last_pass, "Complete").await["outcome"]["path"],
+        json!(dir.with_file_name("w"))
+    );
     assert_eq!(fs::read_to_string(dir.with_file_name("w").join("rows")).unwrap(), "new");
 }
 
@@ -71,8 +98,8 @@ async fn the_after_hook_runs_after_each_kind_of_failure() {
             ask(&node, "GET", "/pods", true).await.1.contains(key)
         })
         .await;
-        let job = run(&node, "v", &backup).await;
-        assert!(job["failed"].to_string().contains(reason), "{job}");
+        let job = result(&node, &submit(&node, "v", &backup), "Failed").await;
+        assert!(job["message"].to_string().contains(reason), "{job}");
         fs::remove_file(dir.join("after")).unwrap();
         assert!(!dir.with_file_name(".jobs").join("v").exists());
     }

@@ -8,18 +8,16 @@ use kube::ResourceExt;
 use rules::volume_transfer::{Place, is_ready};
 use tokio::time::{Instant, timeout};
 
-use crate::agents::{Answer, Call};
+use crate::agents::{self, Assignment, CallError, Command};
 use crate::backups::lock::Lock;
 use crate::backups::site::Site;
 use crate::error::VolumeError;
 use crate::kinds::{Activity, CANCEL_REQUEST, Record};
-use crate::protocol::{DirectoryList, JobOutcome, JobRequest, JobStatus, RepositoryRef, Task};
+use crate::protocol::{JobOutcome, JobRequest, JobStatus, RepositoryRef, Task};
 use crate::settings::Mode;
 
 /// Precedes the ID of a run where a job names its server. The job of an earlier run therefore cannot write during a later one.
 pub(crate) const RUN_PREFIX: &str = "run_";
-/// Interval of the requests to a node that does not watch its jobs.
-const POLL: Duration = Duration::from_millis(500);
 /// Time for which an agent that has accepted the job may be unreachable.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 const MAX_STALL: Duration = Duration::from_secs(3600);
@@ -42,28 +40,24 @@ pub(crate) async fn run(
     let repository = RepositoryRef { server: format!("{RUN_PREFIX}{}", lock.id), name: lock.volume.clone() };
     let request =
         JobRequest { id: lock.id.clone(), task: Task::Backup { repository, is_live }, identity: None };
-    let list: DirectoryList =
-        serde_json::from_value(ask(site, place, &Call::List(place.node.clone())).await?)?;
+    let list = agents::list(&site.client, &place.node).await.map_err(|error| call_failure(place, error))?;
     if list.is_given_up(volume, place) {
         return Err(VolumeError::Sealed);
     }
-    let result = follow(site, lock, place, &Call::Job(place.clone(), Box::new(request), None)).await;
+    let result = follow(site, lock, &Assignment { place: place.clone(), request, quota_bytes: None }).await;
     // The controller deletes a VolumeJob when its run has ended.
     if matches!(result, Err(VolumeError::Cancelled | VolumeError::Stalled))
-        && let Err(error) = ask(site, place, &Call::CancelJobs(place.clone())).await
+        && let Err(error) = agents::execute(&site.client, &Command::CancelJobs(place.clone())).await
     {
         tracing::warn!(%error, "cannot cancel a backup");
     }
     result.map(|outcome| JobOutcome { warning: shorten(&outcome.warning), ..outcome })
 }
 
-async fn ask(site: &Site, place: &Place, call: &Call) -> Result<serde_json::Value, VolumeError> {
-    match site.agents.send(&site.client, call).await {
-        Answer::Body(body) => Ok(body),
-        Answer::Failed(text) | Answer::Unsupported(text) => {
-            let subject = format!("node {}", place.node);
-            Err(failure(place, text.strip_prefix(&subject).unwrap_or(&text).trim_start_matches([':', ' '])))
-        }
+fn call_failure(place: &Place, error: CallError) -> VolumeError {
+    match error {
+        CallError::Kubelet { .. } => failure(place, "it has a kubelet, which does not back up volumes"),
+        CallError::Failed { reason, .. } => failure(place, &reason),
     }
 }
 
@@ -71,22 +65,21 @@ fn failure(place: &Place, reason: &str) -> VolumeError {
     VolumeError::Node { node: place.node.clone(), reason: shorten(reason) }
 }
 
-async fn follow(site: &Site, lock: &Lock, place: &Place, job: &Call) -> Result<JobOutcome, VolumeError> {
-    let mut changes = site.agents.jobs.later_changes().filter(|change| {
-        std::future::ready(change.new.as_ref().is_some_and(|own| own.spec.volume_name == lock.volume))
+async fn follow(site: &Site, lock: &Lock, assignment: &Assignment) -> Result<JobOutcome, VolumeError> {
+    let place = &assignment.place;
+    let mut changes = site.jobs.later_changes().filter(|change| {
+        std::future::ready(change.new.as_ref().is_some_and(|job| job.spec.volume_name == lock.volume))
     });
     let begun = Instant::now();
     let (mut progressed, mut recorded, mut answered) = (begun, begun, begun);
     let mut activity = lock.activity(&site.options.server, Some(&place.node));
     while progressed.elapsed() < MAX_STALL && begun.elapsed() < MAX_DURATION {
         while changes.next().now_or_never().flatten().is_some() {}
-        let is_watched = site.agents.uses_objects(&place.node);
-        let is_there =
-            !is_watched || site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node));
-        match ask(site, place, job).await.and_then(|body| Ok(serde_json::from_value(body)?)) {
+        let is_node_ready = site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node));
+        match agents::poll_job(&site.client, assignment).await {
             Ok(JobStatus::Done(outcome)) => return Ok(outcome),
             Ok(JobStatus::Failed { reason, .. }) => return Err(failure(place, &reason)),
-            Ok(JobStatus::Running { step, bytes }) if is_there => {
+            Ok(JobStatus::Running { step, bytes }) if is_node_ready => {
                 answered = Instant::now();
                 let current = Activity { step: shorten(&step), bytes, ..activity.clone() };
                 if current != activity {
@@ -94,7 +87,8 @@ async fn follow(site: &Site, lock: &Lock, place: &Place, job: &Call) -> Result<J
                 }
             }
             _ if answered.elapsed() < MAX_SILENCE => {}
-            other => return Err(other.err().unwrap_or_else(|| failure(place, "it is not ready"))),
+            Ok(JobStatus::Running { .. }) => return Err(failure(place, "it is not ready")),
+            Err(error) => return Err(call_failure(place, error)),
         }
         let volume = site.caches.volumes.get("", &lock.volume);
         if volume.is_some_and(|volume| volume.annotations().get(CANCEL_REQUEST) == Some(&lock.id)) {
@@ -104,7 +98,7 @@ async fn follow(site: &Site, lock: &Lock, place: &Place, job: &Call) -> Result<J
             recorded = Instant::now();
             show(site, lock, &activity).await?;
         }
-        let _is_news = timeout(if is_watched { PROGRESS } else { POLL }, changes.next()).await.is_ok();
+        let _is_news = timeout(PROGRESS, changes.next()).await.is_ok();
     }
     Err(VolumeError::Stalled)
 }

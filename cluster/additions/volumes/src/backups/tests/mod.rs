@@ -25,7 +25,7 @@ use super::site::{Membership, Site};
 use super::{Relay, Worker, catalog, scan, scheduler};
 use crate::error::VolumeError;
 use crate::kinds::{Backup, BackupFailure, Damage, Record};
-use crate::protocol::relay_path;
+use crate::protocol::{JobOutcome, JobStatus, relay_path};
 use crate::testing;
 use api::annotations::BACKUP;
 
@@ -75,8 +75,10 @@ impl Server {
         api.intercept(|request| match request.path.rsplit('/').next()? {
             "servers" => Some(Ok(json!([{"name": "s1", "address": ""}]))),
             "directories" => Some(Ok(json!({"directories": []}))),
-            "job" => Some(Ok(json!({"done": {"snapshot": id("3")}}))),
             _ => None,
+        });
+        testing::run_jobs(&api, |_, _| {
+            JobStatus::Done(JobOutcome { snapshot: id("3"), ..JobOutcome::default() })
         });
         let membership = Arc::new(parking_lot::Mutex::new(Membership {
             ids: ["1".to_owned()].into(),

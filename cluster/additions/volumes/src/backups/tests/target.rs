@@ -1,7 +1,6 @@
-//! The owner and the retention of a target, pins, and the records of release 0.4.
+//! The owner and the retention of a target, pins, and lost records.
 
 use super::*;
-use crate::records::Records;
 use crate::retention::Retention;
 
 #[tokio::test(start_paused = true)]
@@ -64,27 +63,6 @@ async fn a_pin_and_an_entry_survive_the_loss_of_either_copy() {
     scan::scan(&restored.site, false).await.unwrap();
     crate::backups::runs::deletion::prune(&restored.site, &restored.lock().await, false).await.unwrap();
     assert_eq!(restored.sequences().await, [3, 2, 1]);
-}
-
-#[tokio::test]
-async fn a_record_is_a_config_map_until_no_server_needs_that() {
-    const MAP: &str = "/api/v1/namespaces/kube-system/configmaps/trireme-backups-v";
-    const OBJECT: &str = "/apis/trireme.io/v1/volumerepositories/v";
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path(), true).await;
-    let holders = || [MAP, OBJECT].map(|path| server.api.get(path).is_some());
-    server.membership.lock().has_earlier = true;
-    server.store(2).await;
-    let record = server.edit(|record| record.grant = Some("namespace/backup".into())).await;
-    assert_eq!(holders(), [true, false]);
-    server.membership.lock().has_earlier = false;
-    server.site.records.migrate().await.unwrap();
-    assert_eq!(holders(), [false, true]);
-    assert_eq!(Records::new(&server.api.client()).read("v").await.unwrap(), record);
-    // A server was rolled back.
-    server.membership.lock().has_earlier = true;
-    let changed = server.edit(|record| record.deleted_hours = 1).await;
-    assert_eq!((holders(), changed.backups), ([true, true], record.backups));
 }
 
 #[tokio::test]

@@ -92,7 +92,7 @@ pub fn restored_claims(volume: &PersistentVolume) -> &str {
 pub fn backup_source(volume: &PersistentVolume) -> Option<Place> {
     let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
     let has_data = volume.annotations().get(RESTORE_DATA).is_none_or(|answer| answer == DATA_RESTORED);
-    place_of(volume).filter(|_| is_bound && has_data)
+    if is_bound && has_data { place_of(volume) } else { None }
 }
 
 impl Origin {
@@ -126,10 +126,11 @@ impl Origin {
             .filter(|last| matches!(last.phase, Phase::Committed | Phase::Done) || awaits_first_data(volume));
         let mut derived = last.and_then(|last| Origin::from_transfer(volume, &last));
         // The volume may have had another claim at that time.
-        derived
-            .iter_mut()
-            .filter(|_| !awaits_first_data(volume))
-            .for_each(|origin| origin.owner = Owner::default());
+        if !awaits_first_data(volume)
+            && let Some(origin) = &mut derived
+        {
+            origin.owner = Owner::default();
+        }
         Origin::latest([derived, written])
     }
 

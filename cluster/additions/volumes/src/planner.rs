@@ -37,8 +37,9 @@ pub async fn plan(site: &Site, question: &Question) -> Result<Plan, VolumeError>
     }
     if !site.is_shared() {
         let running = Vec::from_iter(site.servers().await?.into_iter().map(|server| server.name));
-        let servers =
-            BTreeSet::from_iter(facts.records.iter().flat_map(|own| &own.backups).map(|own| &own.server));
+        let servers = BTreeSet::from_iter(
+            facts.records.iter().flat_map(|record| &record.backups).map(|backup| &backup.server),
+        );
         let is_stopped = |name: &&String| !running.contains(name) && **name != site.options.server;
         facts.stopped_servers = servers.into_iter().filter(is_stopped).cloned().collect();
     }

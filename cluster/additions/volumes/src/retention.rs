@@ -73,7 +73,7 @@ impl FromStr for Retention {
         let mut counts = [None; 5];
         for part in text.split(',') {
             let (name, count) = part.trim().split_once('=').ok_or_else(invalid)?;
-            let rule = RULES.iter().position(|(own, _)| *own == name).ok_or_else(invalid)?;
+            let rule = RULES.iter().position(|(rule_name, _)| *rule_name == name).ok_or_else(invalid)?;
             if counts[rule].replace(count.parse::<u8>().map_err(|_| invalid())?).is_some() {
                 return Err(invalid());
             }

@@ -29,8 +29,10 @@ fn forgets_restore(old: &Value, new: &Value) -> bool {
     let record = |volume: &Value| {
         volume["metadata"]["annotations"][TRANSFER_ANNOTATION].as_str().map(serde_json::from_str::<Transfer>)
     };
-    let is_restore = |own: Transfer| {
-        own.phase == Phase::Done && own.from.is_some() && matches!(own.source, Source::Backup(_))
+    let is_restore = |transfer: Transfer| {
+        transfer.phase == Phase::Done
+            && transfer.from.is_some()
+            && matches!(transfer.source, Source::Backup(_))
     };
     record(new).is_none() && record(old).is_some_and(|old| old.is_ok_and(is_restore))
 }

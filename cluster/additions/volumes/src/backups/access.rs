@@ -97,15 +97,15 @@ async fn find_restore(
     repository: &str,
     volumes: BTreeSet<String>,
 ) -> Result<Option<(String, String)>, Status> {
-    let mut found = None;
+    let mut restore = None;
     for name in volumes {
         let transfer = site.volume(&name).await?.and_then(|volume| restore_from(&volume, repository));
         if let Some(backup) = transfer.as_ref().and_then(|transfer| transfer.backup_for(node)) {
-            found = Some((name, backup.snapshot.clone()));
+            restore = Some((name, backup.snapshot.clone()));
             if backup.server == server {
                 break;
             }
         }
     }
-    Ok(found)
+    Ok(restore)
 }

@@ -31,7 +31,10 @@ pub(super) async fn ids(site: &Site, repository: &str) -> Result<BTreeSet<String
 pub(super) fn is_behind(site: &Site, record: &Record) -> bool {
     let revisions = site.revisions.lock();
     let Some((_, stored)) = revisions.get(&record.volume) else { return false };
-    record.backups.iter().any(|backup| stored.get(&backup.id).is_some_and(|own| *own < backup.revision))
+    record
+        .backups
+        .iter()
+        .any(|backup| stored.get(&backup.id).is_some_and(|revision| *revision < backup.revision))
 }
 
 /// One comparison of a record with the catalog.
@@ -41,7 +44,7 @@ struct Comparison<'s> {
     label: Label,
     may_write: bool,
     /// The backups that the target has, as the record should show them.
-    found: BTreeMap<String, Backup>,
+    in_target: BTreeMap<String, Backup>,
     /// IDs of the backups that retention has deleted.
     deleted: BTreeSet<String>,
     /// IDs of the entries that are outdated, because this cluster may not write.
@@ -50,33 +53,37 @@ struct Comparison<'s> {
     unreadable: Option<String>,
 }
 
+/// Result of a comparison.
+pub(super) struct Synced {
+    pub record: Record,
+    /// ID of a backup that the record lacks because its entry is damaged. Retention keeps its data.
+    pub unreadable: Option<String>,
+}
+
 /// Makes the record and this server's catalog agree. This server takes over the backups that it has of `absent` servers.
-/// Returns the record, and the ID of a backup that it lacks because its entry is damaged. Retention keeps the data of that.
-pub(super) async fn sync(
-    site: &Site,
-    repository: &str,
-    absent: &[String],
-) -> Result<(Record, Option<String>), VolumeError> {
+pub(super) async fn sync(site: &Site, repository: &str, absent: &[String]) -> Result<Synced, VolumeError> {
     // The record is read first, so that a backup that is added meanwhile does not count as lost.
     let known = site.records.read(repository).await?;
-    let Some(label) = site.label_of(repository).await? else { return Ok((known, None)) };
+    let Some(label) = site.label_of(repository).await? else {
+        return Ok(Synced { record: known, unreadable: None });
+    };
     let may_write = split_attached(repository).is_none() && label.permits(&(site.membership)().ids);
-    let (found, deleted, unwritten) = Default::default();
+    let (in_target, deleted, unwritten) = Default::default();
     let mut comparison =
-        Comparison { site, repository, label, may_write, found, deleted, unwritten, unreadable: None };
+        Comparison { site, repository, label, may_write, in_target, deleted, unwritten, unreadable: None };
     comparison.read_entries(&known).await?;
     let origin = comparison.sync_origin(&known).await?;
     if site.label_of(repository).await?.is_none_or(|now| now.id != comparison.label.id) {
         return Err(VolumeError::Replaced);
     }
-    let stored = comparison.found.values().filter(|backup| !comparison.unwritten.contains(&backup.id));
+    let stored = comparison.in_target.values().filter(|backup| !comparison.unwritten.contains(&backup.id));
     let revisions = stored.map(|backup| (backup.id.clone(), backup.revision)).collect();
     site.revisions.lock().insert(repository.to_owned(), (comparison.label.id.clone(), revisions));
     let merge = |record: &mut Record| {
         comparison.merge(record, &known, absent);
         record.origin = Origin::latest([origin.clone(), record.origin.take()]);
     };
-    Ok((site.records.update(repository, merge).await?, comparison.unreadable))
+    Ok(Synced { record: site.records.update(repository, merge).await?, unreadable: comparison.unreadable })
 }
 
 impl Comparison<'_> {
@@ -94,7 +101,7 @@ impl Comparison<'_> {
             };
             match (stored, recorded) {
                 (Some(stored), _) if recorded.is_none_or(|backup| backup.revision <= stored.revision) => {
-                    self.found.insert(id.clone(), Backup { id: id.clone(), ..stored });
+                    self.in_target.insert(id.clone(), Backup { id: id.clone(), ..stored });
                 }
                 (_, Some(backup)) => self.write_back(backup).await?,
                 (_, None) => self.unreadable = Some(id.clone()),
@@ -127,7 +134,7 @@ impl Comparison<'_> {
         } else {
             self.unwritten.insert(backup.id.clone());
         }
-        self.found.insert(backup.id.clone(), backup.clone());
+        self.in_target.insert(backup.id.clone(), backup.clone());
         Ok(())
     }
 
@@ -152,14 +159,14 @@ impl Comparison<'_> {
         let (site, target) = (self.site, &self.label.id);
         record.backups.retain(|backup| !self.deleted.contains(&backup.id));
         for backup in &mut record.backups {
-            let Some(found) = self.found.get(&backup.id) else {
+            let Some(entry) = self.in_target.get(&backup.id) else {
                 backup.is_in_other_target |= site.is_own(backup) && known.find(&backup.id).is_some();
                 continue;
             };
             // A record that release 0.4 has written lacks the later fields of the entry.
-            let lacks_fields = backup.directory.is_empty() && !found.directory.is_empty();
-            if found.revision > backup.revision || lacks_fields {
-                *backup = Backup { server: backup.server.clone(), ..found.clone() };
+            let lacks_fields = backup.directory.is_empty() && !entry.directory.is_empty();
+            if entry.revision > backup.revision || lacks_fields {
+                *backup = Backup { server: backup.server.clone(), ..in_target.clone() };
             }
             if absent.contains(&backup.server) || !backup.is_available() {
                 backup.server.clone_from(&site.options.server);
@@ -170,13 +177,13 @@ impl Comparison<'_> {
             }
         }
         // One that was known and is gone has expired meanwhile.
-        let is_new = |found: &&Backup| known.find(&found.id).or(record.find(&found.id)).is_none();
-        let new = Vec::from_iter(self.found.values().filter(is_new).map(|found| Backup {
+        let is_new = |entry: &&Backup| known.find(&entry.id).or(record.find(&entry.id)).is_none();
+        let new = Vec::from_iter(self.in_target.values().filter(is_new).map(|entry| Backup {
             server: site.options.server.clone(),
             target: target.clone(),
             is_lost: false,
             is_in_other_target: false,
-            ..found.clone()
+            ..in_target.clone()
         }));
         record.backups.extend(new);
         record.backups.sort_by_key(|backup| Reverse((backup.sequence, backup.at)));

@@ -72,7 +72,9 @@ impl VolumeMetrics {
             .show(samples(|volume, record| record.last_success(volume).map_or(0, |at| at.as_second())));
         self.failing.show(samples(|_, record| record.failure.is_some().into()));
         let mut damaged: Samples = samples(|_, _| 0);
-        for backup in records.iter().flat_map(|record| &record.backups).filter(|own| own.damage.is_some()) {
+        for backup in
+            records.iter().flat_map(|record| &record.backups).filter(|backup| backup.damage.is_some())
+        {
             *damaged.entry(labels(backup.owner.clone())).or_default() += 1;
         }
         self.damaged.show(damaged);

@@ -13,7 +13,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::catalog;
+use super::catalog::{self, Synced};
 use super::runs::deletion;
 use super::site::Site;
 use crate::error::VolumeError;
@@ -79,8 +79,9 @@ pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<bool, VolumeE
     if !volumes.is_empty() {
         let running = running_servers(site).await?;
         for volume in &volumes {
-            let visited =
-                async { age(site, compare(site, volume, &running).await?.0, &running, counts_hour).await };
+            let visited = async {
+                age(site, compare(site, volume, &running).await?.record, &running, counts_hour).await
+            };
             result = result.and(visited.await);
         }
     }
@@ -108,7 +109,7 @@ pub async fn discover(site: &Site) -> Result<(), VolumeError> {
 pub async fn refresh(site: &Site, volumes: &[String]) -> Result<bool, VolumeError> {
     let running = running_servers(site).await?;
     for volume in volumes.iter().filter(|name| api::formats::names::subdomain(name).is_empty()) {
-        if let (_, Some(id)) = compare(site, volume, &running).await? {
+        if let Some(id) = compare(site, volume, &running).await?.unreadable {
             return Err(VolumeError::Entry { volume: volume.clone(), id });
         }
     }
@@ -124,18 +125,12 @@ pub async fn read_attached(site: &Site, target: &str) -> Result<usize, VolumeErr
         repositories.insert(format!("{prefix}{volume}"));
     }
     let mut result = Ok(repositories.len());
-    repositories.extend(
-        site.records.cached().iter().map(|own| own.volume.clone()).filter(|own| own.starts_with(&prefix)),
-    );
+    let recorded = site.records.cached().into_iter().map(|record| record.volume.clone());
+    repositories.extend(recorded.filter(|name| name.starts_with(&prefix)));
     for repository in repositories {
-        let servers = site
-            .records
-            .cached_one(&repository)
-            .backups
-            .iter()
-            .map(|own| own.server.clone())
-            .collect::<Vec<_>>();
-        if let (_, Some(id)) = catalog::sync(site, &repository, &servers).await? {
+        let record = site.records.cached_one(&repository);
+        let servers = Vec::from_iter(record.backups.iter().map(|backup| backup.server.clone()));
+        if let Some(id) = catalog::sync(site, &repository, &servers).await?.unreadable {
             result = Err(VolumeError::Entry { volume: repository[prefix.len()..].to_owned(), id });
         }
     }
@@ -143,16 +138,12 @@ pub async fn read_attached(site: &Site, target: &str) -> Result<usize, VolumeErr
 }
 
 /// Syncs a record, and marks the backups that only a removed server has.
-async fn compare(
-    site: &Site,
-    volume: &str,
-    running: &[String],
-) -> Result<(Record, Option<String>), VolumeError> {
+async fn compare(site: &Site, volume: &str, running: &[String]) -> Result<Synced, VolumeError> {
     let known = site.records.cached_one(volume);
     let servers = known.backups.iter().map(|backup| backup.server.clone());
     let absent =
         Vec::from_iter(servers.filter(|name| !running.contains(name) && *name != site.options.server));
-    let (mut record, unreadable) = catalog::sync(site, volume, &absent).await?;
+    let Synced { mut record, unreadable } = catalog::sync(site, volume, &absent).await?;
     // If as many servers run as there are members, the absent ones are none.
     let are_removed = !site.is_shared()
         && split_attached(volume).is_none()
@@ -163,7 +154,7 @@ async fn compare(
         };
         record = site.records.update(volume, mark).await?;
     }
-    Ok((record, unreadable))
+    Ok(Synced { record, unreadable })
 }
 
 async fn age(

@@ -171,7 +171,9 @@ impl Scheduler {
 
     fn break_locks(&mut self) {
         for record in self.site.records.cached() {
-            if let Some(held) = record.activity.clone().filter(|_| !self.busy.contains_key(&record.volume)) {
+            if !self.busy.contains_key(&record.volume)
+                && let Some(held) = record.activity.clone()
+            {
                 let (site, volume) = (self.site.clone(), record.volume.clone());
                 self.start(
                     volume,

@@ -249,8 +249,10 @@ impl Site {
         let label = Label::read(&self.root_of(repository)?.0, &path).await?;
         let has_backups = || {
             let records = self.records.cached();
-            let own = records.iter().filter(|record| split_attached(&record.volume).is_none());
-            own.flat_map(|record| &record.backups).any(|backup| self.is_own(backup) && backup.is_available())
+            let unattached = records.iter().filter(|record| split_attached(&record.volume).is_none());
+            unattached
+                .flat_map(|record| &record.backups)
+                .any(|backup| self.is_own(backup) && backup.is_available())
         };
         match (label, target) {
             (None, _) if volume != repository => Err(VolumeError::AttachedMissing(path)),
@@ -275,7 +277,7 @@ impl Site {
         let Some(config) = lock.config.get() else { return Ok(()) };
         let storage = self.repository(&lock.volume)?;
         match storage.get(CONFIG, None).await {
-            Ok(found) if found == *config => Ok(()),
+            Ok(stored) if stored == *config => Ok(()),
             Err(error) if storage.size(CONFIG).await?.is_some() => Err(error.into()),
             _ => Err(VolumeError::Replaced),
         }

@@ -20,10 +20,9 @@ pub(super) fn choose(question: &Question, lineage: &Lineage<'_>) -> Verdict {
     }
     let refuse = |text: String| Verdict::refuse(text, lineage.nameable().iter().map(Entry::candidate));
     if let Goal::ClosestTo(time) = question.goal {
-        let own = lineage.all.iter().filter(|entry| lineage.is_of_claim(entry)).chain(&lineage.line);
-        if let Some(closest) =
-            own.filter(|own| own.facts.is_sound()).min_by_key(|own| own.facts.at.duration_since(time).abs())
-        {
+        let of_claim = lineage.all.iter().filter(|entry| lineage.is_of_claim(entry)).chain(&lineage.line);
+        let sound = of_claim.filter(|entry| entry.facts.is_sound());
+        if let Some(closest) = sound.min_by_key(|entry| entry.facts.at.duration_since(time).abs()) {
             let warning =
                 (lineage.line.first() != Some(closest)).then(|| "it is not the newest one".to_owned());
             return Verdict { warning, ..accept(question, closest, facts) };
@@ -64,7 +63,7 @@ pub(super) fn for_deleted_claim(question: &Question, namespace: &str, name: &str
     let claim = Owner { namespace: namespace.to_owned(), claim: name.to_owned(), claim_uid: String::new() };
     let entries = named_alike(&claim, facts);
     let volume_name =
-        |entry: &Entry| split_attached(&entry.volume).map_or(&*entry.volume, |(_, own)| own).to_owned();
+        |entry: &Entry| split_attached(&entry.volume).map_or(&*entry.volume, |(_, volume)| volume).to_owned();
     if let Some(verdict) = named(question, &claim.label(), &entries, facts) {
         return verdict;
     }
@@ -127,9 +126,5 @@ fn accept(question: &Question, entry: &Entry, facts: &Facts) -> Verdict {
 }
 
 fn no_data(facts: &Facts) -> Verdict {
-    let doubt = match facts.is_target_unused && facts.was_restored {
-        true => ", and the backup target has no volumes of this cluster: is its disk mounted?",
-        false => "",
-    };
-    Verdict::new(Action::NoData, format!("no backup{doubt}"))
+    Verdict::no_data(facts.is_target_unused && facts.was_restored)
 }

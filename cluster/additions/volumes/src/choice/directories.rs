@@ -24,7 +24,7 @@ impl Later<'_> {
     fn candidate(&self) -> Candidate {
         let time = i64::try_from(generation(&self.place.directory))
             .ok()
-            .and_then(|own| Timestamp::from_microsecond(own).ok());
+            .and_then(|microseconds| Timestamp::from_microsecond(microseconds).ok());
         let remark = if self.is_proven { "a pod has used it" } else { "no pod has used it" };
         Candidate { text: format!("--{} ({remark})", self.describe()), time: time.unwrap_or_default() }
     }
@@ -32,22 +32,21 @@ impl Later<'_> {
 
 /// Returns the later directories, newest first.
 fn later<'l>(lineage: &'l Lineage<'_>) -> Vec<Later<'l>> {
-    let own = place_of(lineage.volume).map_or(0, |own| generation(&own.directory));
+    let current = place_of(lineage.volume).map_or(0, |place| generation(&place.directory));
     let last = Transfer::read(lineage.volume).unwrap_or_default();
     let is_later = |place: &Place| {
-        generation(&place.directory) >= lineage.least_generation.max(own + 1)
+        generation(&place.directory) >= lineage.least_generation.max(current + 1)
             && !last.cleanups.contains(&Cleanup::Retire(place.clone()))
             && (last.has_ended() || last.target().as_ref() != Some(place))
             && !sabotage::is(Sabotage::OtherNodesIgnored)
     };
-    let mut found = Vec::from_iter(lineage.directories.iter().filter(|(place, _)| is_later(place)).map(
-        |(place, list)| {
-            let is_known = generation(&place.directory) == lineage.least_generation;
-            Later { place, is_proven: is_known || list.used.contains(&place.directory) }
-        },
-    ));
-    found.sort_by_key(|later| std::cmp::Reverse(generation(&later.place.directory)));
-    found
+    let mut directories = Vec::new();
+    for (place, list) in lineage.directories.iter().filter(|(place, _)| is_later(place)) {
+        let is_known = generation(&place.directory) == lineage.least_generation;
+        directories.push(Later { place, is_proven: is_known || list.used.contains(&place.directory) });
+    }
+    directories.sort_by_key(|later| std::cmp::Reverse(generation(&later.place.directory)));
+    directories
 }
 
 fn refuse(lineage: &Lineage<'_>, text: impl Into<String>) -> Verdict {
@@ -67,8 +66,8 @@ fn adopt(later: &Later<'_>) -> Verdict {
 
 /// Returns `None` if no node has the newest data, so that a backup is needed.
 pub(super) fn recover(question: &Question, lineage: &Lineage<'_>) -> Option<Verdict> {
-    let own = place_of(lineage.volume);
-    let listing = lineage.directories.iter().find(|(place, _)| Some(place) == own.as_ref());
+    let current = place_of(lineage.volume);
+    let listing = lineage.directories.iter().find(|(place, _)| Some(place) == current.as_ref());
     match Transfer::read(lineage.volume)
         .filter(|transfer| !transfer.has_ended())
         .map(|transfer| transfer.source)
@@ -87,10 +86,10 @@ pub(super) fn recover(question: &Question, lineage: &Lineage<'_>) -> Option<Verd
     if let Some(named) = later.iter().find(|later| question.directories.contains(&later.place.directory)) {
         return Some(adopt(named));
     }
-    if let Some((own, list)) = listing {
-        return Some(with_own_directory(lineage, own, list, &later));
+    if let Some((current, list)) = listing {
+        return Some(with_current_directory(lineage, current, list, &later));
     }
-    let obstacle = own.as_ref().and_then(|own| doubt_about_loss(lineage, own));
+    let obstacle = current.as_ref().and_then(|current| doubt_about_loss(lineage, current));
     let names =
         |entry: &Entry| question.backups.iter().any(|id| !id.is_empty() && entry.facts.id.starts_with(id));
     if obstacle.is_some() || lineage.nameable().iter().any(names) {
@@ -113,19 +112,19 @@ fn keep() -> Verdict {
     Verdict::new(Action::Keep, "the node has its data, which stays")
 }
 
-fn with_own_directory(
+fn with_current_directory(
     lineage: &Lineage<'_>,
-    own: &Place,
+    current: &Place,
     list: &DirectoryList,
     later: &[Later<'_>],
 ) -> Verdict {
-    let is_sealed = list.is_given_up(lineage.volume, own);
-    let is_outdated = generation(&own.directory) < lineage.least_generation;
+    let is_sealed = list.is_given_up(lineage.volume, current);
+    let is_outdated = generation(&current.directory) < lineage.least_generation;
     match later.first() {
         Some(newest) if is_sealed && newest.is_proven => {
             silent_node(lineage).unwrap_or_else(|| adopt(newest))
         }
-        _ if is_sealed || is_outdated || later.iter().any(|own| own.is_proven) => refuse(
+        _ if is_sealed || is_outdated || later.iter().any(|later| later.is_proven) => refuse(
             lineage,
             "its node has data, but a later move or restore has replaced that. Select a directory with --directory, or \
              restore the claim with --in-place --backup",
@@ -135,10 +134,10 @@ fn with_own_directory(
 }
 
 /// Refuses unless the volume's own directory is known to be lost.
-fn doubt_about_loss(lineage: &Lineage<'_>, own: &Place) -> Option<Verdict> {
-    let is_outdated = generation(&own.directory) < lineage.least_generation
-        || later(lineage).iter().any(|own| own.is_proven);
-    let text = match (lineage.facts.nodes.get(&own.node), lineage.facts.kept.get(own).map(|report| report.state)) {
+fn doubt_about_loss(lineage: &Lineage<'_>, current: &Place) -> Option<Verdict> {
+    let is_outdated = generation(&current.directory) < lineage.least_generation
+        || later(lineage).iter().any(|later| later.is_proven);
+    let text = match (lineage.facts.nodes.get(&current.node), lineage.facts.kept.get(current).map(|report| report.state)) {
         (None | Some(NodeReport::Silent { is_ready: false }), _) | (Some(NodeReport::Listed(_)), Some(DataState::Missing)) => return None,
         (Some(NodeReport::Listed(_)), Some(DataState::Kept)) if is_outdated => return None,
         (Some(NodeReport::Listed(_)), Some(DataState::Kept)) => format!(
@@ -155,11 +154,14 @@ fn doubt_about_loss(lineage: &Lineage<'_>, own: &Place) -> Option<Verdict> {
 
 /// Refuses if restored servers cannot ask another node, to which the volume may have moved.
 fn silent_node(lineage: &Lineage<'_>) -> Option<Verdict> {
-    let own = place_of(lineage.volume).map(|own| own.node);
+    if !lineage.facts.was_restored {
+        return None;
+    }
+    let current_node = place_of(lineage.volume).map(|place| place.node);
     let is_silent = |(name, report): &(&String, &NodeReport)| {
-        matches!(report, NodeReport::Silent { .. }) && own.as_ref() != Some(*name)
+        matches!(report, NodeReport::Silent { .. }) && current_node.as_ref() != Some(*name)
     };
-    let (node, _) = lineage.facts.nodes.iter().find(is_silent).filter(|_| lineage.facts.was_restored)?;
+    let (node, _) = lineage.facts.nodes.iter().find(is_silent)?;
     let text = format!(
         "node {node} does not answer, and may have later data than the restored servers know. Bring it back, or delete the Node \
          if it is lost. Or select data with --directory or --backup"
@@ -177,8 +179,8 @@ pub(super) fn object_to_backup(lineage: &Lineage<'_>) -> Option<Verdict> {
 }
 
 pub(super) fn take_back(lineage: &Lineage<'_>) -> Verdict {
-    let own = lineage.origin.as_ref().filter(|origin| origin.owner.has(lineage.volume));
-    let Some(place) = own.and_then(|origin| origin.replaced()) else {
+    let last_restore = lineage.origin.as_ref().filter(|origin| origin.owner.has(lineage.volume));
+    let Some(place) = last_restore.and_then(|origin| origin.replaced()) else {
         return Verdict::refuse("no restore of this release has replaced data of the claim", []);
     };
     let node = &place.node;

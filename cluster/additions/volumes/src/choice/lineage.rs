@@ -1,6 +1,7 @@
 //! The history of one volume's data: its last restore, and the backups and directories that continue it.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kube::ResourceExt;
@@ -31,10 +32,12 @@ pub struct Lineage<'f> {
 /// Returns the records that count for a volume. Those of attached targets do only while the cluster has no backup of its own.
 fn records_of<'f>(name: &str, facts: &'f Facts) -> Vec<&'f Record> {
     let mut records =
-        Vec::from_iter(facts.records.iter().map(|own| &**own).filter(|own| own.volume_name() == name));
-    if records.iter().any(|own| own.volume == name && own.backups.iter().any(|backup| backup.is_available()))
+        Vec::from_iter(facts.records.iter().map(Arc::as_ref).filter(|record| record.volume_name() == name));
+    if records
+        .iter()
+        .any(|record| record.volume == name && record.backups.iter().any(|backup| backup.is_available()))
     {
-        records.retain(|own| own.volume == name);
+        records.retain(|record| record.volume == name);
     }
     records
 }
@@ -43,8 +46,8 @@ fn records_of<'f>(name: &str, facts: &'f Facts) -> Vec<&'f Record> {
 pub(super) fn without_copies(entries: Vec<Entry>) -> Vec<Entry> {
     let mut unique: Vec<Entry> = Vec::new();
     for entry in entries {
-        match unique.iter_mut().find(|own| own.facts.id == entry.facts.id) {
-            Some(own) if !own.facts.is_available() => *own = entry,
+        match unique.iter_mut().find(|kept| kept.facts.id == entry.facts.id) {
+            Some(kept) if !kept.facts.is_available() => *kept = entry,
             Some(_) => {}
             None => unique.push(entry),
         }
@@ -61,8 +64,11 @@ impl<'f> Lineage<'f> {
         let mut directories = Vec::new();
         for (node, report) in &facts.nodes {
             let NodeReport::Listed(list) = report else { continue };
-            let own = list.directories.iter().filter(|directory| volume_of_directory(directory) == name);
-            directories.extend(own.map(|own| (Place { node: node.clone(), directory: own.clone() }, list)));
+            for directory in
+                list.directories.iter().filter(|directory| volume_of_directory(directory) == name)
+            {
+                directories.push((Place { node: node.clone(), directory: directory.clone() }, list));
+            }
         }
         let used = directories.iter().filter(|(place, list)| list.used.contains(&place.directory));
         let origins = used
@@ -70,7 +76,7 @@ impl<'f> Lineage<'f> {
             .chain(records.iter().map(|record| record.origin.clone()))
             .chain(all.iter().map(|entry| entry.facts.origin.clone()))
             .chain([Origin::from_volume(volume)]);
-        let origin = Origin::latest(origins).filter(|_| !sabotage::is(Sabotage::OriginsIgnored));
+        let origin = if sabotage::is(Sabotage::OriginsIgnored) { None } else { Origin::latest(origins) };
         let (line, is_forked, least_generation) = Default::default();
         let mut lineage =
             Lineage { volume, facts, all, directories, origin, line, is_forked, least_generation };
@@ -85,7 +91,7 @@ impl<'f> Lineage<'f> {
         self.is_forked = self.has_backup_beside(restored.max(moved.unwrap_or(0)));
         self.least_generation = if self.is_forked { newest } else { newest.max(restored) };
         let returned =
-            self.origin.as_ref().map(|origin| &origin.returned_directory).filter(|own| !own.is_empty());
+            self.origin.as_ref().map(|origin| &origin.returned_directory).filter(|name| !name.is_empty());
         let continues = |entry: &&Entry| {
             self.is_of_claim(entry)
                 && (entry.facts.follows(restored) || Some(&entry.facts.directory) == returned)
@@ -96,10 +102,8 @@ impl<'f> Lineage<'f> {
     /// Returns whether the newest backup was made after a transfer, and from an earlier directory. Only restored
     /// servers do that; otherwise the clocks differ.
     pub(super) fn has_backup_beside(&self, transfer: u64) -> bool {
-        self.all
-            .first()
-            .filter(|_| self.facts.was_restored)
-            .is_some_and(|newest| newest.facts.began_after(transfer) && !newest.facts.follows(transfer))
+        let Some(newest) = self.all.first() else { return false };
+        self.facts.was_restored && newest.facts.began_after(transfer) && !newest.facts.follows(transfer)
     }
 
     fn namespace(&self) -> Option<&'f Namespace> {
@@ -119,12 +123,12 @@ impl<'f> Lineage<'f> {
         };
         let id = self.origin.as_ref().map(|origin| origin.backup.clone()).or_else(by_claim)?;
         let was_given = self.origin.as_ref().is_some_and(|origin| origin.owner.has(self.volume));
-        let found = self.facts.records.iter().filter_map(|record| {
+        let copies = self.facts.records.iter().filter_map(|record| {
             let facts = record.find(&id)?.clone();
             let is_for = was_given || facts.is_for(self.volume, self.namespace(), record.grant.as_deref());
             is_for.then(|| Entry { volume: record.volume.clone(), facts })
         });
-        without_copies(found.collect()).pop()
+        without_copies(copies.collect()).pop()
     }
 
     /// Returns the backups that a user may name: those of the claim, and of other claims that have had its name.

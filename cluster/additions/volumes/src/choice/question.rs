@@ -131,6 +131,17 @@ impl Verdict {
         Verdict { action, text: text.into(), candidates: Vec::new(), warning: None }
     }
 
+    /// Returns the verdict for a claim without data. `may_be_unmounted`: the target may have backups on an absent disk.
+    pub(super) fn no_data(may_be_unmounted: bool) -> Verdict {
+        let doubt = ", and the backup target has no volumes of this cluster: is its disk mounted?";
+        Verdict::new(Action::NoData, format!("no backup{}", if may_be_unmounted { doubt } else { "" }))
+    }
+
+    /// Returns whether it is certain that the claim has no data and no backup. The plan has no field for that.
+    pub fn is_without_any_backup(&self) -> bool {
+        *self == Verdict::no_data(false)
+    }
+
     pub(super) fn refuse(
         text: impl Into<String>,
         candidates: impl IntoIterator<Item = Candidate>,

@@ -84,8 +84,8 @@ fn a_backup_of_another_claim_is_never_the_default() {
             backups: Vec::from_iter(id.map(str::to_owned)),
             ..Question::default()
         };
-        let found = outcome(&choose(&question, &subject, &facts));
-        assert!(found.starts_with(expected), "{claim} {id:?}: {found}");
+        let chosen = outcome(&choose(&question, &subject, &facts));
+        assert!(chosen.starts_with(expected), "{claim} {id:?}: {chosen}");
     }
 }
 
@@ -123,8 +123,8 @@ fn only_lost_data_is_restored_even_if_a_new_machine_has_the_old_name() {
         "down" | "silent" => NodeReport::Silent { is_ready: text == "silent" },
         "kubelet" => NodeReport::Unsupported,
         _ => {
-            let directories = Vec::from_iter(text.split_whitespace().map(|own| own.trim_end_matches('*')));
-            let used = Vec::from_iter(text.split_whitespace().filter_map(|own| own.strip_suffix('*')));
+            let directories = Vec::from_iter(text.split_whitespace().map(|name| name.trim_end_matches('*')));
+            let used = Vec::from_iter(text.split_whitespace().filter_map(|name| name.strip_suffix('*')));
             NodeReport::Listed(object(json!({"directories": directories, "used": used})))
         }
     };
@@ -147,13 +147,13 @@ fn only_lost_data_is_restored_even_if_a_new_machine_has_the_old_name() {
     ] {
         let mut facts = Facts { was_restored: true, ..facts(&Value::Null) };
         facts.nodes = [("n1".to_owned(), report(nodes[0])), ("n2".to_owned(), report(nodes[1]))].into();
-        let own = Place { node: "n1".into(), directory: "db".into() };
-        facts.kept.insert(own, object::<DataReport>(json!({"state": kept})));
-        let found = outcome(&choose(
+        let place = Place { node: "n1".into(), directory: "db".into() };
+        facts.kept.insert(place, object::<DataReport>(json!({"state": kept})));
+        let chosen = outcome(&choose(
             &Question { directories: vec![named.into()], ..Question::default() },
             &subject("db"),
             &facts,
         ));
-        assert!(found.starts_with(expected), "{nodes:?} {kept}: {found}");
+        assert!(chosen.starts_with(expected), "{nodes:?} {kept}: {chosen}");
     }
 }

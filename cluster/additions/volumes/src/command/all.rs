@@ -42,7 +42,7 @@ pub async fn back_up_all(
         tokio::time::sleep(pause).await;
         let begun = Instant::now();
         let current = BTreeMap::from_iter(
-            list::<PersistentVolume>(client).await?.into_iter().map(|own| (own.name_any(), own)),
+            list::<PersistentVolume>(client).await?.into_iter().map(|volume| (volume.name_any(), volume)),
         );
         for record in Records::new(client).list().await? {
             // A later request replaces this one: its backup is as good.

@@ -43,7 +43,7 @@ pub(super) async fn run(client: &kube::Client, options: &AttachOptions) -> Resul
     };
     let name = options.object_name.clone().unwrap_or_else(|| cluster.clone());
     ensure!(
-        [&cluster, &name].iter().all(|own| api::formats::names::subdomain(own).is_empty()),
+        [&cluster, &name].iter().all(|name| api::formats::names::subdomain(name).is_empty()),
         "invalid name {name:?} or cluster {cluster:?}"
     );
     let keys =

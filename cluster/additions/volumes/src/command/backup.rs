@@ -22,8 +22,9 @@ pub(super) async fn run(client: &kube::Client, inventory: &Inventory, is_named: 
         false => inventory.volumes.iter().filter(|volume| volume.is_scheduled()).collect(),
     };
     let skipped = if is_named { &[] } else { &inventory.skipped[..] };
-    skipped.iter().for_each(|own| println!("{}: no backup: {}", own.claim.label(), own.reason));
-    let missed = Vec::from_iter(skipped.iter().filter(|own| !own.is_intended).map(|own| own.claim.label()));
+    skipped.iter().for_each(|entry| println!("{}: no backup: {}", entry.claim.label(), entry.reason));
+    let missed =
+        Vec::from_iter(skipped.iter().filter(|entry| !entry.is_intended).map(|entry| entry.claim.label()));
     ensure!(
         !selected.is_empty(),
         "no claim with a local volume asks for backups: name one, or annotate it with {BACKUP}=true"
@@ -69,7 +70,7 @@ pub(super) async fn cancel(client: &kube::Client, volume: &Volume) -> Result<()>
     follow(&[(volume.label(), ())], async |(): &()| {
         let record = Records::new(client).read(&volume.object.name_any()).await?;
         Ok(match run {
-            Some(run) if record.activity.is_some_and(|own| own.id == run.id) => {
+            Some(run) if record.activity.is_some_and(|activity| activity.id == run.id) => {
                 Progress::Running("cancelling the backup".into(), 0)
             }
             Some(_) if record.failure.is_none() => {
@@ -97,15 +98,16 @@ pub(super) fn progress(volume: &PersistentVolume, record: &Record) -> Progress {
         (None, None) => Progress::Failed("the cluster reported no backup".to_owned()),
         (None, Some(backup)) => {
             let (size, sent) = (format_bytes(backup.bytes), format_bytes(backup.sent_bytes));
-            let is_damaged = record.backups.iter().any(|own| own.damage.is_some());
+            let is_damaged = record.backups.iter().any(|backup| backup.damage.is_some());
             let damage =
                 is_damaged.then(|| "earlier backups are damaged: see `trireme volume backups`".to_owned());
             let warnings = [
-                Some(backup.warning.clone()).filter(|own| !own.is_empty()),
+                Some(backup.warning.clone()).filter(|warning| !warning.is_empty()),
                 damage,
                 record.shrinkage(jiff::SignedDuration::ZERO),
             ];
-            let warnings = String::from_iter(warnings.iter().flatten().flat_map(|own| [". Warning: ", own]));
+            let warnings =
+                String::from_iter(warnings.iter().flatten().flat_map(|warning| [". Warning: ", warning]));
             let (id, pause) = (backup.short_id(), backup.pause_ms);
             Progress::Done(format!(
                 "saved backup {id} ({size}, {sent} sent, paused for {pause} ms){warnings}"

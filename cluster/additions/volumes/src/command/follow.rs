@@ -30,8 +30,8 @@ pub(super) async fn follow<T>(
     poll: impl AsyncFn(&T) -> kube::Result<Progress>,
 ) -> Result<()> {
     let interval = MAX_INTERVAL.min(INTERVAL * requests.len() as u32);
-    let each = requests.iter().map(|(label, request)| follow_one(label, request, &poll, interval));
-    let results = futures::future::join_all(each).await;
+    let followers = requests.iter().map(|(label, request)| follow_one(label, request, &poll, interval));
+    let results = futures::future::join_all(followers).await;
     let failed: Vec<_> = requests
         .iter()
         .zip(results)

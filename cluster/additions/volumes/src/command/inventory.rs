@@ -70,8 +70,9 @@ impl Inventory {
         classes: &[StorageClass],
         records: Vec<Arc<Record>>,
     ) -> Self {
-        let namespaces =
-            BTreeMap::from_iter(namespaces.into_iter().map(|own| (own.metadata.name.clone(), Arc::new(own))));
+        let namespaces = BTreeMap::from_iter(
+            namespaces.into_iter().map(|namespace| (namespace.metadata.name.clone(), Arc::new(namespace))),
+        );
         let claims = claims.into_iter().map(|claim| {
             let namespace = namespaces.get(&claim.metadata.namespace).cloned();
             (claim.uid().unwrap_or_default(), (Arc::new(claim), namespace))
@@ -95,11 +96,11 @@ impl Inventory {
             }
             if is_local(&object) {
                 let last_backup =
-                    Lineage::new(&object, &facts).line.into_iter().find(|own| own.facts.is_available());
+                    Lineage::new(&object, &facts).line.into_iter().find(|entry| entry.facts.is_available());
                 let record = facts
                     .records
                     .iter()
-                    .find(|own| own.volume == object.name_any())
+                    .find(|record| record.volume == object.name_any())
                     .cloned()
                     .unwrap_or_default();
                 let claim = bound.map(|(claim, _)| claim.clone());
@@ -115,7 +116,7 @@ impl Inventory {
         let Some(namespace) = namespace else { return self };
         let claim = claim.map(|name| name.strip_prefix("pvc/").unwrap_or(name));
         let matches =
-            |own: &Owner| own.namespace == namespace && claim.is_none_or(|claim| claim == own.claim);
+            |owner: &Owner| owner.namespace == namespace && claim.is_none_or(|claim| claim == owner.claim);
         self.volumes.retain(|volume| volume.claim.is_some() && matches(&Owner::from_volume(&volume.object)));
         self.backups.retain(|backup| matches(&backup.facts.owner));
         self.skipped.retain(|skipped| matches(&skipped.claim));
@@ -140,21 +141,21 @@ impl Inventory {
     /// Returns the backup of that claim with this ID, or its last one. A restore asks the server instead.
     pub fn named_backup(&self, id: Option<&str>) -> Result<&Entry> {
         let (subject, last) =
-            (self.subject.label(), self.volumes.first().and_then(|own| own.last_backup.as_ref()));
+            (self.subject.label(), self.volumes.first().and_then(|volume| volume.last_backup.as_ref()));
         let Some(id) = id else {
             return last
-                .or(self.backups.iter().max_by_key(|own| own.facts.at))
+                .or(self.backups.iter().max_by_key(|entry| entry.facts.at))
                 .with_context(|| format!("{subject} has no backup"));
         };
-        let mut found = Vec::from_iter(
-            self.backups.iter().chain(last).filter(|own| !id.is_empty() && own.facts.id.starts_with(id)),
+        let mut matching = Vec::from_iter(
+            self.backups.iter().chain(last).filter(|entry| !id.is_empty() && entry.facts.id.starts_with(id)),
         );
-        found.sort_by_key(|own| (!own.facts.is_available(), split_attached(&own.volume).is_some()));
-        let Some(first) = found.first() else {
+        matching.sort_by_key(|entry| (!entry.facts.is_available(), split_attached(&entry.volume).is_some()));
+        let Some(first) = matching.first() else {
             bail!("{subject} has no backup {id:?}: `trireme volume backups` lists them")
         };
         ensure!(
-            found.iter().all(|own| own.facts.id == first.facts.id),
+            matching.iter().all(|entry| entry.facts.id == first.facts.id),
             "several backups begin with {id}: give more digits"
         );
         Ok(first)

@@ -64,7 +64,7 @@ fn explain(verdict: &Verdict, text: &str) -> String {
         Action::Restore(_) => format!("restore {text}"),
         Action::Adopt(_) | Action::Recover(_) => format!("switch to {text}"),
         Action::Refuse => format!("not restored: {text}"),
-        Action::NoData if text == "no backup" => {
+        Action::NoData if verdict.is_without_any_backup() => {
             format!(
                 "{text}. Bring its disk back, or delete the claim and its pods to start with an empty volume"
             )
@@ -95,11 +95,13 @@ async fn execute(
     let mut left = Vec::new();
     for (volume, Verdict { action, .. }) in verdicts {
         // A directory that exists stays on its node.
-        let to_node = options.to_node.as_deref().filter(|_| matches!(action, Action::Restore(_)));
+        let to_node = if matches!(action, Action::Restore(_)) { options.to_node.as_deref() } else { None };
         match (&action, Wish::from_action(&action, to_node, options.partial)?) {
             (Action::NoData | Action::Refuse, _) => left.push(volume.label()),
             _ if options.dry_run => {}
-            (Action::Wait, _) => transfers.extend(volume.running_transfer().map(|own| (volume.label(), own))),
+            (Action::Wait, _) => {
+                transfers.extend(volume.running_transfer().map(|running| (volume.label(), running)))
+            }
             (_, Some(wish)) => match transfer::start(client, volume, &wish).await {
                 Ok(started) => transfers.push(started),
                 Err(error) => left.push(format!("({})", printable(&errors::with_causes(&error)))),

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use api::annotations::{BACKUP, MOVE_ON_DRAIN, RESTORE_PARTIAL, Values};
 use client::Api;
+use controllers::common::pods::node_name;
 use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
@@ -53,8 +54,7 @@ pub(super) async fn print_pods(client: &kube::Client, volume: &Volume) -> Result
     let Some(claim) = &volume.claim else { return Ok(()) };
     let pods = Api::<Pod>::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
     for pod in pods.list(&ListParams::default()).await.map_err(api_error)? {
-        let has_node = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-        if has_node && claims_of(&pod).any(|name| name == claim.name_any()) {
+        if node_name(&pod).is_some() && claims_of(&pod).any(|name| name == claim.name_any()) {
             let has_controller = pod.owner_references().iter().any(|owner| owner.controller == Some(true));
             let remark = if has_controller { "" } else { ", which no controller creates again" };
             println!("    deletes the pod {}{remark}", pod.name_any());

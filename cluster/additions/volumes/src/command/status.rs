@@ -26,7 +26,9 @@ fn describe(mut inventory: Inventory, now: Timestamp) -> Vec<String> {
         let label = volume.label();
         failed.extend(volume.record.failure.as_ref().map(|failure| format!("{label} ({})", failure.reason)));
         transfers.extend(
-            volume.running_transfer().map(|own| format!("{label} ({})", why::transfers::describe(&own))),
+            volume
+                .running_transfer()
+                .map(|transfer| format!("{label} ({})", why::transfers::describe(&transfer))),
         );
         match (volume.last_backup.as_ref().map(|backup| age(backup.facts.at, now)), volume.mode.is_on()) {
             (Some(age), true) => saved.push(format!("{label} {age} old")),
@@ -48,12 +50,9 @@ fn describe(mut inventory: Inventory, now: Timestamp) -> Vec<String> {
 
 /// Returns the lines that tell how far the backups can be trusted.
 fn doubts(inventory: &Inventory, now: Timestamp) -> [Option<String>; 5] {
-    let mut volumes = Vec::from_iter(
-        inventory
-            .volumes
-            .iter()
-            .filter(|own| own.last_backup.as_ref().is_some_and(|last| last.volume == own.record.volume)),
-    );
+    let mut volumes = Vec::from_iter(inventory.volumes.iter().filter(|volume| {
+        volume.last_backup.as_ref().is_some_and(|last| last.volume == volume.record.volume)
+    }));
     volumes.sort_by_key(|volume| volume.record.verified_at);
     let [mut verified, mut failed, mut shrunk]: [Vec<String>; 3] = Default::default();
     for volume in volumes {
@@ -71,11 +70,13 @@ fn doubts(inventory: &Inventory, now: Timestamp) -> [Option<String>; 5] {
         );
         shrunk.extend(record.shrinkage(SHRINK_SPAN).map(|warning| format!("{label} ({warning})")));
     }
-    let damaged = inventory.backups.iter().filter(|own| own.facts.damage.is_some());
-    let damaged =
-        Vec::from_iter(damaged.map(|own| format!("{} {}", own.facts.owner.label(), own.facts.short_id())));
-    let skipped =
-        Vec::from_iter(inventory.skipped.iter().map(|own| format!("{} ({})", own.claim.label(), own.reason)));
+    let damaged = inventory.backups.iter().filter(|entry| entry.facts.damage.is_some());
+    let damaged = Vec::from_iter(
+        damaged.map(|entry| format!("{} {}", entry.facts.owner.label(), entry.facts.short_id())),
+    );
+    let skipped = Vec::from_iter(
+        inventory.skipped.iter().map(|skipped| format!("{} ({})", skipped.claim.label(), skipped.reason)),
+    );
     [
         line(
             "Last successful trial restores, oldest first",

@@ -25,8 +25,8 @@ pub(super) async fn verify(
 ) -> Result<()> {
     let mut selected = Vec::from_iter(named);
     if named.is_none() {
-        selected.extend(inventory.volumes.iter().filter_map(|own| own.last_backup.as_ref()));
-        for entry in inventory.backups.iter().filter(|own| split_attached(&own.volume).is_some()) {
+        selected.extend(inventory.volumes.iter().filter_map(|volume| volume.last_backup.as_ref()));
+        for entry in inventory.backups.iter().filter(|entry| split_attached(&entry.volume).is_some()) {
             if selected.iter().all(|other| other.volume != entry.volume) {
                 selected.push(entry);
             }

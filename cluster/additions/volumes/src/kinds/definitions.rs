@@ -61,7 +61,8 @@ fn definitions() -> [Value; 5] {
 
 fn definition<K: Resource<Scope: 'static> + JsonSchema>(columns: &[Column]) -> Value {
     let is_namespaced = TypeId::of::<K::Scope>() == TypeId::of::<NamespaceResourceScope>();
-    let generator = SchemaSettings::draft2020_12().with(|own| own.inline_subschemas = true).into_generator();
+    let generator =
+        SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true).into_generator();
     let mut schema = structural(generator.into_root_schema_for::<K>().as_value());
     if schema["properties"]["spec"].is_object() {
         schema["required"] = json!(["spec"]);

@@ -111,7 +111,11 @@ impl Progress {
 
 /// Returns whether the servers have created an object. It requests nothing, and they delete it when it is outdated.
 pub fn is_generated(metadata: &ObjectMeta) -> bool {
-    metadata.labels.as_ref().and_then(|labels| labels.get(GENERATED.0)).is_some_and(|own| own == GENERATED.1)
+    metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(GENERATED.0))
+        .is_some_and(|manager| manager == GENERATED.1)
 }
 
 /// Returns the metadata of a generated object about a claim. `suffix` tells it from the others.

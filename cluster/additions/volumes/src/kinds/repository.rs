@@ -184,7 +184,7 @@ impl Backup {
         let claim = Owner::from_volume(volume);
         let is_restored = restored_claims(volume).split_whitespace().any(|uid| uid == claim.claim_uid);
         self.owner.has_name_of(&claim)
-            && (is_restored || namespace.is_none_or(|own| self.belongs_to(own, None)))
+            && (is_restored || namespace.is_none_or(|namespace| self.belongs_to(namespace, None)))
     }
 
     /// Returns whether an existing volume may get the backup.
@@ -194,7 +194,8 @@ impl Backup {
         namespace: Option<&Namespace>,
         grant: Option<&str>,
     ) -> bool {
-        self.is_of_claim(volume, namespace) || namespace.is_some_and(|own| self.belongs_to(own, grant))
+        self.is_of_claim(volume, namespace)
+            || namespace.is_some_and(|namespace| self.belongs_to(namespace, grant))
     }
 
     /// Returns whether the backup has data from the transfer with this number, or from a later time.
@@ -271,16 +272,15 @@ impl Record {
     pub fn suspect(&mut self, id: &str) {
         let damage =
             if split_attached(&self.volume).is_some() { Damage::Confirmed } else { Damage::Suspected };
-        self.backups
-            .iter_mut()
-            .filter(|own| own.id == id)
-            .for_each(|own| own.set_damage(own.damage.or(Some(damage))));
+        for backup in self.backups.iter_mut().filter(|backup| backup.id == id) {
+            backup.set_damage(backup.damage.or(Some(damage)));
+        }
     }
 
     /// Records that all data of a backup was read.
     pub fn confirm_intact(&mut self, id: &str, now: Timestamp) {
         self.verified_at = Some(now);
-        self.backups.iter_mut().filter(|own| own.id == id).for_each(|own| own.set_damage(None));
+        self.backups.iter_mut().filter(|backup| backup.id == id).for_each(|backup| backup.set_damage(None));
     }
 
     /// Returns a warning if a backup has less than half the size of the one before it, and the newest one has, too. `span`: the
@@ -377,9 +377,9 @@ mod tests {
             let volume = from_value(json!({"metadata": {"annotations": {RESTORED_CLAIMS: restored}},
                 "spec": {"claimRef": {"namespace": name, "name": "db", "uid": claim}}}))
             .unwrap();
-            let own = uid.map(|uid| namespace(name, uid));
-            let found = ["old", ""].map(|uid| backup(uid).is_for(&volume, own.as_ref(), None));
-            assert_eq!(found, expected, "{name} {uid:?} {claim} {restored}");
+            let present = uid.map(|uid| namespace(name, uid));
+            let permitted = ["old", ""].map(|uid| backup(uid).is_for(&volume, present.as_ref(), None));
+            assert_eq!(permitted, expected, "{name} {uid:?} {claim} {restored}");
         }
         assert!(!backup("old").is_for(&PersistentVolume::default(), None, None), "an available volume");
     }

@@ -42,12 +42,13 @@ pub struct PodSettings {
 
 impl PodSettings {
     pub fn from_pod(pod: &Pod) -> io::Result<PodSettings> {
-        let duration = |key: &str| annotation(pod, key, "a duration of at most 5m", backup_limit);
-        let command = |key: &str| annotation(pod, key, "a command line or a JSON array of strings", command);
+        let duration = |key: &str| parse_annotation(pod, key, "a duration of at most 5m", backup_limit);
+        let command =
+            |key: &str| parse_annotation(pod, key, "a command line or a JSON array of strings", command);
         let spec = spec::spec(pod);
         let names =
             || spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(|c| c.name.clone());
-        let container = annotation(pod, BACKUP_HOOK_CONTAINER, "the name of a container", |text| {
+        let container = parse_annotation(pod, BACKUP_HOOK_CONTAINER, "the name of a container", |text| {
             names().find(|name| name == text)
         })?;
         Ok(PodSettings {
@@ -61,7 +62,7 @@ impl PodSettings {
     }
 }
 
-fn annotation<T>(
+fn parse_annotation<T>(
     pod: &Pod,
     key: &str,
     expected: &str,

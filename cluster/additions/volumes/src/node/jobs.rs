@@ -88,8 +88,8 @@ impl VolumeJobs {
         jobs.push(job.clone());
         self.changed.notify_one();
         let work = self.clone().execute(job.clone());
-        let own = job.clone();
-        tokio::spawn(async move { own.end(work.await) });
+        let running = job.clone();
+        tokio::spawn(async move { running.end(work.await) });
         Ok(job)
     }
 
@@ -144,8 +144,8 @@ impl VolumeJobs {
             (permit, self.directories.lock(job.directory.clone()).await)
         };
         let _turn = job.cancel.run_until_cancelled(turn).await.ok_or_else(job::cancelled)?;
-        let (jobs, own) = (self.clone(), job.clone());
-        run_apart(move || jobs.runner.run(&own)).await?
+        let (jobs, running) = (self.clone(), job.clone());
+        run_apart(move || jobs.runner.run(&running)).await?
     }
 
     fn cancel_where(&self, is_meant: impl Fn(&Job) -> bool) {
@@ -164,7 +164,10 @@ impl VolumeJobs {
         let mut remaining = HashMap::new();
         for volume in scratch.volumes()? {
             let has_job = self.jobs.lock().iter().any(|job| job.directory == volume);
-            let used = before.get(&volume).copied().filter(|_| !has_job).unwrap_or_else(Instant::now);
+            let used = match before.get(&volume) {
+                Some(used) if !has_job => *used,
+                _ => Instant::now(),
+            };
             let is_due = used.elapsed() > RESUME_TIMEOUT || local::volume_dir(layout, &volume)?.exists();
             if is_due && let Some(_turn) = self.directories.lock(volume.clone()).now_or_never() {
                 scratch.remove(&volume)?;

@@ -44,8 +44,8 @@ impl RelayClient {
         job.begin("connecting to the backup target");
         let network =
             Builder::new_multi_thread().worker_threads(1).thread_name("volume-relay").enable_all().build()?;
-        let own = network.block_on(async { self.servers.as_ref().map(Servers::connect_separately) });
-        let (client, servers) = own.transpose().map_err(io::Error::other)?.unzip();
+        let separate = network.block_on(async { self.servers.as_ref().map(Servers::connect_separately) });
+        let (client, servers) = separate.transpose().map_err(io::Error::other)?.unzip();
         Ok(RelayConnection {
             client: client.unwrap_or_else(|| self.client.clone()),
             servers,

@@ -190,8 +190,7 @@ impl TaskRunner {
 fn describe_mounts(dir: &Path) -> io::Result<String> {
     let dir = dir.canonicalize()?;
     let mounts = mounts_below(&dir)?;
-    let inner = Vec::from_iter(
-        mounts.iter().filter_map(|own| own.strip_prefix(&dir).ok()?.to_str()).filter(|own| !own.is_empty()),
-    );
+    let relative = mounts.iter().filter_map(|mount| mount.strip_prefix(&dir).ok()?.to_str());
+    let inner = Vec::from_iter(relative.filter(|path| !path.is_empty()));
     Ok(if inner.is_empty() { String::new() } else { format!("without the mounts at {}", inner.join(" ")) })
 }

@@ -70,9 +70,10 @@ async fn serve(
             if reported.replace(current.clone()).as_ref() != Some(&current) {
                 report(&api, &mut object, current).await;
             }
-            let _has_ended = tokio::time::timeout(PROGRESS_INTERVAL, status.wait_for(|own| !is_running(own)))
-                .await
-                .is_ok();
+            let _has_ended =
+                tokio::time::timeout(PROGRESS_INTERVAL, status.wait_for(|latest| !is_running(latest)))
+                    .await
+                    .is_ok();
         }
     };
     deleted.run_until_cancelled(follow).await;

@@ -26,6 +26,19 @@ use api::well_known::BACKUP_REQUEST_ANNOTATION;
 /// Shortest beginning of an ID that names a backup.
 const SHORT_ID: usize = 8;
 
+/// State of the request of a VolumeBackup.
+enum RequestState {
+    /// It waits for this reason.
+    Pending(String),
+    Running {
+        step: String,
+    },
+    Saved {
+        backup_id: String,
+    },
+    Failed(String),
+}
+
 struct Backups {
     site: Arc<Site>,
     objects: Objects<VolumeBackup>,
@@ -51,8 +64,8 @@ pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
 /// Returns the backup that an object shows.
 fn find<'e>(object: &VolumeBackup, entries: &'e [Entry]) -> Option<&'e Entry> {
     let BackupSpec { claim_name, backup_id, .. } = &object.spec;
-    let mut own = entries.iter().filter(|entry| entry.facts.owner.claim == *claim_name);
-    own.find(|entry| match (object.status.backup_id.as_str(), backup_id.as_str()) {
+    let mut of_claim = entries.iter().filter(|entry| entry.facts.owner.claim == *claim_name);
+    of_claim.find(|entry| match (object.status.backup_id.as_str(), backup_id.as_str()) {
         ("", "") => Some(&entry.facts.request) == object.metadata.uid.as_ref(),
         ("", id) | (id, _) => id.len() >= SHORT_ID && entry.facts.id.starts_with(id),
     })
@@ -65,14 +78,17 @@ impl Controller for Backups {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let namespace = self.site.caches.namespaces.get("", &key.name);
-        let Some(namespace) = namespace.filter(|own| own.metadata.deletion_timestamp.is_none()) else {
+        let Some(namespace) = namespace.filter(|namespace| namespace.metadata.deletion_timestamp.is_none())
+        else {
             return Ok(None);
         };
         let mut entries = Vec::new();
         for record in self.site.records.cached() {
-            let own =
+            let of_namespace =
                 record.backups.iter().filter(|backup| backup.belongs_to(&namespace, record.grant.as_deref()));
-            entries.extend(own.map(|facts| Entry { volume: record.volume.clone(), facts: facts.clone() }));
+            entries.extend(
+                of_namespace.map(|facts| Entry { volume: record.volume.clone(), facts: facts.clone() }),
+            );
         }
         entries.sort_by_key(|entry| !entry.facts.is_available());
         let mut objects = self.objects.cache.list_in(&key.name);
@@ -109,22 +125,24 @@ impl Backups {
         entries: &[Entry],
     ) -> kube::Result<()> {
         let old = &object.status;
-        let with = |(phase, message): (State, String)| BackupStatus {
+        let with = |phase: State, message: String| BackupStatus {
             progress: old.progress.next(phase, message),
             ..old.clone()
         };
         let status = match find(object, entries) {
             Some(entry) => self.show(object, entry).await?,
             None if !old.backup_id.is_empty() => {
-                BackupStatus { pinned: false, ..with((State::Failed, "the backup has expired".into())) }
+                BackupStatus { pinned: false, ..with(State::Failed, "the backup has expired".into()) }
             }
             None if !object.spec.backup_id.is_empty() => {
-                with((State::Failed, "the claim has no backup with this ID".into()))
+                with(State::Failed, "the claim has no backup with this ID".into())
             }
             None if old.progress.has_ended() => return Ok(()),
             None => match self.request(object, namespace).await? {
-                (State::Complete, backup_id) => BackupStatus { backup_id, ..old.clone() },
-                other => with(other),
+                RequestState::Pending(obstacle) => with(State::Pending, obstacle),
+                RequestState::Running { step } => with(State::Running, step),
+                RequestState::Saved { backup_id } => BackupStatus { backup_id, ..old.clone() },
+                RequestState::Failed(reason) => with(State::Failed, reason),
             },
         };
         self.objects.write_status(object, &VolumeBackup { status, ..object.clone() }).await.map(drop)
@@ -138,11 +156,13 @@ impl Backups {
     ) -> kube::Result<BackupStatus> {
         let (mut message, mut pinned) = (facts.remarks().join(", "), facts.is_pinned);
         let mut observed_generation = object.metadata.generation.unwrap_or_default();
-        if let Some(wish) = object.spec.pinned.filter(|wish| {
-            *wish != pinned && (*wish || object.status.observed_generation != observed_generation)
-        }) {
-            match self.site.records.pin(volume, &facts.id, wish).await {
-                Ok(()) => pinned = wish,
+        let is_new_spec = object.status.observed_generation != observed_generation;
+        if let Some(wants_pin) = object.spec.pinned
+            && wants_pin != pinned
+            && (wants_pin || is_new_spec)
+        {
+            match self.site.records.pin(volume, &facts.id, wants_pin).await {
+                Ok(()) => pinned = wants_pin,
                 Err(error @ VolumeError::Pin(_)) => {
                     (message, observed_generation) =
                         (format!("not pinned: {error}"), object.status.observed_generation);
@@ -161,16 +181,16 @@ impl Backups {
         })
     }
 
-    /// Requests the backup, and returns its state. The text of a complete one is its ID.
-    async fn request(&self, object: &VolumeBackup, namespace: &Namespace) -> kube::Result<(State, String)> {
+    /// Requests the backup, and returns its state.
+    async fn request(&self, object: &VolumeBackup, namespace: &Namespace) -> kube::Result<RequestState> {
         let (caches, name) = (&self.site.caches, &object.spec.claim_name);
-        let waiting = || Ok((State::Pending, format!("waiting until the claim {name} is bound")));
+        let waiting = || Ok(RequestState::Pending(format!("waiting until the claim {name} is bound")));
         let Some((_, volume)) = bound_claim(caches, &namespace.name_any(), name) else { return waiting() };
         let class = caches.classes.get("", class_of_volume(&volume));
         let foreign =
             || (!is_local(&volume)).then(|| "its volume is not of the built-in provisioner".to_owned());
         if let Some(reason) = veto(Some(namespace), class.as_deref()).or_else(foreign) {
-            return Ok((State::Failed, format!("the claim gets no backups: {reason}")));
+            return Ok(RequestState::Failed(format!("the claim gets no backups: {reason}")));
         }
         if backup_source(&volume).is_none() {
             return waiting();
@@ -188,17 +208,17 @@ impl Backups {
                 .volumes
                 .record_write(volumes.patch(&volume.name_any(), &PatchParams::default(), &patch).await?);
         }
-        Ok((State::Pending, "waiting for its turn".to_owned()))
+        Ok(RequestState::Pending("waiting for its turn".to_owned()))
     }
 }
 
-fn progress(record: &Record, volume: &PersistentVolume) -> (State, String) {
+fn progress(record: &Record, volume: &PersistentVolume) -> RequestState {
     match (record.open_request(volume), &record.activity, &record.failure, record.backups.first()) {
-        (Some(_), Some(activity), ..) => (State::Running, activity.step.clone()),
-        (Some(_), None, ..) => (State::Pending, "waiting for its turn".to_owned()),
-        (None, _, Some(failure), _) => (State::Failed, failure.reason.clone()),
-        // A leader of release 0.4 does not record the request in the backup.
-        (None, _, None, Some(backup)) => (State::Complete, backup.id.clone()),
-        (None, _, None, None) => (State::Failed, "the cluster reported no backup".to_owned()),
+        (Some(_), Some(activity), ..) => RequestState::Running { step: activity.step.clone() },
+        (Some(_), None, ..) => RequestState::Pending("waiting for its turn".to_owned()),
+        (None, _, Some(failure), _) => RequestState::Failed(failure.reason.clone()),
+        // The backup has arrived since this pass read the records.
+        (None, _, None, Some(backup)) => RequestState::Saved { backup_id: backup.id.clone() },
+        (None, _, None, None) => RequestState::Failed("the cluster reported no backup".to_owned()),
     }
 }

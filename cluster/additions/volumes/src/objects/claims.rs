@@ -35,7 +35,8 @@ pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
         change.new.as_deref().is_some_and(asks_for_backup).then(|| change.key.clone())
     });
     let deletions = mapped_keys(&site.caches.volumes, |change| {
-        let claim = claim_ref(change.old.as_deref().filter(|_| change.new.is_none())?)?;
+        let (Some(deleted), None) = (&change.old, &change.new) else { return None };
+        let claim = claim_ref(deleted)?;
         Some(ObjectKey::new(claim.namespace.clone()?, claim.name.clone()?))
     });
     let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &site.options.server);
@@ -100,13 +101,13 @@ impl Claims {
             _ => return Ok(None),
         };
         // A cache could still have the earlier namespace.
-        let Some(own) = Api::<Namespace>::all(self.client.clone()).get_opt(&namespace).await? else {
+        let Some(tenant) = Api::<Namespace>::all(self.client.clone()).get_opt(&namespace).await? else {
             return Ok(None);
         };
         Ok(records.iter().find_map(|record| {
-            let backup = record
-                .find(&id)
-                .filter(|one| one.is_available() && one.belongs_to(&own, record.grant.as_deref()))?;
+            let backup = record.find(&id).filter(|backup| {
+                backup.is_available() && backup.belongs_to(&tenant, record.grant.as_deref())
+            })?;
             Some(BackupRef {
                 server: backup.server.clone(),
                 repository: record.volume.clone(),

@@ -24,11 +24,11 @@ struct Directories {
 
 pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let volumes = mapped_keys(&site.caches.volumes, |change| {
-        let state = |volume: Option<&PersistentVolume>| {
+        let placed_identity = |volume: Option<&PersistentVolume>| {
             Some((backup_source(volume?)?, Identity::from_volume(volume?)))
         };
-        let new = state(change.new.as_deref());
-        (new.is_some() && new != state(change.old.as_deref())).then(|| change.key.clone())
+        let new = placed_identity(change.new.as_deref());
+        (new.is_some() && new != placed_identity(change.old.as_deref())).then(|| change.key.clone())
     });
     context.run(Directories { site: site.clone(), client: context.client.clone() }, vec![volumes]).await;
 }

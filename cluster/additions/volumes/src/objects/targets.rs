@@ -24,8 +24,9 @@ struct Targets {
 pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     let objects = mapped_keys(&site.targets, |change| {
         let generation =
-            |target: &Option<Arc<BackupTarget>>| target.as_ref().map(|own| own.metadata.generation);
-        let is_unread = change.new.as_ref().is_some_and(|own| own.status.progress.phase == State::Pending);
+            |target: &Option<Arc<BackupTarget>>| target.as_ref().map(|target| target.metadata.generation);
+        let is_unread =
+            change.new.as_ref().is_some_and(|target| target.status.progress.phase == State::Pending);
         (is_unread || generation(&change.old) != generation(&change.new)).then(|| change.key.clone())
     });
     let targets = site.targets.clone();

@@ -94,7 +94,7 @@ impl Transfers {
         for claim in self.site.caches.claims.list_in(namespace) {
             let bound = bound_claim(&self.site.caches, namespace, &claim.name_any());
             let last = bound.and_then(|(_, volume)| Transfer::read(&volume));
-            let Some(transfer) = last.filter(|own| own.request.is_empty()) else { continue };
+            let Some(transfer) = last.filter(|transfer| transfer.request.is_empty()) else { continue };
             let take_back = matches!(transfer.source, Source::Kept(_));
             let restore = RestoreSpec { partial: transfer.is_partial, take_back, ..RestoreSpec::default() };
             let restore = (take_back || matches!(transfer.source, Source::Backup(_))).then_some(restore);
@@ -135,7 +135,7 @@ impl Transfers {
         let Some((claim, _)) = bound else { return Ok(None) };
         let volume = self.site.volume(volume_name(&claim)).await?;
         Ok(volume.filter(|volume| {
-            rules::volumes::claim_ref(volume).is_some_and(|own| own.uid == claim.metadata.uid)
+            rules::volumes::claim_ref(volume).is_some_and(|reference| reference.uid == claim.metadata.uid)
         }))
     }
 
@@ -171,7 +171,7 @@ impl Transfers {
         } else if to_node.is_some_and(|node| nodes.get("", node).is_none()) {
             return fail("the node of spec.toNode does not exist");
         } else if place_of(volume)
-            .is_some_and(|own| !nodes.get("", &own.node).is_some_and(|node| is_ready(&node)))
+            .is_some_and(|place| !nodes.get("", &place.node).is_some_and(|node| is_ready(&node)))
         {
             return fail(
                 "the volume's node is not ready. If it is lost, an administrator can use `trireme volume restore --node`",
@@ -210,16 +210,16 @@ impl Transfers {
     }
 
     async fn follow(&self, object: &VolumeTransfer) -> kube::Result<VolumeTransfer> {
-        let own = |volume: &PersistentVolume| {
-            Transfer::read(volume).filter(|own| Some(&own.request) == object.metadata.uid.as_ref())
+        let requested = |volume: &PersistentVolume| {
+            Transfer::read(volume).filter(|transfer| Some(&transfer.request) == object.metadata.uid.as_ref())
         };
-        let Some(transfer) = self.volume(object).await?.as_ref().and_then(own) else {
+        let Some(transfer) = self.volume(object).await?.as_ref().and_then(requested) else {
             let reason = "its result is unknown: it was interrupted at its start, a later transfer has replaced it, or the claim is gone";
             return self.enter(object, State::Failed, reason).await;
         };
         if object.spec.cancel && transfer.is_open() && !transfer.is_cancelled {
             let cancel = |current: &mut PersistentVolume| {
-                own(current).ok_or(RequestError::Changed)?;
+                requested(current).ok_or(RequestError::Changed)?;
                 Ok(volume_transfer::cancel(current)?)
             };
             if let Err(RequestError::Api(error)) =

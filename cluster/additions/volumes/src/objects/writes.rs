@@ -63,7 +63,7 @@ where
     pub async fn generate(&self, namespace: &str, wanted: Vec<K>) -> kube::Result<Vec<Arc<K>>> {
         let api = self.api(namespace);
         for old in self.cache.list_in(namespace).iter().filter(|old| is_generated(old.meta())) {
-            if wanted.iter().all(|own| own.meta().name != old.meta().name) {
+            if wanted.iter().all(|new| new.meta().name != old.meta().name) {
                 ignore_not_found(api.delete(&old.name_any(), &DeleteParams::default()).await)?;
             }
         }

@@ -112,7 +112,9 @@ impl Judge {
 
     /// Returns whether a pod could start on the claim's newest data. Otherwise, its user repairs the claim first.
     fn is_in_order(&self) -> bool {
-        self.world.usable_directory().is_some_and(|(_, own)| Some(&own.content) == self.history.last())
+        self.world
+            .usable_directory()
+            .is_some_and(|(_, directory)| Some(&directory.content) == self.history.last())
     }
 
     pub async fn execute(&mut self, event: Event) -> Result<(), Breach> {
@@ -131,9 +133,9 @@ impl Judge {
             Event::BackUp => self.back_up().await,
             Event::MountLate => self.mount_late().await,
             Event::Move => {
-                let own = self.world.usable_directory().unwrap().0.node;
-                let to_node =
-                    self.pick(&Vec::from_iter(self.world.up_nodes().into_iter().filter(|node| *node != own)));
+                let source = self.world.usable_directory().unwrap().0.node;
+                let to_node = self
+                    .pick(&Vec::from_iter(self.world.up_nodes().into_iter().filter(|node| *node != source)));
                 let is_moved =
                     to_node.is_some() && self.world.transfer(&Wish { to_node, ..Wish::default() }).await;
                 check(self.is_in_order(), || "a move has lost data".to_owned())?;
@@ -156,7 +158,7 @@ impl Judge {
 
     async fn change_machines(&mut self, event: Event) -> bool {
         let place = place_of(&self.world.read_volume());
-        let node = place.clone().map(|own| own.node).filter(|node| self.world.nodes.contains(node));
+        let node = place.clone().map(|place| place.node).filter(|node| self.world.nodes.contains(node));
         match (event, node, self.saved.clone()) {
             (Event::Write, ..) => self.write(),
             (Event::NextTenant, ..) => {
@@ -207,8 +209,9 @@ impl Judge {
 
     /// Changes the first blob of each pack.
     fn rot(&mut self) {
-        let is_pack =
-            |path: &std::path::PathBuf| path.ancestors().nth(2).is_some_and(|own| own.ends_with("data"));
+        let is_pack = |path: &std::path::PathBuf| {
+            path.ancestors().nth(2).is_some_and(|parent| parent.ends_with("data"))
+        };
         for pack in files_below(&self.world.disk()).into_iter().filter(is_pack) {
             let mut bytes = std::fs::read(&pack).unwrap();
             bytes[20] = bytes[20].wrapping_add(1);
@@ -262,8 +265,9 @@ impl Judge {
 
     /// Returns the backups of the claim's writes that a server still has.
     fn existing(&self) -> impl Iterator<Item = &Acknowledged> {
-        let exists = |own: &&Acknowledged| self.world.sites.contains_key(&own.server) && !own.is_hidden;
-        self.backups.iter().filter(exists).filter(|own| own.history.first() == self.history.first())
+        let exists =
+            |backup: &&Acknowledged| self.world.sites.contains_key(&backup.server) && !backup.is_hidden;
+        self.backups.iter().filter(exists).filter(|backup| backup.history.first() == self.history.first())
     }
 
     /// Returns the newest write of the claim's history that a backup has, or also a node that runs.
@@ -274,15 +278,15 @@ impl Judge {
             .iter()
             .filter(|(place, _)| counts_nodes && !machines.down.contains(&place.node));
         let writes = on_nodes
-            .map(|(_, own)| own.content)
-            .chain(self.existing().map(|own| *own.history.last().unwrap()));
+            .map(|(_, directory)| directory.content)
+            .chain(self.existing().map(|backup| *backup.history.last().unwrap()));
         writes.filter(|write| self.history.contains(write)).max()
     }
 
     /// Checks the data after a command that has exited with 0, and continues from it. `least`: the oldest acceptable write.
     fn accept(&mut self, acceptable: &[u64], least: Option<u64>) -> Result<bool, Breach> {
-        let content = self.world.usable_directory().map(|(_, own)| own.content);
-        let is_right = content.is_some_and(|own| acceptable.contains(&own) && Some(own) >= least);
+        let content = self.world.usable_directory().map(|(_, directory)| directory.content);
+        let is_right = content.is_some_and(|write| acceptable.contains(&write) && Some(write) >= least);
         check(is_right, || {
             format!(
                 "the claim has write {content:?}, and should have one of {acceptable:?} from {least:?} on"
@@ -296,10 +300,11 @@ impl Judge {
     async fn apply(&mut self, verdict: &Verdict) -> bool {
         let Some(wish) = Wish::from_action(&verdict.action, None, false).unwrap() else { return false };
         let before = self.world.machines.lock().directories.clone();
-        let own = place_of(&self.world.read_volume()).and_then(|place| before.get(&place));
+        let directory = place_of(&self.world.read_volume()).and_then(|place| before.get(&place));
         let is_done = self.world.transfer(&wish).await;
         if is_done && wish.source != Source::Found {
-            self.replaced = own.map(|own| self.histories[&own.content].clone()).unwrap_or_default();
+            self.replaced =
+                directory.map(|directory| self.histories[&directory.content].clone()).unwrap_or_default();
             // Without the target, only the new directory records the restore.
             self.saved.take_if(|_| !self.is_mounted);
         }
@@ -310,7 +315,7 @@ impl Judge {
         let (newest, history, replaced) =
             (self.newest(goal == Goal::Recover), self.history.clone(), self.replaced.clone());
         let verdict = self.plan(goal, Vec::new()).await;
-        check(verdict.text != "no backup" || newest.is_none(), || {
+        check(!verdict.is_without_any_backup() || newest.is_none(), || {
             "the user is told that the claim has no backup".to_owned()
         })?;
         match goal {
@@ -319,7 +324,7 @@ impl Judge {
             // Restored servers know only of an earlier restore.
             Goal::TakeBack if self.successes.contains(&Event::RestoreServers) => self.accept(
                 &Vec::from_iter(
-                    self.histories.keys().copied().filter(|own| self.histories[own][0] == history[0]),
+                    self.histories.keys().copied().filter(|write| self.histories[write][0] == history[0]),
                 ),
                 None,
             ),
@@ -329,19 +334,22 @@ impl Judge {
     }
 
     async fn roll_back(&mut self) -> Result<bool, Breach> {
-        let own = self.existing().filter(|own| own.volume == self.world.volume).map(|own| own.id.clone());
-        let Some(id) = own.take(2).last() else { return Ok(false) };
+        let ids = self
+            .existing()
+            .filter(|backup| backup.volume == self.world.volume)
+            .map(|backup| backup.id.clone());
+        let Some(id) = ids.take(2).last() else { return Ok(false) };
         self.restore_named(&id).await
     }
 
     async fn restore_named(&mut self, id: &str) -> Result<bool, Breach> {
         let verdict = self.plan(Goal::Backup, vec![id.to_owned()]).await;
         let is_done = self.apply(&verdict).await;
-        let backup = self.backups.iter().find(|own| own.id == id).unwrap();
+        let backup = self.backups.iter().find(|backup| backup.id == id).unwrap();
         let failure = || {
             format!(
                 "backup {id:.8} cannot be restored: {:?}",
-                Transfer::read(&self.world.read_volume()).map(|own| own.message)
+                Transfer::read(&self.world.read_volume()).map(|transfer| transfer.message)
             )
         };
         check(is_done || backup.has_rotted || !self.is_mounted, failure)?;
@@ -356,7 +364,9 @@ impl Judge {
         let Action::Restore(entry) = self.plan(Goal::Backup, Vec::new()).await.action else {
             return Ok(false);
         };
-        if !self.is_mounted || self.backups.iter().any(|own| own.id == entry.facts.id && own.has_rotted) {
+        if !self.is_mounted
+            || self.backups.iter().any(|backup| backup.id == entry.facts.id && backup.has_rotted)
+        {
             return Ok(false);
         }
         self.world.machines.lock().directories.clear();
@@ -378,8 +388,9 @@ impl Judge {
         for event in [Event::Mount, Event::StartNodes] {
             self.execute(event).await?;
         }
-        let own = self.existing().filter(|own| own.volume == self.world.volume && !own.has_rotted);
-        let ids = Vec::from_iter(own.map(|own| own.id.clone()));
+        let intact =
+            self.existing().filter(|backup| backup.volume == self.world.volume && !backup.has_rotted);
+        let ids = Vec::from_iter(intact.map(|backup| backup.id.clone()));
         for id in ids.first().into_iter().chain(ids.last()) {
             self.restore_named(id).await?;
         }

@@ -61,17 +61,17 @@ pub fn respond(shared: &Shared, request: &Request) -> Option<Result<Value, Statu
     let (body, is_kept) = (request.body.clone(), machines.kept.contains_key(&place));
     match (request.method.as_str(), verb, machines.directories.get_mut(&place)) {
         ("PUT", "directories", _) => return Some(Ok(json!(machines.list(node)))),
-        ("GET", "kept", own) => {
-            let state = own.map_or(if is_kept { "kept" } else { "missing" }, |_| "inPlace");
+        ("GET", "kept", stored) => {
+            let state = stored.map_or(if is_kept { "kept" } else { "missing" }, |_| "inPlace");
             return Some(Ok(json!({"state": state})));
         }
-        ("PUT", "identity", Some(own)) => own.identity = from_value(body).unwrap(),
-        ("PUT", "source", Some(own)) if body["seal"] == true => own.seal = from_value(body).unwrap(),
-        ("DELETE", "source", Some(own)) => {
-            drop(own.seal.take_if(|seal| seal.transfer == request.query["transfer"]))
+        ("PUT", "identity", Some(stored)) => stored.identity = from_value(body).unwrap(),
+        ("PUT", "source", Some(stored)) if body["seal"] == true => stored.seal = from_value(body).unwrap(),
+        ("DELETE", "source", Some(stored)) => {
+            drop(stored.seal.take_if(|seal| seal.transfer == request.query["transfer"]))
         }
-        ("DELETE", "", Some(own)) => {
-            let content = own.content;
+        ("DELETE", "", Some(stored)) => {
+            let content = stored.content;
             machines.directories.remove(&place);
             machines.kept.insert(place, content);
         }
@@ -83,12 +83,13 @@ pub fn respond(shared: &Shared, request: &Request) -> Option<Result<Value, Statu
 impl Machines {
     fn list(&self, node: &str) -> DirectoryList {
         let mut list = DirectoryList::default();
-        for (Place { directory, .. }, own) in self.directories.iter().filter(|(place, _)| place.node == node)
+        for (Place { directory, .. }, stored) in
+            self.directories.iter().filter(|(place, _)| place.node == node)
         {
             list.directories.push(directory.clone());
-            list.used.extend(own.is_used.then(|| directory.clone()));
-            list.sealed_by.extend(own.seal.clone().map(|seal| (directory.clone(), seal)));
-            list.identities.extend(own.identity.clone().map(|identity| (directory.clone(), identity)));
+            list.used.extend(stored.is_used.then(|| directory.clone()));
+            list.sealed_by.extend(stored.seal.clone().map(|seal| (directory.clone(), seal)));
+            list.identities.extend(stored.identity.clone().map(|identity| (directory.clone(), identity)));
         }
         list
     }
@@ -112,8 +113,10 @@ pub fn run_job(shared: &Shared, place: &Place, request: JobRequest) -> JobStatus
 fn run(shared: &Shared, runtime: &Handle, place: &Place, request: JobRequest) -> io::Result<String> {
     let content_of = |place: &Place| {
         let machines = shared.lock();
-        let found = machines.directories.get(place).filter(|_| !machines.down.contains(&place.node));
-        found.map(|own| own.content).ok_or_else(|| io::Error::other("no such directory"))
+        match machines.directories.get(place) {
+            Some(stored) if !machines.down.contains(&place.node) => Ok(stored.content),
+            _ => Err(io::Error::other("no such directory")),
+        }
     };
     let content = match request.task {
         Task::Backup { repository, .. } => {

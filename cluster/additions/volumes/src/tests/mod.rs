@@ -45,10 +45,17 @@ fn events(seed: u64) -> Vec<Event> {
     let (all, mut events) = (STORIES.concat(), Vec::new());
     for story in &stories[..STORIES_OF_SEED] {
         for event in *story {
-            events.extend(all.choose(&mut random).filter(|_| random.random_ratio(1, 5)));
+            let other = all.choose(&mut random);
+            if random.random_ratio(1, 5) {
+                events.extend(other);
+            }
             events.push(*event);
         }
-        events.extend([Recover, RollBack].into_iter().filter(|_| random.random_ratio(1, 2)));
+        for event in [Recover, RollBack] {
+            if random.random_ratio(1, 2) {
+                events.push(event);
+            }
+        }
     }
     events
 }
@@ -93,8 +100,8 @@ fn the_model_finds_each_deliberate_bug() {
         (Sabotage::NothingReadBack, 3),
         (Sabotage::OriginsIgnored, 4),
     ] {
-        let found =
+        let breach =
             (story..SEARCHED_SEEDS).step_by(STORIES.len()).find_map(|seed| run(seed, Some(sabotage)).err());
-        println!("{sabotage:?}: {}", found.unwrap_or_else(|| panic!("{sabotage:?} was not found")).0);
+        println!("{sabotage:?}: {}", breach.unwrap_or_else(|| panic!("{sabotage:?} was not found")).0);
     }
 }

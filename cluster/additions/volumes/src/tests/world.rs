@@ -104,7 +104,7 @@ impl World {
     pub fn bind(&mut self, mut volume: PersistentVolume, is_new_tenant: bool) {
         let (number, old) =
             (self.next_number(), volume.spec.as_ref().unwrap().claim_ref.clone().unwrap_or_default());
-        let namespace = old.namespace.filter(|_| !is_new_tenant).unwrap_or(format!("tenant-{number}"));
+        let namespace = if is_new_tenant { format!("tenant-{number}") } else { old.namespace.unwrap() };
         let uid = format!("claim-{number}");
         if is_new_tenant {
             self.api.put(&format!("/api/v1/namespaces/{namespace}"), json!({"metadata": {"uid": namespace}}));
@@ -132,11 +132,11 @@ impl World {
     /// Returns the directory of the volume, if a pod could start on it.
     pub fn usable_directory(&self) -> Option<(Place, Directory)> {
         let (place, machines) = (place_of(&self.read_volume())?, self.machines.lock());
-        let own = machines
+        let directory = machines
             .directories
             .get(&place)
-            .filter(|own| own.seal.is_none() && !machines.down.contains(&place.node))?;
-        Some((place, own.clone()))
+            .filter(|directory| directory.seal.is_none() && !machines.down.contains(&place.node))?;
+        Some((place, directory.clone()))
     }
 
     /// Returns the mount point of all targets.
@@ -163,7 +163,7 @@ impl World {
     pub fn save(&self) -> Vec<(&'static str, Value)> {
         STORED
             .into_iter()
-            .flat_map(|path| self.api.list(path).into_iter().map(move |own| (path, own)))
+            .flat_map(|path| self.api.list(path).into_iter().map(move |object| (path, object)))
             .collect()
     }
 
@@ -232,8 +232,8 @@ impl World {
             let before = Transfer::read(&volume)?;
             if before.phase == Phase::Placing {
                 let up = self.up_nodes();
-                let own = before.from.clone().map(|from| from.node).filter(|node| up.contains(node));
-                let to_node = before.to_node.clone().or(own).or(up.first().cloned());
+                let source_node = before.from.clone().map(|from| from.node).filter(|node| up.contains(node));
+                let to_node = before.to_node.clone().or(source_node).or(up.first().cloned());
                 Transfer { phase: Phase::Copying, to_node, ..before.clone() }.write(&mut volume);
                 self.api.put(&self.volume_path(), json!(volume));
             } else if round == PATIENCE && volume_transfer::cancel(&mut volume).is_ok() {

@@ -28,7 +28,7 @@ pub async fn search(site: &Site, client: &kube::Client) -> (Vec<PersistentVolume
     let (used, others): (Vec<String>, Vec<String>) = ready.partition(|node| used.contains(node));
     let mut listings = Listings::new();
     let is_complete = list(client, used, &mut listings).await;
-    volumes.retain(|volume| place_of(volume).is_some_and(|own| is_unusable(&own, &listings)));
+    volumes.retain(|volume| place_of(volume).is_some_and(|place| is_unusable(&place, &listings)));
     if volumes.is_empty() {
         return (Vec::new(), !is_complete);
     }
@@ -46,7 +46,7 @@ pub async fn search(site: &Site, client: &kube::Client) -> (Vec<PersistentVolume
     let facts = Facts { records: site.records.cached(), ..Facts::default() };
     adopting.retain(|volume| {
         Transfer::read(volume)
-            .is_some_and(|own| id_number(&own.id) >= Lineage::new(volume, &facts).least_generation)
+            .is_some_and(|transfer| id_number(&transfer.id) >= Lineage::new(volume, &facts).least_generation)
     });
     (adopting, true)
 }
@@ -58,15 +58,17 @@ pub(super) fn adopt(
     listings: &Listings,
     now: Timestamp,
 ) -> Option<PersistentVolume> {
-    let own = place_of(volume).filter(|own| is_unusable(own, listings))?;
+    let current = place_of(volume).filter(|current| is_unusable(current, listings))?;
     let mut adopting = volume.clone();
     let new = request(&mut adopting, Source::Node, None, now).ok()?;
-    let seal = seal_of(&own, listings);
-    if seal.is_some_and(|seal| new.cleanups.contains(&Cleanup::Unseal(own.clone(), seal.transfer.clone()))) {
+    let seal = seal_of(&current, listings);
+    if seal
+        .is_some_and(|seal| new.cleanups.contains(&Cleanup::Unseal(current.clone(), seal.transfer.clone())))
+    {
         return None;
     }
     let number = |id: &str| u64::from_str_radix(id, 16).ok();
-    let current = parse_directory(&own.directory).and_then(|(_, id)| number(id));
+    let current_number = parse_directory(&current.directory).and_then(|(_, id)| number(id));
     let sealed = seal.and_then(|seal| number(&seal.transfer));
     let mut later = Vec::new();
     for (node, listing) in listings {
@@ -75,7 +77,7 @@ pub(super) fn adopt(
                 continue;
             };
             let abandoned = Cleanup::Retire(Place { node: node.clone(), directory: directory.clone() });
-            if number(id) > current && number(id) >= sealed && !new.cleanups.contains(&abandoned) {
+            if number(id) > current_number && number(id) >= sealed && !new.cleanups.contains(&abandoned) {
                 later.push((node, id));
             }
         }

@@ -81,7 +81,9 @@ impl Wish {
         }
         let now = Timestamp::now();
         let mut new = volume_transfer::request(current, self.source.clone(), self.to_node.clone(), now)?;
-        if let Some((_, id)) = parse_directory(&self.directory).filter(|_| self.source == Source::Found) {
+        if self.source == Source::Found
+            && let Some((_, id)) = parse_directory(&self.directory)
+        {
             let finishing = new.enter(Phase::Finishing, "switching to the later directory", now);
             new = Transfer { id: id.to_owned(), is_confirmed: true, ..finishing };
         }

@@ -97,12 +97,15 @@ impl World {
     }
 
     fn listing(&self, node: &str) -> DirectoryList {
-        let here = || self.directories.keys().filter(move |own| own.node == node);
+        let here = || self.directories.keys().filter(move |place| place.node == node);
         DirectoryList {
-            directories: here().map(|own| own.directory.clone()).collect(),
-            used: here().filter(|own| self.used.contains(*own)).map(|own| own.directory.clone()).collect(),
+            directories: here().map(|place| place.directory.clone()).collect(),
+            used: here()
+                .filter(|place| self.used.contains(*place))
+                .map(|place| place.directory.clone())
+                .collect(),
             sealed_by: here()
-                .filter_map(|own| Some((own.directory.clone(), self.seals.get(own)?.clone())))
+                .filter_map(|place| Some((place.directory.clone(), self.seals.get(place)?.clone())))
                 .collect(),
             ..DirectoryList::default()
         }
@@ -121,7 +124,7 @@ impl World {
     /// Starts the pod wherever its agent would, as with a stale scheduler, and lets it write.
     fn run_pod(&mut self) {
         let places = self.places();
-        let is_usable = |own: &Place| own.node == places[0].node && !self.seals.contains_key(own);
+        let is_usable = |place: &Place| place.node == places[0].node && !self.seals.contains_key(place);
         if self.mounts.is_empty() && places.iter().all(is_usable) {
             self.mounts.clone_from(&places);
             self.used.extend(places.iter().cloned());
@@ -209,7 +212,7 @@ impl World {
                 if self.down.contains(node) || self.ended.contains(&from) {
                     return JobStatus::Failed { reason: "no source".into(), is_damage: false };
                 }
-                self.directories.get(&from).copied().filter(|_| *is_final)
+                if *is_final { self.directories.get(&from).copied() } else { None }
             }
             _ => Some(RESTORED),
         };
@@ -318,7 +321,7 @@ fn no_fault_loses_a_write_or_separates_the_volumes_of_a_pod() {
         world.check_data();
         assert!(
             !world.mounts.is_empty()
-                || world.volumes.iter().any(|own| own.metadata.deletion_timestamp.is_some()),
+                || world.volumes.iter().any(|volume| volume.metadata.deletion_timestamp.is_some()),
             "seed {seed}"
         );
     }

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use rustic_core::FileType;
-use rustic_core::repofile::{IndexFile, IndexId};
+use rustic_core::repofile::{BlobType, IndexFile, IndexId, IndexPack, PackId};
+use rustic_core::{BlobId, FileType};
 
 use super::pack;
 use super::session::{IntoIo, Opened, Session};
 use super::writer::{Writer, store_file};
 use crate::tree::invalid;
 
-pub(super) fn each(
+/// Reads each index, and passes it to `visit`.
+pub(super) fn visit_all(
     repository: &Opened,
     visit: &mut dyn FnMut(IndexId, IndexFile) -> io::Result<()>,
 ) -> io::Result<()> {
@@ -25,7 +26,7 @@ pub(super) fn edit(
     repository: &Opened,
     change: &mut dyn FnMut(&mut IndexFile) -> bool,
 ) -> io::Result<()> {
-    each(repository, &mut |id, mut index| {
+    visit_all(repository, &mut |id, mut index| {
         if !change(&mut index) {
             return Ok(());
         }
@@ -39,7 +40,7 @@ pub(super) fn edit(
 /// Indexes the packs of an interrupted backup or of a lost index, as far as their headers are intact.
 pub(super) fn adopt_packs(session: &Session, repository: &Opened) -> io::Result<()> {
     let mut unindexed = session.pack_sizes()?;
-    each(repository, &mut |_, index| {
+    visit_all(repository, &mut |_, index| {
         for pack in index.packs.iter().chain(&index.packs_to_delete) {
             unindexed.remove(&pack.id);
         }
@@ -65,19 +66,64 @@ pub(super) fn match_packs(session: &Session, repository: &Opened) -> io::Result<
     adopt_packs(session, repository)
 }
 
-/// Of two entries for one blob, a restore reads either. So an added index could replace the data of earlier snapshots.
+/// Fails if a new index could change what earlier snapshots contain. Of two entries for one blob, a restore reads either, so
+/// a node could replace the data of other backups by listing their blobs again.
 pub(super) fn verify(repository: &Opened, is_earlier: &dyn Fn(&str) -> bool) -> io::Result<()> {
-    let (mut packs, mut blobs) = (BTreeMap::new(), BTreeMap::new());
-    each(repository, &mut |id, index| {
-        let is_new = !is_earlier(id.to_hex().as_str());
-        let mut conflicts = is_new && !index.packs_to_delete.is_empty();
-        for pack in &index.packs {
-            conflicts |= packs.insert(pack.id, is_new) == Some(!is_new);
-            for blob in &pack.blobs {
-                conflicts |= blob.tpe != pack.blob_type()
-                    || blobs.insert((blob.id, blob.tpe), is_new) == Some(!is_new);
+    let mut listed = Listed::default();
+    visit_all(repository, &mut |id, index| {
+        let age = if is_earlier(id.to_hex().as_str()) { Age::Earlier } else { Age::New };
+        listed.add_index(&index, age).map_err(invalid)
+    })
+}
+
+#[derive(Debug, thiserror::Error)]
+enum IndexError {
+    #[error("the index of the new backup marks packs for deletion")]
+    DeletesPacks,
+    #[error("the index of the new backup redefines the stored pack {0}")]
+    RedefinedPack(PackId),
+    #[error("the index of the new backup redefines the stored blob {0}")]
+    RedefinedBlob(BlobId),
+    #[error("an index lists both directories and chunks in the pack {0}")]
+    MixedPack(PackId),
+}
+
+/// Age of an index, relative to the backup that is verified.
+#[derive(Clone, Copy, PartialEq)]
+enum Age {
+    Earlier,
+    New,
+}
+
+/// The packs and blobs of the indexes read so far, with the age of their index. Indexes of one age may repeat an entry.
+#[derive(Default)]
+struct Listed {
+    packs: BTreeMap<PackId, Age>,
+    blobs: BTreeMap<(BlobId, BlobType), Age>,
+}
+
+impl Listed {
+    fn add_index(&mut self, index: &IndexFile, age: Age) -> Result<(), IndexError> {
+        if age == Age::New && !index.packs_to_delete.is_empty() {
+            return Err(IndexError::DeletesPacks);
+        }
+        index.packs.iter().try_for_each(|pack| self.add_pack(pack, age))
+    }
+
+    fn add_pack(&mut self, pack: &IndexPack, age: Age) -> Result<(), IndexError> {
+        let listed_in = self.packs.insert(pack.id, age);
+        if listed_in.is_some_and(|other| other != age) {
+            return Err(IndexError::RedefinedPack(pack.id));
+        }
+        for blob in &pack.blobs {
+            if blob.tpe != pack.blob_type() {
+                return Err(IndexError::MixedPack(pack.id));
+            }
+            let listed_in = self.blobs.insert((blob.id, blob.tpe), age);
+            if listed_in.is_some_and(|other| other != age) {
+                return Err(IndexError::RedefinedBlob(blob.id));
             }
         }
-        if conflicts { Err(invalid("the index of the new backup redefines stored data")) } else { Ok(()) }
-    })
+        Ok(())
+    }
 }

@@ -37,8 +37,12 @@ impl Files for Overlay {
     }
 
     fn read(&self, kind: &str, id: &str, range: Option<Range<u64>>) -> io::Result<Vec<u8>> {
-        let added = self.changes.lock().get(id).filter(|_| kind == self.kind).cloned().flatten();
-        added.map_or_else(|| self.storage.read(kind, id, range), Ok)
+        if kind == self.kind
+            && let Some(Some(added)) = self.changes.lock().get(id)
+        {
+            return Ok(added.clone());
+        }
+        self.storage.read(kind, id, range)
     }
 
     fn add(&self, kind: &str, id: &str, content: Vec<u8>) -> io::Result<()> {

@@ -89,9 +89,11 @@ impl Restore<'_> {
                 let (target, path) = (directory.inode.join(&node.name())?, directory.path.join(node.name()));
                 self.place(&target, path.into(), &node).map_err(|error| named(&node.name(), error))?;
                 self.meter.advance(1, 0)?;
-            } else {
-                let done = self.open.pop().filter(|_| !self.open.is_empty());
-                self.complete.extend(done.map(|(directory, _)| directory));
+            } else if let Some((directory, _)) = self.open.pop() {
+                let is_root = self.open.is_empty();
+                if !is_root {
+                    self.complete.push(directory);
+                }
             }
             if self.complete.len() >= BATCH_FILES {
                 self.flush()?;

@@ -82,7 +82,9 @@ impl Cursor {
             node.meta.links = metadata.nlink();
         }
         let version = self.original.as_mut().map(|original| original.version(visit)).transpose()?;
-        if let Some(version) = version.filter(|_| node.meta.size > 0) {
+        if node.meta.size > 0
+            && let Some(version) = version
+        {
             // The archiver skips a file whose change time is that in the previous snapshot. No restore can set this time.
             let nanoseconds = version.unwrap_or_else(rand::random) >> 1;
             node.meta.ctime = Some(Timestamp::from_nanosecond(i128::from(nanoseconds)).map_err(invalid)?);

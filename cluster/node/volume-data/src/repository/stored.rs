@@ -109,8 +109,8 @@ impl Stored {
     /// The size of a missing chunk follows from `rest`, the bytes up to the end of its file.
     fn chunk(&self, id: Id, rest: u64) -> Chunk {
         let zeros = zero_bytes(&id);
-        let found = self.locate(BlobType::Data, id);
-        let (pack, range, bytes) = found
+        let location = self.locate(BlobType::Data, id);
+        let (pack, range, bytes) = location
             .filter(|(pack, range, bytes)| {
                 self.has_range(pack, range) && (range.end - range.start).max(*bytes) <= MAX_CHUNK_BYTES
             })

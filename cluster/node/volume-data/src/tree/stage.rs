@@ -143,7 +143,10 @@ impl Stage {
         };
         if present.as_ref().is_none_or(|present| present.metadata.ino() != file.metadata.ino()) {
             meter.check_room(0, 0)?;
-            if let Some(present) = present.filter(|_| self.reuses_replaced && !is_current) {
+            if self.reuses_replaced
+                && !is_current
+                && let Some(present) = present
+            {
                 reuse(&present, &file, entry, meter)?;
             }
             let path = parent.join(&entry.name)?;

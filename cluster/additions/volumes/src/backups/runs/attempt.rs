@@ -57,7 +57,9 @@ pub async fn run(site: &Site, volume: &PersistentVolume, seen: &Record) -> Resul
         record.completed_request = request.clone().or(record.completed_request.take());
     };
     let record = lock.update(&site.records, finish).await?;
-    if let Some(warning) = record.shrinkage(SignedDuration::ZERO).filter(|_| failure.is_none()) {
+    if failure.is_none()
+        && let Some(warning) = record.shrinkage(SignedDuration::ZERO)
+    {
         warn(site, volume, "VolumeShrunk", warning);
     }
     match failure {
@@ -192,7 +194,7 @@ async fn commit(site: &Site, lock: &Lock, mut backup: Backup) -> Result<(), Volu
     let key = site.options.public_key.as_ref();
     site.confirm(lock).await?;
     repository::write_password(&site.repository(&lock.volume)?, &password, key, site.state_bytes()).await?;
-    let (record, _) = catalog::sync(site, &lock.volume, &[]).await?;
+    let record = catalog::sync(site, &lock.volume, &[]).await?.record;
     backup.sequence = record.backups.first().map_or(1, |last| last.sequence.saturating_add(1));
     backup.server.clone_from(&site.options.server);
     backup.target = lock.target.get().cloned().unwrap_or_default();

@@ -56,12 +56,12 @@ async fn visit(site: &Site, record: &Record, is_leader: bool, is_due: bool) -> R
         && is_check(held)
         && held.server == site.options.server
     {
-        let free = |record: &mut Record| drop(record.activity.take_if(|own| own.id == held.id));
+        let free = |record: &mut Record| drop(record.activity.take_if(|activity| activity.id == held.id));
         site.records.update(name, free).await?;
     }
     if let Some(backup) = trial_due(site, record, Timestamp::now()).filter(is_mine) {
         try_restore(site, name, &backup.id).await?;
-    } else if let Some(id) = record.trial_request.as_ref().filter(|_| is_leader) {
+    } else if is_leader && let Some(id) = &record.trial_request {
         end_hopeless_trial(site, record, id).await?;
     }
     if !is_due || split_attached(name).is_some() {
@@ -83,13 +83,16 @@ fn trial_due<'r>(site: &Site, record: &'r Record, now: Timestamp) -> Option<&'r 
     }
     let last = record.last_trial.as_ref().map(|trial| trial.at).filter(|at| *at <= now);
     let due = site.volumes.trials.after(last.unwrap_or(record.backups.last()?.at))?;
-    record.backups.first().filter(|_| due <= now && site.caches.volumes.get("", &record.volume).is_some())
+    let volume_exists = site.caches.volumes.get("", &record.volume).is_some();
+    if due <= now && volume_exists { record.backups.first() } else { None }
 }
 
 /// Fails a requested trial that no server would run.
 async fn end_hopeless_trial(site: &Site, record: &Record, id: &str) -> Result<(), VolumeError> {
     let failure = match record.find(id).filter(|backup| backup.is_available()) {
-        Some(backup) if site.servers().await?.iter().any(|own| own.name == backup.server) => return Ok(()),
+        Some(backup) if site.servers().await?.iter().any(|server| server.name == backup.server) => {
+            return Ok(());
+        }
         Some(backup) => format!("server {}, which has it, does not run", backup.server),
         None => "no server has it".to_owned(),
     };

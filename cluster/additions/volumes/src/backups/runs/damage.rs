@@ -26,8 +26,10 @@ pub(super) async fn inspect(site: &Site, lock: &Lock) -> Result<usize, VolumeErr
         return Ok(0);
     }
     let record = site.records.read(&lock.volume).await?;
-    let is_suspected =
-        record.backups.iter().any(|own| own.damage == Some(Damage::Suspected) && ids.contains(&own.id));
+    let is_suspected = record
+        .backups
+        .iter()
+        .any(|backup| backup.damage == Some(Damage::Suspected) && ids.contains(&backup.id));
     let share =
         Share { after: record.read_back_to, bytes: if is_suspected { u64::MAX } else { SHARE_BYTES } };
     let checked = site.work(&lock.volume, Some(lock), Operation::Check(share)).await?.checked;
@@ -76,7 +78,7 @@ async fn mark(
     next: fn(Option<Damage>) -> Option<Damage>,
 ) -> Result<(), VolumeError> {
     let change = |record: &mut Record| {
-        for backup in record.backups.iter_mut().filter(|own| ids.contains(&own.id)) {
+        for backup in record.backups.iter_mut().filter(|backup| ids.contains(&backup.id)) {
             backup.set_damage(next(backup.damage));
         }
     };

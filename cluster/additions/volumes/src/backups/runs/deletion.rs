@@ -82,9 +82,11 @@ pub(crate) fn expired(
     backups: &[&Backup],
     held: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let mut ids = BTreeSet::from_iter(backups.iter().filter(|own| !own.is_pinned).map(|own| own.id.clone()));
-    for counted in [backups.to_vec(), backups.iter().copied().filter(|own| own.is_sound()).collect()] {
-        let stays = retention.keeps(&Vec::from_iter(counted.iter().map(|own| own.at)));
+    let mut ids = BTreeSet::from_iter(
+        backups.iter().filter(|backup| !backup.is_pinned).map(|backup| backup.id.clone()),
+    );
+    for counted in [backups.to_vec(), backups.iter().copied().filter(|backup| backup.is_sound()).collect()] {
+        let stays = retention.keeps(&Vec::from_iter(counted.iter().map(|backup| backup.at)));
         for (backup, _) in counted.iter().zip(stays).filter(|(_, stays)| *stays) {
             ids.remove(&backup.id);
         }
@@ -94,12 +96,18 @@ pub(crate) fn expired(
 
 /// Deletes expired backups and unused data after a run. A snapshot that has neither a mark nor an expired entry stays.
 pub(crate) async fn prune(site: &Site, lock: &Lock, has_failed: bool) -> Result<(), VolumeError> {
-    let retention = site.label().await?.and_then(|label| label.retention).filter(|_| !has_failed);
+    let retention = site.label().await?.and_then(|label| label.retention);
     let complete = catalog::ids(site, &lock.volume).await?;
     let select = |record: &Record| {
+        // No backup expires after a failed run.
+        if has_failed {
+            return BTreeSet::new();
+        }
+        let Some(retention) = retention else { return BTreeSet::new() };
         // Backups that no server has leave the record in their turn.
-        let counted = record.backups.iter().filter(|own| complete.contains(&own.id) || !own.is_available());
-        retention.map(|own| expired(own, &Vec::from_iter(counted), &origins_in_use(site))).unwrap_or_default()
+        let counted =
+            record.backups.iter().filter(|backup| complete.contains(&backup.id) || !backup.is_available());
+        expired(retention, &Vec::from_iter(counted), &origins_in_use(site))
     };
     let mut unwanted = BTreeSet::new();
     for id in marks::list(site, lock, "snapshots").await? {
@@ -183,11 +191,13 @@ pub(crate) async fn break_lock(site: &Site, volume: &str, held: &Activity) -> Re
     if held.node.is_none() {
         // The removal of a repository can end meanwhile. A longer one continues with the next scan.
         tokio::time::sleep(LATE_CHANGE).await;
-        let own = Lock::new(volume);
-        lock.update(&site.records, |record| record.activity = Some(own.activity(&site.options.server, None)))
-            .await?;
+        let successor = Lock::new(volume);
+        lock.update(&site.records, |record| {
+            record.activity = Some(successor.activity(&site.options.server, None))
+        })
+        .await?;
         tokio::time::sleep(LATE_CHANGE).await;
-        lock = own;
+        lock = successor;
     }
     lock.update(&site.records, |record| record.activity = None).await.map(drop)
 }

@@ -85,7 +85,7 @@ fn replace_snapshots(session: &Arc<Session>, repository: &Opened) -> io::Result<
 /// `rustic_core` would take them for duplicates, and prune one.
 fn ambiguous_blobs(repository: &Opened) -> io::Result<BTreeSet<BlobId>> {
     let (mut trees, mut chunks) = (BTreeSet::<BlobId>::new(), Vec::<BlobId>::new());
-    indexes::each(repository, &mut |_, index| {
+    indexes::visit_all(repository, &mut |_, index| {
         for pack in &index.packs {
             let ids = pack.blobs.iter().map(|blob| blob.id);
             match pack.blob_type() {

@@ -47,7 +47,7 @@ fn remove_damaged_indexes(session: &Session, repository: &Opened) -> io::Result<
 /// Returns the suspects that are damaged, after copying their intact blobs into new, indexed packs.
 fn salvage(session: &Session, repository: &Opened, suspects: &BTreeSet<Id>) -> io::Result<Vec<Id>> {
     let mut indexed = BTreeMap::<Id, Vec<IndexBlob>>::new();
-    indexes::each(repository, &mut |_, index| {
+    indexes::visit_all(repository, &mut |_, index| {
         let packs = index.packs.into_iter().filter(|pack| suspects.contains(&pack.id));
         indexed.extend(packs.map(|pack| (*pack.id, pack.blobs)));
         Ok(())

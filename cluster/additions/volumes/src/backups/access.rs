@@ -11,7 +11,7 @@ use rules::volume_transfer::place_of;
 use super::runs::deletion::restore_from;
 use super::runs::job::RUN_PREFIX;
 
-use super::site::{Session, Site};
+use super::state::{Session, Site};
 use crate::error::VolumeError;
 use crate::kinds::{Record, split_attached};
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::label::Label;
 use super::repository::{file_path, is_id};
-use super::site::Site;
+use super::state::Site;
 use crate::error::VolumeError;
 use crate::identity::Origin;
 use crate::kinds::{Backup, Record, split_attached};

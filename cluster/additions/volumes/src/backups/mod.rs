@@ -23,7 +23,7 @@
 //! # Files, in layers: each imports only those above it
 //! - `lock`; `keys`: passwords; `label`: identity of the target; `repository`: files in the target; `turns`: fairness; `metrics`
 //! - `operations`: work on a repository; `worker`: the process for that
-//! - `site`: options and shared state; `catalog`: the copy of the target's catalog in the records
+//! - `state`: options and shared state; `catalog`: the copy of the target's catalog in the records
 //! - `runs`: backups, checks, repairs and deletions; `access`: permissions of nodes; `relay`: their requests
 //! - `scheduler`: starts backups; `scan`: finds backups, and ages those of deleted volumes
 
@@ -39,7 +39,7 @@ mod repository;
 mod runs;
 mod scan;
 mod scheduler;
-mod site;
+mod state;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -54,7 +54,7 @@ pub use repository::read_passwords;
 #[cfg(test)]
 pub use runs::attempt::run as back_up;
 pub use scan::{discover, read_attached, refresh};
-pub use site::{Caches, Membership, Site, VolumeOptions};
+pub use state::{Caches, Membership, Site, VolumeOptions};
 #[cfg(test)]
 pub use worker::Worker;
 pub use worker::{WORKER_COMMAND, run_worker};

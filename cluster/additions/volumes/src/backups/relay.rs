@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::access::{self, Access};
 use super::repository::{self, KINDS, file_path, is_id};
 use super::runs::marks;
-use super::site::{Session, Site};
+use super::state::{Session, Site};
 use crate::error::VolumeError;
 use crate::protocol::{MAX_FILE_BYTES, RELAY};
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::catalog::{self, Synced};
 use super::runs::deletion;
-use super::site::Site;
+use super::state::Site;
 use crate::error::VolumeError;
 use crate::kinds::{ATTACHED, Record, split_attached};
 

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::metrics::VolumeMetrics;
 use super::runs::{attempt, deletion};
-use super::site::{Caches, Site};
+use super::state::{Caches, Site};
 use super::turns::{LONG_RUN, Run, Turns};
 use crate::error::VolumeError;
 use crate::identity::{Owner, backup_source};

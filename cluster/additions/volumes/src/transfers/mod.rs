@@ -9,11 +9,11 @@
 //! - A transfer does not fail while its target reports that a pod has had the new directory, as after a restore of the store.
 //! - A volume gets no backup of another namespace.
 //!
-//! `plan` and `cleanup` decide on a `snapshot`; `request` begins a transfer; `found` recovers from a restore of the store;
+//! `plan` and `cleanup` decide on a `snapshot`; `request` begins a transfer; `lost_directories` recovers from a restore of the store;
 //! `tenant` finds the owner of a backup.
 
 mod cleanup;
-mod found;
+mod lost_directories;
 mod plan;
 mod request;
 mod snapshot;
@@ -22,7 +22,7 @@ mod tenant;
 mod tests;
 
 #[cfg(test)]
-pub use found::search;
+pub use lost_directories::search;
 pub use request::{RequestError, Wish, update};
 
 use crate::agents;
@@ -167,7 +167,7 @@ impl Controller for VolumeTransfers {
 
 impl VolumeTransfers {
     async fn search(&self) -> Result<Option<Duration>, kube::Error> {
-        let (volumes, is_repeated) = found::search(&self.site, &self.client).await;
+        let (volumes, is_repeated) = lost_directories::search(&self.site, &self.client).await;
         for volume in &volumes {
             self.write(volume, None).await?;
         }

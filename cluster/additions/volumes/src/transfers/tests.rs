@@ -1,7 +1,7 @@
 //! Seeded simulation of a pod with two volumes that go from `n1` to `n2`. The agents follow the contract of [`crate::protocol`].
 
 use super::{
-    found::{self, Listings},
+    lost_directories::{self, Listings},
     plan::{Step, plan},
     snapshot::{Answers, Call, Snapshot},
 };
@@ -375,8 +375,9 @@ fn a_store_of_any_earlier_time_finds_the_moved_data() {
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
         let listings: Listings = NODES.map(|node| (node.to_owned(), world.listing(node))).into();
-        assert!(found::adopt(&world.volumes[0], &listings, at(0)).is_none());
-        world.volumes = ["a", "b"].map(|name| found::adopt(&volume(name), &listings, at(0)).unwrap()).into();
+        assert!(lost_directories::adopt(&world.volumes[0], &listings, at(0)).is_none());
+        world.volumes =
+            ["a", "b"].map(|name| lost_directories::adopt(&volume(name), &listings, at(0)).unwrap()).into();
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
     }
@@ -416,9 +417,13 @@ fn a_store_from_before_a_seal_completes_the_move() {
         world.run_pod();
         world.directories.retain(|place, _| has_copies || place.node == "n1");
         let mut listings = Listings::from([("n1".to_owned(), world.listing("n1"))]);
-        assert!(found::adopt(&volume("a"), &listings, at(0)).is_none(), "the target may have later writes");
+        assert!(
+            lost_directories::adopt(&volume("a"), &listings, at(0)).is_none(),
+            "the target may have later writes"
+        );
         listings.insert("n2".to_owned(), world.listing("n2"));
-        world.volumes = ["a", "b"].map(|name| found::adopt(&volume(name), &listings, at(0)).unwrap()).into();
+        world.volumes =
+            ["a", "b"].map(|name| lost_directories::adopt(&volume(name), &listings, at(0)).unwrap()).into();
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
     }

@@ -15,7 +15,7 @@ use crate::backups::catalog;
 use crate::backups::lock::Lock;
 use crate::backups::operations::Operation;
 use crate::backups::repository::{self, CONFIG, is_id};
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use crate::identity::{Identity, backup_source};
 use crate::kinds::{Backup, BackupFailure, Record};

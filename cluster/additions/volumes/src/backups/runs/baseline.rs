@@ -7,7 +7,7 @@ use super::marks;
 use crate::backups::catalog;
 use crate::backups::lock::Lock;
 use crate::backups::repository::{self, file_path};
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use crate::sabotage::{self, Sabotage};
 use backup::Storage;

@@ -11,7 +11,7 @@ use crate::backups::catalog;
 use crate::backups::lock::{Lock, REPAIRING, is_check};
 use crate::backups::operations::Operation;
 use crate::backups::repository::CONFIG;
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use crate::kinds::{Activity, Backup, CHECKING, Damage, Record, TrialResult, split_attached};
 

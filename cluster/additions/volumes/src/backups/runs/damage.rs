@@ -10,7 +10,7 @@ use volume_data::repository::Share;
 use super::deletion;
 use crate::backups::lock::Lock;
 use crate::backups::operations::Operation;
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::backups::{catalog, repository};
 use crate::error::VolumeError;
 use crate::kinds::{Damage, Record};

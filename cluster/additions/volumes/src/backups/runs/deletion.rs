@@ -15,7 +15,7 @@ use crate::backups::catalog;
 use crate::backups::lock::{Lock, is_check};
 use crate::backups::operations::Operation;
 use crate::backups::repository::KINDS;
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use crate::identity::Origin;
 use crate::kinds::{Activity, Backup, Record};

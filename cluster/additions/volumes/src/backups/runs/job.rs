@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::agents::{self, Assignment, CallError, Command};
 use crate::backups::lock::Lock;
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use crate::kinds::{Activity, CANCEL_REQUEST, Record};
 use crate::protocol::{JobOutcome, JobRequest, JobStatus, RepositoryRef, Task};

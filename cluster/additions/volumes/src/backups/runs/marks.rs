@@ -5,7 +5,7 @@
 
 use crate::backups::lock::Lock;
 use crate::backups::repository::{self, file_path};
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use backup::Storage;
 

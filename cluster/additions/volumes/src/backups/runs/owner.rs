@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::backups::label::{self, Label};
 use crate::backups::lock::Lock;
-use crate::backups::site::Site;
+use crate::backups::state::Site;
 use crate::error::VolumeError;
 use crate::retention::Retention;
 

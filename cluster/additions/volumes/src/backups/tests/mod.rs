@@ -21,7 +21,7 @@ use super::keys::Keys;
 use super::lock::Lock;
 use super::runs::baseline::Baseline;
 use super::runs::{attempt, deletion, marks, owner};
-use super::site::{Membership, Site};
+use super::state::{Membership, Site};
 use super::{Relay, Worker, catalog, scan, scheduler};
 use crate::error::VolumeError;
 use crate::kinds::{Backup, BackupFailure, Damage, Record};

@@ -13,7 +13,7 @@ use kube::api::ListParams;
 use rules::volume_transfer::{Place, is_ready, place_of};
 
 use crate::agents::{self, CallError};
-use crate::backups::{self, Site};
+use crate::backups::{self, ServerState};
 use crate::choice::{Facts, Goal, NodeReport, Plan, Question, Subject, choose};
 use crate::error::VolumeError;
 use crate::identity::{Origin, Owner};
@@ -26,39 +26,39 @@ const VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
 const CONCURRENCY: usize = 32;
 
 /// Answers a question on a server.
-pub async fn plan(site: &Site, question: &Question) -> Result<Plan, VolumeError> {
+pub async fn plan(state: &ServerState, question: &Question) -> Result<Plan, VolumeError> {
     let limit = TARGET_TIMEOUT + VOLUME_TIMEOUT * question.subjects.len() as u32;
-    let refreshed = tokio::time::timeout(limit, refresh(site, question)).await;
-    let mut facts = gather(&site.client, question).await?;
+    let refreshed = tokio::time::timeout(limit, refresh(state, question)).await;
+    let mut facts = gather(&state.client, question).await?;
     match refreshed {
         Ok(Ok(is_present)) => facts.is_target_unused = !is_present,
         Ok(Err(error)) => facts.target_problem = Some(format!("cannot read the backup target: {error}")),
         Err(_) => facts.target_problem = Some("the backup target does not answer".to_owned()),
     }
-    if !site.is_shared() {
-        let running = Vec::from_iter(site.servers().await?.into_iter().map(|server| server.name));
+    if !state.is_shared() {
+        let running = Vec::from_iter(state.servers().await?.into_iter().map(|server| server.name));
         let servers = BTreeSet::from_iter(
             facts.records.iter().flat_map(|record| &record.backups).map(|backup| &backup.server),
         );
-        let is_stopped = |name: &&String| !running.contains(name) && **name != site.options.server;
+        let is_stopped = |name: &&String| !running.contains(name) && **name != state.options.server;
         facts.stopped_servers = servers.into_iter().filter(is_stopped).cloned().collect();
     }
-    facts.was_restored = (site.membership)().was_restored;
+    facts.was_restored = (state.membership)().was_restored;
     let verdicts = question.subjects.iter().map(|subject| choose(question, subject, &facts)).collect();
     Ok(Plan { now: Timestamp::now(), verdicts })
 }
 
 /// Compares the records of the subjects with the target. Returns whether that exists.
-async fn refresh(site: &Site, question: &Question) -> Result<bool, VolumeError> {
-    backups::discover(site).await?;
+async fn refresh(state: &ServerState, question: &Question) -> Result<bool, VolumeError> {
+    backups::discover(state).await?;
     let mut names = Vec::from_iter(volumes(question).map(|volume| volume.name_any()));
     for subject in &question.subjects {
         let Subject::Claim { namespace, name } = subject else { continue };
         let is_named = |backup: &Backup| (&backup.owner.namespace, &backup.owner.claim) == (namespace, name);
-        let records = site.records.cached().into_iter().filter(|record| record.backups.iter().any(is_named));
+        let records = state.records.cached().into_iter().filter(|record| record.backups.iter().any(is_named));
         names.extend(records.map(|record| record.volume.clone()));
     }
-    backups::refresh(site, &names).await
+    backups::refresh(state, &names).await
 }
 
 fn volumes(question: &Question) -> impl Iterator<Item = &PersistentVolume> {

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::backups::{self, Caches, Membership, Relay, Site, VolumeOptions};
+use crate::backups::{self, Caches, Membership, Relay, ServerState, VolumeOptions};
 use crate::choice::Question;
 use crate::error::VolumeError;
 use crate::kinds::{self, VolumeJob};
@@ -29,7 +29,7 @@ const MAX_QUESTION_BYTES: usize = 64 << 20;
 #[derive(Clone, Default)]
 pub struct Server {
     relay: Relay,
-    site: watch::Sender<Option<(Weak<Site>, Handle)>>,
+    state: watch::Sender<Option<(Weak<ServerState>, Handle)>>,
 }
 
 impl Server {
@@ -74,25 +74,30 @@ impl Server {
                 }
             };
             let caches = Caches { volumes, claims, namespaces, classes, nodes };
-            let site =
-                Arc::new(Site::new(client, &cluster, options, caches, Arc::new(move || membership(&store))));
-            site.synced().await;
-            server.relay.open(&site);
-            server.site.send_replace(Some((Arc::downgrade(&site), Handle::current())));
-            tokio::join!(follow, backups::run(&site, leads));
+            let state = Arc::new(ServerState::new(
+                client,
+                &cluster,
+                options,
+                caches,
+                Arc::new(move || membership(&store)),
+            ));
+            state.synced().await;
+            server.relay.open(&state);
+            server.state.send_replace(Some((Arc::downgrade(&state), Handle::current())));
+            tokio::join!(follow, backups::run(&state, leads));
         };
         stop.run_until_cancelled_owned(work).map(drop).boxed()
     }
 
     /// Returns the controllers, which run on the server that holds their Lease.
     pub fn controller(&self) -> ExternalController {
-        let started = self.site.clone();
+        let started = self.state.clone();
         ExternalController::new("volumes", move |context| {
             let mut started = started.subscribe();
             Box::pin(async move {
-                let site = async { started.wait_for(Option::is_some).await.ok()?.as_ref()?.0.upgrade() };
-                if let Some(site) = context.stop.run_until_cancelled(site).await.flatten() {
-                    tokio::join!(transfers::run(&context, &site), objects::run(&context, &site));
+                let state = async { started.wait_for(Option::is_some).await.ok()?.as_ref()?.0.upgrade() };
+                if let Some(state) = context.stop.run_until_cancelled(state).await.flatten() {
+                    tokio::join!(transfers::run(&context, &state), objects::run(&context, &state));
                 }
             })
         })
@@ -113,11 +118,11 @@ impl Server {
             .map_err(|error| Status::bad_request(format!("invalid question: {error}")))?;
         let closed =
             || Status::failure(503, "ServiceUnavailable", "this server is starting, stopping or passive");
-        let (site, runtime) = self.site.borrow().clone().ok_or_else(closed)?;
-        let site = site.upgrade().ok_or_else(closed)?;
+        let (state, runtime) = self.state.borrow().clone().ok_or_else(closed)?;
+        let state = state.upgrade().ok_or_else(closed)?;
         // The work runs outside of the threads of Raft.
         let plan = runtime
-            .spawn(async move { planner::plan(&site, &question).await })
+            .spawn(async move { planner::plan(&state, &question).await })
             .await
             .map_err(|_| closed())??;
         let json = Bytes::from(serde_json::to_vec(&plan).map_err(VolumeError::from)?);

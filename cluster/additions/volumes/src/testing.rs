@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::backups::{Caches, Membership, Site, VolumeOptions};
+use crate::backups::{Caches, Membership, ServerState, VolumeOptions};
 use crate::kinds::{self, VolumeJob};
 use crate::protocol::{JobRequest, JobStatus};
 
@@ -63,12 +63,12 @@ pub fn run_jobs(api: &FakeApi, run: impl Fn(Place, JobRequest) -> JobStatus + Cl
 }
 
 /// Returns a server of the cluster `0123abcd` that has not waited for its caches. `count`: its `--backup-retention`.
-pub fn site(
+pub fn server_state(
     api: &FakeApi,
     (server, target): (&str, &Path),
     count: Option<usize>,
     membership: impl Fn() -> Membership + Send + Sync + 'static,
-) -> Site {
+) -> ServerState {
     let options = Options {
         server: server.into(),
         schedule: Schedule::Every(SignedDuration::from_hours(6)),
@@ -97,5 +97,5 @@ pub fn site(
         classes: Cache::start(Api::all(api.client())),
         nodes: Cache::start(Api::all(api.client())),
     };
-    Site::new(api.client(), "0123abcd-ef", (options, volumes), caches, Arc::new(membership))
+    ServerState::new(api.client(), "0123abcd-ef", (options, volumes), caches, Arc::new(membership))
 }

@@ -11,7 +11,7 @@ use rules::volume_transfer::place_of;
 use super::runs::deletion::restore_from;
 use super::runs::job::RUN_PREFIX;
 
-use super::state::{Session, Site};
+use super::state::{ServerState, Session};
 use crate::error::VolumeError;
 use crate::kinds::{Record, split_attached};
 
@@ -31,46 +31,57 @@ pub(super) fn refusal(node: &str, repository: &str) -> Status {
 }
 
 /// `origin` is the server that the job names. For a restore it is only a hint, because a backup can outlive its server.
-pub(super) async fn check(site: &Site, node: &str, origin: &str, repository: &str) -> Result<Access, Status> {
-    let record = site.records.read(repository).await?;
+pub(super) async fn check(
+    state: &ServerState,
+    node: &str,
+    origin: &str,
+    repository: &str,
+) -> Result<Access, Status> {
+    let record = state.records.read(repository).await?;
     let access = match origin.strip_prefix(RUN_PREFIX) {
-        Some(run) => for_backup(site, node, run, record).await?,
-        None => for_restore(site, node, origin, &record).await?,
+        Some(run) => for_backup(state, node, run, record).await?,
+        None => for_restore(state, node, origin, &record).await?,
     };
     access.ok_or_else(|| refusal(node, repository))
 }
 
-async fn for_backup(site: &Site, node: &str, run: &str, record: Record) -> Result<Option<Access>, Status> {
+async fn for_backup(
+    state: &ServerState,
+    node: &str,
+    run: &str,
+    record: Record,
+) -> Result<Option<Access>, Status> {
     let activity =
         record.activity.filter(|activity| activity.id == run && activity.node.as_deref() == Some(node));
     let Some(activity) = activity else { return Ok(None) };
-    if site.volume(&record.volume).await?.as_ref().and_then(place_of).is_none_or(|place| place.node != node) {
+    if state.volume(&record.volume).await?.as_ref().and_then(place_of).is_none_or(|place| place.node != node)
+    {
         return Ok(None);
     }
-    if activity.server != site.options.server {
+    if activity.server != state.options.server {
         return Ok(Some(Access::Forward(activity.server)));
     }
-    let session = site.sessions.lock().get(run).and_then(Weak::upgrade);
+    let session = state.sessions.lock().get(run).and_then(Weak::upgrade);
     Ok(session.inspect(|session| session.is_used.store(true, Ordering::Relaxed)).map(Access::Add))
 }
 
 async fn for_restore(
-    site: &Site,
+    state: &ServerState,
     node: &str,
     server: &str,
     record: &Record,
 ) -> Result<Option<Access>, Status> {
     let repository = &record.volume;
-    let mut volumes = site.caches.volumes.list();
+    let mut volumes = state.caches.volumes.list();
     volumes.retain(|volume| restore_from(volume, repository).is_some());
     let names = record.readers.iter().cloned().chain(volumes.iter().map(|volume| volume.name_any()));
-    let Some((reader, snapshot)) = find_restore(site, node, server, repository, names.collect()).await?
+    let Some((reader, snapshot)) = find_restore(state, node, server, repository, names.collect()).await?
     else {
         return Ok(None);
     };
     let is_readable = |record: &Record| !record.is_being_pruned();
     let enter = |record: &mut Record| record.readers.extend([reader.clone()]);
-    let record = site.records.update_if(repository, is_readable, enter).await?;
+    let record = state.records.update_if(repository, is_readable, enter).await?;
     let Some(backup) = record.backups.into_iter().find(|backup| backup.id == snapshot) else {
         return Err(Status::failure(
             404,
@@ -79,19 +90,19 @@ async fn for_restore(
         ));
     };
     let is_own =
-        backup.server == site.options.server || (site.is_shared() && split_attached(repository).is_none());
+        backup.server == state.options.server || (state.is_shared() && split_attached(repository).is_none());
     let is_here =
-        is_own || site.catalog(repository)?.size(&backup.id).await.map_err(VolumeError::from)?.is_some();
+        is_own || state.catalog(repository)?.size(&backup.id).await.map_err(VolumeError::from)?.is_some();
     if is_here {
         // A node would take the files of an absent target for lost.
-        site.label_of(repository).await?;
+        state.label_of(repository).await?;
     }
     Ok(Some(if is_here { Access::Read } else { Access::Forward(backup.server) }))
 }
 
 /// Returns one of the volumes that is being restored to the node, and its snapshot. If possible, its job names this server.
 async fn find_restore(
-    site: &Site,
+    state: &ServerState,
     node: &str,
     server: &str,
     repository: &str,
@@ -99,7 +110,7 @@ async fn find_restore(
 ) -> Result<Option<(String, String)>, Status> {
     let mut restore = None;
     for name in volumes {
-        let transfer = site.volume(&name).await?.and_then(|volume| restore_from(&volume, repository));
+        let transfer = state.volume(&name).await?.and_then(|volume| restore_from(&volume, repository));
         if let Some(backup) = transfer.as_ref().and_then(|transfer| transfer.backup_for(node)) {
             restore = Some((name, backup.snapshot.clone()));
             if backup.server == server {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::label::Label;
 use super::repository::{file_path, is_id};
-use super::state::Site;
+use super::state::ServerState;
 use crate::error::VolumeError;
 use crate::identity::Origin;
 use crate::kinds::{Backup, Record, split_attached};
@@ -16,20 +16,23 @@ use crate::kinds::{Backup, Record, split_attached};
 const MAX_BACKUPS: usize = 600;
 
 /// Makes a backup count, or stores a change of it.
-pub(super) async fn add(site: &Site, volume: &str, backup: &Backup) -> Result<(), VolumeError> {
-    Ok(site.catalog(volume)?.put(&backup.id, &serde_json::to_vec_pretty(backup)?, site.state_bytes()).await?)
+pub(super) async fn add(state: &ServerState, volume: &str, backup: &Backup) -> Result<(), VolumeError> {
+    Ok(state
+        .catalog(volume)?
+        .put(&backup.id, &serde_json::to_vec_pretty(backup)?, state.store_bytes())
+        .await?)
 }
 
 /// Returns the IDs of the repository's backups in this server's target.
-pub(super) async fn ids(site: &Site, repository: &str) -> Result<BTreeSet<String>, VolumeError> {
-    let files = site.catalog(repository)?.walk().await?;
-    site.label_of(repository).await?;
+pub(super) async fn ids(state: &ServerState, repository: &str) -> Result<BTreeSet<String>, VolumeError> {
+    let files = state.catalog(repository)?.walk().await?;
+    state.label_of(repository).await?;
     Ok(files.into_iter().map(|file| file.name).filter(|name| is_id(name)).collect())
 }
 
 /// Returns whether the record has a pin or a mark of damage that this server's catalog lacks.
-pub(super) fn is_behind(site: &Site, record: &Record) -> bool {
-    let revisions = site.revisions.lock();
+pub(super) fn is_behind(state: &ServerState, record: &Record) -> bool {
+    let revisions = state.revisions.lock();
     let Some((_, stored)) = revisions.get(&record.volume) else { return false };
     record
         .backups
@@ -39,7 +42,7 @@ pub(super) fn is_behind(site: &Site, record: &Record) -> bool {
 
 /// One comparison of a record with the catalog.
 struct Comparison<'s> {
-    site: &'s Site,
+    state: &'s ServerState,
     repository: &'s str,
     label: Label,
     may_write: bool,
@@ -61,43 +64,47 @@ pub(super) struct Synced {
 }
 
 /// Makes the record and this server's catalog agree. This server takes over the backups that it has of `absent` servers.
-pub(super) async fn sync(site: &Site, repository: &str, absent: &[String]) -> Result<Synced, VolumeError> {
+pub(super) async fn sync(
+    state: &ServerState,
+    repository: &str,
+    absent: &[String],
+) -> Result<Synced, VolumeError> {
     // The record is read first, so that a backup that is added meanwhile does not count as lost.
-    let known = site.records.read(repository).await?;
-    let Some(label) = site.label_of(repository).await? else {
+    let known = state.records.read(repository).await?;
+    let Some(label) = state.label_of(repository).await? else {
         return Ok(Synced { record: known, unreadable: None });
     };
-    let may_write = split_attached(repository).is_none() && label.permits(&(site.membership)().ids);
+    let may_write = split_attached(repository).is_none() && label.permits(&(state.membership)().ids);
     let (in_target, deleted, unwritten) = Default::default();
     let mut comparison =
-        Comparison { site, repository, label, may_write, in_target, deleted, unwritten, unreadable: None };
+        Comparison { state, repository, label, may_write, in_target, deleted, unwritten, unreadable: None };
     comparison.read_entries(&known).await?;
     let origin = comparison.sync_origin(&known).await?;
-    if site.label_of(repository).await?.is_none_or(|now| now.id != comparison.label.id) {
+    if state.label_of(repository).await?.is_none_or(|now| now.id != comparison.label.id) {
         return Err(VolumeError::Replaced);
     }
     let stored = comparison.in_target.values().filter(|backup| !comparison.unwritten.contains(&backup.id));
     let revisions = stored.map(|backup| (backup.id.clone(), backup.revision)).collect();
-    site.revisions.lock().insert(repository.to_owned(), (comparison.label.id.clone(), revisions));
+    state.revisions.lock().insert(repository.to_owned(), (comparison.label.id.clone(), revisions));
     let merge = |record: &mut Record| {
         comparison.merge(record, &known, absent);
         record.origin = Origin::latest([origin.clone(), record.origin.take()]);
     };
-    Ok(Synced { record: site.records.update(repository, merge).await?, unreadable: comparison.unreadable })
+    Ok(Synced { record: state.records.update(repository, merge).await?, unreadable: comparison.unreadable })
 }
 
 impl Comparison<'_> {
     async fn read_entries(&mut self, known: &Record) -> Result<(), VolumeError> {
-        let Comparison { site, repository, .. } = *self;
-        let ids = ids(site, repository).await?;
+        let Comparison { state, repository, .. } = *self;
+        let ids = ids(state, repository).await?;
         let remembered =
-            site.revisions.lock().get(repository).filter(|(id, _)| *id == self.label.id).cloned();
+            state.revisions.lock().get(repository).filter(|(id, _)| *id == self.label.id).cloned();
         let (_, revisions) = remembered.unwrap_or_default();
         for id in &ids {
             let recorded = known.find(id);
             let stored = match recorded {
                 Some(backup) if revisions.get(id) == Some(&backup.revision) => Some(backup.clone()),
-                _ => serde_json::from_slice(&site.catalog(repository)?.get(id, None).await?).ok(),
+                _ => serde_json::from_slice(&state.catalog(repository)?.get(id, None).await?).ok(),
             };
             match (stored, recorded) {
                 (Some(stored), _) if recorded.is_none_or(|backup| backup.revision <= stored.revision) => {
@@ -107,10 +114,10 @@ impl Comparison<'_> {
                 (_, None) => self.unreadable = Some(id.clone()),
             }
         }
-        let files = site.repository(repository)?;
+        let files = state.repository(repository)?;
         for backup in known.backups.iter().filter(|backup| !ids.contains(&backup.id)) {
             let is_here = match backup.target.as_str() {
-                "" => site.is_own(backup),
+                "" => state.is_own(backup),
                 id => id == self.label.id,
             };
             if !is_here {
@@ -130,7 +137,7 @@ impl Comparison<'_> {
     /// Replaces an outdated, damaged or lost entry.
     async fn write_back(&mut self, backup: &Backup) -> Result<(), VolumeError> {
         if self.may_write {
-            add(self.site, self.repository, backup).await?;
+            add(self.state, self.repository, backup).await?;
         } else {
             self.unwritten.insert(backup.id.clone());
         }
@@ -140,7 +147,7 @@ impl Comparison<'_> {
 
     /// Stores the record's origin if it is later than that in the target, and returns the latter.
     async fn sync_origin(&self, known: &Record) -> Result<Option<Origin>, VolumeError> {
-        let (root, volume) = self.site.root_of(self.repository)?;
+        let (root, volume) = self.state.root_of(self.repository)?;
         let path = format!("origins/{volume}");
         let mut stored: Option<Origin> = None;
         if root.size(&path).await?.is_some() {
@@ -149,18 +156,18 @@ impl Comparison<'_> {
         }
         let latest = Origin::latest([stored.clone(), known.origin.clone()]);
         if self.may_write && latest != stored {
-            root.put(&path, &serde_json::to_vec_pretty(&latest)?, self.site.state_bytes()).await?;
+            root.put(&path, &serde_json::to_vec_pretty(&latest)?, self.state.store_bytes()).await?;
         }
         Ok(stored)
     }
 
     /// `known`: the record before the catalog was read.
     fn merge(&self, record: &mut Record, known: &Record, absent: &[String]) {
-        let (site, target) = (self.site, &self.label.id);
+        let (state, target) = (self.state, &self.label.id);
         record.backups.retain(|backup| !self.deleted.contains(&backup.id));
         for backup in &mut record.backups {
             let Some(entry) = self.in_target.get(&backup.id) else {
-                backup.is_in_other_target |= site.is_own(backup) && known.find(&backup.id).is_some();
+                backup.is_in_other_target |= state.is_own(backup) && known.find(&backup.id).is_some();
                 continue;
             };
             // A record that release 0.4 has written lacks the later fields of the entry.
@@ -169,9 +176,9 @@ impl Comparison<'_> {
                 *backup = Backup { server: backup.server.clone(), ..in_target.clone() };
             }
             if absent.contains(&backup.server) || !backup.is_available() {
-                backup.server.clone_from(&site.options.server);
+                backup.server.clone_from(&state.options.server);
             }
-            if site.is_own(backup) {
+            if state.is_own(backup) {
                 (backup.is_lost, backup.is_in_other_target) = (false, false);
                 backup.target.clone_from(target);
             }
@@ -179,7 +186,7 @@ impl Comparison<'_> {
         // One that was known and is gone has expired meanwhile.
         let is_new = |entry: &&Backup| known.find(&entry.id).or(record.find(&entry.id)).is_none();
         let new = Vec::from_iter(self.in_target.values().filter(is_new).map(|entry| Backup {
-            server: site.options.server.clone(),
+            server: state.options.server.clone(),
             target: target.clone(),
             is_lost: false,
             is_in_other_target: false,

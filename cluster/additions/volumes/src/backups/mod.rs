@@ -54,18 +54,18 @@ pub use repository::read_passwords;
 #[cfg(test)]
 pub use runs::attempt::run as back_up;
 pub use scan::{discover, read_attached, refresh};
-pub use state::{Caches, Membership, Site, VolumeOptions};
+pub use state::{Caches, Membership, ServerState, VolumeOptions};
 #[cfg(test)]
 pub use worker::Worker;
 pub use worker::{WORKER_COMMAND, run_worker};
 
 /// Runs on every active server. Only the leader of the store makes backups. Never returns.
-pub async fn run(site: &Arc<Site>, leads: watch::Receiver<bool>) {
+pub async fn run(state: &Arc<ServerState>, leads: watch::Receiver<bool>) {
     tokio::join!(
-        site.keys.store_at_rotation(),
-        runs::owner::guard(site),
-        scan::run(site, leads.clone()),
-        runs::checks::run(site, leads.clone()),
-        scheduler::run(site, leads)
+        state.keys.store_at_rotation(),
+        runs::owner::guard(state),
+        scan::run(state, leads.clone()),
+        runs::checks::run(state, leads.clone()),
+        scheduler::run(state, leads)
     );
 }

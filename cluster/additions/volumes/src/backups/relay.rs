@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::access::{self, Access};
 use super::repository::{self, KINDS, file_path, is_id};
 use super::runs::marks;
-use super::state::{Session, Site};
+use super::state::{ServerState, Session};
 use crate::error::VolumeError;
 use crate::protocol::{MAX_FILE_BYTES, RELAY};
 
@@ -43,7 +43,7 @@ const FORWARDED: &str = "trireme-forwarded";
 /// The relay of one server. It refuses requests until the backups of volumes run.
 #[derive(Clone, Default)]
 pub struct Relay {
-    site: Arc<OnceLock<(Weak<Site>, Handle)>>,
+    state: Arc<OnceLock<(Weak<ServerState>, Handle)>>,
     /// Budgets of nodes, and of files that are being written.
     budgets: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
 }
@@ -79,14 +79,14 @@ impl Call {
         })
     }
 
-    async fn access(&self, site: &Site) -> Result<Access, Status> {
-        access::check(site, &self.node, &self.origin, &self.repository).await
+    async fn access(&self, state: &ServerState) -> Result<Access, Status> {
+        access::check(state, &self.node, &self.origin, &self.repository).await
     }
 }
 
 impl Relay {
-    pub fn open(&self, site: &Arc<Site>) {
-        self.site.get_or_init(|| (Arc::downgrade(site), Handle::current()));
+    pub fn open(&self, state: &Arc<ServerState>) {
+        self.state.get_or_init(|| (Arc::downgrade(state), Handle::current()));
     }
 
     /// Answers a request of an authenticated node. The work runs outside of the threads of Raft, and cleans up after a client
@@ -99,8 +99,8 @@ impl Relay {
         let relay = self.clone();
         Box::pin(async move {
             let closed = || unavailable("this server is starting, stopping or passive");
-            let (site, runtime) = relay.site.get().cloned().ok_or_else(closed)?;
-            let site = site.upgrade().ok_or_else(closed)?;
+            let (state, runtime) = relay.state.get().cloned().ok_or_else(closed)?;
+            let state = state.upgrade().ok_or_else(closed)?;
             let call = Call::parse(node, request.uri().path()).ok_or_else(Status::no_such_path)?;
             let cost = match (request.method() == Method::PUT, &call.id) {
                 (true, _) => UPLOAD_COST,
@@ -111,7 +111,7 @@ impl Relay {
             let is_forwarded = request.headers().contains_key(FORWARDED);
             let permit = relay.admit(format!("{}:{is_forwarded}", call.node), BUDGET, cost).await?;
             let task = runtime.spawn(async move {
-                let response = relay.answer(&site, &call, request).await;
+                let response = relay.answer(&state, &call, request).await;
                 response.map(|response| response.map(|body| hold(body, permit)))
             });
             task.await.map_err(|_| closed())?
@@ -132,22 +132,22 @@ impl Relay {
 
     async fn answer(
         &self,
-        site: &Site,
+        state: &ServerState,
         call: &Call,
         request: Request<Content>,
     ) -> Result<Response<Content>, Status> {
         let (head, body) = request.into_parts();
         let is_addition =
             head.method == Method::PUT && matches!(call.kind.as_str(), "snapshots" | "index" | "data");
-        match (call.access(site).await?, &call.id) {
-            (Access::Forward(server), _) => forward(site, &server, &call.node, head, body).await,
+        match (call.access(state).await?, &call.id) {
+            (Access::Forward(server), _) => forward(state, &server, &call.node, head, body).await,
             (Access::Add(session), Some(id)) if is_addition => {
                 let _only_writer = self.admit(format!("{}/{id}", call.repository), 1, 1).await?;
-                add(site, call, &session, id, body).await?;
+                add(state, call, &session, id, body).await?;
                 Ok(Response::new(stream::empty().boxed()))
             }
             _ if head.method == Method::GET => {
-                Ok(Response::new(read(site, call, parse_range(head.uri.query())?).await?))
+                Ok(Response::new(read(state, call, parse_range(head.uri.query())?).await?))
             }
             _ => Err(access::refusal(&call.node, &call.repository)),
         }
@@ -168,11 +168,11 @@ fn parse_range(query: Option<&str>) -> Result<Option<Range<u64>>, Status> {
     range.map(Some).ok_or_else(|| Status::bad_request("offset and length must be numbers"))
 }
 
-async fn read(site: &Site, call: &Call, range: Option<Range<u64>>) -> Result<Content, VolumeError> {
-    let storage = site.repository(&call.repository)?;
+async fn read(state: &ServerState, call: &Call, range: Option<Range<u64>>) -> Result<Content, VolumeError> {
+    let storage = state.repository(&call.repository)?;
     let bytes = match &call.id {
         Some(id) => return Ok(storage.read_part(&file_path(&call.kind, id), range).await?),
-        None if call.kind == "password" => site.password(&call.repository).await?.into_bytes(),
+        None if call.kind == "password" => state.password(&call.repository).await?.into_bytes(),
         None => serde_json::to_vec(&repository::list(&storage, &call.kind).await?)?,
     };
     let pieces: Vec<io::Result<Bytes>> =
@@ -180,9 +180,15 @@ async fn read(site: &Site, call: &Call, range: Option<Range<u64>>) -> Result<Con
     Ok(stream::iter(pieces).boxed())
 }
 
-async fn add(site: &Site, call: &Call, session: &Session, id: &str, body: Content) -> Result<(), Status> {
+async fn add(
+    state: &ServerState,
+    call: &Call,
+    session: &Session,
+    id: &str,
+    body: Content,
+) -> Result<(), Status> {
     let path = file_path(&call.kind, id);
-    let storage = site.repository(&call.repository)?;
+    let storage = state.repository(&call.repository)?;
     if storage.size(&path).await.map_err(VolumeError::from)?.is_some() {
         return receive(body, id, None).await;
     }
@@ -193,11 +199,11 @@ async fn add(site: &Site, call: &Call, session: &Session, id: &str, body: Conten
             format!("the repository has reached its limit of {MAX_FILES} files"),
         ));
     }
-    site.check_repository(&session.lock).await?;
+    state.check_repository(&session.lock).await?;
     if call.kind != "data" {
-        marks::add(site, &session.lock, &call.kind, id).await?;
+        marks::add(state, &session.lock, &call.kind, id).await?;
     }
-    let state_bytes = site.state_bytes();
+    let state_bytes = state.store_bytes();
     let (directory, name) = storage.prepare(&path).await.map_err(VolumeError::from)?;
     // The margin leaves space for the next backup of the cluster, and for pruning.
     let margin = 2 * (state_bytes + MAX_FILE_BYTES);
@@ -205,7 +211,7 @@ async fn add(site: &Site, call: &Call, session: &Session, id: &str, body: Conten
     let received = receive(body, id, Some(&mut upload)).await;
     let is_open = session.is_open.read().await;
     let permitted = match received {
-        Ok(()) if *is_open => call.access(site).await.map(drop),
+        Ok(()) if *is_open => call.access(state).await.map(drop),
         Ok(()) => Err(access::refusal(&call.node, &call.repository)),
         Err(error) => Err(error),
     };
@@ -250,7 +256,7 @@ async fn receive(mut body: Content, id: &str, mut upload: Option<&mut Upload<'_>
 
 /// Sends the request to another server with the identity of the node.
 async fn forward(
-    site: &Site,
+    state: &ServerState,
     server: &str,
     node: &str,
     head: http::request::Parts,
@@ -261,9 +267,9 @@ async fn forward(
     if head.headers.contains_key(FORWARDED) {
         return Err(failed("another server has its address"));
     }
-    let running = site.servers().await?.into_iter().find(|running| running.name == server);
+    let running = state.servers().await?.into_iter().find(|running| running.name == server);
     let address = running.ok_or_else(|| failed("it is not running"))?.address;
-    let peers = site.peers.as_ref().map_err(|error| failed(&https::explain(error)))?;
+    let peers = state.peers.as_ref().map_err(|error| failed(&https::explain(error)))?;
     let mut request = peers
         .request(head.method.clone(), format!("https://{address}{}", head.uri))
         .header("impersonate-user", format!("system:node:{node}"))

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::catalog::{self, Synced};
 use super::runs::deletion;
-use super::state::Site;
+use super::state::ServerState;
 use crate::error::VolumeError;
 use crate::kinds::{ATTACHED, Record, split_attached};
 
@@ -25,11 +25,11 @@ const RETRY: Backoff = Backoff::exact(Duration::from_secs(2), Duration::from_sec
 const SEARCH: Duration = Duration::from_secs(10);
 pub(super) const KEEP_HOURS: u64 = 30 * 24;
 
-pub(super) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
+pub(super) async fn run(state: &ServerState, mut leads: watch::Receiver<bool>) {
     let (started, mut has_seen_target) = (Instant::now(), false);
     let mut counted = started;
     let mut retry = RETRY;
-    let mut losses = site.records.losses();
+    let mut losses = state.records.losses();
     loop {
         let is_leader = *leads.borrow_and_update();
         let counts_hour = is_leader && counted.elapsed() >= HOUR;
@@ -37,8 +37,8 @@ pub(super) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
             counted = Instant::now();
         }
         let mut delay = HOUR;
-        if is_leader || !site.is_shared() {
-            match scan(site, counts_hour).await {
+        if is_leader || !state.is_shared() {
+            match scan(state, counts_hour).await {
                 Ok(is_present) => {
                     has_seen_target |= is_present;
                     retry.reset();
@@ -48,7 +48,7 @@ pub(super) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
                     delay = retry.next_delay();
                 }
             }
-            if !has_seen_target && (site.membership)().was_restored {
+            if !has_seen_target && (state.membership)().was_restored {
                 delay = delay.min(SEARCH.max(started.elapsed() / 10));
             }
         }
@@ -69,18 +69,18 @@ async fn stored_volumes(root: &Storage) -> Result<BTreeSet<String>, VolumeError>
 }
 
 /// Visits all volumes with a backup or a record, and returns the first error, or else whether the target exists.
-pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<bool, VolumeError> {
-    let is_present = site.label().await?.is_some();
-    let mut volumes = if is_present { stored_volumes(&site.root()?).await? } else { BTreeSet::new() };
-    volumes.extend(site.records.cached().iter().map(|record| record.volume.clone()));
+pub(super) async fn scan(state: &ServerState, counts_hour: bool) -> Result<bool, VolumeError> {
+    let is_present = state.label().await?.is_some();
+    let mut volumes = if is_present { stored_volumes(&state.root()?).await? } else { BTreeSet::new() };
+    volumes.extend(state.records.cached().iter().map(|record| record.volume.clone()));
     volumes.retain(|name| api::formats::names::subdomain(name).is_empty() && split_attached(name).is_none());
-    site.revisions.lock().retain(|name, _| volumes.contains(name) || split_attached(name).is_some());
+    state.revisions.lock().retain(|name, _| volumes.contains(name) || split_attached(name).is_some());
     let mut result = Ok(());
     if !volumes.is_empty() {
-        let running = running_servers(site).await?;
+        let running = running_servers(state).await?;
         for volume in &volumes {
             let visited = async {
-                age(site, compare(site, volume, &running).await?.record, &running, counts_hour).await
+                age(state, compare(state, volume, &running).await?.record, &running, counts_hour).await
             };
             result = result.and(visited.await);
         }
@@ -88,49 +88,49 @@ pub(super) async fn scan(site: &Site, counts_hour: bool) -> Result<bool, VolumeE
     result.map(|()| is_present)
 }
 
-async fn running_servers(site: &Site) -> Result<Vec<String>, VolumeError> {
-    Ok(site.servers().await?.into_iter().map(|server| server.name).collect())
+async fn running_servers(state: &ServerState) -> Result<Vec<String>, VolumeError> {
+    Ok(state.servers().await?.into_iter().map(|server| server.name).collect())
 }
 
 /// Creates the records that the cluster lacks, as after a restore.
-pub async fn discover(site: &Site) -> Result<(), VolumeError> {
-    if site.label().await?.is_none() {
+pub async fn discover(state: &ServerState) -> Result<(), VolumeError> {
+    if state.label().await?.is_none() {
         return Ok(());
     }
-    for volume in stored_volumes(&site.root()?).await? {
-        if site.records.cached_one(&volume).volume.is_empty() {
-            catalog::sync(site, &volume, &[]).await?;
+    for volume in stored_volumes(&state.root()?).await? {
+        if state.records.cached_one(&volume).volume.is_empty() {
+            catalog::sync(state, &volume, &[]).await?;
         }
     }
     Ok(())
 }
 
 /// Brings the records of some volumes up to date, before a backup is chosen. Returns whether this server's target exists.
-pub async fn refresh(site: &Site, volumes: &[String]) -> Result<bool, VolumeError> {
-    let running = running_servers(site).await?;
+pub async fn refresh(state: &ServerState, volumes: &[String]) -> Result<bool, VolumeError> {
+    let running = running_servers(state).await?;
     for volume in volumes.iter().filter(|name| api::formats::names::subdomain(name).is_empty()) {
-        if let Some(id) = compare(site, volume, &running).await?.unreadable {
+        if let Some(id) = compare(state, volume, &running).await?.unreadable {
             return Err(VolumeError::Entry { volume: volume.clone(), id });
         }
     }
-    Ok(site.label().await?.is_some())
+    Ok(state.label().await?.is_some())
 }
 
 /// Reads the catalog of an attached target into records. Returns the number of its volumes.
-pub async fn read_attached(site: &Site, target: &str) -> Result<usize, VolumeError> {
+pub async fn read_attached(state: &ServerState, target: &str) -> Result<usize, VolumeError> {
     let prefix = format!("{ATTACHED}{target}.");
-    site.label_of(&prefix).await?;
+    state.label_of(&prefix).await?;
     let mut repositories = BTreeSet::new();
-    for volume in stored_volumes(&site.root_of(&prefix)?.0).await? {
+    for volume in stored_volumes(&state.root_of(&prefix)?.0).await? {
         repositories.insert(format!("{prefix}{volume}"));
     }
     let mut result = Ok(repositories.len());
-    let recorded = site.records.cached().into_iter().map(|record| record.volume.clone());
+    let recorded = state.records.cached().into_iter().map(|record| record.volume.clone());
     repositories.extend(recorded.filter(|name| name.starts_with(&prefix)));
     for repository in repositories {
-        let record = site.records.cached_one(&repository);
+        let record = state.records.cached_one(&repository);
         let servers = Vec::from_iter(record.backups.iter().map(|backup| backup.server.clone()));
-        if let Some(id) = catalog::sync(site, &repository, &servers).await?.unreadable {
+        if let Some(id) = catalog::sync(state, &repository, &servers).await?.unreadable {
             result = Err(VolumeError::Entry { volume: repository[prefix.len()..].to_owned(), id });
         }
     }
@@ -138,46 +138,46 @@ pub async fn read_attached(site: &Site, target: &str) -> Result<usize, VolumeErr
 }
 
 /// Syncs a record, and marks the backups that only a removed server has.
-async fn compare(site: &Site, volume: &str, running: &[String]) -> Result<Synced, VolumeError> {
-    let known = site.records.cached_one(volume);
+async fn compare(state: &ServerState, volume: &str, running: &[String]) -> Result<Synced, VolumeError> {
+    let known = state.records.cached_one(volume);
     let servers = known.backups.iter().map(|backup| backup.server.clone());
     let absent =
-        Vec::from_iter(servers.filter(|name| !running.contains(name) && *name != site.options.server));
-    let Synced { mut record, unreadable } = catalog::sync(site, volume, &absent).await?;
+        Vec::from_iter(servers.filter(|name| !running.contains(name) && *name != state.options.server));
+    let Synced { mut record, unreadable } = catalog::sync(state, volume, &absent).await?;
     // If as many servers run as there are members, the absent ones are none.
-    let are_removed = !site.is_shared()
+    let are_removed = !state.is_shared()
         && split_attached(volume).is_none()
-        && running.len() >= (site.membership)().ids.len();
+        && running.len() >= (state.membership)().ids.len();
     if are_removed && record.backups.iter().any(|backup| !backup.is_lost && absent.contains(&backup.server)) {
         let mark = |record: &mut Record| {
             record.backups.iter_mut().for_each(|backup| backup.is_lost |= absent.contains(&backup.server));
         };
-        record = site.records.update(volume, mark).await?;
+        record = state.records.update(volume, mark).await?;
     }
     Ok(Synced { record, unreadable })
 }
 
 async fn age(
-    site: &Site,
+    state: &ServerState,
     mut record: Record,
     running: &[String],
     counts_hour: bool,
 ) -> Result<(), VolumeError> {
     let volume = record.volume.clone();
-    let exists = site.caches.volumes.get("", &volume).is_some();
+    let exists = state.caches.volumes.get("", &volume).is_some();
     if (exists && record.deleted_hours > 0) || (!exists && counts_hour) {
         let count = |record: &mut Record| {
             record.deleted_hours = if exists { 0 } else { record.deleted_hours.saturating_add(1) };
         };
-        record = site.records.update(&volume, count).await?;
+        record = state.records.update(&volume, count).await?;
     }
     if record.deleted_hours > KEEP_HOURS
-        && (counts_hour || record.backups.iter().any(|backup| site.is_own(backup)))
-        && let Some(left) = deletion::remove(site, &volume).await?
+        && (counts_hour || record.backups.iter().any(|backup| state.is_own(backup)))
+        && let Some(left) = deletion::remove(state, &volume).await?
         // An absent server creates the record again when it returns.
         && !left.backups.iter().any(|backup| backup.is_available() && running.contains(&backup.server))
     {
-        site.records.delete(&volume).await?;
+        state.records.delete(&volume).await?;
     }
     Ok(())
 }

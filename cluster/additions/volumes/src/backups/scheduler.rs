@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::metrics::VolumeMetrics;
 use super::runs::{attempt, deletion};
-use super::state::{Caches, Site};
+use super::state::{Caches, ServerState};
 use super::turns::{LONG_RUN, Run, Turns};
 use crate::error::VolumeError;
 use crate::identity::{Owner, backup_source};
@@ -38,7 +38,7 @@ const FIRST_RETRY: SignedDuration = SignedDuration::from_mins(10);
 const REMINDER: Duration = Duration::from_secs(3000);
 
 pub(super) struct Scheduler {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     metrics: VolumeMetrics,
     /// Volumes with a task, and its run if that is a backup.
     busy: HashMap<String, Option<Run>>,
@@ -48,16 +48,16 @@ pub(super) struct Scheduler {
     pub tasks: JoinSet<(String, Result<(), VolumeError>)>,
 }
 
-pub(super) async fn run(site: &Arc<Site>, mut leads: watch::Receiver<bool>) {
-    let Caches { volumes, claims, namespaces, classes, .. } = &site.caches;
+pub(super) async fn run(state: &Arc<ServerState>, mut leads: watch::Receiver<bool>) {
+    let Caches { volumes, claims, namespaces, classes, .. } = &state.caches;
     let mut changes = stream::select_all([
         volumes.later_changes().map(drop).boxed(),
         claims.later_changes().map(drop).boxed(),
         namespaces.later_changes().map(drop).boxed(),
         classes.later_changes().map(drop).boxed(),
-        site.records.changes().map(drop).boxed(),
+        state.records.changes().map(drop).boxed(),
     ]);
-    let mut scheduler = Scheduler::new(site);
+    let mut scheduler = Scheduler::new(state);
     let mut leading_since: Option<Timestamp> = None;
     loop {
         while changes.next().now_or_never().flatten().is_some() {}
@@ -101,10 +101,10 @@ pub(super) fn due(
 }
 
 impl Scheduler {
-    pub fn new(site: &Arc<Site>) -> Scheduler {
+    pub fn new(state: &Arc<ServerState>) -> Scheduler {
         Scheduler {
-            site: site.clone(),
-            metrics: VolumeMetrics::new(&site.options.registry),
+            state: state.clone(),
+            metrics: VolumeMetrics::new(&state.options.registry),
             busy: HashMap::new(),
             turns: Turns::default(),
             reminded: HashMap::new(),
@@ -114,14 +114,14 @@ impl Scheduler {
 
     /// Updates the metrics, starts tasks, and returns the time until the next backup.
     pub fn pass(&mut self, leading_since: Option<Timestamp>, now: Timestamp) -> Duration {
-        let site = self.site.clone();
+        let state = self.state.clone();
         let (mut shown, mut queue, mut wait) = (Vec::new(), Vec::new(), MAX_SLEEP);
         self.reminded.retain(|_, at| at.elapsed() < REMINDER);
-        for volume in site.caches.volumes.list() {
-            let record = site.records.cached_one(&volume.name_any());
-            let mode = site.caches.mode_of(&volume);
+        for volume in state.caches.volumes.list() {
+            let record = state.records.cached_one(&volume.name_any());
+            let mode = state.caches.mode_of(&volume);
             let is_on = mode.is_on() && backup_source(&volume).is_some();
-            let schedule = if is_on { &site.options.schedule } else { &Schedule::Off };
+            let schedule = if is_on { &state.options.schedule } else { &Schedule::Off };
             match leading_since.and_then(|since| due(schedule, &volume, &record, since, now)) {
                 Some(time) if time > now => wait = wait.min(time.duration_since(now).unsigned_abs()),
                 time => queue.extend(time.map(|time| (time, volume.clone(), record.clone()))),
@@ -131,7 +131,7 @@ impl Scheduler {
             }
             shown.extend(is_on.then_some((volume, record)));
         }
-        self.metrics.show(&shown, &site.records.cached());
+        self.metrics.show(&shown, &state.records.cached());
         if leading_since.is_some() {
             self.break_locks();
         } else {
@@ -148,12 +148,12 @@ impl Scheduler {
             )
         }));
         while let Some(index) = self.turns.next(&runs, &Vec::from_iter(self.busy.values().flatten())) {
-            let ((_, volume, seen), site) = (queue.remove(index), site.clone());
+            let ((_, volume, seen), state) = (queue.remove(index), state.clone());
             let name = volume.name_any();
             self.start(
                 name,
                 Some(runs.remove(index)),
-                async move { attempt::run(&site, &volume, &seen).await }.boxed(),
+                async move { attempt::run(&state, &volume, &seen).await }.boxed(),
             );
         }
         if queue.is_empty() { wait } else { wait.min(LONG_RUN / 3) }
@@ -165,20 +165,20 @@ impl Scheduler {
         {
             self.reminded.insert(volume.name_any(), Instant::now());
             let message = format!("the claim asks for backups, and gets none: {reason}");
-            self.site.recorder.event(claim, EventType::Warning, "BackupSkipped", message);
+            self.state.recorder.event(claim, EventType::Warning, "BackupSkipped", message);
         }
     }
 
     fn break_locks(&mut self) {
-        for record in self.site.records.cached() {
+        for record in self.state.records.cached() {
             if !self.busy.contains_key(&record.volume)
                 && let Some(held) = record.activity.clone()
             {
-                let (site, volume) = (self.site.clone(), record.volume.clone());
+                let (state, volume) = (self.state.clone(), record.volume.clone());
                 self.start(
                     volume,
                     None,
-                    async move { deletion::break_lock(&site, &record.volume, &held).await }.boxed(),
+                    async move { deletion::break_lock(&state, &record.volume, &held).await }.boxed(),
                 );
             }
         }

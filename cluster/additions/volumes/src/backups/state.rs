@@ -98,7 +98,8 @@ struct Location<'r> {
     volume: &'r str,
 }
 
-pub struct Site {
+/// The options, caches and clients that all work on volumes shares on one server.
+pub struct ServerState {
     pub client: kube::Client,
     pub options: Options,
     pub volumes: VolumeOptions,
@@ -144,16 +145,16 @@ impl Caches {
     }
 }
 
-impl Site {
+impl ServerState {
     pub fn new(
         client: kube::Client,
         cluster_uid: &str,
         (options, volumes): (Options, VolumeOptions),
         caches: Caches,
         membership: Arc<dyn Fn() -> Membership + Send + Sync>,
-    ) -> Site {
+    ) -> ServerState {
         let peers = reqwest::Client::builder().no_proxy().connect_timeout(Duration::from_secs(10));
-        Site {
+        ServerState {
             records: Records::with_cache(&client),
             jobs: Cache::start(Api::all(client.clone())),
             targets: Cache::start(Api::all(client.clone())),
@@ -187,7 +188,7 @@ impl Site {
         tokio::join!(self.records.synced(), self.targets.synced());
     }
 
-    pub(super) fn state_bytes(&self) -> u64 {
+    pub(super) fn store_bytes(&self) -> u64 {
         (self.membership)().state_bytes
     }
 
@@ -338,7 +339,7 @@ impl Site {
             target: target.to_string(),
             path: format!("{directory}/repositories/{volume}"),
             password: self.password(repository).await?,
-            state_bytes: self.state_bytes(),
+            state_bytes: self.store_bytes(),
             is_read_only: lock.is_none() || volume != repository,
             operation,
         };

@@ -9,7 +9,7 @@ use why::cause::printable;
 use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, plan, restore, transfer};
 use crate::choice::{Action, Goal, Plan, Subject, Verdict};
-use crate::transfers::Wish;
+use crate::transfers::TransferRequest;
 
 pub(super) async fn run(
     client: &kube::Client,
@@ -96,13 +96,13 @@ async fn execute(
     for (volume, Verdict { action, .. }) in verdicts {
         // A directory that exists stays on its node.
         let to_node = if matches!(action, Action::Restore(_)) { options.to_node.as_deref() } else { None };
-        match (&action, Wish::from_action(&action, to_node, options.partial)?) {
+        match (&action, TransferRequest::from_action(&action, to_node, options.partial)?) {
             (Action::NoData | Action::Refuse, _) => left.push(volume.label()),
             _ if options.dry_run => {}
             (Action::Wait, _) => {
                 transfers.extend(volume.running_transfer().map(|running| (volume.label(), running)))
             }
-            (_, Some(wish)) => match transfer::start(client, volume, &wish).await {
+            (_, Some(request)) => match transfer::start(client, volume, &request).await {
                 Ok(started) => transfers.push(started),
                 Err(error) => left.push(format!("({})", printable(&errors::with_causes(&error)))),
             },

@@ -17,7 +17,7 @@ use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, plan, transfer};
 use crate::choice::{Action, Entry, Goal, Subject};
 use crate::records::Records;
-use crate::transfers::Wish;
+use crate::transfers::TransferRequest;
 
 pub(super) async fn in_place(
     client: &kube::Client,
@@ -28,10 +28,10 @@ pub(super) async fn in_place(
     let goal = if options.take_back { Goal::TakeBack } else { Goal::Backup };
     let question = options.question(vec![Subject::Volume(Box::new(volume.object.clone()))], goal);
     let (action, data) = plan::ask_one(client, &question, &volume.label()).await?;
-    let wish = Wish::from_action(&action, options.to_node.as_deref(), options.partial)?
+    let request = TransferRequest::from_action(&action, options.to_node.as_deref(), options.partial)?
         .context("the server has chosen no data")?;
     // A refusal precedes the question.
-    wish.record(&mut volume.object.clone(), &volume.object)?;
+    request.record(&mut volume.object.clone(), &volume.object)?;
     println!("Replace the data of {} with {data}.", volume.label());
     print_pods(client, volume).await?;
     println!("Later writes are lost. While the node keeps the replaced data, --take-back brings it back.");
@@ -46,7 +46,7 @@ pub(super) async fn in_place(
     if !options.yes {
         confirm::ask("yes")?;
     }
-    transfer::wait(client, &[transfer::start(client, volume, &wish).await?]).await
+    transfer::wait(client, &[transfer::start(client, volume, &request).await?]).await
 }
 
 /// Prints the pods that the restore of a volume deletes.

@@ -12,7 +12,7 @@ use super::follow::Progress;
 use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, backup};
 use crate::kinds::{BackupFailure, Record};
-use crate::transfers::Wish;
+use crate::transfers::TransferRequest;
 use api::well_known::BACKUP_REQUEST_ANNOTATION;
 
 fn volume(name: &str) -> PersistentVolume {
@@ -63,12 +63,14 @@ fn named(claim: &str) -> Volume {
 fn a_repeated_request_resumes_and_a_changed_volume_is_refused() {
     let mut db = named("db");
     let seen = db.object.clone();
-    let wish =
-        Wish { source: Source::Backup(db.last_backup.as_ref().unwrap().reference()), ..Wish::default() };
-    let first = wish.record(&mut db.object, &seen).unwrap();
-    assert_eq!(wish.record(&mut db.object, &seen).unwrap(), first);
-    assert!(Wish::default().record(&mut db.object, &seen).is_err());
-    assert!(wish.record(&mut volume("other"), &seen).is_err());
+    let request = TransferRequest {
+        source: Source::Backup(db.last_backup.as_ref().unwrap().reference()),
+        ..TransferRequest::default()
+    };
+    let first = request.record(&mut db.object, &seen).unwrap();
+    assert_eq!(request.record(&mut db.object, &seen).unwrap(), first);
+    assert!(TransferRequest::default().record(&mut db.object, &seen).is_err());
+    assert!(request.record(&mut volume("other"), &seen).is_err());
 }
 
 #[test]

@@ -10,7 +10,7 @@ use why::transfers::describe;
 
 use super::follow::{Progress, follow};
 use super::inventory::Volume;
-use crate::transfers::{self, RequestError, Wish};
+use crate::transfers::{self, RequestError, TransferRequest};
 
 pub(super) async fn move_volume(
     client: &kube::Client,
@@ -18,7 +18,8 @@ pub(super) async fn move_volume(
     to_node: Option<String>,
 ) -> Result<()> {
     check_node(client, to_node.as_deref()).await?;
-    wait(client, &[start(client, volume, &Wish { to_node, ..Wish::default() }).await?]).await
+    wait(client, &[start(client, volume, &TransferRequest { to_node, ..TransferRequest::default() }).await?])
+        .await
 }
 
 /// Fails if a requested node does not exist.
@@ -29,8 +30,12 @@ pub(super) async fn check_node(client: &kube::Client, name: Option<&str>) -> Res
 }
 
 /// Requests a transfer, and returns it with the label of its volume.
-pub(super) async fn start(client: &kube::Client, volume: &Volume, wish: &Wish) -> Result<(String, Transfer)> {
-    let edit = |current: &mut PersistentVolume| wish.record(current, &volume.object);
+pub(super) async fn start(
+    client: &kube::Client,
+    volume: &Volume,
+    request: &TransferRequest,
+) -> Result<(String, Transfer)> {
+    let edit = |current: &mut PersistentVolume| request.record(current, &volume.object);
     Ok((volume.label(), update(client, volume, edit).await.with_context(|| volume.label())?))
 }
 

@@ -15,7 +15,7 @@ use rules::volumes::class_of_volume;
 use serde_json::json;
 
 use super::writes::{Objects, bound_claim, tenants};
-use crate::backups::Site;
+use crate::backups::ServerState;
 use crate::choice::Entry;
 use crate::error::VolumeError;
 use crate::identity::backup_source;
@@ -40,14 +40,14 @@ enum RequestState {
 }
 
 struct Backups {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     objects: Objects<VolumeBackup>,
 }
 
-pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
+pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
     let Some(objects) = Objects::start(context).await else { return };
-    let volumes = site.caches.volumes.clone();
-    let records = site.records.changes().flat_map(move |states| {
+    let volumes = state.caches.volumes.clone();
+    let records = state.records.changes().flat_map(move |states| {
         let of_backups =
             states.iter().flat_map(|record| &record.backups).map(|backup| backup.owner.namespace.clone());
         let of_volumes = states.iter().filter_map(|record| {
@@ -57,8 +57,8 @@ pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
         futures::stream::iter(names.into_iter().map(|name| ObjectKey::new("", name)))
     });
     let mut sources = vec![objects.namespaces(), records.boxed()];
-    sources.extend(tenants(&site.caches));
-    context.run(Backups { site: site.clone(), objects }, sources).await;
+    sources.extend(tenants(&state.caches));
+    context.run(Backups { state: state.clone(), objects }, sources).await;
 }
 
 /// Returns the backup that an object shows.
@@ -77,13 +77,13 @@ impl Controller for Backups {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let namespace = self.site.caches.namespaces.get("", &key.name);
+        let namespace = self.state.caches.namespaces.get("", &key.name);
         let Some(namespace) = namespace.filter(|namespace| namespace.metadata.deletion_timestamp.is_none())
         else {
             return Ok(None);
         };
         let mut entries = Vec::new();
-        for record in self.site.records.cached() {
+        for record in self.state.records.cached() {
             let of_namespace =
                 record.backups.iter().filter(|backup| backup.belongs_to(&namespace, record.grant.as_deref()));
             entries.extend(
@@ -161,7 +161,7 @@ impl Backups {
             && wants_pin != pinned
             && (wants_pin || is_new_spec)
         {
-            match self.site.records.pin(volume, &facts.id, wants_pin).await {
+            match self.state.records.pin(volume, &facts.id, wants_pin).await {
                 Ok(()) => pinned = wants_pin,
                 Err(error @ VolumeError::Pin(_)) => {
                     (message, observed_generation) =
@@ -183,7 +183,7 @@ impl Backups {
 
     /// Requests the backup, and returns its state.
     async fn request(&self, object: &VolumeBackup, namespace: &Namespace) -> kube::Result<RequestState> {
-        let (caches, name) = (&self.site.caches, &object.spec.claim_name);
+        let (caches, name) = (&self.state.caches, &object.spec.claim_name);
         let waiting = || Ok(RequestState::Pending(format!("waiting until the claim {name} is bound")));
         let Some((_, volume)) = bound_claim(caches, &namespace.name_any(), name) else { return waiting() };
         let class = caches.classes.get("", class_of_volume(&volume));
@@ -195,7 +195,7 @@ impl Backups {
         if backup_source(&volume).is_none() {
             return waiting();
         }
-        let record = self.site.records.cached_one(&volume.name_any());
+        let record = self.state.records.cached_one(&volume.name_any());
         let uid = object.uid().unwrap_or_default();
         if volume.annotations().get(BACKUP_REQUEST_ANNOTATION) == Some(&uid) {
             return Ok(progress(&record, &volume));

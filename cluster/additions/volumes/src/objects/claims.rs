@@ -17,7 +17,7 @@ use kube::api::PostParams;
 use rules::volume_transfer::{BackupRef, Source, Transfer, asks_for_backup};
 use rules::volumes::{LOCAL_PROVISIONER, claim_ref, class_of_claim, volume_name};
 
-use crate::backups::Site;
+use crate::backups::ServerState;
 use crate::kinds::VolumeBackup;
 use api::annotations::RESTORE_PARTIAL;
 
@@ -25,23 +25,26 @@ use api::annotations::RESTORE_PARTIAL;
 const RECHECK: Duration = Duration::from_secs(5);
 
 struct Claims {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     client: kube::Client,
     recorder: Recorder,
 }
 
-pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let claims = mapped_keys(&site.caches.claims, |change| {
+pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
+    let claims = mapped_keys(&state.caches.claims, |change| {
         change.new.as_deref().is_some_and(asks_for_backup).then(|| change.key.clone())
     });
-    let deletions = mapped_keys(&site.caches.volumes, |change| {
+    let deletions = mapped_keys(&state.caches.volumes, |change| {
         let (Some(deleted), None) = (&change.old, &change.new) else { return None };
         let claim = claim_ref(deleted)?;
         Some(ObjectKey::new(claim.namespace.clone()?, claim.name.clone()?))
     });
-    let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &site.options.server);
+    let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &state.options.server);
     context
-        .run(Claims { site: site.clone(), client: context.client.clone(), recorder }, vec![claims, deletions])
+        .run(
+            Claims { state: state.clone(), client: context.client.clone(), recorder },
+            vec![claims, deletions],
+        )
         .await;
 }
 
@@ -51,7 +54,7 @@ impl Controller for Claims {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let caches = &self.site.caches;
+        let caches = &self.state.caches;
         let claim = caches.claims.get(&key.namespace, &key.name);
         let Some(claim) = claim.filter(|claim| asks_for_backup(claim) && volume_name(claim).is_empty())
         else {
@@ -90,13 +93,13 @@ impl Claims {
         let is_name = |name: &str| api::formats::names::subdomain(name).is_empty();
         let (records, id) = match (BackupRef::from_claim(claim), source) {
             (Some(backup), _) if is_name(&backup.repository) => {
-                (vec![Arc::new(self.site.records.read(&backup.repository).await?)], backup.snapshot)
+                (vec![Arc::new(self.state.records.read(&backup.repository).await?)], backup.snapshot)
             }
             (None, Some(source)) if is_name(&source.name) => {
                 let object = Api::<VolumeBackup>::namespaced(self.client.clone(), &namespace)
                     .get_opt(&source.name)
                     .await?;
-                (self.site.records.cached(), object.unwrap_or_default().status.backup_id)
+                (self.state.records.cached(), object.unwrap_or_default().status.backup_id)
             }
             _ => return Ok(None),
         };

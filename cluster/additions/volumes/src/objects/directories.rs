@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use rules::volume_transfer::is_ready;
 
 use crate::agents::{self, CallError};
-use crate::backups::{self, Site};
+use crate::backups::{self, ServerState};
 use crate::identity::{Identity, Origin, backup_source};
 use crate::kinds::Record;
 
@@ -18,19 +18,19 @@ use crate::kinds::Record;
 const RETRY: Duration = Duration::from_secs(60);
 
 struct Directories {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     client: kube::Client,
 }
 
-pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let volumes = mapped_keys(&site.caches.volumes, |change| {
+pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
+    let volumes = mapped_keys(&state.caches.volumes, |change| {
         let placed_identity = |volume: Option<&PersistentVolume>| {
             Some((backup_source(volume?)?, Identity::from_volume(volume?)))
         };
         let new = placed_identity(change.new.as_deref());
         (new.is_some() && new != placed_identity(change.old.as_deref())).then(|| change.key.clone())
     });
-    context.run(Directories { site: site.clone(), client: context.client.clone() }, vec![volumes]).await;
+    context.run(Directories { state: state.clone(), client: context.client.clone() }, vec![volumes]).await;
 }
 
 impl Controller for Directories {
@@ -39,13 +39,17 @@ impl Controller for Directories {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let Some(volume) = self.site.caches.volumes.get("", &key.name) else { return Ok(None) };
-        Ok((!identify(&self.site, &self.client, &volume).await?).then_some(RETRY))
+        let Some(volume) = self.state.caches.volumes.get("", &key.name) else { return Ok(None) };
+        Ok((!identify(&self.state, &self.client, &volume).await?).then_some(RETRY))
     }
 }
 
 /// Returns whether the node and the target have got the identity.
-pub async fn identify(site: &Site, client: &kube::Client, volume: &PersistentVolume) -> kube::Result<bool> {
+pub async fn identify(
+    state: &ServerState,
+    client: &kube::Client,
+    volume: &PersistentVolume,
+) -> kube::Result<bool> {
     let Some(place) = backup_source(volume) else { return Ok(true) };
     let identity = Identity::from_volume(volume);
     let mut is_stored = true;
@@ -53,11 +57,11 @@ pub async fn identify(site: &Site, client: &kube::Client, volume: &PersistentVol
         let remember = |record: &mut Record| {
             record.origin = Origin::latest([record.origin.take(), identity.origin.clone()])
         };
-        site.records.update(&volume.name_any(), remember).await?;
+        state.records.update(&volume.name_any(), remember).await?;
         // Backups report the problems of the target.
-        is_stored = backups::refresh(site, &[volume.name_any()]).await.is_ok();
+        is_stored = backups::refresh(state, &[volume.name_any()]).await.is_ok();
     }
-    if !site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node)) {
+    if !state.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node)) {
         return Ok(false);
     }
     Ok(match agents::identify(client, &place, &identity).await {

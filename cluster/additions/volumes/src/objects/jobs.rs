@@ -11,31 +11,31 @@ use kube::ResourceExt;
 use kube::api::DeleteParams;
 use rules::volume_transfer::Transfer;
 
-use crate::backups::Site;
+use crate::backups::ServerState;
 use crate::kinds::VolumeJob;
 use crate::protocol::JobRequest;
 
 struct Jobs {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     api: Api<VolumeJob>,
 }
 
 /// The keys are the names of volumes.
-pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let created = mapped_keys(&site.jobs, |change| {
+pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
+    let created = mapped_keys(&state.jobs, |change| {
         let (None, Some(job)) = (&change.old, &change.new) else { return None };
         Some(ObjectKey::new("", &*job.spec.volume_name))
     });
-    let volumes = mapped_keys(&site.caches.volumes, |change| {
+    let volumes = mapped_keys(&state.caches.volumes, |change| {
         let open =
             |volume: &Option<Arc<_>>| Some(Transfer::read(volume.as_deref()?).filter(Transfer::is_open)?.id);
         (open(&change.old) != open(&change.new)).then(|| change.key.clone())
     });
-    let records = site.records.changes().filter_map(|states| {
+    let records = state.records.changes().filter_map(|states| {
         let idle = states.last().filter(|record| record.activity.is_none());
         std::future::ready(idle.map(|record| ObjectKey::new("", &*record.volume)))
     });
-    let jobs = Jobs { site: site.clone(), api: Api::all(context.client.clone()) };
+    let jobs = Jobs { state: state.clone(), api: Api::all(context.client.clone()) };
     context.run(jobs, vec![created, volumes, records.boxed()]).await;
 }
 
@@ -45,15 +45,15 @@ impl Controller for Jobs {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let mut jobs = self.site.jobs.list();
+        let mut jobs = self.state.jobs.list();
         jobs.retain(|job| job.spec.volume_name == *key.name);
         if jobs.is_empty() || !api::formats::names::subdomain(&key.name).is_empty() {
             return Ok(None);
         }
         // A job is created after its run has begun, so the runs are read after the jobs.
         let transfer =
-            self.site.volume(&key.name).await?.as_ref().and_then(Transfer::read).filter(Transfer::is_open);
-        let backup = self.site.records.read(&key.name).await?.activity;
+            self.state.volume(&key.name).await?.as_ref().and_then(Transfer::read).filter(Transfer::is_open);
+        let backup = self.state.records.read(&key.name).await?.activity;
         let runs = [transfer.map(|transfer| transfer.id), backup.map(|activity| activity.id)];
         for job in jobs {
             let run = job.spec.request.as_ref().map(JobRequest::run_id);

@@ -16,18 +16,18 @@ use std::sync::Arc;
 
 use controllers::ControllerContext;
 
-use crate::backups::Site;
+use crate::backups::ServerState;
 #[cfg(test)]
 pub use directories::identify;
 
 /// Runs the controllers until the term ends.
-pub async fn run(context: &ControllerContext, site: &Arc<Site>) {
+pub async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
     tokio::join!(
-        backups::run(context, site),
-        claims::run(context, site),
-        directories::run(context, site),
-        jobs::run(context, site),
-        targets::run(context, site),
-        transfers::run(context, site),
+        backups::run(context, state),
+        claims::run(context, state),
+        directories::run(context, state),
+        jobs::run(context, state),
+        targets::run(context, state),
+        transfers::run(context, state),
     );
 }

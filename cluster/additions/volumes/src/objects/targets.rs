@@ -9,7 +9,7 @@ use futures::StreamExt;
 use kube::api::PostParams;
 use terminal::plural::counted;
 
-use crate::backups::{self, Site};
+use crate::backups::{self, ServerState};
 use crate::kinds::{BackupTarget, State, TargetStatus, split_attached};
 
 /// Intervals at which a target is read again, because its cluster may still run: after a success, and after a failure.
@@ -17,20 +17,20 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_secs(30);
 
 struct Targets {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     api: Api<BackupTarget>,
 }
 
-pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let objects = mapped_keys(&site.targets, |change| {
+pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
+    let objects = mapped_keys(&state.targets, |change| {
         let generation =
             |target: &Option<Arc<BackupTarget>>| target.as_ref().map(|target| target.metadata.generation);
         let is_unread =
             change.new.as_ref().is_some_and(|target| target.status.progress.phase == State::Pending);
         (is_unread || generation(&change.old) != generation(&change.new)).then(|| change.key.clone())
     });
-    let targets = site.targets.clone();
-    let orphans = site.records.changes().filter_map(move |states| {
+    let targets = state.targets.clone();
+    let orphans = state.records.changes().filter_map(move |states| {
         let target = states.last().and_then(|record| Some(split_attached(&record.volume)?.0));
         std::future::ready(
             target.filter(|name| targets.get("", name).is_none()).map(|name| ObjectKey::new("", name)),
@@ -38,7 +38,7 @@ pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
     });
     context
         .run(
-            Targets { site: site.clone(), api: Api::all(context.client.clone()) },
+            Targets { state: state.clone(), api: Api::all(context.client.clone()) },
             vec![objects, orphans.boxed()],
         )
         .await;
@@ -51,17 +51,17 @@ impl Controller for Targets {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let Some(mut target) = self.api.get_opt(&key.name).await? else {
-            for record in self.site.records.cached() {
+            for record in self.state.records.cached() {
                 if split_attached(&record.volume).is_some_and(|(name, _)| name == &*key.name) {
-                    self.site.records.delete(&record.volume).await?;
+                    self.state.records.delete(&record.volume).await?;
                 }
             }
             return Ok(None);
         };
-        self.site.targets.record_write(target.clone());
-        let (phase, message) = match backups::read_attached(&self.site, &key.name).await {
+        self.state.targets.record_write(target.clone());
+        let (phase, message) = match backups::read_attached(&self.state, &key.name).await {
             Ok(count) => (State::Complete, format!("backups of {}", counted(count, "volume", "volumes"))),
-            Err(error) => (State::Failed, format!("server {}: {error}", self.site.options.server)),
+            Err(error) => (State::Failed, format!("server {}: {error}", self.state.options.server)),
         };
         let observed_generation = target.metadata.generation.unwrap_or_default();
         let status =

@@ -13,34 +13,34 @@ use rules::volume_transfer::{self, Phase, Source, Transfer, is_ready, place_of};
 use rules::volumes::volume_name;
 
 use super::writes::{Objects, bound_claim, tenants};
-use crate::backups::Site;
+use crate::backups::ServerState;
 use crate::choice::{Goal, Question, Subject};
 use crate::kinds::{
     RestoreSpec, State, TransferSpec, TransferStatus, VolumeBackup, VolumeTransfer, is_generated,
     mark_generated,
 };
 use crate::planner;
-use crate::transfers::{RequestError, Wish, update};
+use crate::transfers::{RequestError, TransferRequest, update};
 
 /// Time until a request that waits is looked at again.
 const RECHECK: Duration = Duration::from_secs(5);
 
 struct Transfers {
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     objects: Objects<VolumeTransfer>,
 }
 
 /// The transfer and a description of its data, or the state of a request that cannot start.
 enum Decision {
-    Start(Wish, String),
+    Start(TransferRequest, String),
     Stay(State, String),
 }
 
-pub(super) async fn run(context: &ControllerContext, site: &Arc<Site>) {
+pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
     let Some(objects) = Objects::start(context).await else { return };
     let mut sources = vec![objects.namespaces()];
-    sources.extend(tenants(&site.caches));
-    context.run(Transfers { site: site.clone(), objects }, sources).await;
+    sources.extend(tenants(&state.caches));
+    context.run(Transfers { state: state.clone(), objects }, sources).await;
 }
 
 /// Returns the status that shows a transfer.
@@ -91,8 +91,8 @@ impl Transfers {
     /// Shows the last transfers that no object has requested.
     async fn mirror(&self, namespace: &str) -> kube::Result<()> {
         let (mut wanted, mut transfers) = (Vec::new(), Vec::new());
-        for claim in self.site.caches.claims.list_in(namespace) {
-            let bound = bound_claim(&self.site.caches, namespace, &claim.name_any());
+        for claim in self.state.caches.claims.list_in(namespace) {
+            let bound = bound_claim(&self.state.caches, namespace, &claim.name_any());
             let last = bound.and_then(|(_, volume)| Transfer::read(&volume));
             let Some(transfer) = last.filter(|transfer| transfer.request.is_empty()) else { continue };
             let take_back = matches!(transfer.source, Source::Kept(_));
@@ -131,9 +131,9 @@ impl Transfers {
     /// Reads the volume of the object's claim from the API.
     async fn volume(&self, object: &VolumeTransfer) -> kube::Result<Option<PersistentVolume>> {
         let bound =
-            bound_claim(&self.site.caches, &object.namespace().unwrap_or_default(), &object.spec.claim_name);
+            bound_claim(&self.state.caches, &object.namespace().unwrap_or_default(), &object.spec.claim_name);
         let Some((claim, _)) = bound else { return Ok(None) };
-        let volume = self.site.volume(volume_name(&claim)).await?;
+        let volume = self.state.volume(volume_name(&claim)).await?;
         Ok(volume.filter(|volume| {
             rules::volumes::claim_ref(volume).is_some_and(|reference| reference.uid == claim.metadata.uid)
         }))
@@ -144,16 +144,17 @@ impl Transfers {
         let Some(volume) = self.volume(object).await? else {
             return self.enter(object, State::Failed, "the claim does not exist, or is not bound").await;
         };
-        let (wish, source) = match self.decide(object, &volume).await? {
-            Decision::Start(wish, source) => {
-                (Wish { request: object.uid().unwrap_or_default(), ..wish }, source)
+        let (request, source) = match self.decide(object, &volume).await? {
+            Decision::Start(request, source) => {
+                (TransferRequest { object_uid: object.uid().unwrap_or_default(), ..request }, source)
             }
             Decision::Stay(phase, message) => return self.enter(object, phase, &message).await,
         };
         let progress = object.status.progress.next(State::Running, "starting");
         let object =
             self.write(object, TransferStatus { progress, source, ..TransferStatus::default() }).await?;
-        match update(&self.objects.client, &volume.name_any(), |current| wish.record(current, &volume)).await
+        match update(&self.objects.client, &volume.name_any(), |current| request.record(current, &volume))
+            .await
         {
             Ok(transfer) => self.write(&object, show(&object.status, &transfer)).await,
             // The update may have had its effect.
@@ -165,7 +166,7 @@ impl Transfers {
     async fn decide(&self, object: &VolumeTransfer, volume: &PersistentVolume) -> kube::Result<Decision> {
         let fail = |reason: &str| Ok(Decision::Stay(State::Failed, reason.to_owned()));
         let to_node = Some(object.spec.to_node.as_str()).filter(|node| !node.is_empty());
-        let nodes = &self.site.caches.nodes;
+        let nodes = &self.state.caches.nodes;
         if object.spec.cancel {
             return fail("it was cancelled");
         } else if to_node.is_some_and(|node| nodes.get("", node).is_none()) {
@@ -179,7 +180,7 @@ impl Transfers {
         }
         let Some(restore) = &object.spec.restore else {
             return Ok(Decision::Start(
-                Wish { to_node: to_node.map(str::to_owned), ..Wish::default() },
+                TransferRequest { to_node: to_node.map(str::to_owned), ..TransferRequest::default() },
                 String::new(),
             ));
         };
@@ -199,9 +200,9 @@ impl Transfers {
                 _ => return fail("the VolumeBackup does not exist, or has failed"),
             }
         }
-        let verdict = planner::plan(&self.site, &question).await?.verdicts.remove(0);
-        match Wish::from_action(&verdict.action, to_node, restore.partial) {
-            Ok(Some(wish)) => Ok(Decision::Start(wish, verdict.text)),
+        let verdict = planner::plan(&self.state, &question).await?.verdicts.remove(0);
+        match TransferRequest::from_action(&verdict.action, to_node, restore.partial) {
+            Ok(Some(request)) => Ok(Decision::Start(request, verdict.text)),
             Ok(None) => {
                 fail(&verdict.text.replace("--backup", "backupName").replace("--partial", "partial: true"))
             }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::machines::files_below;
 use super::world::{World, set_mounted};
 use crate::choice::{Action, Goal, Question, Subject, Verdict};
-use crate::transfers::Wish;
+use crate::transfers::TransferRequest;
 use crate::{backups, planner};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,7 +107,7 @@ impl Judge {
     }
 
     fn pick_server(&mut self) -> String {
-        self.pick(&Vec::from_iter(self.world.sites.keys().cloned())).unwrap()
+        self.pick(&Vec::from_iter(self.world.servers.keys().cloned())).unwrap()
     }
 
     /// Returns whether a pod could start on the claim's newest data. Otherwise, its user repairs the claim first.
@@ -136,8 +136,8 @@ impl Judge {
                 let source = self.world.usable_directory().unwrap().0.node;
                 let to_node = self
                     .pick(&Vec::from_iter(self.world.up_nodes().into_iter().filter(|node| *node != source)));
-                let is_moved =
-                    to_node.is_some() && self.world.transfer(&Wish { to_node, ..Wish::default() }).await;
+                let is_moved = to_node.is_some()
+                    && self.world.transfer(&TransferRequest { to_node, ..TransferRequest::default() }).await;
                 check(self.is_in_order(), || "a move has lost data".to_owned())?;
                 is_moved
             }
@@ -182,7 +182,7 @@ impl Judge {
             }
             (Event::LoseServer, ..) => {
                 let (lost, new) = (self.pick_server(), format!("s{}", self.world.next_number()));
-                self.world.sites.remove(&lost);
+                self.world.servers.remove(&lost);
                 self.world.machines.lock().relays.remove(&lost);
                 self.world.start_server(&new).await;
                 // Its target may have had the only record of a restore.
@@ -223,9 +223,9 @@ impl Judge {
     async fn back_up(&mut self) -> bool {
         let (server, volume) = (self.pick_server(), self.world.read_volume());
         self.world.machines.lock().leader.clone_from(&server);
-        let (site, name) = (&self.world.sites[&server], volume.name_any());
-        backups::back_up(site, &volume, &site.records.read(&name).await.unwrap()).await.unwrap();
-        let record = site.records.read(&name).await.unwrap();
+        let (state, name) = (&self.world.servers[&server], volume.name_any());
+        backups::back_up(state, &volume, &state.records.read(&name).await.unwrap()).await.unwrap();
+        let record = state.records.read(&name).await.unwrap();
         self.log.push(format!("  on {server}: {:?}", record.failure.as_ref().map(|failure| &failure.reason)));
         if record.failure.is_none() {
             let (id, history, is_hidden) =
@@ -258,7 +258,8 @@ impl Judge {
         let subjects = vec![Subject::Volume(Box::new(self.world.read_volume()))];
         let server = self.pick_server();
         let question = Question { subjects, goal, backups, ..Question::default() };
-        let verdict = planner::plan(&self.world.sites[&server], &question).await.unwrap().verdicts.remove(0);
+        let verdict =
+            planner::plan(&self.world.servers[&server], &question).await.unwrap().verdicts.remove(0);
         self.log.push(format!("  {}", verdict.text));
         verdict
     }
@@ -266,7 +267,7 @@ impl Judge {
     /// Returns the backups of the claim's writes that a server still has.
     fn existing(&self) -> impl Iterator<Item = &Acknowledged> {
         let exists =
-            |backup: &&Acknowledged| self.world.sites.contains_key(&backup.server) && !backup.is_hidden;
+            |backup: &&Acknowledged| self.world.servers.contains_key(&backup.server) && !backup.is_hidden;
         self.backups.iter().filter(exists).filter(|backup| backup.history.first() == self.history.first())
     }
 
@@ -298,11 +299,13 @@ impl Judge {
 
     /// Executes a verdict that replaces data.
     async fn apply(&mut self, verdict: &Verdict) -> bool {
-        let Some(wish) = Wish::from_action(&verdict.action, None, false).unwrap() else { return false };
+        let Some(request) = TransferRequest::from_action(&verdict.action, None, false).unwrap() else {
+            return false;
+        };
         let before = self.world.machines.lock().directories.clone();
         let directory = place_of(&self.world.read_volume()).and_then(|place| before.get(&place));
-        let is_done = self.world.transfer(&wish).await;
-        if is_done && wish.source != Source::Found {
+        let is_done = self.world.transfer(&request).await;
+        if is_done && request.source != Source::Found {
             self.replaced =
                 directory.map(|directory| self.histories[&directory.content].clone()).unwrap_or_default();
             // Without the target, only the new directory records the restore.

@@ -15,10 +15,10 @@ use rules::volumes::{LOCAL_PROVISIONER, PROVISIONED_BY, annotate};
 use serde_json::{Value, json};
 
 use super::machines::{self, Directory, Shared};
-use crate::backups::{self, Membership, Relay, Site, Worker};
+use crate::backups::{self, Membership, Relay, ServerState, Worker};
 use crate::objects::identify;
 use crate::testing::{self, object};
-use crate::transfers::{VolumeTransfers, Wish, search, update};
+use crate::transfers::{TransferRequest, VolumeTransfers, search, update};
 
 /// The collections that a backup of the servers has, besides the nodes.
 const STORED: [&str; 4] = [
@@ -34,7 +34,7 @@ pub struct World {
     pub root: tempfile::TempDir,
     pub api: FakeApi,
     pub machines: Shared,
-    pub sites: BTreeMap<String, Arc<Site>>,
+    pub servers: BTreeMap<String, Arc<ServerState>>,
     /// The Node objects.
     pub nodes: Vec<String>,
     /// Name of the claim's volume.
@@ -48,8 +48,8 @@ pub struct World {
 impl World {
     pub async fn new() -> World {
         let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::default());
-        let (machines, sites, nodes, restores, counter) = Default::default();
-        let mut world = World { root, api, machines, sites, nodes, volume: "v".into(), restores, counter };
+        let (machines, servers, nodes, restores, counter) = Default::default();
+        let mut world = World { root, api, machines, servers, nodes, volume: "v".into(), restores, counter };
         world.connect().await;
         (0..3).for_each(|_| world.add_node());
         let place = Place { node: world.nodes[0].clone(), directory: "v".into() };
@@ -151,13 +151,14 @@ impl World {
             was_restored: restores > 0,
             ..Membership::default()
         };
-        let mut site = testing::site(&self.api, (name, &self.disk().join(name)), Some(100), membership);
-        (site.worker, site.volumes.is_private) = (Worker::Thread, true);
-        site.synced().await;
-        let (site, relay) = (Arc::new(site), Relay::default());
-        relay.open(&site);
+        let mut state =
+            testing::server_state(&self.api, (name, &self.disk().join(name)), Some(100), membership);
+        (state.worker, state.volumes.is_private) = (Worker::Thread, true);
+        state.synced().await;
+        let (state, relay) = (Arc::new(state), Relay::default());
+        relay.open(&state);
         self.machines.lock().relays.insert(name.to_owned(), relay);
-        self.sites.insert(name.to_owned(), site);
+        self.servers.insert(name.to_owned(), state);
     }
 
     pub fn save(&self) -> Vec<(&'static str, Value)> {
@@ -180,16 +181,16 @@ impl World {
         }
         let up = self.up_nodes();
         self.nodes.iter().for_each(|node| self.set_ready(node, up.contains(node)));
-        for name in Vec::from_iter(self.sites.keys().cloned()) {
+        for name in Vec::from_iter(self.servers.keys().cloned()) {
             self.start_server(&name).await;
         }
     }
 
     fn controller(&self) -> VolumeTransfers {
-        let (site, client) = (self.sites.values().next().unwrap().clone(), self.api.client());
+        let (state, client) = (self.servers.values().next().unwrap().clone(), self.api.client());
         VolumeTransfers {
             recorder: Recorder::new(client.clone(), "model", "model"),
-            site,
+            state,
             client,
             pods: Box::new(|_, _| Vec::new()),
         }
@@ -204,23 +205,23 @@ impl World {
     pub async fn settle(&self) -> Option<Phase> {
         self.wait().await;
         let controller = self.controller();
-        for adopting in search(&controller.site, &controller.client).await.0 {
+        for adopting in search(&controller.state, &controller.client).await.0 {
             self.api.put(&self.volume_path(), json!(adopting));
         }
         let phase = self.finish_transfer().await;
-        identify(&controller.site, &controller.client, &self.read_volume()).await.unwrap();
-        for site in self.sites.values() {
+        identify(&controller.state, &controller.client, &self.read_volume()).await.unwrap();
+        for state in self.servers.values() {
             // An absent target is no reason to stop.
-            let _is_read = backups::refresh(site, std::slice::from_ref(&self.volume)).await.is_ok();
+            let _is_read = backups::refresh(state, std::slice::from_ref(&self.volume)).await.is_ok();
             self.wait().await;
         }
         phase
     }
 
     /// Runs a transfer to its end, and returns whether it has succeeded.
-    pub async fn transfer(&self, wish: &Wish) -> bool {
+    pub async fn transfer(&self, request: &TransferRequest) -> bool {
         let seen = self.read_volume();
-        update(&self.api.client(), &self.volume, |current| wish.record(current, &seen)).await.is_ok()
+        update(&self.api.client(), &self.volume, |current| request.record(current, &seen)).await.is_ok()
             && self.finish_transfer().await == Some(Phase::Done)
     }
 

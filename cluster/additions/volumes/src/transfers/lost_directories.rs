@@ -4,7 +4,7 @@
 //! Each volume is treated alone, also if it was part of a group.
 
 use crate::agents::{self, CallError};
-use crate::backups::{self, Site};
+use crate::backups::{self, ServerState};
 use crate::choice::{Facts, Lineage};
 use crate::protocol::DirectoryList;
 use jiff::Timestamp;
@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) type Listings = BTreeMap<String, DirectoryList>;
 
 /// Returns the volumes to update, and whether the search has to be repeated.
-pub async fn search(site: &Site, client: &kube::Client) -> (Vec<PersistentVolume>, bool) {
-    let mut volumes = site.caches.volumes.list();
-    let nodes = site.caches.nodes.list();
+pub async fn search(state: &ServerState, client: &kube::Client) -> (Vec<PersistentVolume>, bool) {
+    let mut volumes = state.caches.volumes.list();
+    let nodes = state.caches.nodes.list();
     let ready = nodes.iter().filter(|node| is_ready(node)).map(|node| node.name_any());
     let used: BTreeSet<_> = volumes.iter().filter_map(|volume| Some(place_of(volume)?.node)).collect();
     let (used, others): (Vec<String>, Vec<String>) = ready.partition(|node| used.contains(node));
@@ -38,12 +38,12 @@ pub async fn search(site: &Site, client: &kube::Client) -> (Vec<PersistentVolume
     // The target may know of a transfer that is later still.
     let names = Vec::from_iter(adopting.iter().map(PersistentVolume::name_any));
     if !names.is_empty()
-        && let Err(error) = backups::refresh(site, &names).await
+        && let Err(error) = backups::refresh(state, &names).await
     {
         tracing::warn!(%error, "cannot read the backup target, so no volume switches to its later directory");
         adopting.clear();
     }
-    let facts = Facts { records: site.records.cached(), ..Facts::default() };
+    let facts = Facts { records: state.records.cached(), ..Facts::default() };
     adopting.retain(|volume| {
         Transfer::read(volume)
             .is_some_and(|transfer| id_number(&transfer.id) >= Lineage::new(volume, &facts).least_generation)

@@ -23,10 +23,10 @@ mod tests;
 
 #[cfg(test)]
 pub use lost_directories::search;
-pub use request::{RequestError, Wish, update};
+pub use request::{RequestError, TransferRequest, update};
 
 use crate::agents;
-use crate::backups::Site;
+use crate::backups::ServerState;
 use crate::kinds::VolumeJob;
 use crate::protocol::JobStatus;
 use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
@@ -87,20 +87,20 @@ impl Work {
 }
 
 /// Runs the controller until the term ends.
-pub async fn run(context: &ControllerContext, site: &Arc<Site>) {
-    let volumes = site.caches.volumes.clone();
+pub async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
+    let volumes = state.caches.volumes.clone();
     let sources = vec![
-        mapped_keys(&site.caches.volumes, |change| work_for_volume(change).map(Work::into_key)),
+        mapped_keys(&state.caches.volumes, |change| work_for_volume(change).map(Work::into_key)),
         keys_of_changes(context.ending_pods(), |change| work_for_pod(change).map(Work::into_key)),
-        mapped_keys(&site.caches.nodes, move |change| {
+        mapped_keys(&state.caches.nodes, move |change| {
             work_for_node(change, &volumes).into_iter().map(Work::into_key)
         }),
-        mapped_keys(&site.jobs, |change| work_for_job(change).map(Work::into_key)),
+        mapped_keys(&state.jobs, |change| work_for_job(change).map(Work::into_key)),
     ];
-    let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &site.options.server);
+    let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &state.options.server);
     let pod_context = context.clone();
     let pods = Box::new(move |namespace: &str, claim: &str| pod_context.pods_of_claim(namespace, claim));
-    let transfers = VolumeTransfers { site: site.clone(), client: context.client.clone(), recorder, pods };
+    let transfers = VolumeTransfers { state: state.clone(), client: context.client.clone(), recorder, pods };
     context.run(transfers, sources).await;
 }
 
@@ -145,7 +145,7 @@ fn work_for_job(change: &Change<VolumeJob>) -> Option<Work> {
 pub type PodsOfClaim = Box<dyn Fn(&str, &str) -> Vec<Arc<Pod>> + Send + Sync>;
 
 pub struct VolumeTransfers {
-    pub site: Arc<Site>,
+    pub state: Arc<ServerState>,
     pub client: kube::Client,
     pub recorder: Recorder,
     pub pods: PodsOfClaim,
@@ -167,7 +167,7 @@ impl Controller for VolumeTransfers {
 
 impl VolumeTransfers {
     async fn search(&self) -> Result<Option<Duration>, kube::Error> {
-        let (volumes, is_repeated) = lost_directories::search(&self.site, &self.client).await;
+        let (volumes, is_repeated) = lost_directories::search(&self.state, &self.client).await;
         for volume in &volumes {
             self.write(volume, None).await?;
         }
@@ -221,7 +221,7 @@ impl VolumeTransfers {
     }
 
     async fn observe(&self, name: &str) -> Result<Option<Snapshot>, kube::Error> {
-        let caches = &self.site.caches;
+        let caches = &self.state.caches;
         let Some(volume) = self.volumes().get_opt(name).await? else { return Ok(None) };
         let Some(transfer) = Transfer::read(&volume) else { return Ok(None) };
         let mut peers = Vec::new();
@@ -250,7 +250,7 @@ impl VolumeTransfers {
     /// Marks the backup of a restore as damaged, so that a server checks its repository.
     async fn suspect_backup(&self, transfer: &Transfer) -> Result<(), kube::Error> {
         if let Source::Backup(backup) = &transfer.source {
-            self.site.records.update(&backup.repository, |record| record.suspect(&backup.snapshot)).await?;
+            self.state.records.update(&backup.repository, |record| record.suspect(&backup.snapshot)).await?;
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl VolumeTransfers {
             Phase::Done => (EventType::Normal, "VolumeTransferred"),
             _ => (EventType::Normal, "VolumeTransferring"),
         };
-        if let Some(claim) = self.site.caches.claim_of(volume) {
+        if let Some(claim) = self.state.caches.claim_of(volume) {
             self.recorder.event_for(&*claim, kind, reason, message);
         }
         Ok(())
@@ -276,7 +276,7 @@ impl VolumeTransfers {
 
     /// Removes the finalizer of an evicted pod when the moves that have stopped it are decided.
     async fn release(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let caches = &self.site.caches;
+        let caches = &self.state.caches;
         let pods = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
         let Some(pod) = pods.get_opt(&key.name).await?.filter(is_held) else { return Ok(None) };
         let claims: Vec<_> =

@@ -29,23 +29,23 @@ pub enum RequestError {
 
 /// A transfer that has not been recorded yet.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
+pub struct TransferRequest {
     pub source: Source,
     pub to_node: Option<String>,
     /// The existing directory of [`Source::Found`].
     pub directory: String,
     pub is_partial: bool,
-    /// UID of the VolumeTransfer.
-    pub request: String,
+    /// UID of the VolumeTransfer. Commands have none.
+    pub object_uid: String,
 }
 
-impl Wish {
+impl TransferRequest {
     /// Returns the transfer for an action that needs one.
     pub fn from_action(
         action: &Action,
         to_node: Option<&str>,
         is_partial: bool,
-    ) -> Result<Option<Wish>, RequestError> {
+    ) -> Result<Option<TransferRequest>, RequestError> {
         let (source, place) = match action {
             Action::Restore(entry) => (Source::Backup(entry.reference()), None),
             Action::Adopt(place) => (Source::Found, Some(place)),
@@ -57,7 +57,7 @@ impl Wish {
         }
         let to_node = place.map(|place| place.node.as_str()).or(to_node).map(str::to_owned);
         let directory = place.map(|place| place.directory.clone()).unwrap_or_default();
-        Ok(Some(Wish { source, to_node, directory, is_partial, request: String::new() }))
+        Ok(Some(TransferRequest { source, to_node, directory, is_partial, object_uid: String::new() }))
     }
 
     /// Records the transfer, or returns the equal one that is in progress.
@@ -75,7 +75,7 @@ impl Wish {
             return Err(RequestError::Changed);
         }
         if let Some(running) = Transfer::read(current).filter(|transfer| !transfer.has_ended()) {
-            let is_equal = (&running.source, &running.request) == (&self.source, &self.request)
+            let is_equal = (&running.source, &running.request) == (&self.source, &self.object_uid)
                 && (self.to_node.is_none() || self.to_node == running.to_node);
             return if is_equal { Ok(running) } else { Err(RequestError::Busy) };
         }
@@ -87,7 +87,7 @@ impl Wish {
             let finishing = new.enter(Phase::Finishing, "switching to the later directory", now);
             new = Transfer { id: id.to_owned(), is_confirmed: true, ..finishing };
         }
-        let new = Transfer { is_partial: self.is_partial, request: self.request.clone(), ..new };
+        let new = Transfer { is_partial: self.is_partial, request: self.object_uid.clone(), ..new };
         new.write(current);
         Ok(new)
     }

@@ -15,7 +15,7 @@ use crate::backups::catalog;
 use crate::backups::lock::Lock;
 use crate::backups::operations::Operation;
 use crate::backups::repository::{self, CONFIG, is_id};
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use crate::identity::{Identity, backup_source};
 use crate::kinds::{Backup, BackupFailure, Record};
@@ -25,23 +25,24 @@ use crate::protocol::JobOutcome;
 pub(crate) const MAX_COUNT: u32 = 6;
 
 /// Backs a volume up, unless its record has other results than `seen`. An error means that no result was recorded.
-pub async fn run(site: &Site, volume: &PersistentVolume, seen: &Record) -> Result<(), VolumeError> {
+pub async fn run(state: &ServerState, volume: &PersistentVolume, seen: &Record) -> Result<(), VolumeError> {
     let lock = Lock::new(&volume.name_any());
     let place = backup_source(volume);
-    let activity = lock.activity(&site.options.server, place.as_ref().map(|place| place.node.as_str()));
+    let activity = lock.activity(&state.options.server, place.as_ref().map(|place| place.node.as_str()));
     let is_unchanged = |record: &Record| {
         record.activity.is_none()
             && record.backups.first() == seen.backups.first()
             && record.failure == seen.failure
             && record.completed_request == seen.completed_request
     };
-    site.records
+    state
+        .records
         .update_if(&lock.volume, is_unchanged, |record| record.activity = Some(activity.clone()))
         .await?;
     let request = seen.open_request(volume).cloned();
     let mut is_burden = false;
     let result = match &place {
-        Some(place) => back_up(site, &lock, volume, place, request.as_deref(), &mut is_burden).await,
+        Some(place) => back_up(state, &lock, volume, place, request.as_deref(), &mut is_burden).await,
         None => Err(VolumeError::NoData),
     };
     let failure = result.err().map(|error| {
@@ -56,104 +57,107 @@ pub async fn run(site: &Site, volume: &PersistentVolume, seen: &Record) -> Resul
         record.failure.clone_from(&failure);
         record.completed_request = request.clone().or(record.completed_request.take());
     };
-    let record = lock.update(&site.records, finish).await?;
+    let record = lock.update(&state.records, finish).await?;
     if failure.is_none()
         && let Some(warning) = record.shrinkage(SignedDuration::ZERO)
     {
-        warn(site, volume, "VolumeShrunk", warning);
+        warn(state, volume, "VolumeShrunk", warning);
     }
     match failure {
-        Some(failure) => warn(site, volume, "BackupFailed", format!("backup failed: {}", failure.reason)),
+        Some(failure) => warn(state, volume, "BackupFailed", format!("backup failed: {}", failure.reason)),
         None => tracing::info!(volume = lock.volume, "backup of a volume completed"),
     }
     Ok(())
 }
 
-fn warn(site: &Site, volume: &PersistentVolume, reason: &str, message: String) {
+fn warn(state: &ServerState, volume: &PersistentVolume, reason: &str, message: String) {
     tracing::warn!(volume = volume.name_any(), "{message}");
     if let Some(claim) = claim_ref(volume) {
-        site.recorder.event(claim, EventType::Warning, reason, message);
+        state.recorder.event(claim, EventType::Warning, reason, message);
     }
 }
 
 /// Sets `is_burden` if the node has begun its job.
 async fn back_up(
-    site: &Site,
+    state: &ServerState,
     lock: &Lock,
     volume: &PersistentVolume,
     place: &Place,
     request: Option<&str>,
     is_burden: &mut bool,
 ) -> Result<(), VolumeError> {
-    let namespace_uid = namespace_uid(site, volume).await?.unwrap_or_default();
-    let files = prepare(site, lock).await?;
-    read_back(site, lock, volume, place).await?;
-    let baseline = Baseline::begin(site, lock).await?;
+    let namespace_uid = namespace_uid(state, volume).await?.unwrap_or_default();
+    let files = prepare(state, lock).await?;
+    read_back(state, lock, volume, place).await?;
+    let baseline = Baseline::begin(state, lock).await?;
     let at = Timestamp::now();
-    let session = site.open_session(lock, files);
-    let outcome = job::run(site, lock, volume, place).await;
+    let session = state.open_session(lock, files);
+    let outcome = job::run(state, lock, volume, place).await;
     *is_burden = session.is_used.load(Ordering::Relaxed);
     *session.is_open.write().await = false;
     let verified = match outcome {
-        Ok(outcome) => verify(site, lock, place, &baseline, &outcome.snapshot).await.map(|()| outcome),
+        Ok(outcome) => verify(state, lock, place, &baseline, &outcome.snapshot).await.map(|()| outcome),
         Err(error) => Err(error),
     };
-    if let Err(error) = baseline.end(site, lock, verified.is_ok()).await {
+    if let Err(error) = baseline.end(state, lock, verified.is_ok()).await {
         return Err(verified.err().unwrap_or(error));
     }
     let result = match verified {
         Ok(outcome) => {
             let request = request.unwrap_or_default().to_owned();
-            commit(site, lock, Backup { namespace_uid, request, ..describe(volume, place, outcome, at) })
+            commit(state, lock, Backup { namespace_uid, request, ..describe(volume, place, outcome, at) })
                 .await
         }
         Err(error) => Err(error),
     };
     let has_failed = result.is_err();
     let tidy = async {
-        damage::heal(site, lock).await?;
-        deletion::prune(site, lock, has_failed).await
+        damage::heal(state, lock).await?;
+        deletion::prune(state, lock, has_failed).await
     };
     if *is_burden && let Err(error) = tidy.await {
-        warn(site, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));
+        warn(state, volume, "BackupsNotDeleted", format!("cannot delete expired backups: {error}"));
     }
     result
 }
 
 /// Takes damaged data out of use, so that this backup sends it again.
 async fn read_back(
-    site: &Site,
+    state: &ServerState,
     lock: &Lock,
     volume: &PersistentVolume,
     place: &Place,
 ) -> Result<(), VolumeError> {
-    baseline::roll_back_interrupted(site, lock).await?;
-    catalog::sync(site, &lock.volume, &[]).await?;
-    let count = damage::inspect(site, lock).await?;
+    baseline::roll_back_interrupted(state, lock).await?;
+    catalog::sync(state, &lock.volume, &[]).await?;
+    let count = damage::inspect(state, lock).await?;
     if count > 0 {
         let message = format!(
             "the backup target has {count} damaged files of this volume: see `trireme volume backups`"
         );
-        warn(site, volume, "BackupDamaged", message);
+        warn(state, volume, "BackupDamaged", message);
     }
-    let activity = lock.activity(&site.options.server, Some(&place.node));
-    lock.update(&site.records, |record| record.activity = Some(activity.clone())).await.map(drop)
+    let activity = lock.activity(&state.options.server, Some(&place.node));
+    lock.update(&state.records, |record| record.activity = Some(activity.clone())).await.map(drop)
 }
 
 /// Returns the UID of the claim's namespace. The claim is read last, which proves that the namespace is not a later one.
-async fn namespace_uid(site: &Site, volume: &PersistentVolume) -> Result<Option<String>, VolumeError> {
+async fn namespace_uid(
+    state: &ServerState,
+    volume: &PersistentVolume,
+) -> Result<Option<String>, VolumeError> {
     let reference = claim_ref(volume).cloned().unwrap_or_default();
     let (Some(namespace), Some(name)) = (&reference.namespace, &reference.name) else { return Ok(None) };
-    let owner = Api::<Namespace>::all(site.client.clone()).get_opt(namespace).await?;
+    let owner = Api::<Namespace>::all(state.client.clone()).get_opt(namespace).await?;
     let claim =
-        Api::<PersistentVolumeClaim>::namespaced(site.client.clone(), namespace).get_opt(name).await?;
+        Api::<PersistentVolumeClaim>::namespaced(state.client.clone(), namespace).get_opt(name).await?;
     Ok(claim.filter(|claim| claim.metadata.uid == reference.uid).and_then(|_| owner?.metadata.uid))
 }
 
 /// Creates the repository if it is missing, and ties the lock to it. Returns the number of its files.
-async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
-    owner::claim(site, lock).await?;
-    let storage = site.repository(&lock.volume)?;
+async fn prepare(state: &ServerState, lock: &Lock) -> Result<usize, VolumeError> {
+    owner::claim(state, lock).await?;
+    let storage = state.repository(&lock.volume)?;
     let files = storage.walk().await?;
     for file in &files {
         if file.is_unfinished() {
@@ -161,7 +165,7 @@ async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
         }
     }
     if !files.iter().any(|file| file.name == CONFIG) {
-        site.work(&lock.volume, Some(lock), Operation::Create).await?;
+        state.work(&lock.volume, Some(lock), Operation::Create).await?;
     }
     let config = storage.get(CONFIG, None).await?;
     lock.config.get_or_init(|| config);
@@ -169,7 +173,7 @@ async fn prepare(site: &Site, lock: &Lock) -> Result<usize, VolumeError> {
 }
 
 async fn verify(
-    site: &Site,
+    state: &ServerState,
     lock: &Lock,
     place: &Place,
     baseline: &Baseline,
@@ -182,25 +186,27 @@ async fn verify(
             reason: "it reported no new snapshot".to_owned(),
         });
     }
-    site.work(&lock.volume, Some(lock), Operation::Verify { snapshot, baseline: baseline.0.clone() }).await?;
-    let current = site.volume(&lock.volume).await?.as_ref().and_then(place_of);
+    state
+        .work(&lock.volume, Some(lock), Operation::Verify { snapshot, baseline: baseline.0.clone() })
+        .await?;
+    let current = state.volume(&lock.volume).await?.as_ref().and_then(place_of);
     if current.as_ref() == Some(place) { Ok(()) } else { Err(VolumeError::Moved) }
 }
 
 /// Adds a verified backup to the catalog and the record.
-async fn commit(site: &Site, lock: &Lock, mut backup: Backup) -> Result<(), VolumeError> {
+async fn commit(state: &ServerState, lock: &Lock, mut backup: Backup) -> Result<(), VolumeError> {
     // The password has opened the repository, so a wrong one never replaces the stored one.
-    let password = site.keys.password(&lock.volume).await?;
-    let key = site.options.public_key.as_ref();
-    site.confirm(lock).await?;
-    repository::write_password(&site.repository(&lock.volume)?, &password, key, site.state_bytes()).await?;
-    let record = catalog::sync(site, &lock.volume, &[]).await?.record;
+    let password = state.keys.password(&lock.volume).await?;
+    let key = state.options.public_key.as_ref();
+    state.confirm(lock).await?;
+    repository::write_password(&state.repository(&lock.volume)?, &password, key, state.store_bytes()).await?;
+    let record = catalog::sync(state, &lock.volume, &[]).await?.record;
     backup.sequence = record.backups.first().map_or(1, |last| last.sequence.saturating_add(1));
-    backup.server.clone_from(&site.options.server);
+    backup.server.clone_from(&state.options.server);
     backup.target = lock.target.get().cloned().unwrap_or_default();
-    site.confirm(lock).await?;
-    catalog::add(site, &lock.volume, &backup).await?;
-    catalog::sync(site, &lock.volume, &[]).await.map(drop)
+    state.confirm(lock).await?;
+    catalog::add(state, &lock.volume, &backup).await?;
+    catalog::sync(state, &lock.volume, &[]).await.map(drop)
 }
 
 fn describe(volume: &PersistentVolume, place: &Place, outcome: JobOutcome, at: Timestamp) -> Backup {

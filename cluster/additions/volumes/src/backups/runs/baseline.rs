@@ -7,7 +7,7 @@ use super::marks;
 use crate::backups::catalog;
 use crate::backups::lock::Lock;
 use crate::backups::repository::{self, file_path};
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use crate::sabotage::{self, Sabotage};
 use backup::Storage;
@@ -27,22 +27,22 @@ async fn current(storage: &Storage) -> Result<Vec<String>, VolumeError> {
 }
 
 /// Deletes the unverified snapshots and indexes of a run that has not ended.
-pub(crate) async fn roll_back_interrupted(site: &Site, lock: &Lock) -> Result<(), VolumeError> {
-    if site.repository(&lock.volume)?.size(FILE).await?.is_some() {
-        Baseline::begin(site, lock).await?.end(site, lock, false).await?;
+pub(crate) async fn roll_back_interrupted(state: &ServerState, lock: &Lock) -> Result<(), VolumeError> {
+    if state.repository(&lock.volume)?.size(FILE).await?.is_some() {
+        Baseline::begin(state, lock).await?.end(state, lock, false).await?;
     }
     Ok(())
 }
 
 impl Baseline {
     /// Continues an interrupted run, or records the present files.
-    pub async fn begin(site: &Site, lock: &Lock) -> Result<Baseline, VolumeError> {
-        let storage = site.repository(&lock.volume)?;
+    pub async fn begin(state: &ServerState, lock: &Lock) -> Result<Baseline, VolumeError> {
+        let storage = state.repository(&lock.volume)?;
         let present = BTreeSet::from_iter(current(&storage).await?);
         if storage.size(FILE).await?.is_some() {
             // A damaged list is outdated, too.
             let paths = serde_json::from_slice::<BTreeSet<String>>(&storage.get(FILE, None).await?).ok();
-            let complete = catalog::ids(site, &lock.volume).await?;
+            let complete = catalog::ids(state, &lock.volume).await?;
             // The list is outdated if the repository was pruned or got a backup since, for example in a copy of the target.
             if let Some(paths) = paths
                 && paths.is_subset(&present)
@@ -51,8 +51,8 @@ impl Baseline {
                 return Ok(Baseline(paths));
             }
         }
-        site.confirm(lock).await?;
-        storage.put(FILE, &serde_json::to_vec(&present)?, site.state_bytes()).await?;
+        state.confirm(lock).await?;
+        storage.put(FILE, &serde_json::to_vec(&present)?, state.store_bytes()).await?;
         Ok(Baseline(present))
     }
 
@@ -61,9 +61,9 @@ impl Baseline {
     }
 
     /// Ends a run. Unless it is verified, the snapshots and indexes that it has added are deleted. Pruning then deletes its data.
-    pub async fn end(&self, site: &Site, lock: &Lock, is_verified: bool) -> Result<(), VolumeError> {
-        let storage = site.repository(&lock.volume)?;
-        let complete = catalog::ids(site, &lock.volume).await?;
+    pub async fn end(&self, state: &ServerState, lock: &Lock, is_verified: bool) -> Result<(), VolumeError> {
+        let storage = state.repository(&lock.volume)?;
+        let complete = catalog::ids(state, &lock.volume).await?;
         // A copy of the cluster has made a backup meanwhile, which may need the indexes of this run.
         let is_outdated = repository::list(&storage, "snapshots")
             .await?
@@ -75,19 +75,19 @@ impl Baseline {
                 storage.delete(path).await?;
             }
         }
-        for id in marks::list(site, lock, "snapshots").await? {
+        for id in marks::list(state, lock, "snapshots").await? {
             if rolls_back && !self.has("snapshots", &id) {
-                marks::delete_file(site, lock, "snapshots", &id).await?;
+                marks::delete_file(state, lock, "snapshots", &id).await?;
             }
         }
-        for id in marks::list(site, lock, "index").await? {
+        for id in marks::list(state, lock, "index").await? {
             if rolls_back && !self.has("index", &id) {
-                marks::delete_file(site, lock, "index", &id).await?;
+                marks::delete_file(state, lock, "index", &id).await?;
             } else {
-                marks::remove(site, lock, "index", &id).await?;
+                marks::remove(state, lock, "index", &id).await?;
             }
         }
-        site.confirm(lock).await?;
+        state.confirm(lock).await?;
         Ok(storage.delete(FILE).await?)
     }
 }

@@ -11,7 +11,7 @@ use crate::backups::catalog;
 use crate::backups::lock::{Lock, REPAIRING, is_check};
 use crate::backups::operations::Operation;
 use crate::backups::repository::CONFIG;
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use crate::kinds::{Activity, Backup, CHECKING, Damage, Record, TrialResult, split_attached};
 
@@ -20,24 +20,24 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Shortest pause between two passes over all records.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
-    let mut changes = site.records.changes();
+pub(crate) async fn run(state: &ServerState, mut leads: watch::Receiver<bool>) {
+    let mut changes = state.records.changes();
     let mut failed = std::collections::HashMap::<String, tokio::time::Instant>::new();
     loop {
         while changes.next().now_or_never().flatten().is_some() {}
         let is_leader = *leads.borrow_and_update();
         failed.retain(|_, at| at.elapsed() < INTERVAL);
-        let records = site.records.cached();
+        let records = state.records.cached();
         for record in &records {
             let is_due = !failed.contains_key(&record.volume);
-            if let Err(error) = visit(site, record, is_leader, is_due).await {
+            if let Err(error) = visit(state, record, is_leader, is_due).await {
                 tracing::warn!(%error, volume = record.volume, "cannot check the backups of a volume");
                 failed.insert(record.volume.clone(), tokio::time::Instant::now());
             }
         }
         let has_timer = !failed.is_empty()
             || records.iter().any(|record| record.trial_request.is_some())
-            || site.volumes.trials.after(Timestamp::now()).is_some();
+            || state.volumes.trials.after(Timestamp::now()).is_some();
         tokio::time::sleep(MIN_PAUSE).await;
         tokio::select! {
             Ok(()) = leads.changed() => {}
@@ -48,49 +48,54 @@ pub(crate) async fn run(site: &Site, mut leads: watch::Receiver<bool>) {
 }
 
 /// `is_due`: no work on the repository has failed a short time ago.
-async fn visit(site: &Site, record: &Record, is_leader: bool, is_due: bool) -> Result<(), VolumeError> {
+async fn visit(
+    state: &ServerState,
+    record: &Record,
+    is_leader: bool,
+    is_due: bool,
+) -> Result<(), VolumeError> {
     let is_mine =
-        |backup: &&Backup| backup.is_available() && site.is_own(backup) && (is_leader || !site.is_shared());
+        |backup: &&Backup| backup.is_available() && state.is_own(backup) && (is_leader || !state.is_shared());
     let name = &record.volume;
     if let Some(held) = &record.activity
         && is_check(held)
-        && held.server == site.options.server
+        && held.server == state.options.server
     {
         let free = |record: &mut Record| drop(record.activity.take_if(|activity| activity.id == held.id));
-        site.records.update(name, free).await?;
+        state.records.update(name, free).await?;
     }
-    if let Some(backup) = trial_due(site, record, Timestamp::now()).filter(is_mine) {
-        try_restore(site, name, &backup.id).await?;
+    if let Some(backup) = trial_due(state, record, Timestamp::now()).filter(is_mine) {
+        try_restore(state, name, &backup.id).await?;
     } else if is_leader && let Some(id) = &record.trial_request {
-        end_hopeless_trial(site, record, id).await?;
+        end_hopeless_trial(state, record, id).await?;
     }
     if !is_due || split_attached(name).is_some() {
         return Ok(());
     }
     let mut mine = record.backups.iter().filter(is_mine).peekable();
-    if mine.peek().is_some() && catalog::is_behind(site, record) {
-        catalog::sync(site, name, &[]).await?;
+    if mine.peek().is_some() && catalog::is_behind(state, record) {
+        catalog::sync(state, name, &[]).await?;
     }
     if record.activity.is_none() && mine.any(|backup| backup.damage == Some(Damage::Suspected)) {
-        check(site, name).await?;
+        check(state, name).await?;
     }
     Ok(())
 }
 
-fn trial_due<'r>(site: &Site, record: &'r Record, now: Timestamp) -> Option<&'r Backup> {
+fn trial_due<'r>(state: &ServerState, record: &'r Record, now: Timestamp) -> Option<&'r Backup> {
     if let Some(requested) = record.trial_request.as_ref().and_then(|id| record.find(id)) {
         return Some(requested);
     }
     let last = record.last_trial.as_ref().map(|trial| trial.at).filter(|at| *at <= now);
-    let due = site.volumes.trials.after(last.unwrap_or(record.backups.last()?.at))?;
-    let volume_exists = site.caches.volumes.get("", &record.volume).is_some();
+    let due = state.volumes.trials.after(last.unwrap_or(record.backups.last()?.at))?;
+    let volume_exists = state.caches.volumes.get("", &record.volume).is_some();
     if due <= now && volume_exists { record.backups.first() } else { None }
 }
 
 /// Fails a requested trial that no server would run.
-async fn end_hopeless_trial(site: &Site, record: &Record, id: &str) -> Result<(), VolumeError> {
+async fn end_hopeless_trial(state: &ServerState, record: &Record, id: &str) -> Result<(), VolumeError> {
     let failure = match record.find(id).filter(|backup| backup.is_available()) {
-        Some(backup) if site.servers().await?.iter().any(|server| server.name == backup.server) => {
+        Some(backup) if state.servers().await?.iter().any(|server| server.name == backup.server) => {
             return Ok(());
         }
         Some(backup) => format!("server {}, which has it, does not run", backup.server),
@@ -102,20 +107,20 @@ async fn end_hopeless_trial(site: &Site, record: &Record, id: &str) -> Result<()
             record.last_trial = Some(trial.clone());
         }
     };
-    site.records.update(&record.volume, end).await.map(drop)
+    state.records.update(&record.volume, end).await.map(drop)
 }
 
 /// Takes no lock, so that it holds up no backup.
-async fn try_restore(site: &Site, repository: &str, id: &str) -> Result<(), VolumeError> {
-    let before = site.records.read(repository).await?;
-    if trial_due(site, &before, Timestamp::now()).is_none_or(|due| due.id != id) {
+async fn try_restore(state: &ServerState, repository: &str, id: &str) -> Result<(), VolumeError> {
+    let before = state.records.read(repository).await?;
+    if trial_due(state, &before, Timestamp::now()).is_none_or(|due| due.id != id) {
         return Ok(());
     }
-    let result = match site.label_of(repository).await {
-        Ok(_) => site.work(repository, None, Operation::Try(id.to_owned())).await.map(drop),
+    let result = match state.label_of(repository).await {
+        Ok(_) => state.work(repository, None, Operation::Try(id.to_owned())).await.map(drop),
         Err(error) => Err(error),
     };
-    let after = site.records.read(repository).await?;
+    let after = state.records.read(repository).await?;
     if result.is_err()
         && (before.is_being_pruned() || after.is_being_pruned() || before.backups != after.backups)
     {
@@ -133,25 +138,25 @@ async fn try_restore(site: &Site, repository: &str, id: &str) -> Result<(), Volu
             Err(_) => {}
         }
     };
-    site.records.update(repository, finish).await.map(drop)
+    state.records.update(repository, finish).await.map(drop)
 }
 
-async fn check(site: &Site, volume: &str) -> Result<(), VolumeError> {
-    if deletion::is_being_restored(site, volume) {
+async fn check(state: &ServerState, volume: &str) -> Result<(), VolumeError> {
+    if deletion::is_being_restored(state, volume) {
         return Err(VolumeError::RepairWaits);
     }
     let lock = Lock { step: REPAIRING, ..Lock::new(volume) };
-    let checking = Activity { step: CHECKING.to_owned(), ..lock.activity(&site.options.server, None) };
+    let checking = Activity { step: CHECKING.to_owned(), ..lock.activity(&state.options.server, None) };
     let take = |record: &mut Record| record.activity = Some(checking.clone());
-    owner::claim(site, &lock).await?;
-    site.records.update_if(volume, |record| record.activity.is_none(), take).await?;
+    owner::claim(state, &lock).await?;
+    state.records.update_if(volume, |record| record.activity.is_none(), take).await?;
     let checked = async {
-        let config = site.repository(volume)?.get(CONFIG, None).await?;
+        let config = state.repository(volume)?.get(CONFIG, None).await?;
         lock.config.get_or_init(|| config);
-        baseline::roll_back_interrupted(site, &lock).await?;
-        damage::inspect(site, &lock).await
+        baseline::roll_back_interrupted(state, &lock).await?;
+        damage::inspect(state, &lock).await
     };
     let result = checked.await;
-    lock.update(&site.records, |record| record.activity = None).await?;
+    lock.update(&state.records, |record| record.activity = None).await?;
     result.map(drop)
 }

@@ -15,7 +15,7 @@ use crate::backups::catalog;
 use crate::backups::lock::{Lock, is_check};
 use crate::backups::operations::Operation;
 use crate::backups::repository::KINDS;
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use crate::identity::Origin;
 use crate::kinds::{Activity, Backup, Record};
@@ -33,47 +33,47 @@ pub(crate) fn restore_from(volume: &PersistentVolume, repository: &str) -> Optio
     matches!(&transfer.source, Source::Backup(backup) if backup.repository == repository).then_some(transfer)
 }
 
-pub(crate) fn is_being_restored(site: &Site, repository: &str) -> bool {
-    site.caches.volumes.list().iter().any(|volume| restore_from(volume, repository).is_some())
+pub(crate) fn is_being_restored(state: &ServerState, repository: &str) -> bool {
+    state.caches.volumes.list().iter().any(|volume| restore_from(volume, repository).is_some())
 }
 
 /// Turns the lock into that of a deletion. Returns `None` if a restore needs the repository.
-pub(crate) async fn exclude_readers(site: &Site, lock: &Lock) -> Result<Option<Record>, VolumeError> {
+pub(crate) async fn exclude_readers(state: &ServerState, lock: &Lock) -> Result<Option<Record>, VolumeError> {
     // The cache also has restores that have not begun to read.
-    if is_being_restored(site, &lock.volume) {
+    if is_being_restored(state, &lock.volume) {
         return Ok(None);
     }
-    let activity = lock.activity(&site.options.server, None);
-    let record = lock.update(&site.records, |record| record.activity = Some(activity.clone())).await?;
+    let activity = lock.activity(&state.options.server, None);
+    let record = lock.update(&state.records, |record| record.activity = Some(activity.clone())).await?;
     for reader in &record.readers {
-        if site.volume(reader).await?.is_some_and(|volume| restore_from(&volume, &lock.volume).is_some()) {
+        if state.volume(reader).await?.is_some_and(|volume| restore_from(&volume, &lock.volume).is_some()) {
             return Ok(None);
         }
     }
-    lock.update(&site.records, |record| record.readers.clear()).await.map(Some)
+    lock.update(&state.records, |record| record.readers.clear()).await.map(Some)
 }
 
-async fn forget(site: &Site, lock: &Lock, ids: &BTreeSet<String>) -> Result<(), VolumeError> {
-    let catalog = site.catalog(&lock.volume)?;
+async fn forget(state: &ServerState, lock: &Lock, ids: &BTreeSet<String>) -> Result<(), VolumeError> {
+    let catalog = state.catalog(&lock.volume)?;
     for id in ids {
-        site.confirm(lock).await?;
+        state.confirm(lock).await?;
         if catalog.size(id).await?.is_some() {
             catalog.delete(id).await?;
         }
     }
-    lock.update(&site.records, |record| record.backups.retain(|backup| !ids.contains(&backup.id)))
+    lock.update(&state.records, |record| record.backups.retain(|backup| !ids.contains(&backup.id)))
         .await
         .map(drop)
 }
 
 /// Returns the IDs of the backups from which existing volumes were restored, until those have a backup of their own.
-fn origins_in_use(site: &Site) -> BTreeSet<String> {
+fn origins_in_use(state: &ServerState) -> BTreeSet<String> {
     let needed = |volume: &PersistentVolume| {
         let origin = Origin::from_volume(volume)?;
         let is_own = |backup: &Backup| backup.follows(origin.generation()) && backup.is_sound();
-        (!site.records.cached_one(&volume.name_any()).backups.iter().any(is_own)).then_some(origin.backup)
+        (!state.records.cached_one(&volume.name_any()).backups.iter().any(is_own)).then_some(origin.backup)
     };
-    site.caches.volumes.list().iter().filter_map(|volume| needed(volume)).collect()
+    state.caches.volumes.list().iter().filter_map(|volume| needed(volume)).collect()
 }
 
 /// Returns the IDs of the backups whose retention has ended. A damaged one takes the place of no other.
@@ -95,9 +95,9 @@ pub(crate) fn expired(
 }
 
 /// Deletes expired backups and unused data after a run. A snapshot that has neither a mark nor an expired entry stays.
-pub(crate) async fn prune(site: &Site, lock: &Lock, has_failed: bool) -> Result<(), VolumeError> {
-    let retention = site.label().await?.and_then(|label| label.retention);
-    let complete = catalog::ids(site, &lock.volume).await?;
+pub(crate) async fn prune(state: &ServerState, lock: &Lock, has_failed: bool) -> Result<(), VolumeError> {
+    let retention = state.label().await?.and_then(|label| label.retention);
+    let complete = catalog::ids(state, &lock.volume).await?;
     let select = |record: &Record| {
         // No backup expires after a failed run.
         if has_failed {
@@ -107,84 +107,89 @@ pub(crate) async fn prune(site: &Site, lock: &Lock, has_failed: bool) -> Result<
         // Backups that no server has leave the record in their turn.
         let counted =
             record.backups.iter().filter(|backup| complete.contains(&backup.id) || !backup.is_available());
-        expired(retention, &Vec::from_iter(counted), &origins_in_use(site))
+        expired(retention, &Vec::from_iter(counted), &origins_in_use(state))
     };
     let mut unwanted = BTreeSet::new();
-    for id in marks::list(site, lock, "snapshots").await? {
+    for id in marks::list(state, lock, "snapshots").await? {
         if complete.contains(&id) {
-            marks::remove(site, lock, "snapshots", &id).await?;
+            marks::remove(state, lock, "snapshots", &id).await?;
         } else {
             unwanted.insert(id);
         }
     }
-    if unwanted.is_empty() && !has_failed && select(&site.records.read(&lock.volume).await?).is_empty() {
+    if unwanted.is_empty() && !has_failed && select(&state.records.read(&lock.volume).await?).is_empty() {
         return Ok(());
     }
     // No pin is added while the lock is that of a deletion.
-    let Some(record) = exclude_readers(site, lock).await? else { return Ok(()) };
+    let Some(record) = exclude_readers(state, lock).await? else { return Ok(()) };
     let expired = select(&record);
     for id in expired.intersection(&complete) {
-        site.confirm(lock).await?;
-        marks::add(site, lock, "snapshots", id).await?;
+        state.confirm(lock).await?;
+        marks::add(state, lock, "snapshots", id).await?;
         unwanted.insert(id.clone());
     }
-    forget(site, lock, &expired).await?;
+    forget(state, lock, &expired).await?;
     for id in &unwanted {
-        marks::delete_file(site, lock, "snapshots", id).await?;
+        marks::delete_file(state, lock, "snapshots", id).await?;
     }
-    site.work(&lock.volume, Some(lock), Operation::Prune).await.map(drop)
+    state.work(&lock.volume, Some(lock), Operation::Prune).await.map(drop)
 }
 
 /// Deletes this server's backups of a deleted volume. Returns the record if it has done so.
-pub(crate) async fn remove(site: &Site, volume: &str) -> Result<Option<Record>, VolumeError> {
+pub(crate) async fn remove(state: &ServerState, volume: &str) -> Result<Option<Record>, VolumeError> {
     let lock = Lock::new(volume);
-    let take = |record: &mut Record| record.activity = Some(lock.activity(&site.options.server, None));
-    site.records
+    let take = |record: &mut Record| record.activity = Some(lock.activity(&state.options.server, None));
+    state
+        .records
         .update_if(volume, |record| record.activity.is_none() && record.deleted_hours > 0, take)
         .await?;
-    let removed = remove_files(site, &lock).await;
-    let record = lock.update(&site.records, |record| record.activity = None).await?;
+    let removed = remove_files(state, &lock).await;
+    let record = lock.update(&state.records, |record| record.activity = None).await?;
     Ok(removed?.then_some(record))
 }
 
-async fn remove_files(site: &Site, lock: &Lock) -> Result<bool, VolumeError> {
-    let Some(record) = exclude_readers(site, lock).await? else { return Ok(false) };
-    let held = origins_in_use(site);
-    if site.volume(&lock.volume).await?.is_some()
+async fn remove_files(state: &ServerState, lock: &Lock) -> Result<bool, VolumeError> {
+    let Some(record) = exclude_readers(state, lock).await? else { return Ok(false) };
+    let held = origins_in_use(state);
+    if state.volume(&lock.volume).await?.is_some()
         || record.backups.iter().any(|backup| backup.is_pinned || held.contains(&backup.id))
     {
         return Ok(false);
     }
-    if site.label().await?.is_none() {
+    if state.label().await?.is_none() {
         return Ok(true);
     }
-    owner::claim(site, lock).await?;
-    let ids = catalog::ids(site, &lock.volume).await?;
+    owner::claim(state, lock).await?;
+    let ids = catalog::ids(state, &lock.volume).await?;
     for id in &ids {
-        marks::add(site, lock, "snapshots", id).await?;
+        marks::add(state, lock, "snapshots", id).await?;
     }
-    forget(site, lock, &ids).await?;
-    let origins = site.root()?.below("origins");
+    forget(state, lock, &ids).await?;
+    let origins = state.root()?.below("origins");
     if origins.size(&lock.volume).await?.is_some() {
         origins.delete(&lock.volume).await?;
     }
-    let repository = site.repository(&lock.volume)?;
+    let repository = state.repository(&lock.volume)?;
     let mut files = repository.walk().await?;
     files
         .sort_by_key(|file| KINDS.iter().position(|kind| file.name.starts_with(kind)).unwrap_or(KINDS.len()));
     for file in files {
-        site.confirm(lock).await?;
+        state.confirm(lock).await?;
         repository.delete(&file.name).await?;
     }
     repository.remove_empty_directories().await?;
-    site.catalog(&lock.volume)?.remove_empty_directories().await?;
+    state.catalog(&lock.volume)?.remove_empty_directories().await?;
     Ok(true)
 }
 
 /// Frees a lock that no run of this leader holds.
-pub(crate) async fn break_lock(site: &Site, volume: &str, held: &Activity) -> Result<(), VolumeError> {
+pub(crate) async fn break_lock(
+    state: &ServerState,
+    volume: &str,
+    held: &Activity,
+) -> Result<(), VolumeError> {
     let mut lock = Lock { id: held.id.clone(), ..Lock::new(volume) };
-    if is_check(held) && site.servers().await?.iter().any(|server| server.name == held.server) {
+    if is_check(held) && state.servers().await?.iter().any(|server| server.name == held.server) {
         tokio::time::sleep(CHECK_WAIT).await;
         return Ok(());
     }
@@ -192,12 +197,12 @@ pub(crate) async fn break_lock(site: &Site, volume: &str, held: &Activity) -> Re
         // The removal of a repository can end meanwhile. A longer one continues with the next scan.
         tokio::time::sleep(LATE_CHANGE).await;
         let successor = Lock::new(volume);
-        lock.update(&site.records, |record| {
-            record.activity = Some(successor.activity(&site.options.server, None))
+        lock.update(&state.records, |record| {
+            record.activity = Some(successor.activity(&state.options.server, None))
         })
         .await?;
         tokio::time::sleep(LATE_CHANGE).await;
         lock = successor;
     }
-    lock.update(&site.records, |record| record.activity = None).await.map(drop)
+    lock.update(&state.records, |record| record.activity = None).await.map(drop)
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::agents::{self, Assignment, CallError, Command};
 use crate::backups::lock::Lock;
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use crate::kinds::{Activity, CANCEL_REQUEST, Record};
 use crate::protocol::{JobOutcome, JobRequest, JobStatus, RepositoryRef, Task};
@@ -31,23 +31,23 @@ fn shorten(text: &str) -> String {
 }
 
 pub(crate) async fn run(
-    site: &Site,
+    state: &ServerState,
     lock: &Lock,
     volume: &PersistentVolume,
     place: &Place,
 ) -> Result<JobOutcome, VolumeError> {
-    let is_live = site.caches.mode_of(volume) == Mode::Live;
+    let is_live = state.caches.mode_of(volume) == Mode::Live;
     let repository = RepositoryRef { server: format!("{RUN_PREFIX}{}", lock.id), name: lock.volume.clone() };
     let request =
         JobRequest { id: lock.id.clone(), task: Task::Backup { repository, is_live }, identity: None };
-    let list = agents::list(&site.client, &place.node).await.map_err(|error| call_failure(place, error))?;
+    let list = agents::list(&state.client, &place.node).await.map_err(|error| call_failure(place, error))?;
     if list.is_given_up(volume, place) {
         return Err(VolumeError::Sealed);
     }
-    let result = follow(site, lock, &Assignment { place: place.clone(), request, quota_bytes: None }).await;
+    let result = follow(state, lock, &Assignment { place: place.clone(), request, quota_bytes: None }).await;
     // The controller deletes a VolumeJob when its run has ended.
     if matches!(result, Err(VolumeError::Cancelled | VolumeError::Stalled))
-        && let Err(error) = agents::execute(&site.client, &Command::CancelJobs(place.clone())).await
+        && let Err(error) = agents::execute(&state.client, &Command::CancelJobs(place.clone())).await
     {
         tracing::warn!(%error, "cannot cancel a backup");
     }
@@ -65,18 +65,22 @@ fn failure(place: &Place, reason: &str) -> VolumeError {
     VolumeError::Node { node: place.node.clone(), reason: shorten(reason) }
 }
 
-async fn follow(site: &Site, lock: &Lock, assignment: &Assignment) -> Result<JobOutcome, VolumeError> {
+async fn follow(
+    state: &ServerState,
+    lock: &Lock,
+    assignment: &Assignment,
+) -> Result<JobOutcome, VolumeError> {
     let place = &assignment.place;
-    let mut changes = site.jobs.later_changes().filter(|change| {
+    let mut changes = state.jobs.later_changes().filter(|change| {
         std::future::ready(change.new.as_ref().is_some_and(|job| job.spec.volume_name == lock.volume))
     });
     let begun = Instant::now();
     let (mut progressed, mut recorded, mut answered) = (begun, begun, begun);
-    let mut activity = lock.activity(&site.options.server, Some(&place.node));
+    let mut activity = lock.activity(&state.options.server, Some(&place.node));
     while progressed.elapsed() < MAX_STALL && begun.elapsed() < MAX_DURATION {
         while changes.next().now_or_never().flatten().is_some() {}
-        let is_node_ready = site.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node));
-        match agents::poll_job(&site.client, assignment).await {
+        let is_node_ready = state.caches.nodes.get("", &place.node).is_some_and(|node| is_ready(&node));
+        match agents::poll_job(&state.client, assignment).await {
             Ok(JobStatus::Done(outcome)) => return Ok(outcome),
             Ok(JobStatus::Failed { reason, .. }) => return Err(failure(place, &reason)),
             Ok(JobStatus::Running { step, bytes }) if is_node_ready => {
@@ -90,13 +94,13 @@ async fn follow(site: &Site, lock: &Lock, assignment: &Assignment) -> Result<Job
             Ok(JobStatus::Running { .. }) => return Err(failure(place, "it is not ready")),
             Err(error) => return Err(call_failure(place, error)),
         }
-        let volume = site.caches.volumes.get("", &lock.volume);
+        let volume = state.caches.volumes.get("", &lock.volume);
         if volume.is_some_and(|volume| volume.annotations().get(CANCEL_REQUEST) == Some(&lock.id)) {
             return Err(VolumeError::Cancelled);
         }
         if recorded.elapsed() >= PROGRESS {
             recorded = Instant::now();
-            show(site, lock, &activity).await?;
+            show(state, lock, &activity).await?;
         }
         let _is_news = timeout(PROGRESS, changes.next()).await.is_ok();
     }
@@ -104,8 +108,8 @@ async fn follow(site: &Site, lock: &Lock, assignment: &Assignment) -> Result<Job
 }
 
 /// Records the progress. Fails only if the lock is lost.
-async fn show(site: &Site, lock: &Lock, activity: &Activity) -> Result<(), VolumeError> {
-    match lock.update(&site.records, |record: &mut Record| record.activity = Some(activity.clone())).await {
+async fn show(state: &ServerState, lock: &Lock, activity: &Activity) -> Result<(), VolumeError> {
+    match lock.update(&state.records, |record: &mut Record| record.activity = Some(activity.clone())).await {
         Err(VolumeError::Api(error)) => {
             tracing::debug!(%error, "cannot record the progress of a backup");
             Ok(())

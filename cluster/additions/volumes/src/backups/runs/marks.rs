@@ -5,32 +5,42 @@
 
 use crate::backups::lock::Lock;
 use crate::backups::repository::{self, file_path};
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use backup::Storage;
 
-fn directory(site: &Site, lock: &Lock) -> Result<Storage, VolumeError> {
-    Ok(site.repository(&lock.volume)?.below("disposable"))
+fn directory(state: &ServerState, lock: &Lock) -> Result<Storage, VolumeError> {
+    Ok(state.repository(&lock.volume)?.below("disposable"))
 }
 
-pub(crate) async fn add(site: &Site, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
-    Ok(directory(site, lock)?.put(&file_path(kind, id), lock.id.as_bytes(), site.state_bytes()).await?)
+pub(crate) async fn add(state: &ServerState, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
+    Ok(directory(state, lock)?.put(&file_path(kind, id), lock.id.as_bytes(), state.store_bytes()).await?)
 }
 
 /// Returns the IDs of the marked files of one kind.
-pub(crate) async fn list(site: &Site, lock: &Lock, kind: &str) -> Result<Vec<String>, VolumeError> {
-    Ok(repository::list(&directory(site, lock)?, kind).await?.into_iter().map(|file| file.id).collect())
+pub(crate) async fn list(state: &ServerState, lock: &Lock, kind: &str) -> Result<Vec<String>, VolumeError> {
+    Ok(repository::list(&directory(state, lock)?, kind).await?.into_iter().map(|file| file.id).collect())
 }
 
 /// Removes a mark, and keeps its file.
-pub(crate) async fn remove(site: &Site, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
-    site.confirm(lock).await?;
-    Ok(directory(site, lock)?.delete(&file_path(kind, id)).await?)
+pub(crate) async fn remove(
+    state: &ServerState,
+    lock: &Lock,
+    kind: &str,
+    id: &str,
+) -> Result<(), VolumeError> {
+    state.confirm(lock).await?;
+    Ok(directory(state, lock)?.delete(&file_path(kind, id)).await?)
 }
 
 /// Deletes a marked file, and then its mark.
-pub(crate) async fn delete_file(site: &Site, lock: &Lock, kind: &str, id: &str) -> Result<(), VolumeError> {
-    site.confirm(lock).await?;
-    site.repository(&lock.volume)?.delete(&file_path(kind, id)).await?;
-    remove(site, lock, kind, id).await
+pub(crate) async fn delete_file(
+    state: &ServerState,
+    lock: &Lock,
+    kind: &str,
+    id: &str,
+) -> Result<(), VolumeError> {
+    state.confirm(lock).await?;
+    state.repository(&lock.volume)?.delete(&file_path(kind, id)).await?;
+    remove(state, lock, kind, id).await
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::backups::label::{self, Label};
 use crate::backups::lock::Lock;
-use crate::backups::state::Site;
+use crate::backups::state::ServerState;
 use crate::error::VolumeError;
 use crate::retention::Retention;
 
@@ -20,45 +20,45 @@ const CHALLENGE_WAIT: Duration = Duration::from_secs(45);
 const EARLIER_COUNT: usize = 12;
 
 /// Creates or takes over the target if that is needed, stores the retention, and ties the lock to the target.
-pub(crate) async fn claim(site: &Site, lock: &Lock) -> Result<(), VolumeError> {
-    let _only_one = site.claiming.lock().await;
-    let old = site.label().await?.unwrap_or_default();
-    let owners = (site.membership)().ids;
-    if !old.permits(&owners) && !site.volumes.is_private {
-        challenge(site, lock).await?;
+pub(crate) async fn claim(state: &ServerState, lock: &Lock) -> Result<(), VolumeError> {
+    let _only_one = state.claiming.lock().await;
+    let old = state.label().await?.unwrap_or_default();
+    let owners = (state.membership)().ids;
+    if !old.permits(&owners) && !state.volumes.is_private {
+        challenge(state, lock).await?;
     }
     let id = if old.id.is_empty() { format!("{:016x}", rand::random::<u64>()) } else { old.id.clone() };
-    let new = Label { id, owners, retention: Some(retention(site, &old).await?) };
+    let new = Label { id, owners, retention: Some(retention(state, &old).await?) };
     if new != old {
         // The disk may have been mounted meanwhile.
-        if site.label().await?.unwrap_or_default() != old {
+        if state.label().await?.unwrap_or_default() != old {
             return Err(VolumeError::Replaced);
         }
-        site.root()?.put(label::FILE, &serde_json::to_vec_pretty(&new)?, site.state_bytes()).await?;
+        state.root()?.put(label::FILE, &serde_json::to_vec_pretty(&new)?, state.store_bytes()).await?;
     }
     lock.target.get_or_init(|| new.id);
     Ok(())
 }
 
-async fn challenge(site: &Site, lock: &Lock) -> Result<(), VolumeError> {
-    site.root()?.put(CHALLENGE, lock.id.as_bytes(), site.state_bytes()).await?;
+async fn challenge(state: &ServerState, lock: &Lock) -> Result<(), VolumeError> {
+    state.root()?.put(CHALLENGE, lock.id.as_bytes(), state.store_bytes()).await?;
     tokio::time::sleep(CHALLENGE_WAIT).await;
-    let root = site.root()?;
+    let root = state.root()?;
     if root.size(CHALLENGE).await?.is_none() || root.get(CHALLENGE, None).await? != lock.id.as_bytes() {
-        return Err(VolumeError::NotOwner(site.options.target.to_string()));
+        return Err(VolumeError::NotOwner(state.options.target.to_string()));
     }
-    tracing::info!(target = %site.options.target, "took over the volume backups of an earlier cluster");
+    tracing::info!(target = %state.options.target, "took over the volume backups of an earlier cluster");
     Ok(root.delete(CHALLENGE).await?)
 }
 
 /// Returns the retention that the options ask for. Without any, the stored one stays, and no existing backup expires at once.
-async fn retention(site: &Site, label: &Label) -> Result<Retention, VolumeError> {
-    match (site.volumes.retention, label.retention, site.volumes.count) {
+async fn retention(state: &ServerState, label: &Label) -> Result<Retention, VolumeError> {
+    match (state.volumes.retention, label.retention, state.volumes.count) {
         (Some(retention), ..) | (None, Some(retention), None) => Ok(retention),
         (None, stored, Some(count)) => Ok(stored.unwrap_or(Retention::DEFAULT).with_count(count)),
         (None, None, None) => {
             let mut counts = HashMap::<String, usize>::new();
-            for file in site.root()?.below("catalog").walk().await? {
+            for file in state.root()?.below("catalog").walk().await? {
                 *counts.entry(file.name.split('/').next().unwrap_or_default().to_owned()).or_default() += 1;
             }
             let most = counts.into_values().max().unwrap_or(0);
@@ -68,26 +68,26 @@ async fn retention(site: &Site, label: &Label) -> Result<Retention, VolumeError>
 }
 
 /// Deletes the challenges to this cluster's ownership. Never returns.
-pub(crate) async fn guard(site: &Site) {
-    if site.volumes.is_private {
+pub(crate) async fn guard(state: &ServerState) {
+    if state.volumes.is_private {
         return std::future::pending().await;
     }
     loop {
         tokio::time::sleep(GUARD_INTERVAL).await;
-        if !site.records.is_empty()
-            && let Err(error) = defend(site).await
+        if !state.records.is_empty()
+            && let Err(error) = defend(state).await
         {
             tracing::debug!(%error, "cannot look for another cluster in the backup target");
         }
     }
 }
 
-async fn defend(site: &Site) -> Result<(), VolumeError> {
-    let root = site.root()?;
+async fn defend(state: &ServerState) -> Result<(), VolumeError> {
+    let root = state.root()?;
     if root.size(CHALLENGE).await?.is_some()
-        && site.label().await?.is_some_and(|label| label.permits(&(site.membership)().ids))
+        && state.label().await?.is_some_and(|label| label.permits(&(state.membership)().ids))
     {
-        tracing::warn!(target = %site.options.target, "another cluster has tried to write volume backups here");
+        tracing::warn!(target = %state.options.target, "another cluster has tried to write volume backups here");
         root.delete(CHALLENGE).await?;
     }
     Ok(())

@@ -21,7 +21,7 @@ use super::keys::Keys;
 use super::lock::Lock;
 use super::runs::baseline::Baseline;
 use super::runs::{attempt, deletion, marks, owner};
-use super::state::{Membership, Site};
+use super::state::{Membership, ServerState};
 use super::{Relay, Worker, catalog, scan, scheduler};
 use crate::error::VolumeError;
 use crate::kinds::{Backup, BackupFailure, Damage, Record};
@@ -57,7 +57,7 @@ fn id(content: &str) -> String {
 
 struct Server {
     api: FakeApi,
-    site: Arc<Site>,
+    state: Arc<ServerState>,
     relay: Relay,
     membership: Arc<parking_lot::Mutex<Membership>>,
 }
@@ -85,37 +85,37 @@ impl Server {
             ..Membership::default()
         }));
         let shared = membership.clone();
-        let mut site = testing::site(&api, ("s1", target), None, move || shared.lock().clone());
-        site.volumes.retention = Some("last=2".parse().unwrap());
-        site.worker = Worker::Program(["sed", r#"s/.*/{"Done":{}}/;q"#]);
-        let site = Arc::new(site);
-        site.synced().await;
+        let mut state = testing::server_state(&api, ("s1", target), None, move || shared.lock().clone());
+        state.volumes.retention = Some("last=2".parse().unwrap());
+        state.worker = Worker::Program(["sed", r#"s/.*/{"Done":{}}/;q"#]);
+        let state = Arc::new(state);
+        state.synced().await;
         let relay = Relay::default();
-        relay.open(&site);
-        Server { api, site, relay, membership }
+        relay.open(&state);
+        Server { api, state, relay, membership }
     }
 
     /// Stores backups of a former server, whose clock ran backwards.
     async fn store(&self, count: u8) {
         for number in 1..=count {
             let id = id(&number.to_string());
-            self.site.repository("v").unwrap().put(&format!("snapshots/{id}"), b"old", 0).await.unwrap();
+            self.state.repository("v").unwrap().put(&format!("snapshots/{id}"), b"old", 0).await.unwrap();
             let at = Timestamp::from_second(1000 - i64::from(number)).unwrap();
             let backup =
                 Backup { id, sequence: number.into(), at, server: "old".into(), ..Backup::default() };
-            catalog::add(&self.site, "v", &backup).await.unwrap();
+            catalog::add(&self.state, "v", &backup).await.unwrap();
         }
-        scan::scan(&self.site, false).await.unwrap();
+        scan::scan(&self.state, false).await.unwrap();
     }
 
     /// Writes the file that the worker would create.
     async fn create_repository(&self) {
-        self.site.repository("v").unwrap().put("config", b"first", 0).await.unwrap();
+        self.state.repository("v").unwrap().put("config", b"first", 0).await.unwrap();
     }
 
     /// Adds a snapshot and an index as the node of a run does.
     async fn upload(&self, lock: &Lock) -> Result<(), u16> {
-        let _session = self.site.open_session(lock, 0);
+        let _session = self.state.open_session(lock, 0);
         for kind in ["index", "snapshots"] {
             self.send("n1", "PUT", &format!("run_{}", lock.id), &format!("{kind}/{}", id("content"))).await?;
         }
@@ -124,23 +124,23 @@ impl Server {
 
     /// Returns the sorted names of the files in the target.
     async fn files(&self) -> Vec<String> {
-        let files = self.site.options.target.open().unwrap().walk().await.unwrap();
+        let files = self.state.options.target.open().unwrap().walk().await.unwrap();
         Vec::from_iter(BTreeSet::from_iter(files.into_iter().map(|file| file.name)))
     }
 
     async fn edit(&self, change: impl Fn(&mut Record)) -> Record {
-        self.site.records.update_if("v", |_| true, change).await.unwrap()
+        self.state.records.update_if("v", |_| true, change).await.unwrap()
     }
 
     async fn lock(&self) -> Lock {
         let lock = Lock::new("v");
-        owner::claim(&self.site, &lock).await.unwrap();
+        owner::claim(&self.state, &lock).await.unwrap();
         self.edit(|record| record.activity = Some(lock.activity("s1", Some("n1")))).await;
         lock
     }
 
     async fn sequences(&self) -> Vec<u64> {
-        self.site.records.read("v").await.unwrap().backups.iter().map(|backup| backup.sequence).collect()
+        self.state.records.read("v").await.unwrap().backups.iter().map(|backup| backup.sequence).collect()
     }
 
     async fn send(&self, node: &str, method: &str, origin: &str, path: &str) -> Result<Vec<u8>, u16> {
@@ -160,7 +160,7 @@ async fn a_node_only_adds_files_during_its_own_run() {
     let server = Server::start(dir.path(), true).await;
     server.store(1).await;
     let lock = server.lock().await;
-    let session = server.site.open_session(&lock, 0);
+    let session = server.state.open_session(&lock, 0);
     let run = format!("run_{}", lock.id);
     let (run, new) = (run.as_str(), id("content"));
     for (node, method, origin, path, expected) in [
@@ -193,7 +193,7 @@ async fn a_run_that_only_reads_counts_for_pruning() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     let lock = server.lock().await;
-    let session = server.site.open_session(&lock, 0);
+    let session = server.state.open_session(&lock, 0);
     for (node, is_used) in [("n2", false), ("n1", true)] {
         let answer = server.send(node, "GET", &format!("run_{}", lock.id), "index").await;
         assert_eq!((answer.is_ok(), session.is_used.load(Ordering::Relaxed)), (is_used, is_used));
@@ -205,18 +205,18 @@ async fn retention_by_count_ignores_dates_and_deletes_only_expired_and_marked_sn
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     server.store(3).await;
-    let snapshots = server.site.repository("v").unwrap().below("snapshots");
+    let snapshots = server.state.repository("v").unwrap().below("snapshots");
     snapshots.put(&id("unknown"), b"", 0).await.unwrap();
     for (has_failed, expected) in [(true, vec![3, 2, 1]), (false, vec![3, 2])] {
         let lock = server.lock().await;
         server.upload(&lock).await.unwrap();
-        marks::add(&server.site, &lock, "snapshots", &id("3")).await.unwrap();
-        deletion::prune(&server.site, &lock, has_failed).await.unwrap();
+        marks::add(&server.state, &lock, "snapshots", &id("3")).await.unwrap();
+        deletion::prune(&server.state, &lock, has_failed).await.unwrap();
         assert_eq!(server.sequences().await, expected);
         let left = BTreeSet::from_iter(snapshots.walk().await.unwrap().into_iter().map(|file| file.name));
         let kept = expected.iter().map(|number| id(&number.to_string())).chain([id("unknown")]);
         assert_eq!(left, kept.collect());
-        assert!(marks::list(&server.site, &lock, "snapshots").await.unwrap().is_empty());
+        assert!(marks::list(&server.state, &lock, "snapshots").await.unwrap().is_empty());
     }
 }
 
@@ -226,16 +226,22 @@ async fn a_rollback_deletes_the_files_of_an_interrupted_run_and_no_others() {
     let server = Server::start(dir.path(), true).await;
     server.store(1).await;
     let interrupted = server.lock().await;
-    Baseline::begin(&server.site, &interrupted).await.unwrap();
+    Baseline::begin(&server.state, &interrupted).await.unwrap();
     for kind in ["index", "snapshots"] {
-        server.site.repository("v").unwrap().put(&format!("{kind}/{}", id("unknown")), b"", 0).await.unwrap();
+        server
+            .state
+            .repository("v")
+            .unwrap()
+            .put(&format!("{kind}/{}", id("unknown")), b"", 0)
+            .await
+            .unwrap();
     }
     let mut before = server.files().await;
     before.retain(|name| !name.ends_with("baseline.json"));
     server.upload(&interrupted).await.unwrap();
     let lock = server.lock().await;
-    let baseline = Baseline::begin(&server.site, &lock).await.unwrap();
-    baseline.end(&server.site, &lock, false).await.unwrap();
+    let baseline = Baseline::begin(&server.state, &lock).await.unwrap();
+    baseline.end(&server.state, &lock, false).await.unwrap();
     assert_eq!(server.files().await, before);
 }
 
@@ -244,12 +250,12 @@ async fn a_rollback_keeps_indexes_that_a_later_backup_may_need() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     let lock = server.lock().await;
-    let baseline = Baseline::begin(&server.site, &lock).await.unwrap();
+    let baseline = Baseline::begin(&server.state, &lock).await.unwrap();
     server.upload(&lock).await.unwrap();
     server.store(1).await;
-    baseline.end(&server.site, &lock, false).await.unwrap();
+    baseline.end(&server.state, &lock, false).await.unwrap();
     let index = format!("index/{}", id("content"));
-    assert!(server.site.repository("v").unwrap().size(&index).await.unwrap().is_some());
+    assert!(server.state.repository("v").unwrap().size(&index).await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -262,9 +268,9 @@ async fn a_run_changes_nothing_in_a_repository_that_replaces_its_own() {
     server.store(3).await;
     let before = server.files().await;
     assert_eq!(server.upload(&lock).await, Err(500));
-    let ended = Baseline(BTreeSet::new()).end(&server.site, &lock, false).await;
+    let ended = Baseline(BTreeSet::new()).end(&server.state, &lock, false).await;
     assert!(matches!(ended, Err(VolumeError::Replaced)));
-    assert!(matches!(deletion::prune(&server.site, &lock, false).await, Err(VolumeError::Replaced)));
+    assert!(matches!(deletion::prune(&server.state, &lock, false).await, Err(VolumeError::Replaced)));
     assert_eq!(server.files().await, before);
 }
 
@@ -273,25 +279,25 @@ async fn a_directory_that_had_backups_is_not_created_again() {
     let dir = tempfile::tempdir().unwrap();
     let target = dir.path().join("disk");
     let server = Server::start(&target, true).await;
-    let site = &server.site;
-    owner::claim(site, &Lock::new("v")).await.unwrap();
+    let state = &server.state;
+    owner::claim(state, &Lock::new("v")).await.unwrap();
     server.store(2).await;
     std::fs::rename(&target, dir.path().join("unmounted")).unwrap();
-    assert!(matches!(scan::scan(site, false).await, Err(VolumeError::TargetMissing(_))));
-    let volume = site.volume("v").await.unwrap().unwrap();
-    attempt::run(site, &volume, &site.records.read("v").await.unwrap()).await.unwrap();
-    let failure = site.records.read("v").await.unwrap().failure.unwrap();
+    assert!(matches!(scan::scan(state, false).await, Err(VolumeError::TargetMissing(_))));
+    let volume = state.volume("v").await.unwrap().unwrap();
+    attempt::run(state, &volume, &state.records.read("v").await.unwrap()).await.unwrap();
+    let failure = state.records.read("v").await.unwrap().failure.unwrap();
     assert!(failure.reason.contains("mount its disk") && !target.exists(), "{failure:?}");
     assert_eq!(server.sequences().await, [2, 1]);
     std::fs::create_dir_all(target.join("volumes-0123abcd")).unwrap();
-    scan::scan(site, false).await.unwrap();
+    scan::scan(state, false).await.unwrap();
     let available = async || {
-        Vec::from_iter(site.records.read("v").await.unwrap().backups.iter().map(Backup::is_available))
+        Vec::from_iter(state.records.read("v").await.unwrap().backups.iter().map(Backup::is_available))
     };
     assert_eq!(available().await, [false; 2]);
     std::fs::remove_dir_all(&target).unwrap();
     std::fs::rename(dir.path().join("unmounted"), &target).unwrap();
-    scan::scan(site, false).await.unwrap();
+    scan::scan(state, false).await.unwrap();
     assert_eq!(available().await, [true; 2]);
 }
 
@@ -306,15 +312,15 @@ async fn restores_and_deletions_exclude_each_other_despite_stale_caches() {
     assert!(server.send("n2", "GET", "old", "snapshots").await.is_ok());
     assert_eq!(server.send("n2", "PUT", "old", &format!("data/{}", id("content"))).await, Err(403));
     let lock = server.lock().await;
-    deletion::prune(&server.site, &lock, false).await.unwrap();
+    deletion::prune(&server.state, &lock, false).await.unwrap();
     assert_eq!(server.sequences().await, [3, 2, 1]);
     server.edit(|record| record.activity = Some(Lock::new("v").activity("s2", None))).await;
     assert_eq!(server.send("n2", "GET", "old", "snapshots").await, Err(429));
     server.api.put(VOLUME, volume(Some(Phase::Done)));
     assert_eq!(server.send("n2", "GET", "old", "snapshots").await, Err(403));
     // The first run has lost its lock.
-    let _ended = deletion::prune(&server.site, &lock, false).await;
-    assert_eq!(catalog::ids(&server.site, "v").await.unwrap().len(), 3);
+    let _ended = deletion::prune(&server.state, &lock, false).await;
+    assert_eq!(catalog::ids(&server.state, "v").await.unwrap().len(), 3);
 }
 
 #[tokio::test]
@@ -322,15 +328,15 @@ async fn backups_are_found_without_their_volume_until_they_expire() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), false).await;
     let earlier = server.api.requests().len();
-    scan::scan(&server.site, true).await.unwrap();
+    scan::scan(&server.state, true).await.unwrap();
     assert!(server.api.requests()[earlier..].iter().all(|request| request.method == "GET"));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     server.store(2).await;
     let record = server.edit(|record| record.deleted_hours = scan::KEEP_HOURS - 1).await;
     assert_eq!(record.backups[0].server, "s1");
-    scan::scan(&server.site, true).await.unwrap();
+    scan::scan(&server.state, true).await.unwrap();
     assert_eq!(server.sequences().await, [2, 1]);
-    scan::scan(&server.site, true).await.unwrap();
+    scan::scan(&server.state, true).await.unwrap();
     assert!(server.sequences().await.is_empty());
     assert_eq!(server.files().await, ["volumes-0123abcd/target.json"]);
 }
@@ -340,20 +346,20 @@ async fn a_request_ends_with_a_backup_or_a_failure() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     server.create_repository().await;
-    let site = &server.site;
+    let state = &server.state;
     for (request, fails) in [("a", false), ("b", true)] {
         server.api.edit(VOLUME, |volume| {
             volume["metadata"]["annotations"][BACKUP_REQUEST_ANNOTATION] = request.into()
         });
-        let volume = site.volume("v").await.unwrap().unwrap();
-        let seen = site.records.read("v").await.unwrap();
-        attempt::run(site, &volume, &seen).await.unwrap();
-        assert!(attempt::run(site, &volume, &seen).await.is_err(), "a stale record starts no run");
-        let record = site.records.read("v").await.unwrap();
+        let volume = state.volume("v").await.unwrap().unwrap();
+        let seen = state.records.read("v").await.unwrap();
+        attempt::run(state, &volume, &seen).await.unwrap();
+        assert!(attempt::run(state, &volume, &seen).await.is_err(), "a stale record starts no run");
+        let record = state.records.read("v").await.unwrap();
         assert_eq!((record.open_request(&volume), record.failure.is_some()), (None, fails));
         assert_eq!(server.sequences().await, [1]);
         // The node reports the same snapshot again.
-        site.repository("v").unwrap().put(&format!("snapshots/{}", id("3")), b"", 0).await.unwrap();
+        state.repository("v").unwrap().put(&format!("snapshots/{}", id("3")), b"", 0).await.unwrap();
     }
 }
 
@@ -419,12 +425,12 @@ async fn the_leader_backs_up_the_volumes_that_ask_when_they_are_due() {
         api.put(VOLUME, volume);
         let server = Server::with_api(dir.path(), api).await;
         server.create_repository().await;
-        let mut scheduler = scheduler::Scheduler::new(&server.site);
+        let mut scheduler = scheduler::Scheduler::new(&server.state);
         scheduler.pass(leads.then_some(start), start + SignedDuration::from_hours(hours));
         while let Some(ended) = scheduler.tasks.join_next().await {
             ended.unwrap().1.unwrap();
         }
-        let record = server.site.records.read("v").await.unwrap();
+        let record = server.state.records.read("v").await.unwrap();
         let owners = Vec::from_iter(record.backups.iter().map(|backup| backup.namespace_uid.as_str()));
         assert_eq!(owners, expected, "{asks} {leads} {hours}: {record:?}");
     }

@@ -10,12 +10,12 @@ async fn a_restored_cluster_gets_the_target_only_if_its_original_is_gone() {
     copy.membership.lock().ids = ["2".to_owned()].into();
     let running = original.lock().await;
     tokio::select! {
-        () = crate::backups::runs::owner::guard(&original.site) => unreachable!(),
-        claimed = async { crate::backups::runs::owner::claim(&copy.site, &Lock::new("v")).await } => assert!(matches!(claimed, Err(VolumeError::NotOwner(_)))),
+        () = crate::backups::runs::owner::guard(&original.state) => unreachable!(),
+        claimed = async { crate::backups::runs::owner::claim(&copy.state, &Lock::new("v")).await } => assert!(matches!(claimed, Err(VolumeError::NotOwner(_)))),
     }
-    original.site.confirm(&running).await.unwrap();
+    original.state.confirm(&running).await.unwrap();
     copy.lock().await;
-    assert!(matches!(original.site.confirm(&running).await, Err(VolumeError::NotOwner(_))));
+    assert!(matches!(original.state.confirm(&running).await, Err(VolumeError::NotOwner(_))));
 }
 
 #[tokio::test]
@@ -28,10 +28,10 @@ async fn new_machines_keep_the_retention_of_the_target() {
         (None, None, "monthly=6"),
         (None, Some(3), "last=3,monthly=6"),
     ] {
-        let mut site = testing::site(&api, ("s2", dir.path()), count, Membership::default);
-        site.volumes.retention = rules.map(|rules: &str| rules.parse().unwrap());
-        crate::backups::runs::owner::claim(&site, &Lock::new("v")).await.unwrap();
-        assert_eq!(site.label().await.unwrap().unwrap().retention.unwrap().to_string(), expected);
+        let mut state = testing::server_state(&api, ("s2", dir.path()), count, Membership::default);
+        state.volumes.retention = rules.map(|rules: &str| rules.parse().unwrap());
+        crate::backups::runs::owner::claim(&state, &Lock::new("v")).await.unwrap();
+        assert_eq!(state.label().await.unwrap().unwrap().retention.unwrap().to_string(), expected);
     }
 }
 
@@ -56,12 +56,12 @@ async fn a_pin_and_an_entry_survive_the_loss_of_either_copy() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), true).await;
     server.store(3).await;
-    server.site.records.pin("v", &id("1"), true).await.unwrap();
-    server.site.catalog("v").unwrap().delete(&id("2")).await.unwrap();
-    scan::scan(&server.site, false).await.unwrap();
+    server.state.records.pin("v", &id("1"), true).await.unwrap();
+    server.state.catalog("v").unwrap().delete(&id("2")).await.unwrap();
+    scan::scan(&server.state, false).await.unwrap();
     let restored = Server::start(dir.path(), true).await;
-    scan::scan(&restored.site, false).await.unwrap();
-    crate::backups::runs::deletion::prune(&restored.site, &restored.lock().await, false).await.unwrap();
+    scan::scan(&restored.state, false).await.unwrap();
+    crate::backups::runs::deletion::prune(&restored.state, &restored.lock().await, false).await.unwrap();
     assert_eq!(restored.sequences().await, [3, 2, 1]);
 }
 
@@ -70,9 +70,9 @@ async fn a_deleted_record_comes_back_from_the_catalog() {
     const OBJECT: &str = "/apis/trireme.io/v1/volumerepositories/v";
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path(), false).await;
-    catalog::add(&server.site, "v", &Backup { id: id("1"), ..Backup::default() }).await.unwrap();
+    catalog::add(&server.state, "v", &Backup { id: id("1"), ..Backup::default() }).await.unwrap();
     let lose_and_await = async {
-        let mut changes = server.site.records.changes();
+        let mut changes = server.state.records.changes();
         // The cache must have the record, or it would see no deletion.
         changes.next().await.unwrap();
         server.api.remove(OBJECT);
@@ -80,7 +80,7 @@ async fn a_deleted_record_comes_back_from_the_catalog() {
     };
     let (_leader, leads) = watch::channel(false);
     tokio::select! {
-        () = scan::run(&server.site, leads) => unreachable!(),
+        () = scan::run(&server.state, leads) => unreachable!(),
         () = lose_and_await => {}
     }
 }

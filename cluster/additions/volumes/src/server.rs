@@ -74,13 +74,8 @@ impl Server {
                 }
             };
             let caches = Caches { volumes, claims, namespaces, classes, nodes };
-            let state = Arc::new(ServerState::new(
-                client,
-                &cluster,
-                options,
-                caches,
-                Arc::new(move || membership(&store)),
-            ));
+            let members = Arc::new(move || membership(&store));
+            let state = Arc::new(ServerState::new(client, &cluster, options, caches, members));
             state.synced().await;
             server.relay.open(&state);
             server.state.send_replace(Some((Arc::downgrade(&state), Handle::current())));

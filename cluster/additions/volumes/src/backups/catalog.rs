@@ -173,7 +173,7 @@ impl Comparison<'_> {
             // A record that release 0.4 has written lacks the later fields of the entry.
             let lacks_fields = backup.directory.is_empty() && !entry.directory.is_empty();
             if entry.revision > backup.revision || lacks_fields {
-                *backup = Backup { server: backup.server.clone(), ..in_target.clone() };
+                *backup = Backup { server: backup.server.clone(), ..entry.clone() };
             }
             if absent.contains(&backup.server) || !backup.is_available() {
                 backup.server.clone_from(&state.options.server);
@@ -190,7 +190,7 @@ impl Comparison<'_> {
             target: target.clone(),
             is_lost: false,
             is_in_other_target: false,
-            ..in_target.clone()
+            ..entry.clone()
         }));
         record.backups.extend(new);
         record.backups.sort_by_key(|backup| Reverse((backup.sequence, backup.at)));

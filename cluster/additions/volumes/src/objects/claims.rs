@@ -40,12 +40,8 @@ pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
         Some(ObjectKey::new(claim.namespace.clone()?, claim.name.clone()?))
     });
     let recorder = Recorder::new(context.client.clone(), LOCAL_PROVISIONER, &state.options.server);
-    context
-        .run(
-            Claims { state: state.clone(), client: context.client.clone(), recorder },
-            vec![claims, deletions],
-        )
-        .await;
+    let controller = Claims { state: state.clone(), client: context.client.clone(), recorder };
+    context.run(controller, vec![claims, deletions]).await;
 }
 
 impl Controller for Claims {

@@ -36,12 +36,8 @@ pub(super) async fn run(context: &ControllerContext, state: &Arc<ServerState>) {
             target.filter(|name| targets.get("", name).is_none()).map(|name| ObjectKey::new("", name)),
         )
     });
-    context
-        .run(
-            Targets { state: state.clone(), api: Api::all(context.client.clone()) },
-            vec![objects, orphans.boxed()],
-        )
-        .await;
+    let controller = Targets { state: state.clone(), api: Api::all(context.client.clone()) };
+    context.run(controller, vec![objects, orphans.boxed()]).await;
 }
 
 impl Controller for Targets {

@@ -24,7 +24,7 @@ async fn put(node: &Node, path: &str, body: &Value) -> Value {
 fn submit(node: &Node, directory: &str, task: &Value) -> String {
     let path = format!("{JOBS}/job-{}", node.api.list(JOBS).len());
     let spec = json!({"nodeName": "n1", "directory": directory, "request": {"id": "1", "task": task}});
-    node.api.put(&path, json!({"spec": spec}));
+    node.api.put(&path, json!({"metadata": {"uid": path}, "spec": spec}));
     path
 }
 

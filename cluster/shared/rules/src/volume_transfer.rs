@@ -172,9 +172,9 @@ impl Transfer {
     /// Returns a transfer in its first phase.
     pub fn new(volume: &PersistentVolume, source: Source, now: Timestamp) -> Self {
         let last = Self::read(volume).unwrap_or_default();
-        let own = place_of(volume).map_or(0, |place| generation(&place.directory));
+        let current = place_of(volume).map_or(0, |place| generation(&place.directory));
         // The order of the directories must not depend on a clock.
-        let least = id_number(&last.id).max(own).saturating_add(1);
+        let least = id_number(&last.id).max(current).saturating_add(1);
         Self {
             id: format!("{:x}", now.as_microsecond().unsigned_abs().max(least)),
             volume: volume.name_any(),
@@ -220,7 +220,10 @@ impl Transfer {
 
     /// Returns the new directory, once its node is selected.
     pub fn target(&self) -> Option<Place> {
-        let node = self.to_node.clone().filter(|_| self.phase != Phase::Placing)?;
+        if self.phase == Phase::Placing {
+            return None;
+        }
+        let node = self.to_node.clone()?;
         Some(Place { node, directory: format!("{}{ID_SEPARATOR}{}", self.volume, self.id) })
     }
 
@@ -271,7 +274,10 @@ pub fn request(
     }
     if source == Source::Node {
         let has_data = volume.annotations().get(RESTORE_DATA).is_none_or(|answer| answer == DATA_RESTORED);
-        let from = place_of(volume).filter(|_| has_data).ok_or(TransferError::NoData)?;
+        if !has_data {
+            return Err(TransferError::NoData);
+        }
+        let from = place_of(volume).ok_or(TransferError::NoData)?;
         if to_node.as_ref() == Some(&from.node) {
             return Err(TransferError::SameNode(from.node));
         }
@@ -300,7 +306,10 @@ pub fn awaits_first_data(volume: &PersistentVolume) -> bool {
 
 /// Returns the directory of a local volume. After a transfer, it does not have the name of the volume.
 pub fn place_of(volume: &PersistentVolume) -> Option<Place> {
-    let spec = volume.spec.as_ref().filter(|_| is_local(volume) && !awaits_first_data(volume))?;
+    if !is_local(volume) || awaits_first_data(volume) {
+        return None;
+    }
+    let spec = volume.spec.as_ref()?;
     let by_affinity = || {
         let term = spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms.first()?;
         term.match_expressions.as_ref()?.first()?.values.as_ref()?.first()
@@ -333,8 +342,10 @@ pub fn generation(directory: &str) -> u64 {
 /// Returns whether a claim gets its volume from a backup, and not from the provisioner.
 pub fn asks_for_backup(claim: &PersistentVolumeClaim) -> bool {
     let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
-    source.is_some_and(|own| {
-        own.api_group.as_deref() == Some(OWN_GROUP) && own.kind == BACKUP_KIND && own.namespace.is_none()
+    source.is_some_and(|source| {
+        source.api_group.as_deref() == Some(OWN_GROUP)
+            && source.kind == BACKUP_KIND
+            && source.namespace.is_none()
     })
 }
 

@@ -4,7 +4,6 @@ use std::sync::{Arc, Weak};
 
 use api::Status;
 use apiserver::{ByteStream, Extensions, Handler, Route};
-use base::Version;
 use bytes::Bytes;
 use controllers::{ExternalController, SharedCaches};
 use futures::future::BoxFuture;
@@ -16,23 +15,21 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::backups::{self, Caches, Membership, Relay, Site, VolumeOptions};
+use crate::backups::{self, Caches, Membership, Relay, ServerState, VolumeOptions};
 use crate::choice::Question;
 use crate::error::VolumeError;
 use crate::kinds::{self, VolumeJob};
 use crate::protocol::RELAY;
-use crate::{objects, planner, transfers};
+use crate::{migration, objects, planner, transfers};
 use api::well_known::{OWN_GROUP, VOLUME_PLAN_PATH};
 
-/// The first release that has the kinds of this crate.
-const WITH_KINDS: Version = Version { major: 0, minor: 5 };
 const MAX_QUESTION_BYTES: usize = 64 << 20;
 
 /// The feature on one server. It exists before the API starts, and refuses requests until [`Server::run`] has begun.
 #[derive(Clone, Default)]
 pub struct Server {
     relay: Relay,
-    site: watch::Sender<Option<(Weak<Site>, Handle)>>,
+    state: watch::Sender<Option<(Weak<ServerState>, Handle)>>,
 }
 
 impl Server {
@@ -67,6 +64,7 @@ impl Server {
         let server = self.clone();
         let work = async move {
             let cluster = backup::cluster_namespace(&client).await.uid().unwrap_or_default();
+            migration::run(&client).await;
             let mut leadership = store.leadership();
             let (sender, leads) = watch::channel(leadership.borrow_and_update().is_self);
             let follow = async {
@@ -76,25 +74,25 @@ impl Server {
                 }
             };
             let caches = Caches { volumes, claims, namespaces, classes, nodes };
-            let site =
-                Arc::new(Site::new(client, &cluster, options, caches, Arc::new(move || membership(&store))));
-            site.synced().await;
-            server.relay.open(&site);
-            server.site.send_replace(Some((Arc::downgrade(&site), Handle::current())));
-            tokio::join!(follow, backups::run(&site, leads));
+            let members = Arc::new(move || membership(&store));
+            let state = Arc::new(ServerState::new(client, &cluster, options, caches, members));
+            state.synced().await;
+            server.relay.open(&state);
+            server.state.send_replace(Some((Arc::downgrade(&state), Handle::current())));
+            tokio::join!(follow, backups::run(&state, leads));
         };
         stop.run_until_cancelled_owned(work).map(drop).boxed()
     }
 
     /// Returns the controllers, which run on the server that holds their Lease.
     pub fn controller(&self) -> ExternalController {
-        let started = self.site.clone();
+        let started = self.state.clone();
         ExternalController::new("volumes", move |context| {
             let mut started = started.subscribe();
             Box::pin(async move {
-                let site = async { started.wait_for(Option::is_some).await.ok()?.as_ref()?.0.upgrade() };
-                if let Some(site) = context.stop.run_until_cancelled(site).await.flatten() {
-                    tokio::join!(transfers::run(&context, &site), objects::run(&context, &site));
+                let state = async { started.wait_for(Option::is_some).await.ok()?.as_ref()?.0.upgrade() };
+                if let Some(state) = context.stop.run_until_cancelled(state).await.flatten() {
+                    tokio::join!(transfers::run(&context, &state), objects::run(&context, &state));
                 }
             })
         })
@@ -115,11 +113,11 @@ impl Server {
             .map_err(|error| Status::bad_request(format!("invalid question: {error}")))?;
         let closed =
             || Status::failure(503, "ServiceUnavailable", "this server is starting, stopping or passive");
-        let (site, runtime) = self.site.borrow().clone().ok_or_else(closed)?;
-        let site = site.upgrade().ok_or_else(closed)?;
+        let (state, runtime) = self.state.borrow().clone().ok_or_else(closed)?;
+        let state = state.upgrade().ok_or_else(closed)?;
         // The work runs outside of the threads of Raft.
         let plan = runtime
-            .spawn(async move { planner::plan(&site, &question).await })
+            .spawn(async move { planner::plan(&state, &question).await })
             .await
             .map_err(|_| closed())??;
         let json = Bytes::from(serde_json::to_vec(&plan).map_err(VolumeError::from)?);
@@ -133,12 +131,8 @@ impl Server {
 
 fn membership(store: &store::Store) -> Membership {
     let status = store.status();
-    let release = |member: &store::Member| Version::parse(status.releases.get(&member.id)?);
-    let releases = Vec::from_iter(status.members.iter().map(release));
     Membership {
         ids: status.members.iter().map(|member| member.id.to_string()).collect(),
-        has_earlier: releases.iter().flatten().any(|own| *own < WITH_KINDS),
-        is_upgraded: releases.iter().all(|own| own.is_some_and(|own| own >= WITH_KINDS)),
         was_restored: status.revision >= store::files::offline::MIN_SKIPPED_REVISIONS,
         state_bytes: status.bytes,
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::label::Label;
 use super::repository::{file_path, is_id};
-use super::site::Site;
+use super::state::ServerState;
 use crate::error::VolumeError;
 use crate::identity::Origin;
 use crate::kinds::{Backup, Record, split_attached};
@@ -16,32 +16,38 @@ use crate::kinds::{Backup, Record, split_attached};
 const MAX_BACKUPS: usize = 600;
 
 /// Makes a backup count, or stores a change of it.
-pub(super) async fn add(site: &Site, volume: &str, backup: &Backup) -> Result<(), VolumeError> {
-    Ok(site.catalog(volume)?.put(&backup.id, &serde_json::to_vec_pretty(backup)?, site.state_bytes()).await?)
+pub(super) async fn add(state: &ServerState, volume: &str, backup: &Backup) -> Result<(), VolumeError> {
+    Ok(state
+        .catalog(volume)?
+        .put(&backup.id, &serde_json::to_vec_pretty(backup)?, state.store_bytes())
+        .await?)
 }
 
 /// Returns the IDs of the repository's backups in this server's target.
-pub(super) async fn ids(site: &Site, repository: &str) -> Result<BTreeSet<String>, VolumeError> {
-    let files = site.catalog(repository)?.walk().await?;
-    site.label_of(repository).await?;
+pub(super) async fn ids(state: &ServerState, repository: &str) -> Result<BTreeSet<String>, VolumeError> {
+    let files = state.catalog(repository)?.walk().await?;
+    state.label_of(repository).await?;
     Ok(files.into_iter().map(|file| file.name).filter(|name| is_id(name)).collect())
 }
 
 /// Returns whether the record has a pin or a mark of damage that this server's catalog lacks.
-pub(super) fn is_behind(site: &Site, record: &Record) -> bool {
-    let revisions = site.revisions.lock();
+pub(super) fn is_behind(state: &ServerState, record: &Record) -> bool {
+    let revisions = state.revisions.lock();
     let Some((_, stored)) = revisions.get(&record.volume) else { return false };
-    record.backups.iter().any(|backup| stored.get(&backup.id).is_some_and(|own| *own < backup.revision))
+    record
+        .backups
+        .iter()
+        .any(|backup| stored.get(&backup.id).is_some_and(|revision| *revision < backup.revision))
 }
 
 /// One comparison of a record with the catalog.
 struct Comparison<'s> {
-    site: &'s Site,
+    state: &'s ServerState,
     repository: &'s str,
     label: Label,
     may_write: bool,
     /// The backups that the target has, as the record should show them.
-    found: BTreeMap<String, Backup>,
+    in_target: BTreeMap<String, Backup>,
     /// IDs of the backups that retention has deleted.
     deleted: BTreeSet<String>,
     /// IDs of the entries that are outdated, because this cluster may not write.
@@ -50,63 +56,68 @@ struct Comparison<'s> {
     unreadable: Option<String>,
 }
 
+/// Result of a comparison.
+pub(super) struct Synced {
+    pub record: Record,
+    /// ID of a backup that the record lacks because its entry is damaged. Retention keeps its data.
+    pub unreadable: Option<String>,
+}
+
 /// Makes the record and this server's catalog agree. This server takes over the backups that it has of `absent` servers.
-/// Returns the record, and the ID of a backup that it lacks because its entry is damaged. Retention keeps the data of that.
 pub(super) async fn sync(
-    site: &Site,
+    state: &ServerState,
     repository: &str,
     absent: &[String],
-) -> Result<(Record, Option<String>), VolumeError> {
+) -> Result<Synced, VolumeError> {
     // The record is read first, so that a backup that is added meanwhile does not count as lost.
-    let known = site.records.read(repository).await?;
-    let Some(label) = site.label_of(repository).await? else { return Ok((known, None)) };
-    let may_write = split_attached(repository).is_none() && label.permits(&(site.membership)().ids);
-    let (found, deleted, unwritten) = Default::default();
+    let known = state.records.read(repository).await?;
+    let Some(label) = state.label_of(repository).await? else {
+        return Ok(Synced { record: known, unreadable: None });
+    };
+    let may_write = split_attached(repository).is_none() && label.permits(&(state.membership)().ids);
+    let (in_target, deleted, unwritten) = Default::default();
     let mut comparison =
-        Comparison { site, repository, label, may_write, found, deleted, unwritten, unreadable: None };
+        Comparison { state, repository, label, may_write, in_target, deleted, unwritten, unreadable: None };
     comparison.read_entries(&known).await?;
     let origin = comparison.sync_origin(&known).await?;
-    if site.label_of(repository).await?.is_none_or(|now| now.id != comparison.label.id) {
+    if state.label_of(repository).await?.is_none_or(|now| now.id != comparison.label.id) {
         return Err(VolumeError::Replaced);
     }
-    let stored = comparison.found.values().filter(|backup| !comparison.unwritten.contains(&backup.id));
+    let stored = comparison.in_target.values().filter(|backup| !comparison.unwritten.contains(&backup.id));
     let revisions = stored.map(|backup| (backup.id.clone(), backup.revision)).collect();
-    site.revisions.lock().insert(repository.to_owned(), (comparison.label.id.clone(), revisions));
+    state.revisions.lock().insert(repository.to_owned(), (comparison.label.id.clone(), revisions));
     let merge = |record: &mut Record| {
         comparison.merge(record, &known, absent);
         record.origin = Origin::latest([origin.clone(), record.origin.take()]);
     };
-    Ok((site.records.update(repository, merge).await?, comparison.unreadable))
+    Ok(Synced { record: state.records.update(repository, merge).await?, unreadable: comparison.unreadable })
 }
 
 impl Comparison<'_> {
     async fn read_entries(&mut self, known: &Record) -> Result<(), VolumeError> {
-        let Comparison { site, repository, .. } = *self;
-        let ids = ids(site, repository).await?;
+        let Comparison { state, repository, .. } = *self;
+        let ids = ids(state, repository).await?;
         let remembered =
-            site.revisions.lock().get(repository).filter(|(id, _)| *id == self.label.id).cloned();
+            state.revisions.lock().get(repository).filter(|(id, _)| *id == self.label.id).cloned();
         let (_, revisions) = remembered.unwrap_or_default();
         for id in &ids {
-            let own = known.find(id);
-            // A server of release 0.4 drops the fields of a record that it does not know.
-            let stored = match own
-                .filter(|own| revisions.get(id) == Some(&own.revision) && !own.directory.is_empty())
-            {
-                Some(unchanged) => Some(unchanged.clone()),
-                None => serde_json::from_slice(&site.catalog(repository)?.get(id, None).await?).ok(),
+            let recorded = known.find(id);
+            let stored = match recorded {
+                Some(backup) if revisions.get(id) == Some(&backup.revision) => Some(backup.clone()),
+                _ => serde_json::from_slice(&state.catalog(repository)?.get(id, None).await?).ok(),
             };
-            match (stored, own) {
-                (Some(stored), own) if own.is_none_or(|own| own.revision <= stored.revision) => {
-                    self.found.insert(id.clone(), Backup { id: id.clone(), ..stored });
+            match (stored, recorded) {
+                (Some(stored), _) if recorded.is_none_or(|backup| backup.revision <= stored.revision) => {
+                    self.in_target.insert(id.clone(), Backup { id: id.clone(), ..stored });
                 }
-                (_, Some(own)) => self.write_back(own).await?,
+                (_, Some(backup)) => self.write_back(backup).await?,
                 (_, None) => self.unreadable = Some(id.clone()),
             }
         }
-        let files = site.repository(repository)?;
+        let files = state.repository(repository)?;
         for backup in known.backups.iter().filter(|backup| !ids.contains(&backup.id)) {
             let is_here = match backup.target.as_str() {
-                "" => site.is_own(backup),
+                "" => state.is_own(backup),
                 id => id == self.label.id,
             };
             if !is_here {
@@ -126,17 +137,17 @@ impl Comparison<'_> {
     /// Replaces an outdated, damaged or lost entry.
     async fn write_back(&mut self, backup: &Backup) -> Result<(), VolumeError> {
         if self.may_write {
-            add(self.site, self.repository, backup).await?;
+            add(self.state, self.repository, backup).await?;
         } else {
             self.unwritten.insert(backup.id.clone());
         }
-        self.found.insert(backup.id.clone(), backup.clone());
+        self.in_target.insert(backup.id.clone(), backup.clone());
         Ok(())
     }
 
     /// Stores the record's origin if it is later than that in the target, and returns the latter.
     async fn sync_origin(&self, known: &Record) -> Result<Option<Origin>, VolumeError> {
-        let (root, volume) = self.site.root_of(self.repository)?;
+        let (root, volume) = self.state.root_of(self.repository)?;
         let path = format!("origins/{volume}");
         let mut stored: Option<Origin> = None;
         if root.size(&path).await?.is_some() {
@@ -145,41 +156,41 @@ impl Comparison<'_> {
         }
         let latest = Origin::latest([stored.clone(), known.origin.clone()]);
         if self.may_write && latest != stored {
-            root.put(&path, &serde_json::to_vec_pretty(&latest)?, self.site.state_bytes()).await?;
+            root.put(&path, &serde_json::to_vec_pretty(&latest)?, self.state.store_bytes()).await?;
         }
         Ok(stored)
     }
 
     /// `known`: the record before the catalog was read.
     fn merge(&self, record: &mut Record, known: &Record, absent: &[String]) {
-        let (site, target) = (self.site, &self.label.id);
+        let (state, target) = (self.state, &self.label.id);
         record.backups.retain(|backup| !self.deleted.contains(&backup.id));
         for backup in &mut record.backups {
-            let Some(found) = self.found.get(&backup.id) else {
-                backup.is_in_other_target |= site.is_own(backup) && known.find(&backup.id).is_some();
+            let Some(entry) = self.in_target.get(&backup.id) else {
+                backup.is_in_other_target |= state.is_own(backup) && known.find(&backup.id).is_some();
                 continue;
             };
-            if found.revision > backup.revision
-                || (backup.directory.is_empty() && !found.directory.is_empty())
-            {
-                *backup = Backup { server: backup.server.clone(), ..found.clone() };
+            // A record that release 0.4 has written lacks the later fields of the entry.
+            let lacks_fields = backup.directory.is_empty() && !entry.directory.is_empty();
+            if entry.revision > backup.revision || lacks_fields {
+                *backup = Backup { server: backup.server.clone(), ..entry.clone() };
             }
             if absent.contains(&backup.server) || !backup.is_available() {
-                backup.server.clone_from(&site.options.server);
+                backup.server.clone_from(&state.options.server);
             }
-            if site.is_own(backup) {
+            if state.is_own(backup) {
                 (backup.is_lost, backup.is_in_other_target) = (false, false);
                 backup.target.clone_from(target);
             }
         }
         // One that was known and is gone has expired meanwhile.
-        let is_new = |found: &&Backup| known.find(&found.id).or(record.find(&found.id)).is_none();
-        let new = Vec::from_iter(self.found.values().filter(is_new).map(|found| Backup {
-            server: site.options.server.clone(),
+        let is_new = |entry: &&Backup| known.find(&entry.id).or(record.find(&entry.id)).is_none();
+        let new = Vec::from_iter(self.in_target.values().filter(is_new).map(|entry| Backup {
+            server: state.options.server.clone(),
             target: target.clone(),
             is_lost: false,
             is_in_other_target: false,
-            ..found.clone()
+            ..entry.clone()
         }));
         record.backups.extend(new);
         record.backups.sort_by_key(|backup| Reverse((backup.sequence, backup.at)));

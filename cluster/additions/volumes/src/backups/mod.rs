@@ -23,7 +23,7 @@
 //! # Files, in layers: each imports only those above it
 //! - `lock`; `keys`: passwords; `label`: identity of the target; `repository`: files in the target; `turns`: fairness; `metrics`
 //! - `operations`: work on a repository; `worker`: the process for that
-//! - `site`: options and shared state; `catalog`: the copy of the target's catalog in the records
+//! - `state`: options and shared state; `catalog`: the copy of the target's catalog in the records
 //! - `runs`: backups, checks, repairs and deletions; `access`: permissions of nodes; `relay`: their requests
 //! - `scheduler`: starts backups; `scan`: finds backups, and ages those of deleted volumes
 
@@ -39,16 +39,14 @@ mod repository;
 mod runs;
 mod scan;
 mod scheduler;
-mod site;
+mod state;
 #[cfg(test)]
 mod tests;
 mod turns;
 mod worker;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::StreamExt;
 use tokio::sync::watch;
 
 pub use relay::Relay;
@@ -56,37 +54,18 @@ pub use repository::read_passwords;
 #[cfg(test)]
 pub use runs::attempt::run as back_up;
 pub use scan::{discover, read_attached, refresh};
-pub use site::{Caches, Membership, Site, VolumeOptions};
+pub use state::{Caches, Membership, ServerState, VolumeOptions};
 #[cfg(test)]
 pub use worker::Worker;
 pub use worker::{WORKER_COMMAND, run_worker};
 
-/// Interval at which the leader checks whether the records of release 0.4 can be migrated.
-const MIGRATION_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Runs on every active server. Only the leader of the store makes backups. Never returns.
-pub async fn run(site: &Arc<Site>, leads: watch::Receiver<bool>) {
+pub async fn run(state: &Arc<ServerState>, leads: watch::Receiver<bool>) {
     tokio::join!(
-        site.keys.store_at_rotation(),
-        runs::owner::guard(site),
-        migrate(site, leads.clone()),
-        scan::run(site, leads.clone()),
-        runs::checks::run(site, leads.clone()),
-        scheduler::run(site, leads)
+        state.keys.store_at_rotation(),
+        runs::owner::guard(state),
+        scan::run(state, leads.clone()),
+        runs::checks::run(state, leads.clone()),
+        scheduler::run(state, leads)
     );
-}
-
-async fn migrate(site: &Site, leads: watch::Receiver<bool>) {
-    let mut changes = site.records.changes();
-    while changes.next().await.is_some() {
-        while site.records.has_maps() {
-            if *leads.borrow()
-                && (site.membership)().is_upgraded
-                && let Err(error) = site.records.migrate().await
-            {
-                tracing::warn!(%error, "cannot migrate the records of volume backups");
-            }
-            tokio::time::sleep(MIGRATION_INTERVAL).await;
-        }
-    }
 }

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use api::annotations::{BACKUP, MOVE_ON_DRAIN, RESTORE_PARTIAL, Values};
 use client::Api;
+use controllers::common::pods::node_name;
 use k8s_openapi::api::core::v1::{Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
@@ -16,7 +17,7 @@ use super::inventory::{Inventory, Volume};
 use super::{RestoreOptions, plan, transfer};
 use crate::choice::{Action, Entry, Goal, Subject};
 use crate::records::Records;
-use crate::transfers::Wish;
+use crate::transfers::TransferRequest;
 
 pub(super) async fn in_place(
     client: &kube::Client,
@@ -27,10 +28,10 @@ pub(super) async fn in_place(
     let goal = if options.take_back { Goal::TakeBack } else { Goal::Backup };
     let question = options.question(vec![Subject::Volume(Box::new(volume.object.clone()))], goal);
     let (action, data) = plan::ask_one(client, &question, &volume.label()).await?;
-    let wish = Wish::from_action(&action, options.to_node.as_deref(), options.partial)?
+    let request = TransferRequest::from_action(&action, options.to_node.as_deref(), options.partial)?
         .context("the server has chosen no data")?;
     // A refusal precedes the question.
-    wish.record(&mut volume.object.clone(), &volume.object)?;
+    request.record(&mut volume.object.clone(), &volume.object)?;
     println!("Replace the data of {} with {data}.", volume.label());
     print_pods(client, volume).await?;
     println!("Later writes are lost. While the node keeps the replaced data, --take-back brings it back.");
@@ -45,7 +46,7 @@ pub(super) async fn in_place(
     if !options.yes {
         confirm::ask("yes")?;
     }
-    transfer::wait(client, &[transfer::start(client, volume, &wish).await?]).await
+    transfer::wait(client, &[transfer::start(client, volume, &request).await?]).await
 }
 
 /// Prints the pods that the restore of a volume deletes.
@@ -53,8 +54,7 @@ pub(super) async fn print_pods(client: &kube::Client, volume: &Volume) -> Result
     let Some(claim) = &volume.claim else { return Ok(()) };
     let pods = Api::<Pod>::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
     for pod in pods.list(&ListParams::default()).await.map_err(api_error)? {
-        let has_node = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-        if has_node && claims_of(&pod).any(|name| name == claim.name_any()) {
+        if node_name(&pod).is_some() && claims_of(&pod).any(|name| name == claim.name_any()) {
             let has_controller = pod.owner_references().iter().any(|owner| owner.controller == Some(true));
             let remark = if has_controller { "" } else { ", which no controller creates again" };
             println!("    deletes the pod {}{remark}", pod.name_any());

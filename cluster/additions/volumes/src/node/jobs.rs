@@ -19,11 +19,11 @@ use super::job::{self, Job};
 use super::relay::RelayClient;
 use super::staging::Stager;
 use super::tasks::TaskRunner;
-use crate::protocol::{JobOutcome, JobRequest, JobStatus, POLL_TIMEOUT, Task};
+use crate::protocol::{JobOutcome, JobRequest, Task};
 
 const PARALLEL_BACKUPS: usize = 2;
 const PARALLEL_TRANSFERS: usize = 2;
-/// Number of waiting, running and remembered jobs.
+/// Number of waiting and running jobs.
 const MAX_JOBS: usize = 4096;
 /// Interval of the cleanup while there are jobs or scratch directories.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -64,21 +64,6 @@ impl VolumeJobs {
         })
     }
 
-    /// Starts a job unless it is known, and returns its state. A failure is reported once.
-    pub fn poll(
-        self: &Arc<Self>,
-        directory: &str,
-        request: JobRequest,
-        limit_bytes: Option<u64>,
-    ) -> io::Result<JobStatus> {
-        let job = self.start(directory, request, limit_bytes)?;
-        let status = job.poll();
-        if matches!(status, JobStatus::Failed { .. }) {
-            self.forget(&job);
-        }
-        Ok(status)
-    }
-
     /// Cancels a job, unless it has ended.
     pub fn forget(&self, job: &Job) {
         self.cancel_where(|other| std::ptr::eq(other, job));
@@ -103,8 +88,8 @@ impl VolumeJobs {
         jobs.push(job.clone());
         self.changed.notify_one();
         let work = self.clone().execute(job.clone());
-        let own = job.clone();
-        tokio::spawn(async move { own.end(work.await) });
+        let running = job.clone();
+        tokio::spawn(async move { running.end(work.await) });
         Ok(job)
     }
 
@@ -122,7 +107,7 @@ impl VolumeJobs {
         Ok(())
     }
 
-    /// Cleans up after abandoned jobs, also those of the previous agent. Never returns; dropping it cancels all jobs.
+    /// Cleans up after ended jobs, also those of the previous agent. Never returns; dropping it cancels all jobs.
     pub async fn run(self: &Arc<Self>) {
         let _cancel = CancelAll(self);
         let jobs = self.clone();
@@ -132,7 +117,6 @@ impl VolumeJobs {
         self.backups.add_permits(PARALLEL_BACKUPS);
         let mut used: HashMap<String, Instant> = HashMap::new();
         loop {
-            self.cancel_where(|job| job.is_abandoned(POLL_TIMEOUT));
             let (jobs, before) = (self.clone(), used.clone());
             match run_apart(move || jobs.sweep(&before)).await.flatten() {
                 Ok(remaining) => used = remaining,
@@ -160,8 +144,8 @@ impl VolumeJobs {
             (permit, self.directories.lock(job.directory.clone()).await)
         };
         let _turn = job.cancel.run_until_cancelled(turn).await.ok_or_else(job::cancelled)?;
-        let (jobs, own) = (self.clone(), job.clone());
-        run_apart(move || jobs.runner.run(&own)).await?
+        let (jobs, running) = (self.clone(), job.clone());
+        run_apart(move || jobs.runner.run(&running)).await?
     }
 
     fn cancel_where(&self, is_meant: impl Fn(&Job) -> bool) {
@@ -180,7 +164,10 @@ impl VolumeJobs {
         let mut remaining = HashMap::new();
         for volume in scratch.volumes()? {
             let has_job = self.jobs.lock().iter().any(|job| job.directory == volume);
-            let used = before.get(&volume).copied().filter(|_| !has_job).unwrap_or_else(Instant::now);
+            let used = match before.get(&volume) {
+                Some(used) if !has_job => *used,
+                _ => Instant::now(),
+            };
             let is_due = used.elapsed() > RESUME_TIMEOUT || local::volume_dir(layout, &volume)?.exists();
             if is_due && let Some(_turn) = self.directories.lock(volume.clone()).now_or_never() {
                 scratch.remove(&volume)?;

@@ -42,7 +42,6 @@ pub struct Machines {
     pub leader: String,
     /// Runs when a node has uploaded the next backup.
     pub interruption: Option<Box<dyn FnOnce() + Send>>,
-    pub jobs: BTreeMap<String, JobStatus>,
 }
 
 pub type Shared = Arc<Mutex<Machines>>;
@@ -62,18 +61,17 @@ pub fn respond(shared: &Shared, request: &Request) -> Option<Result<Value, Statu
     let (body, is_kept) = (request.body.clone(), machines.kept.contains_key(&place));
     match (request.method.as_str(), verb, machines.directories.get_mut(&place)) {
         ("PUT", "directories", _) => return Some(Ok(json!(machines.list(node)))),
-        ("GET", "kept", own) => {
-            let state = own.map_or(if is_kept { "kept" } else { "missing" }, |_| "inPlace");
+        ("GET", "kept", stored) => {
+            let state = stored.map_or(if is_kept { "kept" } else { "missing" }, |_| "inPlace");
             return Some(Ok(json!({"state": state})));
         }
-        ("PUT", "job", _) => return Some(Ok(json!(machines.poll(shared, place, from_value(body).unwrap())))),
-        ("PUT", "identity", Some(own)) => own.identity = from_value(body).unwrap(),
-        ("PUT", "source", Some(own)) if body["seal"] == true => own.seal = from_value(body).unwrap(),
-        ("DELETE", "source", Some(own)) => {
-            drop(own.seal.take_if(|seal| seal.transfer == request.query["transfer"]))
+        ("PUT", "identity", Some(stored)) => stored.identity = from_value(body).unwrap(),
+        ("PUT", "source", Some(stored)) if body["seal"] == true => stored.seal = from_value(body).unwrap(),
+        ("DELETE", "source", Some(stored)) => {
+            drop(stored.seal.take_if(|seal| seal.transfer == request.query["transfer"]))
         }
-        ("DELETE", "", Some(own)) => {
-            let content = own.content;
+        ("DELETE", "", Some(stored)) => {
+            let content = stored.content;
             machines.directories.remove(&place);
             machines.kept.insert(place, content);
         }
@@ -85,41 +83,29 @@ pub fn respond(shared: &Shared, request: &Request) -> Option<Result<Value, Statu
 impl Machines {
     fn list(&self, node: &str) -> DirectoryList {
         let mut list = DirectoryList::default();
-        for (Place { directory, .. }, own) in self.directories.iter().filter(|(place, _)| place.node == node)
+        for (Place { directory, .. }, stored) in
+            self.directories.iter().filter(|(place, _)| place.node == node)
         {
             list.directories.push(directory.clone());
-            list.used.extend(own.is_used.then(|| directory.clone()));
-            list.sealed_by.extend(own.seal.clone().map(|seal| (directory.clone(), seal)));
-            list.identities.extend(own.identity.clone().map(|identity| (directory.clone(), identity)));
+            list.used.extend(stored.is_used.then(|| directory.clone()));
+            list.sealed_by.extend(stored.seal.clone().map(|seal| (directory.clone(), seal)));
+            list.identities.extend(stored.identity.clone().map(|identity| (directory.clone(), identity)));
         }
         list
     }
+}
 
-    fn poll(&mut self, shared: &Shared, place: Place, request: JobRequest) -> JobStatus {
-        let key = json!([place, request]).to_string();
-        match self.jobs.get(&key).cloned() {
-            Some(JobStatus::Failed { .. }) => return self.jobs.remove(&key).unwrap(),
-            Some(status) => return status,
-            None => {}
+/// Runs a job to its end. Blocks.
+pub fn run_job(shared: &Shared, place: &Place, request: JobRequest) -> JobStatus {
+    match run(shared, &Handle::current(), place, request) {
+        Ok(snapshot) => {
+            let path = format!("/volumes/{}", place.directory).into();
+            JobStatus::Done(JobOutcome { path, snapshot, ..JobOutcome::default() })
         }
-        let (shared, runtime, running) =
-            (shared.clone(), Handle::current(), JobStatus::Running { step: "working".into(), bytes: 0 });
-        self.jobs.insert(key.clone(), running.clone());
-        tokio::task::spawn_blocking(move || {
-            let status = match run(&shared, &runtime, &place, request) {
-                Ok(snapshot) => JobStatus::Done(JobOutcome {
-                    path: format!("/volumes/{}", place.directory).into(),
-                    snapshot,
-                    ..JobOutcome::default()
-                }),
-                Err(error) => JobStatus::Failed {
-                    is_damage: error.kind() == io::ErrorKind::InvalidData,
-                    reason: error.to_string(),
-                },
-            };
-            shared.lock().jobs.insert(key, status);
-        });
-        running
+        Err(error) => JobStatus::Failed {
+            is_damage: error.kind() == io::ErrorKind::InvalidData,
+            reason: error.to_string(),
+        },
     }
 }
 
@@ -127,8 +113,10 @@ impl Machines {
 fn run(shared: &Shared, runtime: &Handle, place: &Place, request: JobRequest) -> io::Result<String> {
     let content_of = |place: &Place| {
         let machines = shared.lock();
-        let found = machines.directories.get(place).filter(|_| !machines.down.contains(&place.node));
-        found.map(|own| own.content).ok_or_else(|| io::Error::other("no such directory"))
+        match machines.directories.get(place) {
+            Some(stored) if !machines.down.contains(&place.node) => Ok(stored.content),
+            _ => Err(io::Error::other("no such directory")),
+        }
     };
     let content = match request.task {
         Task::Backup { repository, .. } => {

@@ -1,19 +1,19 @@
 //! Seeded simulation of a pod with two volumes that go from `n1` to `n2`. The agents follow the contract of [`crate::protocol`].
 
 use super::{
-    found::{self, Listings},
+    lost_directories::{self, Listings},
     plan::{Step, plan},
-    snapshot::Snapshot,
+    snapshot::{Answers, Call, Snapshot},
 };
-use crate::agents::{Answer, Call, Manner};
-use crate::protocol::{DirectoryList, JobOutcome, JobStatus, Task};
+use crate::agents::{CallError, Command, Manner};
+use crate::protocol::{DirectoryList, JobOutcome, JobStatus, SourceStatus, Task};
 use crate::testing::{START, at, object};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use rules::{
     volume_transfer::{BackupRef, Phase, Place, Source, SourceRequest, Transfer, cancel, place_of, set_node},
     volumes::{LOCAL_PROVISIONER, PROVISIONED_BY},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -97,12 +97,15 @@ impl World {
     }
 
     fn listing(&self, node: &str) -> DirectoryList {
-        let here = || self.directories.keys().filter(move |own| own.node == node);
+        let here = || self.directories.keys().filter(move |place| place.node == node);
         DirectoryList {
-            directories: here().map(|own| own.directory.clone()).collect(),
-            used: here().filter(|own| self.used.contains(*own)).map(|own| own.directory.clone()).collect(),
+            directories: here().map(|place| place.directory.clone()).collect(),
+            used: here()
+                .filter(|place| self.used.contains(*place))
+                .map(|place| place.directory.clone())
+                .collect(),
             sealed_by: here()
-                .filter_map(|own| Some((own.directory.clone(), self.seals.get(own)?.clone())))
+                .filter_map(|place| Some((place.directory.clone(), self.seals.get(place)?.clone())))
                 .collect(),
             ..DirectoryList::default()
         }
@@ -121,7 +124,7 @@ impl World {
     /// Starts the pod wherever its agent would, as with a stale scheduler, and lets it write.
     fn run_pod(&mut self) {
         let places = self.places();
-        let is_usable = |own: &Place| own.node == places[0].node && !self.seals.contains_key(own);
+        let is_usable = |place: &Place| place.node == places[0].node && !self.seals.contains_key(place);
         if self.mounts.is_empty() && places.iter().all(is_usable) {
             self.mounts.clone_from(&places);
             self.used.extend(places.iter().cloned());
@@ -133,46 +136,70 @@ impl World {
         }
     }
 
-    /// Executes a call; `None` if it fails.
-    fn serve(&mut self, call: &Call) -> Option<Value> {
-        let node = match call {
-            Call::List(node) => node,
-            Call::Stop { uid, manner, .. } => return self.stop(uid, *manner),
-            Call::Source(place, _)
-            | Call::Report(place)
-            | Call::Identify(place, _)
-            | Call::Unseal(place, _)
-            | Call::Job(place, ..)
-            | Call::CancelJobs(place)
-            | Call::Retire { place, .. } => &place.node,
-        };
-        match call {
-            _ if self.down.contains(node) => return None,
-            Call::List(node) => return Some(json!(self.listing(node))),
-            Call::Source(place, request) if !self.ended.contains(place) => {
-                self.seals.extend(request.seal.then(|| (place.clone(), request.clone())));
-                return Some(json!({"inUse": self.mounts.contains(place)}));
+    /// Executes a call, and adds its result to `answers`.
+    fn serve(&mut self, call: Call, loses_answer: bool, answers: &mut Answers) {
+        fn deliver<T>(response: Option<T>, is_lost: bool) -> Result<T, CallError> {
+            match response {
+                Some(response) if !is_lost => Ok(response),
+                _ => Err(CallError::Failed { callee: "callee".into(), reason: "refused".into() }),
             }
-            Call::Unseal(place, _) => {
+        }
+        match call {
+            Call::List(node) => {
+                let list = self.is_up(&node).then(|| self.listing(&node));
+                answers.lists.push((node, deliver(list, loses_answer)));
+            }
+            Call::OpenSource((place, request)) => {
+                let status = self.open_source(&place, &request);
+                answers.sources.push(((place, request), deliver(status, loses_answer)));
+            }
+            Call::Job(job) => {
+                let status = self.is_up(&job.place.node).then(|| self.job(&job.place, &job.request.task));
+                answers.jobs.push((job, deliver(status, loses_answer)));
+            }
+            Call::Execute(command) => {
+                let result = self.execute(&command);
+                answers.commands.push((command, deliver(result, loses_answer)));
+            }
+        }
+    }
+
+    fn is_up(&self, node: &str) -> bool {
+        !self.down.contains(node)
+    }
+
+    fn open_source(&mut self, place: &Place, request: &SourceRequest) -> Option<SourceStatus> {
+        if !self.is_up(&place.node) || self.ended.contains(place) {
+            return None;
+        }
+        self.seals.extend(request.seal.then(|| (place.clone(), request.clone())));
+        Some(SourceStatus { in_use: self.mounts.contains(place) })
+    }
+
+    fn execute(&mut self, command: &Command) -> Option<()> {
+        match command {
+            Command::Stop { uid, manner, .. } => return self.stop(uid, *manner),
+            Command::Unseal(place, _) if self.is_up(&place.node) => {
                 self.seals.remove(place);
                 self.ended.insert(place.clone());
             }
-            Call::Job(place, request, _) => return Some(json!(self.job(place, &request.task))),
-            Call::CancelJobs(place) => _ = self.jobs.remove(place),
-            Call::Retire { place, .. } if !self.mounts.contains(place) => _ = self.directories.remove(place),
+            Command::CancelJobs(place) if self.is_up(&place.node) => _ = self.jobs.remove(place),
+            Command::Retire { place, .. } if self.is_up(&place.node) && !self.mounts.contains(place) => {
+                self.directories.remove(place);
+            }
             _ => return None,
         }
-        Some(Value::Null)
+        Some(())
     }
 
-    fn stop(&mut self, node: &str, manner: Manner) -> Option<Value> {
+    fn stop(&mut self, node: &str, manner: Manner) -> Option<()> {
         if manner == Manner::Evict && self.budget_refuses {
             return None;
         }
         if manner == Manner::Force || !self.down.contains(node) {
             self.mounts.retain(|place| place.node != node);
         }
-        Some(Value::Null)
+        Some(())
     }
 
     fn job(&mut self, place: &Place, task: &Task) -> JobStatus {
@@ -185,7 +212,7 @@ impl World {
                 if self.down.contains(node) || self.ended.contains(&from) {
                     return JobStatus::Failed { reason: "no source".into(), is_damage: false };
                 }
-                self.directories.get(&from).copied().filter(|_| *is_final)
+                if *is_final { self.directories.get(&from).copied() } else { None }
             }
             _ => Some(RESTORED),
         };
@@ -202,7 +229,7 @@ impl World {
             pods: self.cached_pods.clone(),
             keeps_data: true,
             ownership: self.ownership,
-            answers: Vec::new(),
+            answers: Answers::default(),
             now: at(self.second),
         };
         self.running.push((index, snapshot));
@@ -213,9 +240,8 @@ impl World {
         let (index, mut snapshot) = self.running.remove(position);
         match plan(&snapshot) {
             Step::Call(call) => {
-                let body = self.serve(&call).filter(|_| !loses_answer);
                 self.sent.push(Call::clone(&call));
-                snapshot.answers.push((*call, body.map_or(Answer::Failed("refused".into()), Answer::Body)));
+                self.serve(*call, loses_answer, &mut snapshot.answers);
                 self.running.push((index, snapshot));
             }
             Step::Write(volume) if self.volumes[index] == snapshot.volume => {
@@ -244,7 +270,7 @@ impl World {
             24..30 => self.running.clear(),
             30..50 if !self.sent.is_empty() => {
                 let late = self.sent[any % self.sent.len()].clone();
-                self.serve(&late);
+                self.serve(late, true, &mut Answers::default());
             }
             50..75 => self.refresh_caches(),
             75..100 => self.run_pod(),
@@ -295,7 +321,7 @@ fn no_fault_loses_a_write_or_separates_the_volumes_of_a_pod() {
         world.check_data();
         assert!(
             !world.mounts.is_empty()
-                || world.volumes.iter().any(|own| own.metadata.deletion_timestamp.is_some()),
+                || world.volumes.iter().any(|volume| volume.metadata.deletion_timestamp.is_some()),
             "seed {seed}"
         );
     }
@@ -308,7 +334,7 @@ fn a_budget_keeps_the_pod_running_until_the_move_fails() {
     assert_eq!(world.settle(), [Phase::Stopping; 2]);
     world.second += 700;
     assert_eq!(world.settle(), [Phase::Failed; 2]);
-    assert_eq!(world.transfer(0).message, "refused");
+    assert_eq!(world.transfer(0).message, "callee: refused");
     assert!(world.mounts == world.places() && world.seals.is_empty());
 }
 
@@ -349,8 +375,9 @@ fn a_store_of_any_earlier_time_finds_the_moved_data() {
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
         let listings: Listings = NODES.map(|node| (node.to_owned(), world.listing(node))).into();
-        assert!(found::adopt(&world.volumes[0], &listings, at(0)).is_none());
-        world.volumes = ["a", "b"].map(|name| found::adopt(&volume(name), &listings, at(0)).unwrap()).into();
+        assert!(lost_directories::adopt(&world.volumes[0], &listings, at(0)).is_none());
+        world.volumes =
+            ["a", "b"].map(|name| lost_directories::adopt(&volume(name), &listings, at(0)).unwrap()).into();
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
     }
@@ -390,9 +417,13 @@ fn a_store_from_before_a_seal_completes_the_move() {
         world.run_pod();
         world.directories.retain(|place, _| has_copies || place.node == "n1");
         let mut listings = Listings::from([("n1".to_owned(), world.listing("n1"))]);
-        assert!(found::adopt(&volume("a"), &listings, at(0)).is_none(), "the target may have later writes");
+        assert!(
+            lost_directories::adopt(&volume("a"), &listings, at(0)).is_none(),
+            "the target may have later writes"
+        );
         listings.insert("n2".to_owned(), world.listing("n2"));
-        world.volumes = ["a", "b"].map(|name| found::adopt(&volume(name), &listings, at(0)).unwrap()).into();
+        world.volumes =
+            ["a", "b"].map(|name| lost_directories::adopt(&volume(name), &listings, at(0)).unwrap()).into();
         assert_eq!(world.settle(), [Phase::Done; 2]);
         world.check_data();
     }

@@ -3,8 +3,8 @@
 //! Such a transfer may have committed, so it is completed, and its seal is never lifted. Its pods wait until both nodes answer.
 //! Each volume is treated alone, also if it was part of a group.
 
-use crate::agents::{self, Answer};
-use crate::backups::{self, Site};
+use crate::agents::{self, CallError};
+use crate::backups::{self, ServerState};
 use crate::choice::{Facts, Lineage};
 use crate::protocol::DirectoryList;
 use jiff::Timestamp;
@@ -20,15 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) type Listings = BTreeMap<String, DirectoryList>;
 
 /// Returns the volumes to update, and whether the search has to be repeated.
-pub async fn search(site: &Site, client: &kube::Client) -> (Vec<PersistentVolume>, bool) {
-    let mut volumes = site.caches.volumes.list();
-    let nodes = site.caches.nodes.list();
+pub async fn search(state: &ServerState, client: &kube::Client) -> (Vec<PersistentVolume>, bool) {
+    let mut volumes = state.caches.volumes.list();
+    let nodes = state.caches.nodes.list();
     let ready = nodes.iter().filter(|node| is_ready(node)).map(|node| node.name_any());
     let used: BTreeSet<_> = volumes.iter().filter_map(|volume| Some(place_of(volume)?.node)).collect();
     let (used, others): (Vec<String>, Vec<String>) = ready.partition(|node| used.contains(node));
     let mut listings = Listings::new();
     let is_complete = list(client, used, &mut listings).await;
-    volumes.retain(|volume| place_of(volume).is_some_and(|own| is_unusable(&own, &listings)));
+    volumes.retain(|volume| place_of(volume).is_some_and(|place| is_unusable(&place, &listings)));
     if volumes.is_empty() {
         return (Vec::new(), !is_complete);
     }
@@ -38,15 +38,15 @@ pub async fn search(site: &Site, client: &kube::Client) -> (Vec<PersistentVolume
     // The target may know of a transfer that is later still.
     let names = Vec::from_iter(adopting.iter().map(PersistentVolume::name_any));
     if !names.is_empty()
-        && let Err(error) = backups::refresh(site, &names).await
+        && let Err(error) = backups::refresh(state, &names).await
     {
         tracing::warn!(%error, "cannot read the backup target, so no volume switches to its later directory");
         adopting.clear();
     }
-    let facts = Facts { records: site.records.cached(), ..Facts::default() };
+    let facts = Facts { records: state.records.cached(), ..Facts::default() };
     adopting.retain(|volume| {
         Transfer::read(volume)
-            .is_some_and(|own| id_number(&own.id) >= Lineage::new(volume, &facts).least_generation)
+            .is_some_and(|transfer| id_number(&transfer.id) >= Lineage::new(volume, &facts).least_generation)
     });
     (adopting, true)
 }
@@ -58,15 +58,17 @@ pub(super) fn adopt(
     listings: &Listings,
     now: Timestamp,
 ) -> Option<PersistentVolume> {
-    let own = place_of(volume).filter(|own| is_unusable(own, listings))?;
+    let current = place_of(volume).filter(|current| is_unusable(current, listings))?;
     let mut adopting = volume.clone();
     let new = request(&mut adopting, Source::Node, None, now).ok()?;
-    let seal = seal_of(&own, listings);
-    if seal.is_some_and(|seal| new.cleanups.contains(&Cleanup::Unseal(own.clone(), seal.transfer.clone()))) {
+    let seal = seal_of(&current, listings);
+    if seal
+        .is_some_and(|seal| new.cleanups.contains(&Cleanup::Unseal(current.clone(), seal.transfer.clone())))
+    {
         return None;
     }
     let number = |id: &str| u64::from_str_radix(id, 16).ok();
-    let current = parse_directory(&own.directory).and_then(|(_, id)| number(id));
+    let current_number = parse_directory(&current.directory).and_then(|(_, id)| number(id));
     let sealed = seal.and_then(|seal| number(&seal.transfer));
     let mut later = Vec::new();
     for (node, listing) in listings {
@@ -75,7 +77,7 @@ pub(super) fn adopt(
                 continue;
             };
             let abandoned = Cleanup::Retire(Place { node: node.clone(), directory: directory.clone() });
-            if number(id) > current && number(id) >= sealed && !new.cleanups.contains(&abandoned) {
+            if number(id) > current_number && number(id) >= sealed && !new.cleanups.contains(&abandoned) {
                 later.push((node, id));
             }
         }
@@ -104,11 +106,10 @@ fn is_unusable(place: &Place, listings: &Listings) -> bool {
 async fn list(client: &kube::Client, nodes: Vec<String>, listings: &mut Listings) -> bool {
     let mut is_complete = true;
     for (node, answer) in agents::list_all(client, nodes).await {
-        is_complete &= !matches!(answer, Answer::Failed(_));
-        if let Answer::Body(body) = answer
-            && let Ok(list) = serde_json::from_value::<DirectoryList>(body)
-        {
-            listings.insert(node, list);
+        match answer {
+            Ok(list) => _ = listings.insert(node, list),
+            Err(CallError::Kubelet { .. }) => {}
+            Err(CallError::Failed { .. }) => is_complete = false,
         }
     }
     is_complete

@@ -20,9 +20,8 @@ use super::lock::Lock;
 use super::operations::{Operation, Order, Outcome, open_target};
 use super::repository::CONFIG;
 use super::worker::{self, Worker};
-use crate::agents::Agents;
 use crate::error::VolumeError;
-use crate::kinds::{Backup, BackupTarget, split_attached};
+use crate::kinds::{Backup, BackupTarget, VolumeJob, split_attached};
 use crate::records::Records;
 use crate::retention::Retention;
 use crate::sabotage::{self, Sabotage};
@@ -65,10 +64,6 @@ pub struct VolumeOptions {
 #[derive(Clone, Default)]
 pub struct Membership {
     pub ids: BTreeSet<String>,
-    /// One is known to run release 0.4.
-    pub has_earlier: bool,
-    /// All are known to run a later release.
-    pub is_upgraded: bool,
     /// The store was restored from a backup at some time, so it may have missed transfers.
     pub was_restored: bool,
     /// Size of the store.
@@ -103,13 +98,14 @@ struct Location<'r> {
     volume: &'r str,
 }
 
-pub struct Site {
+/// The options, caches and clients that all work on volumes shares on one server.
+pub struct ServerState {
     pub client: kube::Client,
     pub options: Options,
     pub volumes: VolumeOptions,
     pub caches: Caches,
     pub records: Records,
-    pub agents: Agents,
+    pub jobs: Cache<VolumeJob>,
     pub targets: Cache<BackupTarget>,
     pub recorder: Recorder,
     pub membership: Arc<dyn Fn() -> Membership + Send + Sync>,
@@ -149,22 +145,18 @@ impl Caches {
     }
 }
 
-impl Site {
+impl ServerState {
     pub fn new(
         client: kube::Client,
         cluster_uid: &str,
         (options, volumes): (Options, VolumeOptions),
         caches: Caches,
         membership: Arc<dyn Fn() -> Membership + Send + Sync>,
-    ) -> Site {
+    ) -> ServerState {
         let peers = reqwest::Client::builder().no_proxy().connect_timeout(Duration::from_secs(10));
-        let has_earlier = || {
-            let membership = membership.clone();
-            Box::new(move || membership().has_earlier)
-        };
-        Site {
-            records: Records::with_cache(&client, has_earlier()),
-            agents: Agents::new(&client, has_earlier()),
+        ServerState {
+            records: Records::with_cache(&client),
+            jobs: Cache::start(Api::all(client.clone())),
             targets: Cache::start(Api::all(client.clone())),
             keys: Keys::new(client.clone(), &volumes.seed, volumes.rotations.clone()),
             recorder: Recorder::new(client.clone(), "trireme-backup", &options.server),
@@ -196,7 +188,7 @@ impl Site {
         tokio::join!(self.records.synced(), self.targets.synced());
     }
 
-    pub(super) fn state_bytes(&self) -> u64 {
+    pub(super) fn store_bytes(&self) -> u64 {
         (self.membership)().state_bytes
     }
 
@@ -258,8 +250,10 @@ impl Site {
         let label = Label::read(&self.root_of(repository)?.0, &path).await?;
         let has_backups = || {
             let records = self.records.cached();
-            let own = records.iter().filter(|record| split_attached(&record.volume).is_none());
-            own.flat_map(|record| &record.backups).any(|backup| self.is_own(backup) && backup.is_available())
+            let unattached = records.iter().filter(|record| split_attached(&record.volume).is_none());
+            unattached
+                .flat_map(|record| &record.backups)
+                .any(|backup| self.is_own(backup) && backup.is_available())
         };
         match (label, target) {
             (None, _) if volume != repository => Err(VolumeError::AttachedMissing(path)),
@@ -284,7 +278,7 @@ impl Site {
         let Some(config) = lock.config.get() else { return Ok(()) };
         let storage = self.repository(&lock.volume)?;
         match storage.get(CONFIG, None).await {
-            Ok(found) if found == *config => Ok(()),
+            Ok(stored) if stored == *config => Ok(()),
             Err(error) if storage.size(CONFIG).await?.is_some() => Err(error.into()),
             _ => Err(VolumeError::Replaced),
         }
@@ -345,7 +339,7 @@ impl Site {
             target: target.to_string(),
             path: format!("{directory}/repositories/{volume}"),
             password: self.password(repository).await?,
-            state_bytes: self.state_bytes(),
+            state_bytes: self.store_bytes(),
             is_read_only: lock.is_none() || volume != repository,
             operation,
         };

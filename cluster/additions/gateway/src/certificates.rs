@@ -1,9 +1,7 @@
 //! Certificates and keys in PEM. The controller checks them with the functions that proxies load them with.
 
-use base64::{
-    Engine,
-    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
-};
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use https::pem;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
@@ -111,7 +109,3 @@ pub fn chain_pem(chain: &[CertificateDer<'_>]) -> String {
     chain.iter().map(|der| pem("CERTIFICATE", der)).collect()
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
-    let lines: String = der.chunks(48).map(|bytes| BASE64_STANDARD.encode(bytes) + "\n").collect();
-    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
-}

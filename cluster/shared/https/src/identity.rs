@@ -4,17 +4,23 @@
 use std::sync::Arc;
 
 use p521::ecdsa::signature::Signer as _;
+use pem::{EncodeConfig, LineEnding, Pem};
+use rsa::pkcs1::DecodeRsaPublicKey;
 use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
 use rustls::{ClientConfig, SignatureAlgorithm, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use x509_parser::der_parser::der::parse_der;
 
 use crate::handshake::{ClientBuilder, provider};
-use crate::rsa::{self, Padding};
+use crate::rsa::{Padding, private_key};
 use crate::x509;
 
 const MISMATCH: &str = "the key does not belong to the certificate";
+
+/// Encodes one PEM block (RFC 7468).
+pub fn pem(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
+}
 
 /// Returns the certificates in a PEM text.
 ///
@@ -59,34 +65,30 @@ pub fn certified_key(
         }
         key
     } else {
-        let key = unwrapped(&key).and_then(|der| rsa::PrivateKey::parse(&der)).ok_or(
+        let key = unwrapped(&key).and_then(private_key).ok_or(
             "the key is not supported: use RSA with 1,024 to 8,192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519",
         )?;
-        rsa::PublicKey::parse(&public.subject_public_key.data)
-            .filter(|own| *own == key.public)
-            .ok_or(MISMATCH)?;
+        let certified = rsa::PublicKey::from_pkcs1_der(&public.subject_public_key.data);
+        if !certified.is_ok_and(|certified| certified == *key.as_public_key()) {
+            return Err(MISMATCH.to_owned());
+        }
         Arc::new(RsaKey(Arc::new(key)))
     };
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Returns the contents of a field of a sequence.
-fn field(der: &[u8], index: usize) -> Option<Vec<u8>> {
-    let (_, sequence) = parse_der(der).ok()?;
-    sequence.as_sequence().ok()?.get(index)?.as_slice().ok().map(<[u8]>::to_vec)
-}
-
-/// Returns a key in the format of its algorithm, which PKCS #8 has as its third field.
-fn unwrapped(key: &PrivateKeyDer<'_>) -> Option<Vec<u8>> {
+/// Returns a key in the format of its algorithm, without the envelope of PKCS #8.
+fn unwrapped<'k>(key: &'k PrivateKeyDer<'_>) -> Option<&'k [u8]> {
+    let der = key.secret_der();
     match key {
-        PrivateKeyDer::Pkcs8(_) => field(key.secret_der(), 2),
-        _ => Some(key.secret_der().to_vec()),
+        PrivateKeyDer::Pkcs8(_) => Some(pkcs8::PrivateKeyInfoRef::try_from(der).ok()?.private_key.as_bytes()),
+        _ => Some(der),
     }
 }
 
-/// Reads the secret of an `ECPrivateKey` (RFC 5915).
 fn p521_key(key: &PrivateKeyDer<'_>) -> Option<p521::ecdsa::SigningKey> {
-    p521::ecdsa::SigningKey::from_slice(&field(&unwrapped(key)?, 1)?).ok()
+    let key = sec1::EcPrivateKey::try_from(unwrapped(key)?).ok()?;
+    p521::ecdsa::SigningKey::from_slice(key.private_key).ok()
 }
 
 #[derive(Clone)]
@@ -137,7 +139,7 @@ impl SigningKey for RsaKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         x509::SCHEMES.into_iter().filter(|(scheme, _)| offered.contains(scheme)).find_map(
             |(scheme, method)| {
-                let padding = method.padding().filter(|padding| self.0.public.fits(*padding))?;
+                let padding = method.padding().filter(|padding| padding.fits(self.0.as_public_key()))?;
                 Some(Box::new(RsaSigner(self.clone(), scheme, padding)) as Box<dyn Signer>)
             },
         )
@@ -151,7 +153,7 @@ impl SigningKey for RsaKey {
 impl Signer for RsaSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
         let RsaSigner(RsaKey(key), _, padding) = self;
-        key.sign(*padding, message).ok_or_else(|| rustls::Error::General("the RSA key is damaged".to_owned()))
+        padding.sign(key, message).map_err(|error| rustls::Error::General(error.to_string()))
     }
 
     fn scheme(&self) -> SignatureScheme {

@@ -26,7 +26,7 @@ pub use handshake::{
     ClientBuilder, ClientVerifier, config_with_check, config_with_roots, config_without_verification,
     provider, server_config,
 };
-pub use identity::{certified_key, parse_certificates, parse_identity, with_identity};
+pub use identity::{certified_key, parse_certificates, parse_identity, pem, with_identity};
 pub use proxy::Proxies;
 pub use reqwest::Url;
 pub use url::{authority, host_and_port, redact_password};

@@ -43,7 +43,7 @@ impl Authority {
         let common_name =
             parsed.subject().iter_common_name().find_map(|n| n.as_str().ok()).unwrap_or_default().to_owned();
         let fingerprint = hex::encode(Sha256::digest(&der));
-        let pem = super::x509::der::pem("CERTIFICATE", &der);
+        let pem = https::pem("CERTIFICATE", &der);
         Ok(Self { pem, der, key_pem: key.serialize_pem(), key, common_name, fingerprint })
     }
 
@@ -116,7 +116,7 @@ impl Authorities {
                 PkiError::Authority(format!("{what} contains a certificate without its private key"))
             })?;
             list.push(Authority::new(
-                &super::x509::der::pem("CERTIFICATE", &der),
+                &https::pem("CERTIFICATE", &der),
                 found.swap_remove(position),
             )?);
         }

@@ -21,6 +21,9 @@ pub enum PkiError {
         /// Cause.
         source: rcgen::Error,
     },
+    /// A key could not be generated.
+    #[error(transparent)]
+    NewKey(#[from] crate::new_keys::KeyError),
     /// Not PEM, or not the expected kind of PEM.
     #[error("{what} is not usable PEM: {source}")]
     Pem {

@@ -13,7 +13,7 @@
 //!   CA's key, so only a rotation excludes one. So are nodes, but outside of its dates the API accepts only the certificate
 //!   that an existing Node lists. The dates of all other certificates are compared with the verifier's clock.
 //!
-//! - `keys`: the keys of the cluster; `files`, `private_file`: their files; `authority`, `signer`: CAs and signing keys; `rsa`: new RSA keys
+//! - `keys`: the keys of the cluster; `files`, `private_file`: their files; `authority`, `signer`: CAs and signing keys; `new_keys`: new private keys
 //! - `x509`: formats of certificates; `issue`, `request`: new ones; `tls`: identities and verifiers that follow key changes
 //! - `rotation`: rotation of keys without downtime; `kubeadm`: keys in the layouts of kubeadm and k3s
 //! - `token`, `join`, `kubeconfig`: credentials of new servers, nodes and clients; `error`: errors
@@ -28,10 +28,10 @@ mod join;
 mod keys;
 mod kubeadm;
 pub mod kubeconfig;
+pub mod new_keys;
 mod private_file;
 mod request;
 pub mod rotation;
-mod rsa;
 mod signer;
 #[cfg(test)]
 mod tests;
@@ -41,6 +41,7 @@ mod x509;
 
 pub use error::PkiError;
 pub use files::KeyFiles;
+pub use https::pem;
 pub use join::{JoinError, join_member, join_server, pinned_ca, post_to_servers};
 pub use keys::{Keys, Pki, SignersSnapshot};
 pub use kubeadm::exported::kubeadm_files;
@@ -52,7 +53,6 @@ pub use request::{
 };
 pub use rotation::change::{KeyUpdate, NewKeys};
 pub use rotation::seal::{PendingKeyRequest, SealError, seal};
-pub use rsa::{RsaSize, generate_rsa_key};
 pub use signer::TokenAlgorithm;
 pub use tls::PeerTls;
 pub use tls::certificate_token::CERTIFICATE_TOKEN;
@@ -62,7 +62,6 @@ pub use token::{
     InvalidJoinToken, JoinRole, JoinToken, SINGLE_USE, TOKEN_SECRET_PREFIX, TokenOptions, ca_hash,
     ca_key_hash, random_text,
 };
-pub use x509::der::pem;
 pub use x509::identity::IssuedCertificate;
 pub use x509::inspect::{CertificateInfo, describe, not_after};
 pub use x509::subject::{Subject, user_of_certificate};

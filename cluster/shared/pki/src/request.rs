@@ -1,21 +1,22 @@
 //! Certificate signing requests: parsing, the rules of the built-in signers (Kubernetes' `certificates.k8s.io`
 //! signers), and signing.
 //!
-//! The certificate contains the request's subject and public key byte for byte: a subject may have several
+//! The certificate contains the request's whole subject: it may have several
 //! organizations, which are the user's groups.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use rcgen::SigningKey;
+use x509_cert::der::{self, asn1::Ia5String};
+use x509_cert::ext::pkix::name::GeneralName as AlternativeName;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::error::PkiError;
 use super::keys::Pki;
-use super::x509::der;
+use super::x509::leaf::{Leaf, LeafError};
 use super::x509::subject::{SERVER_UNIT, Subject};
 use super::x509::templates::{BACKDATE, LEAF_LIFETIME};
 
@@ -233,18 +234,12 @@ impl CertificateRequest {
         self.common_name.strip_prefix(NODE_PREFIX).filter(|_| self.organizations == [NODES])
     }
 
-    fn alternative_names(&self) -> Vec<Vec<u8>> {
-        let texts = |tag: u8, list: &[String]| -> Vec<Vec<u8>> {
-            list.iter().map(|text| der::value(tag, text.as_bytes())).collect()
-        };
-        let mut names = texts(0x82, &self.dns_names);
-        names.extend(texts(0x81, &self.emails));
-        names.extend(texts(0x86, &self.uris));
-        names.extend(self.addresses.iter().map(|address| match address {
-            IpAddr::V4(v4) => der::value(0x87, &v4.octets()),
-            IpAddr::V6(v6) => der::value(0x87, &v6.octets()),
-        }));
-        names
+    fn alternative_names(&self) -> der::Result<Vec<AlternativeName>> {
+        let dns_names = self.dns_names.iter().map(|name| Ia5String::new(name).map(AlternativeName::DnsName));
+        let emails = self.emails.iter().map(|email| Ia5String::new(email).map(AlternativeName::Rfc822Name));
+        let uris = self.uris.iter().map(|uri| Ia5String::new(uri).map(AlternativeName::UniformResourceIdentifier));
+        let addresses = self.addresses.iter().map(|address| Ok(AlternativeName::from(*address)));
+        dns_names.chain(emails).chain(uris).chain(addresses).collect()
     }
 }
 
@@ -283,34 +278,28 @@ impl Pki {
         let end = if lifetime < SHORT_LIFETIME { end } else { end.saturating_sub(backdate).unwrap_or(end) };
         let end = end.min(Timestamp::from_second(ca_end).unwrap_or(Timestamp::MAX));
         let begin = now.saturating_sub(backdate).unwrap_or(now);
-        let mut extensions = vec![der::basic_constraints_leaf(), der::key_usage(usages)];
-        extensions.extend(der::extended_key_usage(usages));
-        let key_id = ca.iter_extensions().find_map(|e| match e.parsed_extension() {
+        let issuer_key_id = ca.iter_extensions().find_map(|e| match e.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
             _ => None,
         });
-        extensions.extend(key_id.map(der::authority_key_identifier));
-        let names = csr.alternative_names();
-        if !names.is_empty() {
-            extensions.push(der::alternative_names(&names));
-        }
-        let algorithm = der::signature_algorithm(authority.key());
-        let to_sign = der::to_be_signed(&der::Certificate {
-            serial: rand::random(),
-            algorithm: &algorithm,
-            issuer: ca.subject().as_raw(),
-            begin,
-            end,
+        let alternative_names = csr
+            .alternative_names()
+            .map_err(|_| CsrError::Unusable("a subjectAltName is not ASCII".to_owned()))?;
+        let leaf = Leaf {
             subject: &csr.subject,
             public_key: &csr.public_key,
-            extensions: &extensions,
-        });
-        let signature = authority
-            .key()
-            .sign(&to_sign)
-            .map_err(|source| PkiError::Certificate { what: csr.common_name.clone(), source })?;
-        Ok(der::pem("CERTIFICATE", &der::signed(&to_sign, &algorithm, &signature))
-            + keys.cluster.cross_certificates())
+            alternative_names,
+            usages,
+            issuer: ca.subject().as_raw(),
+            issuer_key_id,
+            begin,
+            end,
+        };
+        let certificate = leaf.sign(authority.key()).map_err(|error| match error {
+            LeafError::Encoding(why) => CsrError::Unusable(why.to_string()),
+            LeafError::Signature(source) => PkiError::Certificate { what: csr.common_name.clone(), source }.into(),
+        })?;
+        Ok(https::pem("CERTIFICATE", &certificate) + keys.cluster.cross_certificates())
     }
 }
 
@@ -419,8 +408,8 @@ mod tests {
         let mut forged = request.der().to_vec();
         let end = forged.len() - 1;
         forged[end] ^= 1;
-        assert!(parse(&der::pem("CERTIFICATE REQUEST", &forged)).is_err());
+        assert!(parse(&https::pem("CERTIFICATE REQUEST", &forged)).is_err());
         let longer = [request.der(), b"x".as_slice()].concat();
-        assert!(parse(&der::pem("CERTIFICATE REQUEST", &longer)).is_err());
+        assert!(parse(&https::pem("CERTIFICATE REQUEST", &longer)).is_err());
     }
 }

@@ -15,8 +15,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::error::PkiError;
-use super::rsa::{RsaSize, generate_rsa_key};
-use super::x509::der;
+use super::new_keys::rsa_key;
 use super::x509::templates::new_key;
 
 /// Maximum length of a token in bytes.
@@ -46,7 +45,7 @@ impl TokenAlgorithm {
     /// Returns a new private key as PEM.
     pub(super) fn new_key(self) -> Result<String, PkiError> {
         match self {
-            Self::Rs256 => Ok(der::pem("PRIVATE KEY", &generate_rsa_key(RsaSize::Bits2048))),
+            Self::Rs256 => Ok(https::pem("PRIVATE KEY", &rsa_key(2048)?)),
             Self::Es256 => Ok(new_key("service-account key")?.serialize_pem()),
         }
     }

@@ -1,14 +1,15 @@
 //! X25519 keys in the text of age.
 
+#![expect(deprecated, reason = "the crate prefers post-quantum keys, which earlier releases cannot use")]
+
 use std::fmt;
 use std::str::FromStr;
 
-use bech32::primitives::decode::CheckedHrpstring;
+use age::secrecy::ExposeSecret;
+use age::x25519::{Identity, Recipient};
 use bech32::{Bech32, Hrp};
-use x25519_dalek::StaticSecret;
 
-const PUBLIC_PREFIX: Hrp = Hrp::parse_unchecked("age");
-const PRIVATE_PREFIX: Hrp = Hrp::parse_unchecked("age-secret-key-");
+const PRIVATE_PREFIX: Hrp = Hrp::parse_unchecked("AGE-SECRET-KEY-");
 
 /// Reason why a text is no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,31 +26,47 @@ pub enum InvalidKey {
 
 /// Public key: encrypts backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublicKey(pub(super) x25519_dalek::PublicKey);
+pub struct PublicKey(Recipient);
+
+impl PublicKey {
+    pub(super) fn recipient(&self) -> &dyn age::Recipient {
+        &self.0
+    }
+}
 
 impl FromStr for PublicKey {
     type Err = InvalidKey;
 
     fn from_str(text: &str) -> Result<PublicKey, InvalidKey> {
-        decode(PUBLIC_PREFIX, text).map(|bytes| PublicKey(bytes.into())).ok_or(InvalidKey::Public)
+        let text = text.trim().to_lowercase();
+        match text.parse() {
+            Ok(recipient) if !has_low_order(&text) => Ok(PublicKey(recipient)),
+            _ => Err(InvalidKey::Public),
+        }
     }
+}
+
+/// Returns whether a public key would hide nothing. `age` panics when it encrypts for such a key.
+fn has_low_order(text: &str) -> bool {
+    let point = bech32::decode(text).ok().and_then(|(_, bytes)| <[u8; 32]>::try_from(bytes).ok());
+    point.is_some_and(|point| x25519_dalek::x25519([1; 32], point) == [0; 32])
 }
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&encode(PUBLIC_PREFIX, self.0.as_bytes()))
+        self.0.fmt(f)
     }
 }
 
 /// Private key: decrypts backups.
 #[derive(Clone)]
-pub struct PrivateKey(pub(super) StaticSecret);
+pub struct PrivateKey(pub(super) Identity);
 
 impl PrivateKey {
     /// Creates a random key.
     #[must_use]
     pub fn generate() -> PrivateKey {
-        PrivateKey::from_bytes(random())
+        PrivateKey(Identity::generate())
     }
 
     /// Reads the keys in the text of a key file, which may have comments.
@@ -57,45 +74,26 @@ impl PrivateKey {
     /// # Errors
     /// There is none.
     pub fn from_file_text(text: &str) -> Result<Vec<PrivateKey>, InvalidKey> {
-        let keys = text.lines().filter_map(|line| decode(PRIVATE_PREFIX, line));
-        let keys = Vec::from_iter(keys.map(PrivateKey::from_bytes));
+        let keys = text.lines().filter_map(|line| line.trim().to_uppercase().parse().ok());
+        let keys = Vec::from_iter(keys.map(PrivateKey));
         if keys.is_empty() { Err(InvalidKey::Private) } else { Ok(keys) }
     }
 
+    /// `age` takes a key only as text.
     pub(crate) fn from_bytes(bytes: [u8; 32]) -> PrivateKey {
-        PrivateKey(bytes.into())
+        let text = bech32::encode_upper::<Bech32>(PRIVATE_PREFIX, &bytes).expect("a key is short");
+        PrivateKey(text.parse().expect("any 32 bytes are a key"))
     }
 
     /// Returns the text of the key file.
     #[must_use]
     pub fn to_file_text(&self) -> String {
-        format!(
-            "# public key: {}\n{}\n",
-            self.public(),
-            encode(PRIVATE_PREFIX, self.0.as_bytes()).to_uppercase()
-        )
+        format!("# public key: {}\n{}\n", self.public(), self.0.to_string().expose_secret())
     }
 
     /// Returns the public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
-        PublicKey((&self.0).into())
+        PublicKey(self.0.to_public())
     }
-}
-
-/// Returns random bytes of the operating system.
-pub(super) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes).expect("getrandom works");
-    bytes
-}
-
-fn encode(prefix: Hrp, key: &[u8; 32]) -> String {
-    bech32::encode_lower::<Bech32>(prefix, key).expect("a key is shorter than the limit of Bech32")
-}
-
-fn decode(prefix: Hrp, text: &str) -> Option<[u8; 32]> {
-    let text = text.trim().to_lowercase();
-    let checked = CheckedHrpstring::new::<Bech32>(&text).ok().filter(|checked| checked.hrp() == prefix)?;
-    Vec::from_iter(checked.byte_iter()).try_into().ok()
 }

@@ -3,33 +3,25 @@
 //! Servers have only the public key: a stolen disk or configuration file does not decrypt earlier backups.
 //! The program `age` decrypts these files, too.
 //!
-//! The crate `age` has no features that leave out its translations and post-quantum keys, which make up 40 packages. So the
-//! format is here, on the primitives of ring and x25519-dalek. The tests compare it with the program.
-//!
-//! - `keys`: key pairs and their text; `header`: the file key; this file: the chunks of the content
+//! Users see the errors of this module, not the translated ones of the crate `age`.
 
-mod header;
 mod keys;
 
-use std::io;
+use std::io::{self, Write};
+use std::sync::mpsc;
 
-use bytes::Bytes;
-use futures::StreamExt;
-use ring::aead::{Aad, LessSafeKey, Nonce};
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
-use tokio_util::io::StreamReader;
+use age::stream::StreamWriter;
+use futures::{StreamExt, TryStreamExt};
+use tokio_util::compat::FuturesAsyncReadCompatExt;
+use tokio_util::io::ReaderStream;
 
 use crate::storage::Content;
-use header::FileKey;
 pub use keys::{InvalidKey, PrivateKey, PublicKey};
 
 /// First line of an encrypted file.
 pub const MAGIC: &str = "age-encryption.org/v1\n";
-/// Size of each chunk but the last, without its tag.
+/// Size of the chunks that age encrypts.
 const CHUNK_BYTES: usize = 64 << 10;
-const TAG_BYTES: usize = 16;
-/// Limit of a header. It suffices for thousands of recipients.
-const HEADER_BYTES: u64 = 1 << 20;
 
 /// Reason why a backup cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,127 +36,83 @@ pub enum DecryptError {
     Damaged,
 }
 
-/// The key of the content, and the position in it. A nonce has the number of its chunk, and marks the last one.
-struct Chunks {
-    key: LessSafeKey,
-    count: u64,
-}
-
-impl Chunks {
-    fn new(file_key: &FileKey, salt: &[u8; 16]) -> Chunks {
-        Chunks { key: header::derive_key(file_key, salt, "payload"), count: 0 }
-    }
-
-    fn next_nonce(&mut self, is_last: bool) -> Nonce {
-        let mut nonce = [0; 12];
-        nonce[3..11].copy_from_slice(&self.count.to_be_bytes());
-        nonce[11] = is_last.into();
-        self.count += 1;
-        Nonce::assume_unique_for_key(nonce)
-    }
-}
-
 /// Encrypts a stream of bytes.
 pub struct Encryptor {
-    chunks: Chunks,
-    /// The chunk that is being filled. A full one stays here until more bytes show that it is not the last.
-    plain: Vec<u8>,
-    encrypted: Vec<u8>,
+    writer: StreamWriter<Output>,
+    encrypted: mpsc::Receiver<Vec<u8>>,
+}
+
+/// Passes the encrypted bytes on while `age` owns the writer.
+struct Output(mpsc::Sender<Vec<u8>>);
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes.to_vec()).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Encryptor {
     pub fn new(key: &PublicKey) -> io::Result<Encryptor> {
-        let (file_key, salt) = (keys::random(), keys::random());
-        let header = header::write(&file_key, key).ok_or_else(|| io::Error::other(InvalidKey::Public))?;
-        let encrypted = [header.as_bytes(), &salt[..]].concat();
-        Ok(Encryptor { chunks: Chunks::new(&file_key, &salt), plain: Vec::new(), encrypted })
+        let encryptor = age::Encryptor::with_recipients([key.recipient()].into_iter())
+            .map_err(|_| io::Error::other(InvalidKey::Public))?;
+        let (sender, encrypted) = mpsc::channel();
+        Ok(Encryptor { writer: encryptor.wrap_output(Output(sender))?, encrypted })
     }
 
     /// Encrypts more bytes, and returns the next ones of the file.
-    pub fn push(&mut self, mut plain: &[u8]) -> Vec<u8> {
-        while !plain.is_empty() {
-            if self.plain.len() == CHUNK_BYTES {
-                self.seal(false);
-            }
-            let (first, rest) = plain.split_at(plain.len().min(CHUNK_BYTES - self.plain.len()));
-            self.plain.extend_from_slice(first);
-            plain = rest;
-        }
-        std::mem::take(&mut self.encrypted)
+    pub fn push(&mut self, plain: &[u8]) -> Vec<u8> {
+        self.writer.write_all(plain).expect("the receiver exists");
+        Vec::from_iter(self.encrypted.try_iter()).concat()
     }
 
     /// Returns the last bytes of the file.
-    pub fn finish(mut self) -> Vec<u8> {
-        self.seal(true);
-        self.encrypted
-    }
-
-    fn seal(&mut self, is_last: bool) {
-        let nonce = self.chunks.next_nonce(is_last);
-        self.chunks
-            .key
-            .seal_in_place_append_tag(nonce, Aad::empty(), &mut self.plain)
-            .expect("a chunk is small");
-        self.encrypted.append(&mut self.plain);
+    pub fn finish(self) -> Vec<u8> {
+        self.writer.finish().expect("the receiver exists");
+        Vec::from_iter(self.encrypted.try_iter()).concat()
     }
 }
+
+/// Marks an error of the storage on its way through `age`, whose own errors have the same type.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Unreadable(io::Error);
 
 /// Returns the decrypted content. Errors, also those of the stream, are the storage's, or contain a [`DecryptError`].
 pub async fn decrypt(content: Content, keys: &[PrivateKey]) -> io::Result<Content> {
-    let mut file = StreamReader::new(content.fuse());
-    let file_key = header::read(&read_header(&mut file).await?, keys).map_err(io::Error::other)?;
-    let mut salt = Vec::new();
-    (&mut file).take(16).read_to_end(&mut salt).await?;
-    let chunks = Chunks::new(&file_key, &salt.try_into().map_err(|_| damaged())?);
-    let content = futures::stream::try_unfold(Some((file, chunks)), |state| async move {
-        let Some((mut file, mut chunks)) = state else { return Ok(None) };
-        let (plain, is_last) = read_chunk(&mut file, &mut chunks).await?;
-        Ok(Some((plain, (!is_last).then_some((file, chunks)))))
-    });
-    Ok(content.fuse().boxed())
+    let file = content.map_err(|error| io::Error::other(Unreadable(error))).into_async_read();
+    let decryptor = age::Decryptor::new_async_buffered(file).await.map_err(header_error)?;
+    let identities = keys.iter().map(|key| &key.0 as &dyn age::Identity);
+    let plain = decryptor.decrypt_async(identities).map_err(header_error)?;
+    Ok(ReaderStream::with_capacity(plain.compat(), CHUNK_BYTES).map_err(content_error).boxed())
 }
 
-/// Returns the lines up to that of the MAC.
-async fn read_header(file: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u8>> {
-    let mut limited = file.take(HEADER_BYTES);
-    let mut header = Vec::new();
-    loop {
-        let start = header.len();
-        if limited.read_until(b'\n', &mut header).await? == 0 {
-            return Err(damaged());
-        }
-        if header[start..].starts_with(b"--- ") {
-            return Ok(header);
-        }
+fn header_error(error: age::DecryptError) -> io::Error {
+    match error {
+        age::DecryptError::Io(error) => content_error(error),
+        age::DecryptError::NoMatchingKeys => io::Error::other(DecryptError::WrongKey),
+        _ => io::Error::other(DecryptError::Damaged),
     }
 }
 
-/// Returns the next chunk, and whether it is the last. A file that ends after any other one is truncated.
-async fn read_chunk(
-    file: &mut (impl AsyncBufRead + Unpin),
-    chunks: &mut Chunks,
-) -> io::Result<(Bytes, bool)> {
-    let mut chunk = Vec::with_capacity(CHUNK_BYTES + TAG_BYTES);
-    file.take((CHUNK_BYTES + TAG_BYTES) as u64).read_to_end(&mut chunk).await?;
-    let is_last = file.fill_buf().await?.is_empty();
-    let nonce = chunks.next_nonce(is_last);
-    let length = chunks.key.open_in_place(nonce, Aad::empty(), &mut chunk).map_err(|_| damaged())?.len();
-    chunk.truncate(length);
-    Ok((chunk.into(), is_last))
-}
-
-fn damaged() -> io::Error {
-    io::Error::other(DecryptError::Damaged)
+fn content_error(error: io::Error) -> io::Error {
+    match error.downcast() {
+        Ok(Unreadable(error)) => error,
+        Err(_) => io::Error::other(DecryptError::Damaged),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::process::Command;
 
-    use futures::TryStreamExt;
-
     use super::*;
 
+    const TAG_BYTES: usize = 16;
     /// Made by age-keygen.
     const KEY: &str = "# created: 2021-01-02T15:30:45+01:00\r\n# public key: age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa\r\nAGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33\r\n";
 
@@ -231,7 +179,20 @@ mod tests {
 
     #[test]
     fn a_key_of_low_order_is_refused() {
-        assert!(Encryptor::new(&PublicKey([0; 32].into())).is_err());
+        let text = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse_unchecked("age"), &[0; 32]).unwrap();
+        assert_eq!(text.parse::<PublicKey>(), Err(InvalidKey::Public));
+    }
+
+    #[tokio::test]
+    async fn a_failure_of_the_storage_is_not_taken_for_damage() {
+        let keys = [PrivateKey::generate()];
+        let file = seal(&[5; 2000], &keys[0], 1000);
+        for length in [30, 1000] {
+            let parts = [Ok(file[..length].to_vec().into()), Err(io::ErrorKind::UnexpectedEof.into())];
+            let read = async { decrypt(futures::stream::iter(parts).boxed(), &keys).await?.try_collect().await };
+            let read: io::Result<Vec<_>> = read.await;
+            assert_eq!(read.unwrap_err().kind(), io::ErrorKind::UnexpectedEof, "after {length} bytes");
+        }
     }
 
     #[test]
@@ -240,6 +201,7 @@ mod tests {
         let key = &PrivateKey::from_file_text(&file).unwrap()[1];
         assert!(key.to_file_text().lines().all(|line| KEY.contains(line)));
         assert_eq!(key.public().to_string().parse(), Ok(key.public()));
+        assert_eq!(PrivateKey::from_file_text(&KEY.to_lowercase()).unwrap()[0].public(), key.public());
         assert_eq!("age1x".parse::<PublicKey>(), Err(InvalidKey::Public));
         assert!(PrivateKey::from_file_text("# nothing\n").is_err());
     }

@@ -3,16 +3,14 @@
 
 use std::io;
 
-use aes::cipher::{Array, BlockCipherEncrypt, KeyInit};
-use aes::{Aes128, Aes256};
-use poly1305::Poly1305;
+use aes256ctr_poly1305aes::aead::Aead;
+use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key};
 use rustic_core::repofile::{KeyFile, MasterKey};
 
 use super::session::IntoIo;
 use crate::tree::invalid;
 
 const MIN_PASSWORD_BYTES: usize = 32;
-const TAG_BYTES: usize = 16;
 
 type Nonce = [u8; 16];
 
@@ -39,42 +37,20 @@ pub(super) fn file(master: &MasterKey, password: &str) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the nonce, the text under AES-256-CTR, and its Poly1305-AES tag. `rustic_core` does not export this function.
-pub(super) fn encrypt(key: &MasterKey, mut text: Vec<u8>) -> io::Result<Vec<u8>> {
+pub(super) fn encrypt(key: &MasterKey, text: Vec<u8>) -> io::Result<Vec<u8>> {
     let nonce: Nonce = rand::random();
-    apply_stream(key, nonce, &mut text)?;
-    Ok([nonce.as_slice(), &text, &tag(key, nonce, &text)?].concat())
+    let sealed = cipher(key)?.encrypt(&nonce.into(), text.as_slice()).map_err(invalid)?;
+    Ok([nonce.as_slice(), &sealed].concat())
 }
 
 /// Reverses [`encrypt`]. Returns `None` if the text is damaged.
 pub(super) fn decrypt(key: &MasterKey, sealed: &[u8]) -> Option<Vec<u8>> {
-    let (nonce, text) = authenticate(key, sealed)?;
-    let mut text = text.to_vec();
-    apply_stream(key, nonce, &mut text).ok()?;
-    Some(text)
+    let (nonce, text): (&Nonce, _) = sealed.split_first_chunk()?;
+    cipher(key).ok()?.decrypt(&(*nonce).into(), text).ok()
 }
 
-/// Returns the nonce and the encrypted text if their tag is correct.
-pub(super) fn authenticate<'a>(key: &MasterKey, sealed: &'a [u8]) -> Option<(Nonce, &'a [u8])> {
-    let (nonce, rest) = sealed.split_first_chunk()?;
-    let (text, stored) = rest.split_last_chunk::<TAG_BYTES>()?;
-    // A comparison of two numbers takes the same time wherever they differ.
-    let is_correct = u128::from_le_bytes(tag(key, *nonce, text).ok()?) == u128::from_le_bytes(*stored);
-    is_correct.then_some((*nonce, text))
-}
-
-fn apply_stream(key: &MasterKey, nonce: Nonce, text: &mut [u8]) -> io::Result<()> {
-    let cipher = Aes256::new_from_slice(&key.encrypt).map_err(invalid)?;
-    for (number, block) in text.chunks_mut(16).enumerate() {
-        let mut stream = Array::from(u128::from_be_bytes(nonce).wrapping_add(number as u128).to_be_bytes());
-        cipher.encrypt_block(&mut stream);
-        block.iter_mut().zip(stream.as_slice()).for_each(|(byte, mask)| *byte ^= *mask);
-    }
-    Ok(())
-}
-
-fn tag(key: &MasterKey, nonce: Nonce, text: &[u8]) -> io::Result<[u8; TAG_BYTES]> {
-    let mut pad = Array::from(nonce);
-    Aes128::new_from_slice(&key.mac.k).map_err(invalid)?.encrypt_block(&mut pad);
-    let mac = Poly1305::new_from_slice(&[key.mac.r.as_slice(), pad.as_slice()].concat()).map_err(invalid)?;
-    Ok(mac.compute_unpadded(text).into())
+fn cipher(key: &MasterKey) -> io::Result<Aes256CtrPoly1305Aes> {
+    let bytes = [key.encrypt.as_slice(), &key.mac.k, &key.mac.r].concat();
+    let key = Key::from_exact_iter(bytes).ok_or_else(|| invalid("the master key does not have 64 bytes"))?;
+    Ok(Aes256CtrPoly1305Aes::new(&key))
 }

@@ -4,6 +4,7 @@
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use ring::digest;
 use ring::signature::{self as algorithms, UnparsedPublicKey, VerificationAlgorithm};
+use rsa::pkcs1::DecodeRsaPublicKey;
 use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use x509_parser::der_parser::{Oid, oid};
 use x509_parser::oid_registry as oids;
@@ -11,20 +12,13 @@ use x509_parser::signature_algorithm::RsaSsaPssParams;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use super::{parse, refusal};
-use crate::rsa::{self, Padding};
+use crate::rsa::{Hash, Padding, bits};
 
 const P256: Oid<'static> = oid!(1.2.840.10045.3.1.7);
 const P384: Oid<'static> = oid!(1.3.132.0.34);
 pub(crate) const P521: Oid<'static> = oid!(1.3.132.0.35);
 /// Size of the smallest RSA key that ring accepts.
 const MIN_RING_BITS: usize = 2048;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Hash {
-    Sha256,
-    Sha384,
-    Sha512,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Method(Kind, Hash);
@@ -37,18 +31,12 @@ enum Kind {
     Ed25519,
 }
 
-impl Hash {
-    fn algorithm(self) -> &'static digest::Algorithm {
-        [&digest::SHA256, &digest::SHA384, &digest::SHA512][self as usize]
-    }
-}
-
 impl Method {
     /// Returns the padding of an RSA signature.
     pub(crate) fn padding(self) -> Option<Padding> {
         match self {
-            Method(Kind::RsaPkcs1, hash) => Some(Padding::Pkcs1(hash.algorithm())),
-            Method(Kind::RsaPss, hash) => Some(Padding::Pss(hash.algorithm())),
+            Method(Kind::RsaPkcs1, hash) => Some(Padding::Pkcs1(hash)),
+            Method(Kind::RsaPss, hash) => Some(Padding::Pss(hash)),
             _ => None,
         }
     }
@@ -157,13 +145,10 @@ fn verify(
     }
     let is_rsa = key.algorithm.algorithm == oids::OID_PKCS1_RSAENCRYPTION;
     if is_rsa && let Some(padding) = Method(kind, hash).padding() {
-        let key = rsa::PublicKey::parse(bytes)
-            .ok_or_else(|| refusal("the RSA key is not supported: use one of 1,024 to 8,192 bits"))?;
-        if key.bits() < MIN_RING_BITS {
-            return key
-                .verify(padding, message, signature)
-                .then_some(())
-                .ok_or(CertificateError::BadSignature);
+        let key = rsa::PublicKey::from_pkcs1_der(bytes)
+            .map_err(|_| refusal("the RSA key is not supported: use one of 1,024 to 8,192 bits"))?;
+        if bits(&key) < MIN_RING_BITS {
+            return padding.verify(&key, message, signature).map_err(|_| CertificateError::BadSignature);
         }
     }
     let is_valid = match (kind, hash, curve(key)) {

@@ -77,7 +77,7 @@ pub(super) async fn pinned_authority(
     let stream = stream.map_err(|error| classify(HttpsError::from_causes(&error, host)))?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let pinned = chain.iter().find(|c| <[u8; 32]>::from(Sha256::digest(c)) == hash);
-    let authority = pinned.map(|der| crate::x509::der::pem("CERTIFICATE", der));
+    let authority = pinned.map(|der| https::pem("CERTIFICATE", der));
     authority.ok_or(RequestError::WrongCa)
 }
 

@@ -7,7 +7,6 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::error::PkiError;
-use crate::x509::der;
 
 /// Converts the files of a server's directory `pki` to those of `/etc/kubernetes/pki`, both by name.
 ///
@@ -27,13 +26,13 @@ pub fn kubeadm_files(files: &BTreeMap<String, String>) -> Result<BTreeMap<String
         if trusted.len() > 1 {
             converted.insert(format!("{name}-bundle.crt"), files[&certificate].clone());
         }
-        converted.insert(certificate, der::pem("CERTIFICATE", &trusted[0]));
+        converted.insert(certificate, https::pem("CERTIFICATE", &trusted[0]));
         let key = format!("{name}.key");
         converted.insert(key.clone(), key_pairs(files, &key)?[0].serialize_pem());
     }
     let signers = key_pairs(files, "sa.key")?;
     converted.insert("sa.key".to_owned(), signers[0].serialize_pem());
-    let public = signers.iter().map(|key| der::pem("PUBLIC KEY", &key.subject_public_key_info()));
+    let public = signers.iter().map(|key| https::pem("PUBLIC KEY", &key.subject_public_key_info()));
     converted.insert("sa.pub".to_owned(), public.collect());
     Ok(converted)
 }

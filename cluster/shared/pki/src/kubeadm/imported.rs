@@ -11,14 +11,15 @@ use jiff::Timestamp;
 use rcgen::{KeyPair, PublicKeyData};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use x509_cert::der::oid::db::rfc5912::{SECP_256_R_1, SECP_384_R_1};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::Authority;
 use crate::error::PkiError;
 use crate::files::KeyFiles;
 use crate::keys::Pki;
+use crate::new_keys::{on_curve, to_pkcs8};
 use crate::rotation::{GRACE_SECONDS, Phase, State};
-use crate::x509::der;
 use crate::x509::inspect::describe_der;
 
 /// Names of the files in the directory of one program.
@@ -113,7 +114,7 @@ fn read_authorities(path: &Path, without_key: &mut Vec<String>) -> Result<(Strin
             .map_err(|_| PkiError::Authority(format!("{name} contains an invalid X.509 certificate")))?;
         match keys.iter().find(|key| key.subject_public_key_info() == parsed.public_key().raw) {
             Some(key) => {
-                certificates += &der::pem("CERTIFICATE", &certificate);
+                certificates += &https::pem("CERTIFICATE", &certificate);
                 pem_keys += &key.serialize_pem();
             }
             None => without_key.push(format!("{} in {name}", describe_der("", &certificate)?.subject)),
@@ -212,13 +213,12 @@ fn private_keys(path: &Path) -> Result<Vec<KeyPair>, PkiError> {
 
 /// Returns the PKCS #8 forms (RFC 5208) that a key can have. The form for elliptic curves (RFC 5915) may omit its curve.
 fn pkcs8(key: &PrivateKeyDer<'_>) -> Vec<Vec<u8>> {
-    match key {
-        PrivateKeyDer::Pkcs1(rsa) => vec![der::private_key_info(der::RSA_KEY, rsa.secret_pkcs1_der())],
-        PrivateKeyDer::Sec1(ec) => [der::P256_KEY, der::P384_KEY]
-            .map(|curve| der::private_key_info(curve, ec.secret_sec1_der()))
-            .into(),
-        other => vec![other.secret_der().to_vec()],
-    }
+    let algorithms = match key {
+        PrivateKeyDer::Pkcs1(_) => vec![rsa::pkcs1::ALGORITHM_ID],
+        PrivateKeyDer::Sec1(_) => vec![on_curve(&SECP_256_R_1), on_curve(&SECP_384_R_1)],
+        _ => return vec![key.secret_der().to_vec()],
+    };
+    algorithms.into_iter().filter_map(|algorithm| to_pkcs8(algorithm, key.secret_der()).ok()).collect()
 }
 
 #[cfg(test)]

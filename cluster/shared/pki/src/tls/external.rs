@@ -14,7 +14,6 @@ use rustls_pki_types::ServerName;
 use crate::error::PkiError;
 use crate::keys::{ClientAuthorities, Pki};
 use crate::kubeadm::imported::read;
-use crate::x509::der;
 
 impl Pki {
     /// Loads a serving certificate with its chain and key, for [`Pki::with_external_certificate`].
@@ -41,7 +40,7 @@ impl Pki {
         let unusable = |why| PkiError::Unusable { what: file.display().to_string(), why };
         let certificates = https::parse_certificates(&read(file)?).map_err(unusable)?;
         let pem: String =
-            certificates.iter().map(|certificate| der::pem("CERTIFICATE", certificate)).collect();
+            certificates.iter().map(|certificate| https::pem("CERTIFICATE", certificate)).collect();
         if pem != self.external_client_ca_pem() {
             let roots = Roots::from_pem(pem.as_bytes()).map_err(unusable)?;
             self.shared.external_clients.store(Some(Arc::new(ClientAuthorities { roots, pem })));
@@ -60,7 +59,7 @@ impl Pki {
     #[must_use]
     pub fn server_trust_pem(&self) -> String {
         let external = self.shared.external_certificate.load();
-        let leaf = external.as_ref().map(|found| der::pem("CERTIFICATE", &found.cert[0]));
+        let leaf = external.as_ref().map(|found| https::pem("CERTIFICATE", &found.cert[0]));
         self.ca_pem() + &leaf.unwrap_or_default()
     }
 

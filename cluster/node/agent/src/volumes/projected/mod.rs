@@ -5,7 +5,6 @@ pub(crate) mod certificates;
 pub mod content;
 pub(crate) mod large;
 pub(crate) mod nested;
-mod pem;
 pub(crate) mod signing_key;
 pub(crate) mod token;
 mod trust_bundle;

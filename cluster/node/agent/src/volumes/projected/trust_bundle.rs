@@ -9,7 +9,6 @@ use client::newer_kinds::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use kube::ResourceExt;
 
-use super::pem;
 
 /// Error of a `clusterTrustBundle` source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,7 +56,7 @@ pub fn trust_anchors(
             .map_err(|error| TrustBundleError::Pem(bundle.name_any(), error))?;
         anchors.extend(blocks.into_iter().map(|block| block.der));
     }
-    Ok(anchors.iter().map(|der| pem::encode(pem::CERTIFICATE, der)).collect())
+    Ok(anchors.iter().map(|der| pki::pem("CERTIFICATE", der)).collect())
 }
 
 #[cfg(test)]
@@ -68,7 +67,7 @@ mod tests {
     #[test]
     fn bundles_are_selected_by_name_or_by_signer_and_labels() {
         let text =
-            |anchors: &str| String::from_iter(anchors.bytes().map(|b| pem::encode(pem::CERTIFICATE, &[b])));
+            |anchors: &str| String::from_iter(anchors.bytes().map(|b| pki::pem("CERTIFICATE", &[b])));
         let bundle = |name: &str, signer: &str, stage: &str, anchors: &str| {
             let spec = json!({"signerName": signer, "trustBundle": format!("comment\n{}", text(anchors))});
             from_value(json!({"metadata": {"name": name, "labels": {"stage": stage}}, "spec": spec})).unwrap()

@@ -66,7 +66,7 @@ fn salvage(session: &Session, repository: &Opened, suspects: &BTreeSet<Id>) -> i
         for blob in blobs {
             let start = blob.location.offset as usize;
             let sealed = content.get(start..start + blob.location.length as usize);
-            if let Some(sealed) = sealed.filter(|sealed| key::authenticate(&key, sealed).is_some()) {
+            if let Some(sealed) = sealed.filter(|sealed| key::decrypt(&key, sealed).is_some()) {
                 writer.copy(blob, sealed)?;
             }
         }

@@ -2,11 +2,8 @@
 //! volumes, so that no update of a file waits for a signer.
 //!
 //! - `state`: decisions (pure); `renewal`: the task that executes them; `requests`: PodCertificateRequests
-//! - `key`: private keys and stub requests; `der`: their encoding
 //! - `saved`: state for the next agent, in the memory file system
 
-mod der;
-mod key;
 mod renewal;
 mod requests;
 mod saved;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pki::new_keys::NewKey;
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::key::NewKey;
 use super::requests::CertificateRequests;
 use super::saved::SavedFile;
 use super::state::{CertificateError, Credential, MAX_JITTER, Observed, Pending, State};

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use pki::new_keys::{self, NewKey};
 use client::newer_kinds::PodCertificateRequest;
 use client::{Api, Cache};
 use jiff::Timestamp;
@@ -14,7 +15,6 @@ use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::key::{self, NewKey};
 use super::state::Pending;
 use crate::common::blocking;
 use crate::pod::spec;
@@ -61,12 +61,12 @@ impl CertificateRequests {
     /// Generates a key on a thread of its own.
     pub(super) async fn generate_key(&self, key_type: &str) -> Result<NewKey, String> {
         let permit =
-            if key::is_slow(key_type) { self.slow_keys.clone().acquire_owned().await.ok() } else { None };
+            if new_keys::is_slow(key_type) { self.slow_keys.clone().acquire_owned().await.ok() } else { None };
         let key_type = key_type.to_owned();
         let generate = move || {
             // The thread outlives a cancelled caller.
             let _permit = permit;
-            key::generate(&key_type).map_err(std::io::Error::other)
+            new_keys::generate(&key_type).map_err(std::io::Error::other)
         };
         blocking::run_apart(generate)
             .await

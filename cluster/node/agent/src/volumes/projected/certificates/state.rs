@@ -8,7 +8,6 @@ use client::newer_kinds::PodCertificateRequest;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::volumes::projected::pem;
 
 /// Maximum number of `podCertificate` sources in a pod.
 pub const MAX_PER_POD: usize = 32;
@@ -182,7 +181,7 @@ impl State {
 /// Removes comments from a chain. The API server has validated it.
 fn normalize(chain: &str) -> String {
     match api::formats::pem::blocks(chain) {
-        Ok(blocks) => blocks.iter().map(|block| pem::encode(pem::CERTIFICATE, &block.der)).collect(),
+        Ok(blocks) => blocks.iter().map(|block| pki::pem("CERTIFICATE", &block.der)).collect(),
         Err(_) => chain.to_owned(),
     }
 }
@@ -215,7 +214,7 @@ mod tests {
     /// Responds with a condition. A certificate is due for renewal at 1000, and expires at 3600.
     fn respond(state: &mut State, kind: &str, second: i64) -> Plan {
         let condition = json!({"type": kind, "status": "True", "reason": "R", "message": "m", "lastTransitionTime": at(0)});
-        let chain = format!("comment\n{}", pem::encode(pem::CERTIFICATE, b"c"));
+        let chain = format!("comment\n{}", pki::pem("CERTIFICATE", b"c"));
         let status = json!({"conditions": [condition], "certificateChain": chain, "beginRefreshAt": at(1000), "notAfter": at(3600)});
         let request =
             from_value(json!({"metadata": {"namespace": "ns", "name": "r"}, "status": status})).unwrap();
@@ -233,7 +232,7 @@ mod tests {
         request(&mut state, "first", 0);
         assert_eq!(key(&state), Err("credential bundle is not issued yet".into()));
         assert_eq!(respond(&mut state, "Issued", 1), Plan { warnings: vec![], request_at: Some(at(1007)) });
-        assert_eq!(state.credential().unwrap().chain, pem::encode(pem::CERTIFICATE, b"c"));
+        assert_eq!(state.credential().unwrap().chain, pki::pem("CERTIFICATE", b"c"));
 
         state.requested(Err("no server".into()), at(1007));
         assert_eq!(key(&state), Ok("first".into()));

@@ -27,7 +27,6 @@ static CHANGING: Mutex<()> = Mutex::new(());
 const FS_IOC_FSGETXATTR: u32 = 0x801c_581f;
 const FS_IOC_FSSETXATTR: u32 = 0x401c_5820;
 const FS_XFLAG_PROJINHERIT: u32 = 0x200;
-const SYS_QUOTACTL_FD: libc::c_long = 443;
 const Q_GETQUOTA: u32 = 0x80_0007;
 const Q_SETQUOTA: u32 = 0x80_0008;
 const Q_XGETQSTATV: u32 = 0x5808;
@@ -181,7 +180,7 @@ unsafe fn quotactl<T>(dir: &File, command: u32, project: u32, data: &mut T) -> i
     let command = (command << 8) | PRJQUOTA;
     // SAFETY: the descriptor is open, and the caller guarantees the layout.
     let result = unsafe {
-        libc::syscall(SYS_QUOTACTL_FD, dir.as_raw_fd(), command, project, std::ptr::from_mut(data))
+        libc::syscall(libc::SYS_quotactl_fd, dir.as_raw_fd(), command, project, std::ptr::from_mut(data))
     };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

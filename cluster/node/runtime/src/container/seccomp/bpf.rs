@@ -280,10 +280,8 @@ mod tests {
 
     #[test]
     fn the_default_profile_allows_reading_clocks_and_mounts_without_capabilities() {
-        /// The same on all architectures.
-        const STATMOUNT: u32 = 457;
         let program = assemble(&super::super::default::profile(0)).expect("assemble");
-        for call in [libc::SYS_clock_adjtime as u32, STATMOUNT] {
+        for call in [libc::SYS_clock_adjtime as u32, syscalls::Sysno::statmount.id() as u32] {
             assert_eq!(run(&program, NATIVE.0, call, [0; 6]), ALLOW, "{call}");
         }
         assert_eq!(run(&program, NATIVE.0, libc::SYS_clock_settime as u32, [0; 6]), DENY);

@@ -148,7 +148,7 @@ pub(crate) fn parse(
     metrics: &Metrics,
 ) -> Result<Rules, ConfigError> {
     let form = |reason: String| ConfigError::Syntax { path: path.to_owned(), reason };
-    let text = base::config_file::decode(bytes.to_vec()).map_err(|e| form(e.to_string()))?;
+    let text = base::config_file::to_text(bytes);
     let document: Document = base::config_file::read(&text).map_err(|e| form(e.to_string()))?;
     // Kubernetes still reads the second name, which older guides use.
     let kinds = [("apiserver.config.k8s.io/v1", "EncryptionConfiguration"), ("v1", "EncryptionConfig")];

@@ -38,8 +38,7 @@ impl From<Status> for ManifestError {
 pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Pod, ManifestError> {
     let resource_set = ResourceSet::builtin();
     let resource = resource_set.get("", "v1", "pods").ok_or(ManifestError::NoName)?;
-    let text = base::config_file::decode(bytes.to_vec())
-        .map_err(|error| ManifestError::Invalid(error.to_string()))?;
+    let text = base::config_file::to_text(bytes);
     let document = match base::config_file::documents(&text)[..] {
         [_, (line, _), ..] => {
             return Err(ManifestError::Invalid(format!("line {line}: a file can have only one static pod")));

@@ -103,9 +103,8 @@ fn as_json(body: &[u8]) -> Result<Cow<'_, [u8]>, DecodeError> {
     if body.trim_ascii_start().starts_with(b"{") {
         return Ok(body.into());
     }
-    let invalid = |error: &dyn std::fmt::Display| DecodeError::Yaml(error.to_string());
-    let text = str::from_utf8(body).map_err(|error| invalid(&error))?;
-    let parsed = schema::parse_yaml(text.trim_start_matches('\u{feff}')).map_err(|error| invalid(&error))?;
+    let text = base::config_file::to_text(body);
+    let parsed = schema::parse_yaml(&text).map_err(|error| DecodeError::Yaml(error.to_string()))?;
     Ok(parsed.value.to_string().into_bytes().into())
 }
 

@@ -1,8 +1,7 @@
 //! The one reader of files that people write: configuration in YAML (and so in JSON), manifests, tokens, certificates.
 //!
 //! It accepts what editors and other programs make of such files, if that has only one meaning:
-//! - `text`: UTF-8 and UTF-16, with or without a byte order mark; lines that end with LF, CRLF or CR; several documents;
-//!   comments in any encoding
+//! - `text`: UTF-8, and UTF-16 with a byte order mark; lines that end with LF, CRLF or CR; several documents
 //! - `lenient`: YAML that only the parser of kubectl accepts
 //! - `tree`: the YAML of a configuration file, with the line of each part; empty documents around it
 //! - `typed`: keys in camelCase, kebab-case or snake_case; one value or values with commas for a list; `off` and `012` as text
@@ -16,7 +15,7 @@ mod tree;
 mod typed;
 
 pub use lenient::to_strict_yaml;
-pub use text::{decode, documents, has_manifest_ending, no_break_space, normalize};
+pub use text::{decode, documents, has_manifest_ending, no_break_space, normalize, to_text};
 pub use tree::{Content, Entry, Node, parse};
 pub use typed::{closest, is_same_key};
 

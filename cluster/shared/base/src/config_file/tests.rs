@@ -28,29 +28,26 @@ const CLEAN: &str = "# Büro\nlistenPort: 80\nisOpen: true\nschedule: \"off\"\np
 #[test]
 fn every_encoding_and_line_ending_gives_the_same_text() {
     for ending in ["\n", "\r\n", "\r"] {
-        for mark in ["", "\u{feff}"] {
-            let text = format!("{mark}{}", CLEAN.replace('\n', ending));
-            let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
-            for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(decode(bytes).unwrap(), CLEAN, "{ending:?} {mark:?}");
-            }
+        let plain = CLEAN.replace('\n', ending);
+        let marked = format!("\u{feff}{plain}");
+        let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+        for bytes in [plain.into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked.into_bytes()] {
+            assert_eq!(to_text(&bytes), CLEAN, "{bytes:?}");
         }
-    }
-    for (bytes, expected) in [
-        (&b"a: 1\r\nb: a#B\xfcro"[..], "line 2: invalid UTF-8"),
-        (b"\xff\xfea\0\n\0\0\xd8", "line 2: invalid UTF-16"),
-    ] {
-        assert!(decode(bytes.to_vec()).unwrap_err().to_string().starts_with(expected), "{expected}");
     }
 }
 
 #[test]
-fn only_comments_may_be_in_another_encoding() {
-    let sample = |bytes: &[u8]| read::<Sample>(&decode(bytes.to_vec()).unwrap());
-    let mixed = sample(b"\xef\xbb\xbf# B\xfcro\rschedule: \xc3\xbc # \xc2\x93\x90\xdd\x92\xe8\r\n");
-    assert_eq!(mixed.unwrap().schedule, "ü");
-    for value in [&b"a: 'b #\xfc'"[..], b"a: 1\n---\nb: |\n  # \xfc\n", b"{\"a\": \"b #\xfc\"}"] {
-        assert!(decode(value.to_vec()).unwrap_err().to_string().contains("invalid UTF-8"), "{value:?}");
+fn invalid_bytes_are_replaced() {
+    let text = to_text(b"\xef\xbb\xbf# B\xfcro\rschedule: \xc3\xbc\xfc # \x90\xdd\r\n");
+    assert_eq!(read::<Sample>(&text).unwrap().schedule, "ü\u{fffd}");
+}
+
+#[test]
+fn utf16_without_a_byte_order_mark_is_an_error() {
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        let bytes = Vec::from_iter(CLEAN.encode_utf16().flat_map(unit));
+        read::<Sample>(&to_text(&bytes)).unwrap_err();
     }
 }
 

@@ -2,72 +2,18 @@
 
 use std::io;
 
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
-
 use super::Unusable;
 
-/// Returns the text of a file, as [`normalize`] does. Use it as `fs::read(path).and_then(decode)`.
-///
-/// # Errors
-/// The file is neither UTF-16 nor, apart from its comments, UTF-8. The message has the line.
+/// Returns the text of a file, with the line endings of [`normalize`]. It is UTF-8, unless a byte order mark says UTF-16.
+/// As in kubectl, U+FFFD replaces invalid bytes.
+pub fn to_text(bytes: &[u8]) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    normalize(&text)
+}
+
+/// Calls [`to_text`] in the chain `fs::read(path).and_then(decode)`. It never fails.
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid_at = |line: usize, encoding: &str| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("line {line}: invalid {encoding}: save the file as UTF-8"),
-        )
-    };
-    let invalid =
-        |valid: &str, encoding: &str| invalid_at(normalize(valid).matches('\n').count() + 1, encoding);
-    // Without a byte order mark, the first character shows the order: it is ASCII in all our formats.
-    let unit: fn([u8; 2]) -> u16 = match bytes[..] {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err(invalid("", "UTF-16")),
-        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => u16::from_be_bytes,
-        _ => {
-            let mut text = String::new();
-            for line in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
-                let line = decode_line(line).ok_or_else(|| invalid(&text, "UTF-8"))?;
-                text.push_str(&line);
-            }
-            let has_replacements = text.as_bytes() != bytes;
-            let text = normalize(&text);
-            return match has_replacements.then(|| line_of_damaged_value(&text)).flatten() {
-                Some(line) => Err(invalid_at(line, "UTF-8")),
-                None => Ok(text),
-            };
-        }
-    };
-    let (units, rest) = bytes.as_chunks();
-    let mut text = String::new();
-    for character in char::decode_utf16(units.iter().copied().map(unit)) {
-        text.push(character.map_err(|_| invalid(&text, "UTF-16"))?);
-    }
-    if rest.is_empty() { Ok(normalize(&text)) } else { Err(invalid(&text, "UTF-16")) }
-}
-
-/// Decodes a line of UTF-8. In a comment in another encoding, U+FFFD replaces all bytes that are not ASCII.
-fn decode_line(line: &[u8]) -> Option<String> {
-    let valid = line.utf8_chunks().next()?.valid();
-    if valid.len() == line.len() {
-        return Some(valid.to_owned());
-    }
-    let mut before_signs = valid.match_indices('#').map(|(at, _)| &valid[..at]);
-    let code = before_signs.find(|code| code.is_empty() || code.ends_with([' ', '\t', '\u{feff}']))?;
-    let letter = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { char::REPLACEMENT_CHARACTER };
-    Some(code.chars().chain(line[code.len()..].iter().map(letter)).collect())
-}
-
-/// Finds a quoted or block value of YAML or JSON in which [`decode_line`] has taken a `#` for the start of a comment.
-fn line_of_damaged_value(text: &str) -> Option<usize> {
-    documents(text).into_iter().find_map(|(first_line, document)| {
-        let strict = super::to_strict_yaml(document);
-        let mut events = Parser::new_from_str(strict.as_deref().unwrap_or(document)).map_while(Result::ok);
-        let (_, span) = events.find(|(event, _)| {
-            matches!(event, Event::Scalar(value, style, ..) if *style != ScalarStyle::Plain && value.contains(char::REPLACEMENT_CHARACTER))
-        })?;
-        Some(first_line + span.start.line() - 1)
-    })
+    Ok(to_text(&bytes))
 }
 
 /// Returns the error for the first no-break space outside of a comment. Text from web pages has such spaces, and parsers

@@ -87,7 +87,7 @@ pub fn ca_files(path: &Path) -> Vec<PathBuf> {
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    Ok(base::config_file::to_text(&bytes).into_bytes())
 }
 
 #[cfg(test)]

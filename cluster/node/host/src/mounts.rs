@@ -2,17 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use base::mount_table::{self, Mount};
 use anyhow::{Context, Result};
 
 /// Returns the mount points below `root`, in mount order.
 pub fn below(root: &Path) -> Result<Vec<PathBuf>> {
-    let table = base::system_file::read("/proc/self/mountinfo").context("read the mount table")?;
-    let mounts = mounts_below(&table, Path::new(&*root.to_string_lossy()));
-    // A removal would not recognize such a mount point, and would delete its files.
-    if let Some(mount) = mounts.iter().find(|mount| mount.to_string_lossy().contains('\u{fffd}')) {
-        anyhow::bail!("the name of the mount point {} is not UTF-8: unmount it", mount.display());
-    }
-    Ok(mounts)
+    let table = mount_table::read(mount_table::SELF).context("read the mount table")?;
+    Ok(mounts_below(table, root))
 }
 
 /// Unmounts the mounts of the node with this data directory, the deepest first.
@@ -50,18 +46,9 @@ pub fn is_node_mount(mount: &Path, node: &Path) -> bool {
     }
 }
 
-/// Returns the mount points below `root` in a mountinfo table (proc_pid_mountinfo(5), field 5), in mount order.
-fn mounts_below(table: &str, root: &Path) -> Vec<PathBuf> {
-    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    let points = points.map(|point| PathBuf::from(unescape(point)));
+fn mounts_below(table: Vec<Mount>, root: &Path) -> Vec<PathBuf> {
+    let points = table.into_iter().map(|mount| mount.point);
     points.filter(|point| point.starts_with(root) && point != root).collect()
-}
-
-/// Decodes the octal escapes of space, tab, newline and backslash.
-pub fn unescape(point: &str) -> String {
-    [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-        .iter()
-        .fold(point.to_owned(), |text, (escape, plain)| text.replace(escape, plain))
 }
 
 #[cfg(test)]
@@ -72,7 +59,7 @@ mod tests {
     fn only_mounts_below_the_directory_are_found() {
         let table = "1 0 8:1 / / rw - ext4 x rw\n2 1 0:5 / /data/a\\040b rw - tmpfs t rw\n\
                      3 1 0:6 / /database rw - tmpfs t rw\n4 1 0:6 / /data rw - tmpfs t rw\n";
-        assert_eq!(mounts_below(table, Path::new("/data")), [PathBuf::from("/data/a b")]);
+        assert_eq!(mounts_below(mount_table::parse(table.as_bytes()), Path::new("/data")), [PathBuf::from("/data/a b")]);
     }
 
     #[test]

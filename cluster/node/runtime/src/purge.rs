@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use base::mount_table;
 use rustix::process::Pid;
 
 use crate::cgroup::{Group, KILL_TIMEOUT, Layout};
@@ -25,7 +26,7 @@ pub fn purge(root: &Path, cgroup_parent: &str) -> Result<(), RuntimeError> {
     let sandboxes = root.join("sandboxes");
     let dirs = list_dir(&sandboxes)?;
     dirs.iter().for_each(|dir| kill_shim(dir));
-    let layout = Layout::detect().map_err(RuntimeError::io(Path::new("/proc/self/mountinfo")))?;
+    let layout = Layout::detect().map_err(RuntimeError::io(Path::new(mount_table::SELF)))?;
     if is_rootless_node() {
         // A process can reset the mark of its node, but not that of its pod.
         let specs = dirs.iter().filter_map(|dir| std::fs::read(dir.join(wire::SPEC)).ok());
@@ -93,9 +94,9 @@ pub fn open_shim(pid: Pid, dir: &Path) -> Option<OwnedFd> {
 /// Unmounts everything below the root. This runtime mounts nothing there, but volumes of the agent may be
 /// mounted.
 pub fn unmount_below(root: &Path) -> Result<(), RuntimeError> {
-    let table = Path::new("/proc/self/mountinfo");
-    let text = base::system_file::read(table).map_err(RuntimeError::io(table))?;
-    let mount_points = text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
+    let table = Path::new(mount_table::SELF);
+    let mounts = mount_table::read(table).map_err(RuntimeError::io(table))?;
+    let mount_points = mounts.into_iter().map(|mount| mount.point);
     let mut mount_points: Vec<PathBuf> = mount_points.filter(|p| p.starts_with(root) && p != root).collect();
     mount_points.sort_by_key(|p| std::cmp::Reverse(p.components().count()));
     for mount_point in mount_points {
@@ -103,27 +104,6 @@ pub fn unmount_below(root: &Path) -> Result<(), RuntimeError> {
             .map_err(|e| RuntimeError::io(&mount_point)(e.into()))?;
     }
     Ok(())
-}
-
-/// Decodes the octal escapes of the mount table.
-fn unescape(text: &str) -> PathBuf {
-    let mut out = String::new();
-    let mut rest = text;
-    while let Some(at) = rest.find('\\') {
-        out.push_str(&rest[..at]);
-        let code = rest.get(at + 1..at + 4).and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match code {
-            Some(code) => {
-                out.push(code as char);
-                rest = &rest[at + 4..];
-            }
-            None => {
-                out.push('\\');
-                rest = &rest[at + 1..];
-            }
-        }
-    }
-    PathBuf::from(out + rest)
 }
 
 #[cfg(test)]
@@ -135,6 +115,5 @@ mod tests {
         for parent in ["", "/", "/./", "a/../.."] {
             assert!(matches!(purge(Path::new("/nowhere"), parent), Err(RuntimeError::Invalid { .. })));
         }
-        assert_eq!(unescape("/a\\040b"), PathBuf::from("/a b"));
     }
 }

@@ -8,6 +8,7 @@
 //! - [`CompactBytes`]: bytes that share their memory with similar ones
 //! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
 //! - [`config_file`]: reads the files that people write; [`system_file`]: those of the operating system; [`switch`]: true and false
+//! - [`mount_table`]: the mounts of a process
 //! - [`go_json`]: reads the JSON of other programs, by the rules of Go
 //! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
 //! - [`tasks`]: long-running tasks by name
@@ -24,6 +25,7 @@ pub mod deadline;
 pub mod go_json;
 pub mod lease_heartbeats;
 mod log_limit;
+pub mod mount_table;
 pub mod panics;
 mod secret;
 pub mod switch;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use base::mount_table;
 use anyhow::{Context, Result, ensure};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
@@ -75,9 +76,8 @@ fn reset_kernel(cluster: &LocalCluster, host: &str) -> Result<()> {
 
 /// Returns the mounts that a node's agent has made, in their order.
 pub fn mounts(cluster: &LocalCluster, node: &str) -> Result<Vec<PathBuf>> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").context("read the mount table")?;
-    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    let table = mount_table::read(mount_table::SELF).context("read the mount table")?;
+    let points = table.into_iter().map(|mount| mount.point);
     Ok(points
         .filter(|point| MOUNTING.iter().any(|dir| point.starts_with(cluster.dir(node).join(dir))))
         .collect())

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use base::mount_table;
 use k8s_openapi::api::core::v1::Volume;
 use parking_lot::Mutex;
 use runtime::{Mount, Propagation};
@@ -115,7 +116,7 @@ impl Layout {
             return Ok(());
         }
         let source = real(&mount.host_path)?.join(mount.sub_path.clone().unwrap_or_default());
-        match nearest_mount(&base::system_file::read("/proc/self/mountinfo")?, &source, accepted) {
+        match nearest_mount(&mount_table::read(mount_table::SELF)?, &source, accepted) {
             Some((point, false)) => Err(io::Error::other(format!(
                 "mountPropagation: {name} needs a shared mount, and {path} is on {point}, which is not one: run \
                  `mount --make-rshared {point}` on the node, also at each boot",
@@ -302,7 +303,7 @@ pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
 /// Makes mounts propagate: a CSI driver mounts volumes in `dir` within its own container, and they must appear here and
 /// in other containers.
 fn share(dir: &Path) -> io::Result<()> {
-    if is_shared(&base::system_file::read("/proc/self/mountinfo")?, &real(dir)?) {
+    if is_shared(&mount_table::read(mount_table::SELF)?, &real(dir)?) {
         return Ok(());
     }
     rustix::mount::mount_bind_recursive(dir, dir)?;
@@ -310,26 +311,22 @@ fn share(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns whether the mount that contains `path` is shared.
-fn is_shared(mountinfo: &str, path: &Path) -> bool {
-    nearest_mount(mountinfo, path, &[SHARED]).is_some_and(|(_, shared)| shared)
+fn is_shared(mounts: &[mount_table::Mount], path: &Path) -> bool {
+    nearest_mount(mounts, path, &[SHARED]).is_some_and(|(_, shared)| shared)
 }
 
-/// Returns the mount point above `path`, and whether one of `tags` is among its optional fields before the dash.
-fn nearest_mount(mountinfo: &str, path: &Path, tags: &[&str]) -> Option<(PathBuf, bool)> {
-    let on = mountinfo.lines().filter_map(|line| {
-        let mut words = line.split(' ');
-        let point = unescaped(words.nth(4)?);
-        let mut fields = words.skip(1).take_while(|word| *word != "-");
-        let has_tag = fields.any(|field| tags.iter().any(|tag| field.starts_with(tag)));
-        path.starts_with(&point).then_some((point, has_tag))
-    });
+/// Returns the mount point above `path`, and whether its propagation has one of `tags`.
+fn nearest_mount(mounts: &[mount_table::Mount], path: &Path, tags: &[&str]) -> Option<(PathBuf, bool)> {
+    let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
     // Of several mounts on the same mount point, the last one is visible.
-    on.max_by_key(|(point, _)| point.components().count())
+    let nearest = above.max_by_key(|mount| mount.point.components().count())?;
+    let has_tag = nearest.propagation.iter().any(|field| tags.iter().any(|tag| field.starts_with(tag)));
+    Some((nearest.point.clone(), has_tag))
 }
 
 /// Returns the mount points at or below `dir`, deepest first.
 pub fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(points_below(&base::system_file::read("/proc/self/mountinfo")?, &real(dir)?))
+    Ok(points_below(mount_table::read(mount_table::SELF)?, &real(dir)?))
 }
 
 /// Returns the mount point of the file system that contains `path`.
@@ -347,19 +344,12 @@ fn real(dir: &Path) -> io::Result<PathBuf> {
     }
 }
 
-fn points_below(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
-    let points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped);
+fn points_below(mounts: Vec<mount_table::Mount>, dir: &Path) -> Vec<PathBuf> {
+    let points = mounts.into_iter().map(|mount| mount.point);
     let mut found: Vec<PathBuf> = points.filter(|point| point.starts_with(dir)).collect();
     found.sort();
     found.reverse();
     found
-}
-
-/// Decodes the octal escapes that the kernel uses for some characters. The backslash comes last, because it starts the
-/// others.
-pub fn unescaped(text: &str) -> PathBuf {
-    let all = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    PathBuf::from(all.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to)))
 }
 
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
@@ -378,7 +368,7 @@ mod tests {
         let line = |point: &str, tags: &str| format!("36 35 98:0 / {point} rw {tags}- ext3 /dev/root rw\n");
         let text = [line("/", "shared:1 "), line("/d", ""), line("/d/e", "master:1 shared:2 ")].concat();
         for (path, expected) in [("/x", true), ("/d/x", false), ("/d/e", true), ("/d/e/f", true)] {
-            assert_eq!(is_shared(&text, Path::new(path)), expected, "{path}");
+            assert_eq!(is_shared(&mount_table::parse(text.as_bytes()), Path::new(path)), expected, "{path}");
         }
     }
 
@@ -401,7 +391,7 @@ mod tests {
         let line = |point: &str| format!("36 35 98:0 / {point} rw,noatime shared:1 - ext3 /dev/root rw\n");
         let text =
             [line("/d"), line("/d/a\\040b"), line("/d/a\\040b/c\\134x"), line("/dd"), line("/")].concat();
-        let found = points_below(&text, Path::new("/d"));
+        let found = points_below(mount_table::parse(text.as_bytes()), Path::new("/d"));
         assert_eq!(found, [Path::new("/d/a b/c\\x"), Path::new("/d/a b"), Path::new("/d")]);
     }
 }

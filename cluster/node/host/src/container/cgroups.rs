@@ -6,19 +6,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use base::mount_table::{self, Mount};
 use anyhow::{Context, Result};
 use rustix::fs::Access;
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
-
-use crate::mounts::unescape;
 
 /// Cgroup v2 for the processes outside of pods. The runtime moves the container's other processes there, too.
 const LEAF: &str = "host";
 
 pub fn confine() -> Result<()> {
-    let table = base::system_file::read("/proc/self/mountinfo").context("read the mount table")?;
+    let table = mount_table::read(mount_table::SELF).context("read the mount table")?;
     let groups = base::system_file::read("/proc/self/cgroup").context("read /proc/self/cgroup")?;
-    for (point, own) in own_directories(&table, &groups) {
+    for (point, own) in own_directories(table, &groups) {
         // A read-only or covered hierarchy gets no cgroups.
         if rustix::fs::access(own.as_ref().unwrap_or(&point).join("cgroup.procs"), Access::WRITE_OK).is_err()
         {
@@ -48,16 +47,14 @@ pub fn confine() -> Result<()> {
 }
 
 /// Returns the mount points of cgroups, each with the directory of the container's cgroup, if that can be found.
-fn own_directories(table: &str, groups: &str) -> BTreeMap<PathBuf, Option<PathBuf>> {
+fn own_directories(table: Vec<Mount>, groups: &str) -> BTreeMap<PathBuf, Option<PathBuf>> {
     let mut found = BTreeMap::new();
-    for (mount, file_system) in table.lines().filter_map(|line| line.split_once(" - ")) {
-        let options = match file_system.split(' ').collect::<Vec<_>>()[..] {
-            ["cgroup", _, options] => options,
-            ["cgroup2", ..] => "",
+    for Mount { root, point, fs_type, fs_options, .. } in table {
+        let options = match fs_type.as_str() {
+            "cgroup" => fs_options.as_str(),
+            "cgroup2" => "",
             _ => continue,
         };
-        let [root, point] =
-            [3, 4].map(|index| PathBuf::from(unescape(mount.split(' ').nth(index).unwrap_or_default())));
         let below = own_cgroup(groups, options).and_then(|cgroup| cgroup.strip_prefix(&root).ok());
         let own = below.filter(|below| !below.starts_with("..")).map(|below| point.join(below));
         // A later mount covers an earlier one.
@@ -94,7 +91,7 @@ mod tests {
         ] {
             let table = format!("1 0 0:1 /covered /c rw - {kind}\n2 1 0:1 {root} /c rw shared:1 - {kind}");
             assert_eq!(
-                own_directories(&table, groups)[Path::new("/c")],
+                own_directories(mount_table::parse(table.as_bytes()), groups)[Path::new("/c")],
                 expected.map(PathBuf::from),
                 "{groups}"
             );

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::mount_table::{self, Mount};
+
 use crate::sys::id_map::IdMap;
 use crate::sys::write_control;
 
@@ -71,36 +73,32 @@ pub struct Layout {
 impl Layout {
     /// Reads the mount table of the calling thread, which may have its own mount namespace.
     pub fn detect() -> io::Result<Layout> {
-        let mounts = base::system_file::read("/proc/thread-self/mountinfo")?;
+        let mounts = mount_table::read("/proc/thread-self/mountinfo")?;
         if !IdMap::current().is_rootless() {
-            return Ok(Layout::from_mountinfo(&mounts));
+            return Ok(Layout::from_mounts(&mounts));
         }
         // A kernel without cgroups lacks this file.
         let own = base::system_file::read("/proc/self/cgroup").unwrap_or_default();
         let is_writable =
             |dir: &Path| rustix::fs::access(dir.join("cgroup.procs"), rustix::fs::Access::WRITE_OK).is_ok();
-        Ok(Layout::from_mountinfo(delegated_mount(&mounts, &own, is_writable).unwrap_or_default()))
+        Ok(Layout::from_mounts(delegated_mount(&mounts, &own, is_writable)))
     }
 
-    fn from_mountinfo(text: &str) -> Layout {
+    fn from_mounts<'a>(mounts: impl IntoIterator<Item = &'a Mount>) -> Layout {
         let mut hierarchies: Vec<Hierarchy> = Vec::new();
         let mut unified = None;
-        for line in text.lines() {
-            let Some((left, right)) = line.split_once(" - ") else { continue };
-            let Some(mount) = left.split(' ').nth(4).map(PathBuf::from) else { continue };
-            let mut right = right.split(' ');
-            let kind = right.next().unwrap_or("");
-            let options = right.nth(1).unwrap_or("");
-            match kind {
-                "cgroup2" if unified.is_none() => unified = Some(mount),
+        for mount in mounts {
+            match mount.fs_type.as_str() {
+                "cgroup2" if unified.is_none() => unified = Some(mount.point.clone()),
                 "cgroup" => {
-                    let is_usable = !line.split([' ', ',']).any(|option| matches!(option, "ro" | "noprefix"));
+                    let mut options = mount.options.split(',').chain(mount.fs_options.split(','));
+                    let is_usable = !options.any(|option| matches!(option, "ro" | "noprefix"));
                     let is_used = |c: &&str| LIMITING_V1.contains(c) || (is_usable && OTHER_V1.contains(c));
-                    let used: BTreeSet<&str> = options.split(',').filter(is_used).collect();
+                    let used: BTreeSet<&str> = mount.fs_options.split(',').filter(is_used).collect();
                     let new = used.iter().all(|c| !hierarchies.iter().any(|h| h.has_v1(c)));
                     if !used.is_empty() && new {
                         let controllers = used.into_iter().map(str::to_owned).collect();
-                        hierarchies.push(Hierarchy { mount, controllers });
+                        hierarchies.push(Hierarchy { mount: mount.point.clone(), controllers });
                     }
                 }
                 _ => {}
@@ -121,14 +119,13 @@ impl Layout {
     }
 }
 
-/// Returns the line of the mount table with a delegated cgroup v2. This process must be in it, according to its
+/// Returns the mount of a delegated cgroup v2. This process must be in it, according to its
 /// `/proc/self/cgroup` in `own`: only root can move processes in from outside.
-fn delegated_mount<'a>(mounts: &'a str, own: &str, is_writable: impl Fn(&Path) -> bool) -> Option<&'a str> {
-    let field = |line: &str, index: usize| PathBuf::from(line.split(' ').nth(index).unwrap_or_default());
+fn delegated_mount<'a>(mounts: &'a [Mount], own: &str, is_writable: impl Fn(&Path) -> bool) -> Option<&'a Mount> {
     // A later mount covers earlier ones.
-    let line = mounts.lines().rfind(|line| line.contains(" - cgroup2 ") && is_writable(&field(line, 4)))?;
+    let mount = mounts.iter().rfind(|mount| mount.fs_type == "cgroup2" && is_writable(&mount.point))?;
     let own = Path::new(own.lines().find_map(|line| line.strip_prefix("0::"))?);
-    own.strip_prefix(field(line, 3)).is_ok_and(|below| !below.starts_with("..")).then_some(line)
+    own.strip_prefix(&mount.root).is_ok_and(|below| !below.starts_with("..")).then_some(mount)
 }
 
 /// Gives the cgroups down to `path` the CPUs and memory nodes of their parents, unless they have some: a new cpuset of
@@ -224,10 +221,10 @@ mod tests {
             ("/user/a.scope", "0::/user/b.scope", true, false),
         ] {
             let line = format!("50 41 0:38 {root} /sys/fs/cgroup rw - cgroup2 cgroup2 rw");
-            let mounts = format!("{HYBRID}{line}");
+            let mounts = mount_table::parse(format!("{HYBRID}{line}").as_bytes());
             assert_eq!(
                 delegated_mount(&mounts, own, |_| is_writable),
-                is_used.then_some(line.as_str()),
+                is_used.then_some(&mounts[mounts.len() - 1]),
                 "{own}"
             );
         }
@@ -235,15 +232,16 @@ mod tests {
 
     #[test]
     fn the_mode_is_detected_from_the_mount_table() {
-        let layout = Layout::from_mountinfo(HYBRID);
+        let detect = |table: &str| Layout::from_mounts(&mount_table::parse(table.as_bytes()));
+        let layout = detect(HYBRID);
         assert_eq!(layout.mode, Mode::Hybrid);
         assert_eq!(layout.hierarchies.len(), 4);
         assert!(layout.hierarchies[0].has_v1("cpu") && layout.hierarchies[0].has_v1("cpuacct"));
         assert!(layout.hierarchies[2].has_v1("name=systemd") && layout.hierarchies[3].is_v2());
         let v2 = "30 22 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n";
-        assert_eq!(Layout::from_mountinfo(v2).mode, Mode::V2);
+        assert_eq!(detect(v2).mode, Mode::V2);
         let with_vpn_client = format!("{v2}50 22 0:40 / /opt/net-cls rw - cgroup net_cls rw,net_cls\n");
-        assert_eq!(Layout::from_mountinfo(&with_vpn_client), Layout::from_mountinfo(v2));
-        assert_eq!(Layout::from_mountinfo("").mode, Mode::None);
+        assert_eq!(detect(&with_vpn_client), detect(v2));
+        assert_eq!(detect("").mode, Mode::None);
     }
 }

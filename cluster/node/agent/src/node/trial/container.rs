@@ -180,8 +180,9 @@ async fn propagate(runtime: &Runtime, volume: &Path) -> Attempt<()> {
     rustix::mount::mount("trial", &later, "tmpfs", MountFlags::empty(), c"size=4k")?;
     // A security module may forbid the container to read the volume itself.
     let pid = runtime.container(&id).ok_or("the container is gone")?.pid;
-    let mounts = base::system_file::read(format!("/proc/{pid}/mountinfo"))?;
-    if mounts.contains(" /volume/later ") { Ok(()) } else { Err("a later mount does not appear".into()) }
+    let mounts = base::mount_table::read(format!("/proc/{pid}/mountinfo"))?;
+    let has_appeared = mounts.iter().any(|mount| mount.point.as_os_str() == "/volume/later");
+    if has_appeared { Ok(()) } else { Err("a later mount does not appear".into()) }
 }
 
 #[cfg(test)]

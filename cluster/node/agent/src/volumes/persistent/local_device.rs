@@ -5,13 +5,13 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use base::mount_table::{self, Mount};
 
 use super::file_system::{self, FileSystem, FileSystemError, at};
 use super::programs::Programs;
-use crate::volumes::layout::{is_mount_point, unescaped};
-
-const MOUNTINFO: &str = "/proc/self/mountinfo";
+use crate::volumes::layout::is_mount_point;
 
 /// Returns whether `path` is a block device, or a link to one.
 pub fn is_device(path: &Path) -> bool {
@@ -32,10 +32,9 @@ pub fn mount(device: &Path, dir: &Path, wanted: FileSystem<'_>) -> Result<(), Fi
     }
     let number = locked.metadata().map_err(at(device))?.rdev();
     let number = format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
-    let mountinfo = base::system_file::read(MOUNTINFO).map_err(at(Path::new(MOUNTINFO)))?;
     let unusable =
         |reason: &str| FileSystemError::Unusable { device: device.to_owned(), reason: reason.to_owned() };
-    match is_mounted_read_only(&mountinfo, &number, &fs::canonicalize(device).map_err(at(device))?) {
+    match is_mounted_read_only(&mounts()?, &number, &fs::canonicalize(device).map_err(at(device))?) {
         // The table lacks the mounts of other namespaces, and detached ones with open files. The kernel shares their file
         // system, and refuses the mount if anything else holds the device.
         None => file_system::mount_again(programs, device, dir, wanted)
@@ -50,8 +49,7 @@ pub fn mount(device: &Path, dir: &Path, wanted: FileSystem<'_>) -> Result<(), Fi
 
 /// Grows the file system that is mounted at `dir` to the size of its device.
 pub fn grow(dir: &Path) -> Result<(), FileSystemError> {
-    let mountinfo = base::system_file::read(MOUNTINFO).map_err(at(Path::new(MOUNTINFO)))?;
-    let (program, arguments) = grow_command(&mountinfo, &fs::canonicalize(dir).map_err(at(dir))?)
+    let (program, arguments) = grow_command(&mounts()?, &fs::canonicalize(dir).map_err(at(dir))?)
         .map_err(|reason| FileSystemError::NotExpanded { dir: dir.to_owned(), reason })?;
     Programs::default().run(program, &arguments.iter().map(String::as_str).collect::<Vec<_>>())?;
     Ok(())
@@ -59,12 +57,12 @@ pub fn grow(dir: &Path) -> Result<(), FileSystemError> {
 
 /// Returns the program and arguments for [`grow`]. The device is that of the mount: the volume's path may name another one
 /// by now.
-fn grow_command(mountinfo: &str, dir: &Path) -> Result<(&'static str, Vec<String>), String> {
-    let mount = mounts(mountinfo).filter(|mount| mount.point == dir).last().ok_or("it is not mounted")?;
-    let (program, options, target): (_, &[&str], _) = match mount.fs_type {
-        "ext3" | "ext4" => ("resize2fs", &[], mount.source),
-        "xfs" => ("xfs_growfs", &["-d"], mount.point),
-        "btrfs" => ("btrfs", &["filesystem", "resize", "max"], mount.point),
+fn grow_command(mounts: &[Mount], dir: &Path) -> Result<(&'static str, Vec<String>), String> {
+    let mount = mounts.iter().rfind(|mount| mount.point == dir).ok_or("it is not mounted")?;
+    let (program, options, target): (_, &[&str], _) = match mount.fs_type.as_str() {
+        "ext3" | "ext4" => ("resize2fs", &[], &mount.source),
+        "xfs" => ("xfs_growfs", &["-d"], &mount.point),
+        "btrfs" => ("btrfs", &["filesystem", "resize", "max"], &mount.point),
         other => {
             return Err(format!("it has the type {other}; only ext3, ext4, xfs and btrfs can be expanded"));
         }
@@ -72,38 +70,15 @@ fn grow_command(mountinfo: &str, dir: &Path) -> Result<(&'static str, Vec<String
     Ok((program, options.iter().copied().chain([&*target.to_string_lossy()]).map(str::to_owned).collect()))
 }
 
-/// Line of [`MOUNTINFO`].
-struct Mount<'a> {
-    /// `MAJOR:MINOR` of the device.
-    number: &'a str,
-    point: PathBuf,
-    fs_type: &'a str,
-    source: PathBuf,
-    /// Mode of the file system, not of this mount.
-    is_read_only: bool,
-}
-
-fn mounts(mountinfo: &str) -> impl Iterator<Item = Mount<'_>> {
-    mountinfo.lines().filter_map(|line| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let mut mount = mount.split(' ');
-        let mut file_system = file_system.split(' ');
-        Some(Mount {
-            number: mount.nth(2)?,
-            point: unescaped(mount.nth(1)?),
-            fs_type: file_system.next()?,
-            source: unescaped(file_system.next()?),
-            is_read_only: file_system.next()?.split(',').next() == Some("ro"),
-        })
-    })
+fn mounts() -> Result<Vec<Mount>, FileSystemError> {
+    mount_table::read(mount_table::SELF).map_err(at(Path::new(mount_table::SELF)))
 }
 
 /// Returns whether the file system of a device is read-only; `None` if it is not mounted. Btrfs does not report the
 /// device's `number` (`MAJOR:MINOR`), only its `path`.
-fn is_mounted_read_only(mountinfo: &str, number: &str, path: &Path) -> Option<bool> {
-    mounts(mountinfo)
-        .find(|mount| mount.number == number || mount.source == path)
-        .map(|mount| mount.is_read_only)
+fn is_mounted_read_only(mounts: &[Mount], number: &str, path: &Path) -> Option<bool> {
+    let mount = mounts.iter().find(|mount| mount.device == number || mount.source == path)?;
+    Some(mount.fs_options.split(',').next() == Some("ro"))
 }
 
 #[cfg(test)]
@@ -122,7 +97,7 @@ mod tests {
             let mountinfo = format!(
                 "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:16 / /a\\040b rw - {fs_type} /dev/sdb rw\n"
             );
-            let command = grow_command(&mountinfo, Path::new(dir));
+            let command = grow_command(&mount_table::parse(mountinfo.as_bytes()), Path::new(dir));
             let found = command
                 .map_or_else(|reason| reason, |(program, rest)| format!("{program} {}", rest.join(" ")));
             assert_eq!(found, expected);
@@ -134,13 +109,14 @@ mod tests {
         let mountinfo = "36 35 8:1 / /a ro shared:1 - ext4 /dev/root rw,errors=remount-ro\n\
             37 35 8:17 / /b ro - xfs /dev/sdb1 ro,attr2\n\
             38 35 0:44 / /c rw - btrfs /dev/sdc rw\n";
+        let mounts = mount_table::parse(mountinfo.as_bytes());
         for (number, path, expected) in [
             ("8:1", "/dev/sda1", Some(false)),
             ("8:17", "/dev/sdb1", Some(true)),
             ("8:32", "/dev/sdc", Some(false)),
             ("8:16", "/dev/sdb", None),
         ] {
-            assert_eq!(is_mounted_read_only(mountinfo, number, Path::new(path)), expected, "{path}");
+            assert_eq!(is_mounted_read_only(&mounts, number, Path::new(path)), expected, "{path}");
         }
     }
 }

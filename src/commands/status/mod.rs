@@ -18,13 +18,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use api::accessors::Conditions;
 use client::kube;
 use k8s_openapi::api::core::v1::Node;
 use rules::trials::{MACHINE_PROBLEM, POD_NETWORK_PROBLEM, has_problem};
 use serde::{Deserialize, Serialize};
 
 use ::local::context;
-use ::local::local_cluster::{self, pressure};
+use ::local::local_cluster;
 use host::data_dir::{self, Defaults, Kind};
 use host::process::Process;
 use terminal::errors;
@@ -262,9 +263,9 @@ fn role(member: &Member) -> &'static str {
 fn readiness(node: &Node) -> &'static str {
     match local_cluster::is_ready(node) {
         true if rules::nodes::is_stalled(node) => "Ready,Stalled",
-        true if pressure::has(node, "DiskPressure") => "Ready,DiskPressure",
-        true if pressure::has(node, "MemoryPressure") => "Ready,MemoryPressure",
-        true if pressure::has(node, "PIDPressure") => "Ready,PIDPressure",
+        true if node.is_true("DiskPressure") => "Ready,DiskPressure",
+        true if node.is_true("MemoryPressure") => "Ready,MemoryPressure",
+        true if node.is_true("PIDPressure") => "Ready,PIDPressure",
         true if has_problem(node, MACHINE_PROBLEM) => "Ready,MachineProblem",
         true if has_problem(node, POD_NETWORK_PROBLEM) => "Ready,PodNetworkProblem",
         true => "Ready",

@@ -108,4 +108,3 @@ fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, String> {
 pub fn chain_pem(chain: &[CertificateDer<'_>]) -> String {
     chain.iter().map(|der| pem("CERTIFICATE", der)).collect()
 }
-

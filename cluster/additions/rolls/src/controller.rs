@@ -5,12 +5,13 @@ use crate::progress::{Progress, State};
 use crate::settings::Rules;
 use crate::sources::{KINDS, Source, Sources, revision_of};
 use crate::workload::Workload;
+use api::accessors::Annotated;
 use api::annotations::{CONFIGURATION_DIGESTS, ROLL_LABEL, ROLLED_FOR};
 use client::{Api, Cache, Change, EventType, ObjectKey, Recorder};
 use controllers::{
     caches::{BY_CONTROLLER, reloader_values},
     common::{
-        objects::{annotation, api_in, name, namespace, uid},
+        objects::{api_in, name, namespace, uid},
         pods::node_name,
     },
     context::ControllerContext,
@@ -111,7 +112,7 @@ impl<K: Workload> Controller for RollController<K> {
         };
         let rules = Rules::parse(meta, template);
         rules.problems.iter().for_each(|problem| self.warn(&workload, problem.clone()));
-        let text = annotation(meta, CONFIGURATION_DIGESTS);
+        let text = meta.annotation(CONFIGURATION_DIGESTS);
         if rules.is_empty()
             || (!rules.is_native
                 && crate::reloader::is_responsible(&self.context, &K::plural(&()), &key.namespace).await?)
@@ -314,7 +315,7 @@ impl<K: Workload> RollController<K> {
 /// Returns whether the applied manifest has an empty `annotations` in its pod template. kubectl and Argo CD would remove an
 /// annotation there, which replaces the pods once more, or report it as drift.
 fn has_empty_annotations(meta: &ObjectMeta) -> bool {
-    let manifest = annotation(meta, "kubectl.kubernetes.io/last-applied-configuration");
+    let manifest = meta.annotation("kubectl.kubernetes.io/last-applied-configuration");
     let manifest: Value = manifest.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let annotations = manifest.pointer("/spec/template/metadata/annotations");
     annotations.is_some_and(|annotations| annotations.is_null() || *annotations == json!({}))
@@ -323,7 +324,7 @@ fn has_empty_annotations(meta: &ObjectMeta) -> bool {
 /// Updates the entry of a changed workload. Returns its key if it has to be reconciled.
 fn track<K: Workload>(tracked: &mut BTreeMap<ObjectKey, Tracked>, change: &Change<K>) -> Option<ObjectKey> {
     let is_relevant = |workload: &&Arc<K>| {
-        annotation(workload.meta(), CONFIGURATION_DIGESTS).is_some()
+        workload.meta().annotation(CONFIGURATION_DIGESTS).is_some()
             || workload.template().is_some_and(|template| crate::settings::may_ask(workload.meta(), template))
     };
     let Some(new) = change.new.as_ref().filter(is_relevant) else {

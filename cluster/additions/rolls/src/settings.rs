@@ -1,8 +1,8 @@
 //! Sources that a workload follows, by its annotations and its pod template.
 
 use super::sources::{KINDS, Kind};
+use api::accessors::Annotated;
 use api::annotations::ROLL_ON_CHANGE;
-use controllers::common::objects::annotation;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kube::api::ObjectMeta;
 use regex::bytes::{Regex, RegexBuilder};
@@ -56,14 +56,14 @@ pub(super) struct Interest {
 /// Returns whether a workload has any annotation that could enable rolls. Faster than [`Rules::parse`].
 pub(super) fn may_ask(meta: &ObjectMeta, template: &PodTemplateSpec) -> bool {
     let has_reloader_rules = |meta: &ObjectMeta| KINDS.iter().any(|kind| has_reloader_rules(meta, *kind));
-    annotation(meta, ROLL_ON_CHANGE).is_some()
+    meta.annotation(ROLL_ON_CHANGE).is_some()
         || has_reloader_rules(meta)
         || template.metadata.as_ref().is_some_and(has_reloader_rules)
 }
 
 fn has_reloader_rules(meta: &ObjectMeta, kind: Kind) -> bool {
     let keys = [AUTO, SEARCH, TYPED_AUTO[kind as usize], NAMED[kind as usize]];
-    keys.iter().any(|key| annotation(meta, key).is_some())
+    keys.iter().any(|key| meta.annotation(key).is_some())
 }
 
 impl Rules {
@@ -73,7 +73,7 @@ impl Rules {
             Some(false) => return rules,
             native => rules.is_native = native.is_some(),
         }
-        if let Some(text) = annotation(meta, PAUSE_PERIOD) {
+        if let Some(text) = meta.annotation(PAUSE_PERIOD) {
             rules.pause = api::formats::settings::duration(text).ok();
             if rules.pause.is_none() {
                 rules.problems.push(format!("{PAUSE_PERIOD} must be a duration such as 5m, not {text:?}"));
@@ -118,7 +118,7 @@ impl Rules {
     }
 
     fn flag(&mut self, meta: &ObjectMeta, key: &str) -> Option<bool> {
-        let text = annotation(meta, key)?;
+        let text = meta.annotation(key)?;
         let parsed = api::formats::settings::switch(text);
         parsed.inspect_err(|error| self.problems.push(format!("{key} {}, not {text:?}", error.reason))).ok()
     }
@@ -168,7 +168,7 @@ impl KindRules {
 
 /// Returns the entries of an annotation that commas separate.
 fn list<'a>(meta: &'a ObjectMeta, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    annotation(meta, key).unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty())
+    meta.annotation(key).unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }
 
 /// Returns kind and name of each source that the pod refers to, and whether all references to it are optional.

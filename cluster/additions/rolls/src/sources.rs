@@ -1,8 +1,9 @@
 //! ConfigMaps and Secrets, without their data.
 
+use api::accessors::Annotated;
 use client::{Api, Cache};
 use controllers::common::api_errors::ignore_not_found;
-use controllers::common::objects::{annotation, name};
+use controllers::common::objects::name;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::{api::DynamicObject, core::ApiResource};
 use serde_json::Value;
@@ -50,7 +51,7 @@ pub(super) struct Source {
 impl Source {
     /// Reads an object of the caches.
     pub fn from_cached(object: &DynamicObject) -> Self {
-        let is_set = |key| annotation(&object.metadata, key).is_some_and(api::annotations::is_on);
+        let is_set = |key| object.metadata.annotation(key).is_some_and(api::annotations::is_on);
         Self {
             hash: object.data.as_str().unwrap_or_default().to_owned(),
             revision: revision_of(&object.metadata),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Node, Pod};
 use serde_json::{Value, json};
@@ -52,9 +53,7 @@ pub fn of_pod(
 ) -> Option<Value> {
     let spec = pod.spec.as_ref()?;
     let current = pod.status.clone().unwrap_or_default();
-    let is_true = |kind: &str| {
-        current.conditions.iter().flatten().any(|found| found.type_ == kind && found.status == "True")
-    };
+    let is_true = |kind: &str| current.is_true(kind);
     let condition = |kind: &str, is_true: bool| json!({"type": kind, "status": if is_true { "True" } else { "False" }, "lastTransitionTime": seconds(now)});
     let gates = spec.readiness_gates.as_deref().unwrap_or_default();
     let are_gates_open = gates.iter().all(|gate| is_true(&gate.condition_type));

@@ -99,11 +99,6 @@ pub(super) fn uid(object: &Value) -> &str {
     text(object, "metadata.uid")
 }
 
-/// Returns the value of an annotation, or "".
-pub(super) fn annotation<'o>(object: &'o Value, key: &str) -> &'o str {
-    object["metadata"]["annotations"][key].as_str().unwrap_or_default()
-}
-
 pub(super) fn annotate(object: &mut Value, key: &str, value: &str) {
     ensure(object, "metadata.annotations").insert(key.to_owned(), value.into());
 }

@@ -1,9 +1,10 @@
 //! Pods that ask for fencing but are not fenced: the reason and the remedy.
 
+use api::accessors::Conditions;
 use api::annotations::FENCING;
 use api::well_known::FENCED_CONDITION;
 use k8s_openapi::api::core::v1::Pod;
-use rules::fencing::conditions::{REQUESTED, Unfenced, declared, find};
+use rules::fencing::conditions::{REQUESTED, Unfenced, declared};
 
 /// The withdrawals that last, each with its reason and remedy.
 const WITHDRAWALS: [(Unfenced, &str, &str); 4] = [
@@ -37,7 +38,7 @@ pub struct MissingFencing {
 
 /// Returns `None` if the pod is fenced, does not ask for it, or has ended.
 pub fn missing_fencing(pod: &Pod) -> Option<MissingFencing> {
-    let request = find(pod, REQUESTED)?;
+    let request = pod.condition(REQUESTED)?;
     let has_ended = matches!(pod.status.as_ref()?.phase.as_deref(), Some("Succeeded" | "Failed"));
     if has_ended
         || declared(pod).is_some()
@@ -52,7 +53,7 @@ pub fn missing_fencing(pod: &Pod) -> Option<MissingFencing> {
             remedy: format!("Correct or remove the annotation {FENCING}."),
         });
     }
-    let withdrawal = find(pod, FENCED_CONDITION).and_then(|condition| condition.reason.as_deref());
+    let withdrawal = pod.condition(FENCED_CONDITION).and_then(|condition| condition.reason.as_deref());
     let (reason, remedy) = match WITHDRAWALS.iter().find(|(cause, ..)| withdrawal == Some(cause.reason())) {
         Some((_, reason, remedy)) => (*reason, *remedy),
         None => (

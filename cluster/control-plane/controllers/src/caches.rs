@@ -10,6 +10,7 @@ use crate::{
     },
     sabotage::{self, Sabotage},
 };
+use api::accessors::Conditions;
 use api::well_known::{NODE_LEASE_NAMESPACE, ROOT_CA_CONFIG_MAP};
 use client::newer_kinds::{
     ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, StorageVersionMigration,
@@ -459,7 +460,7 @@ fn job_of_tracked_pod(pod: &Pod) -> Vec<String> {
 fn ending_of_pod(pod: &Pod) -> Vec<String> {
     match (pods::is_deleting(pod), pods::is_terminal(pod)) {
         (false, true) => vec![TERMINATED.to_owned()],
-        (false, false) if pods::condition(pod, "DisruptionTarget").is_none() => Vec::new(),
+        (false, false) if pod.condition("DisruptionTarget").is_none() => Vec::new(),
         _ => vec![STOPPING.to_owned()],
     }
 }

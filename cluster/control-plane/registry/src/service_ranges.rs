@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api::accessors::Conditions;
 use api::json::Value;
 use ipnet::IpNet;
 
@@ -29,7 +30,5 @@ pub(crate) fn family(address: IpAddr) -> &'static str {
 }
 
 fn is_ready(range: &Value) -> bool {
-    let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
-    range["metadata"]["deletionTimestamp"].is_null()
-        && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    range["metadata"]["deletionTimestamp"].is_null() && range.is_true("Ready")
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::accessors::Conditions;
 use base::Backoff;
 use client::Api;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -184,7 +185,7 @@ async fn another_change(pending: &mut watch::Receiver<PendingStatus>, wait: Dura
 
 /// Returns whether clients wait for this change: the phase, readiness, or the end of a container.
 fn is_urgent(old: &PodStatus, new: &PodStatus) -> bool {
-    let ready = |s: &PodStatus| conditions::find(s, "Ready").map(|c| c.status.clone());
+    let ready = |s: &PodStatus| s.condition("Ready").map(|c| c.status.clone());
     let ends = |s: &PodStatus| {
         let all = s.container_statuses.iter().chain(&s.init_container_statuses).flatten();
         all.filter(|c| c.state.as_ref().is_some_and(|s| s.terminated.is_some())).count()

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use base::mount_table::{self, Mount};
 use anyhow::{Context, Result};
+use base::mount_table::{self, Mount};
 
 /// Returns the mount points below `root`, in mount order.
 pub fn below(root: &Path) -> Result<Vec<PathBuf>> {
@@ -59,7 +59,10 @@ mod tests {
     fn only_mounts_below_the_directory_are_found() {
         let table = "1 0 8:1 / / rw - ext4 x rw\n2 1 0:5 / /data/a\\040b rw - tmpfs t rw\n\
                      3 1 0:6 / /database rw - tmpfs t rw\n4 1 0:6 / /data rw - tmpfs t rw\n";
-        assert_eq!(mounts_below(mount_table::parse(table.as_bytes()), Path::new("/data")), [PathBuf::from("/data/a b")]);
+        assert_eq!(
+            mounts_below(mount_table::parse(table.as_bytes()), Path::new("/data")),
+            [PathBuf::from("/data/a b")]
+        );
     }
 
     #[test]

@@ -21,6 +21,7 @@
 //! - [`reviews`]: the responses of webhooks
 //! - [`json`]: JSON values; [`formats`]: names, quantities and other single values; [`selector`]: label and field selectors
 //! - [`meta`]: object metadata; [`pods`]: resources and references of pods; [`user`]: identity of a request's user
+//! - [`accessors`]: read the annotations and conditions of any object
 //! - [`annotations`]: Trireme's own annotations; [`well_known`]: names that several components share
 //!
 //! A new built-in kind needs a file, `kinds/SUBJECT/NAME.rs`, and a line in each table that applies:
@@ -35,6 +36,7 @@
 //!
 //! Routes, tables, discovery, OpenAPI and watches are derived.
 
+pub mod accessors;
 pub mod admission;
 pub mod annotations;
 pub mod cel;

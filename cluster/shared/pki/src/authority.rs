@@ -115,10 +115,7 @@ impl Authorities {
             let position = found.iter().position(is_its).ok_or_else(|| {
                 PkiError::Authority(format!("{what} contains a certificate without its private key"))
             })?;
-            list.push(Authority::new(
-                &https::pem("CERTIFICATE", &der),
-                found.swap_remove(position),
-            )?);
+            list.push(Authority::new(&https::pem("CERTIFICATE", &der), found.swap_remove(position))?);
         }
         Self::new(list)
     }

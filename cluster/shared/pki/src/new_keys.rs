@@ -104,7 +104,8 @@ fn generate_p521() -> Result<NewKey, KeyError> {
         signature: BitString::from_bytes(signature.to_der().as_bytes())?,
     };
     let secret = key.to_bytes();
-    let ec_key = sec1::EcPrivateKey { private_key: &secret, parameters: None, public_key: Some(point.as_bytes()) };
+    let ec_key =
+        sec1::EcPrivateKey { private_key: &secret, parameters: None, public_key: Some(point.as_bytes()) };
     let private_key = to_pkcs8(on_curve(&curve), &ec_key.to_der()?)?;
     Ok(NewKey { private_key: https::pem("PRIVATE KEY", &private_key), request: request.to_der()? })
 }
@@ -134,7 +135,8 @@ mod tests {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(&file, &key.private_key).unwrap();
             let mut openssl = std::process::Command::new(test_support::debian::program("openssl", "openssl"));
-            let public = openssl.args(["pkey", "-pubout", "-outform", "DER", "-in"]).arg(file.path()).output();
+            let public =
+                openssl.args(["pkey", "-pubout", "-outform", "DER", "-in"]).arg(file.path()).output();
             assert_eq!(public.unwrap().stdout, info.subject_pki.raw);
         }
         assert!(matches!(generate("DSA"), Err(KeyError::UnknownType(_))));

@@ -237,7 +237,8 @@ impl CertificateRequest {
     fn alternative_names(&self) -> der::Result<Vec<AlternativeName>> {
         let dns_names = self.dns_names.iter().map(|name| Ia5String::new(name).map(AlternativeName::DnsName));
         let emails = self.emails.iter().map(|email| Ia5String::new(email).map(AlternativeName::Rfc822Name));
-        let uris = self.uris.iter().map(|uri| Ia5String::new(uri).map(AlternativeName::UniformResourceIdentifier));
+        let uris =
+            self.uris.iter().map(|uri| Ia5String::new(uri).map(AlternativeName::UniformResourceIdentifier));
         let addresses = self.addresses.iter().map(|address| Ok(AlternativeName::from(*address)));
         dns_names.chain(emails).chain(uris).chain(addresses).collect()
     }
@@ -297,7 +298,9 @@ impl Pki {
         };
         let certificate = leaf.sign(authority.key()).map_err(|error| match error {
             LeafError::Encoding(why) => CsrError::Unusable(why.to_string()),
-            LeafError::Signature(source) => PkiError::Certificate { what: csr.common_name.clone(), source }.into(),
+            LeafError::Signature(source) => {
+                PkiError::Certificate { what: csr.common_name.clone(), source }.into()
+            }
         })?;
         Ok(https::pem("CERTIFICATE", &certificate) + keys.cluster.cross_certificates())
     }

@@ -1,6 +1,7 @@
 //! Agents of nodes: how to tell them from kubelets, their addresses, their intervals and their stalls.
 
-use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use api::accessors::Conditions;
+use k8s_openapi::api::core::v1::Node;
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -23,14 +24,9 @@ pub fn status_interval(nodes: usize) -> Duration {
     Duration::from_secs((2 * nodes as u64).max(300))
 }
 
-/// Returns the node's condition Ready.
-pub fn ready_condition(node: &Node) -> Option<&NodeCondition> {
-    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
-}
-
 /// Returns whether the node reports that it cannot start pods.
 pub fn is_stalled(node: &Node) -> bool {
-    ready_condition(node).is_some_and(|ready| ready.reason.as_deref() == Some(STALLED))
+    node.condition("Ready").is_some_and(|ready| ready.reason.as_deref() == Some(STALLED))
 }
 
 /// Returns whether the node runs `trireme agent`, which sends a heartbeat every second and answers other agents.
@@ -58,7 +54,7 @@ pub fn agent_address(node: &Node) -> Option<SocketAddr> {
 
 /// Returns whether the node has the condition Ready=True.
 pub fn is_ready(node: &Node) -> bool {
-    ready_condition(node).is_some_and(|ready| ready.status == "True")
+    node.is_true("Ready")
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! `80/TCP at 127.0.0.1:18080, 443/TCP at 127.0.0.1:18443`. An Ingress or a Gateway has the ports of the Service with the same
 //! address in its status.
 
+use api::accessors::Conditions;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Condition};
 use std::{fmt, net::SocketAddr};
 
@@ -26,7 +27,7 @@ impl fmt::Display for PublishedPort {
 
 /// Returns the condition of a Service with published ports.
 pub fn condition(service: &Service) -> Option<&Condition> {
-    service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == CONDITION)
+    service.condition(CONDITION)
 }
 
 /// Returns the message of the condition.

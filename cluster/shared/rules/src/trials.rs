@@ -1,9 +1,8 @@
 //! Results of the trials of a node, and the conditions that report them.
 
+use api::accessors::Conditions;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
-
-use crate::nodes::ready_condition;
 
 /// Condition of a Node that is True while the trial of a container fails.
 pub const MACHINE_PROBLEM: &str = "MachineProblem";
@@ -66,8 +65,6 @@ pub fn skip_network(reason: &str) -> Vec<Trial> {
 
 /// Returns whether a condition is True and current. The agent of an earlier release leaves it as it was.
 pub fn has_problem(node: &Node, kind: &str) -> bool {
-    let reported = ready_condition(node).and_then(|ready| ready.last_heartbeat_time.as_ref());
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions
-        .any(|own| own.type_ == kind && own.status == "True" && own.last_heartbeat_time.as_ref() >= reported)
+    let reported = node.condition("Ready").and_then(|ready| ready.last_heartbeat_time.as_ref());
+    node.condition_with(kind, "True").is_some_and(|problem| problem.last_heartbeat_time.as_ref() >= reported)
 }

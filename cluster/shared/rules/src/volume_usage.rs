@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use api::accessors::Conditions;
 use api::formats::quantity::Quantity;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -46,16 +47,8 @@ pub struct Report {
 
 /// Returns the bytes in the local volume of a claim, to about 10 %; `None` before the first measurement.
 pub fn used_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
-    let used = condition(claim, USAGE)?.message.as_deref()?.split(' ').next()?;
+    let used = claim.condition(USAGE)?.message.as_deref()?.split(' ').next()?;
     Quantity::parse(used).ok()?.value().try_into().ok()
-}
-
-/// Returns the condition of a claim that has this type.
-pub fn condition<'a>(
-    claim: &'a PersistentVolumeClaim,
-    kind: &str,
-) -> Option<&'a PersistentVolumeClaimCondition> {
-    claim.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
 }
 
 /// Returns the claim with a true condition of this type.
@@ -66,7 +59,7 @@ pub fn with_condition(
     message: String,
     now: Time,
 ) -> PersistentVolumeClaim {
-    let same = condition(claim, kind).filter(|old| old.reason.as_deref() == Some(reason));
+    let same = claim.condition(kind).filter(|old| old.reason.as_deref() == Some(reason));
     let mut changed = claim.clone();
     let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.retain(|other| other.type_ != kind);
@@ -102,7 +95,8 @@ pub fn with_usage(
     let of_size = format!(" of {} used", format_bytes(size_bytes));
     let amount = format!("{}{of_size}", format_bytes(used));
     let is_close = used_bytes(claim).is_some_and(|old| old.abs_diff(used) < old / 100 * MIN_CHANGE_PERCENT);
-    let is_shown = condition(claim, USAGE)
+    let is_shown = claim
+        .condition(USAGE)
         .filter(|old| old.reason.as_deref() == Some(reason))
         .and_then(|old| old.message.as_deref())
         .is_some_and(|old| old.starts_with(&amount) || (is_close && old.contains(&of_size)));
@@ -142,7 +136,7 @@ mod tests {
             (1536, 8192, "DiskTooSmall", "1.5Gi of 8Gi used (18%); the node's disk has no room for the rest"),
         ] {
             let changed = update(&claim, used, size).unwrap();
-            let found = condition(&changed, USAGE).unwrap();
+            let found = changed.condition(USAGE).unwrap();
             assert_eq!((found.reason.as_deref(), found.message.as_deref()), (Some(reason), Some(message)));
             assert_eq!(update(&changed, used, size), None, "{message}");
         }

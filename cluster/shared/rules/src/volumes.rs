@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::accessors::Annotated;
 use api::formats::quantity::Quantity;
 use api::selector::LabelSelector;
 use api::well_known::STORAGE_CLASS_ANNOTATION;
@@ -31,20 +32,16 @@ pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner of local volumes.
 pub const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
 
-fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    meta.annotations.as_ref()?.get(key).map(String::as_str)
-}
-
 /// Returns the name of the storage class that a claim requests; `""` for none.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> &str {
     let requested = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_deref());
-    annotation(&claim.metadata, STORAGE_CLASS_ANNOTATION).or(requested).unwrap_or("")
+    claim.metadata.annotation(STORAGE_CLASS_ANNOTATION).or(requested).unwrap_or("")
 }
 
 /// Returns the name of a volume's storage class; `""` for none.
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     let own = volume.spec.as_ref().and_then(|s| s.storage_class_name.as_deref());
-    annotation(&volume.metadata, STORAGE_CLASS_ANNOTATION).or(own).unwrap_or("")
+    volume.metadata.annotation(STORAGE_CLASS_ANNOTATION).or(own).unwrap_or("")
 }
 
 /// Returns whether the class delays binding and provisioning until a pod uses the claim.
@@ -73,7 +70,7 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
 
 /// Returns whether the claim is bound permanently.
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
-    !volume_name(claim).is_empty() && annotation(&claim.metadata, BIND_COMPLETED).is_some()
+    !volume_name(claim).is_empty() && claim.metadata.annotation(BIND_COMPLETED).is_some()
 }
 
 /// Returns the claim that a volume is reserved for.
@@ -372,12 +369,12 @@ mod tests {
         let claim = claim(json!({}));
         let free = volume("v", "2Gi", json!({}));
         let bound = bind_volume(&free, &claim).unwrap();
-        assert_eq!(annotation(&bound.metadata, BOUND_BY_CONTROLLER), Some("yes"));
+        assert_eq!(bound.metadata.annotation(BOUND_BY_CONTROLLER), Some("yes"));
         assert_eq!(claim_ref(&bound).unwrap().kind.as_deref(), Some("PersistentVolumeClaim"));
         assert!(is_reserved_for(&bound, &claim) && bind_volume(&bound, &claim).is_none());
         let chosen = volume("v", "2Gi", reserved_for("a", ""));
         let bound = bind_volume(&chosen, &claim).unwrap();
-        assert_eq!(annotation(&bound.metadata, BOUND_BY_CONTROLLER), None);
+        assert_eq!(bound.metadata.annotation(BOUND_BY_CONTROLLER), None);
         assert_eq!(claim_ref(&bound).unwrap().uid.as_deref(), Some("u"));
     }
 }

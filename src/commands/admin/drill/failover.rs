@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use api::well_known::FENCED_CONDITION;
 use faults::Api;
 use faults::api::{is_ready, text};
@@ -33,7 +34,7 @@ pub fn obstacles(api: &Api) -> Result<Vec<String>> {
 
 fn withdrawal(pod: &Pod) -> Option<String> {
     conditions::requested(pod)?;
-    let condition = conditions::find(pod, FENCED_CONDITION);
+    let condition = pod.condition(FENCED_CONDITION);
     let is_starting =
         condition.is_some_and(|found| found.reason.as_deref() == Some(Unfenced::Starting.reason()));
     if is_starting || conditions::declared(pod).is_some() {

@@ -189,7 +189,8 @@ mod tests {
         let file = seal(&[5; 2000], &keys[0], 1000);
         for length in [30, 1000] {
             let parts = [Ok(file[..length].to_vec().into()), Err(io::ErrorKind::UnexpectedEof.into())];
-            let read = async { decrypt(futures::stream::iter(parts).boxed(), &keys).await?.try_collect().await };
+            let read =
+                async { decrypt(futures::stream::iter(parts).boxed(), &keys).await?.try_collect().await };
             let read: io::Result<Vec<_>> = read.await;
             assert_eq!(read.unwrap_err().kind(), io::ErrorKind::UnexpectedEof, "after {length} bytes");
         }

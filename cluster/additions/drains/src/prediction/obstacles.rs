@@ -1,11 +1,11 @@
 //! Reasons why a pod stays on a drained node. `kubectl drain` waits until the object of each evicted pod is gone.
 
+use api::accessors::Conditions;
 use api::meta::{FOREGROUND, ORPHAN};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use rules::{
     eviction::{JOB_FINALIZER, Refusal},
-    nodes::ready_condition,
     volume_transfer::MOVE_FINALIZER,
 };
 use scheduler::state::ClusterState;
@@ -40,6 +40,6 @@ pub(super) fn finalizers(pod: &PodInfo, now: Timestamp) -> Option<String> {
 
 /// Says so if the node cannot confirm that a pod has stopped.
 pub(super) fn unreachable_node(cluster: &ClusterState, node: &str) -> Option<String> {
-    let ready = ready_condition(cluster.nodes.object(cluster.nodes.registered_id(node)?))?;
+    let ready = cluster.nodes.object(cluster.nodes.registered_id(node)?).condition("Ready")?;
     (ready.status == "Unknown").then(|| format!("its deletion waits for {node}, which is unreachable"))
 }

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use base::mount_table;
 use anyhow::{Context, Result, ensure};
+use base::mount_table;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use serde_json::Value;

@@ -4,11 +4,12 @@
 //! thumbprint. Each namespace has its own account: it gets certificates only for hosts that lead to its own objects.
 
 use super::{
-    objects::{Lookup, Snapshot, annotation},
+    objects::{Lookup, Snapshot},
     output::{Order, Plan, WARNINGS, Warning},
     references::{CA_KEY, THUMBPRINT_KEY, text},
     workload::Workload,
 };
+use api::accessors::Annotated;
 use api::annotations::ACME;
 use gateway::{certificates::Certificate, config::Protocol};
 use jiff::Timestamp;
@@ -39,7 +40,7 @@ pub struct Request {
 }
 
 pub fn is_requested(metadata: &ObjectMeta) -> bool {
-    annotation(metadata, ACME).is_some_and(api::annotations::is_on)
+    metadata.annotation(ACME).is_some_and(api::annotations::is_on)
 }
 
 /// Returns the value of the label [`ACME`]. Certificates are ordered again when the server changes.

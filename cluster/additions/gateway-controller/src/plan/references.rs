@@ -171,5 +171,5 @@ pub fn trim_secret(secret: &mut Secret) {
 
 pub fn text(secret: &Secret, key: &str) -> String {
     let bytes = secret.data.as_ref().and_then(|data| data.get(key));
-    bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
+    bytes.map(|bytes| base::config_file::to_text(&bytes.0)).unwrap_or_default()
 }

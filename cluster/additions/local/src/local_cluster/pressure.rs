@@ -1,5 +1,6 @@
 //! Pressure on the nodes of a local cluster, which share the disk, memory and processes of this machine.
 
+use api::accessors::Conditions;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 
@@ -19,19 +20,13 @@ pub fn node_settings() -> serde_json::Value {
     })
 }
 
-/// Returns whether a condition of the node, such as DiskPressure, is true.
-pub fn has(node: &Node, kind: &str) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
-}
-
 /// Returns one line for each kind of pressure on the nodes.
 pub fn warnings(files: &Files, cluster: &Cluster, nodes: &[Node]) -> Vec<String> {
     let root = &files.root;
     // An agent that has just started is ready before it reports pressure.
     let is_full = !cluster.agent_arguments.iter().any(|word| word.starts_with("--eviction-hard"))
         && rustix::fs::statvfs(root).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < DISK_BYTES_MIN);
-    let has = |node: &Node, kind: &str| has(node, kind) || (is_full && kind == "DiskPressure");
+    let has = |node: &Node, kind: &str| node.is_true(kind) || (is_full && kind == "DiskPressure");
     let kinds = [
         (
             "DiskPressure",

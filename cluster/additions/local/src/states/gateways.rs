@@ -1,6 +1,7 @@
 //! Checks that the gateway pods send to the current endpoints. They start with the saved table, and are ready before that.
 
 use anyhow::{Context, Result, ensure};
+use api::accessors::Conditions;
 use api::well_known::BUILT_IN_GATEWAY;
 use client::Api;
 use futures::future::try_join_all;
@@ -32,9 +33,7 @@ pub async fn check(client: &kube::Client) -> Result<()> {
 }
 
 fn is_serving(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    pod.metadata.deletion_timestamp.is_none()
-        && conditions.any(|one| one.type_ == "Ready" && one.status == "True")
+    pod.metadata.deletion_timestamp.is_none() && pod.is_true("Ready")
 }
 
 async fn check_pod(client: &kube::Client, pod: &Pod, backends: &Backends, secrets: &[Secret]) -> Result<()> {

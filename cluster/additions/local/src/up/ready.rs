@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::accessors::Conditions;
 use client::{Api, Cache};
 use futures::StreamExt;
 use futures::future::try_join;
@@ -131,9 +132,7 @@ async fn wait_until_ready(
 
 /// Returns the failure of the trial container that keeps a node from becoming Ready.
 fn machine_problem(node: &Node) -> Option<&str> {
-    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
-    let problem =
-        conditions.find(|condition| condition.type_ == MACHINE_PROBLEM && condition.status == "True")?;
+    let problem = node.condition_with(MACHINE_PROBLEM, "True")?;
     problem.message.as_deref().filter(|_| !is_ready(node))
 }
 

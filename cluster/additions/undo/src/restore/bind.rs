@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::accessors::Annotated;
 use api::annotations::{
     COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA, RESTORED_CLAIMS,
 };
@@ -15,7 +16,7 @@ use super::step::{Step, VolumeStep};
 use super::volume::{claim_uid, copy_prefix};
 use crate::cluster::{Cluster, DRY_RUN, Polling};
 use crate::managers::{RESTORE, ROLLBACK};
-use crate::object::{ObjectName, annotate, annotation, uid};
+use crate::object::{ObjectName, annotate, uid};
 
 /// Maximum time to wait for the answer of a node, and for the binding. It covers a failover of the controllers.
 const WAIT_LIMIT: Duration = Duration::from_secs(90);
@@ -23,7 +24,7 @@ const WAIT_LIMIT: Duration = Duration::from_secs(90);
 const COPY_WAIT: Duration = Duration::from_secs(30 * 60);
 
 pub(super) fn is_copy(step: &Step) -> bool {
-    matches!(&step.volume, Some(VolumeStep::Create(volume)) if !annotation(volume, COPY_OF).is_empty())
+    matches!(&step.volume, Some(VolumeStep::Create(volume)) if !volume.annotation(COPY_OF).unwrap_or_default().is_empty())
         || is_from_backup(step)
 }
 
@@ -113,7 +114,7 @@ async fn write_volume(cluster: &Cluster, step: &Step, claim: &Value, options: &s
 
 /// Returns the volume with a reference to the restored claim.
 fn bound(volume: &Value, step: &Step, claim: &Value) -> Value {
-    let mut claims: Vec<_> = annotation(volume, RESTORED_CLAIMS).split(' ').collect();
+    let mut claims: Vec<_> = volume.annotation(RESTORED_CLAIMS).unwrap_or_default().split(' ').collect();
     // The list may be that of an earlier tenant of the volume.
     if !claims.contains(&step.old_uid.as_str()) {
         claims = vec![&step.old_uid];
@@ -135,8 +136,9 @@ async fn await_transfer(cluster: &Cluster, name: &ObjectName, claim: &ObjectName
     let polling = Polling::new(COPY_WAIT);
     loop {
         let volume = cluster.send("GET", &name.path("v1"), None).await?;
-        let Transfer { phase, message, .. } = serde_json::from_str(annotation(&volume, TRANSFER_ANNOTATION))
-            .map_err(|error| Status::internal(format!("{name} has no valid transfer: {error}")))?;
+        let Transfer { phase, message, .. } =
+            serde_json::from_str(volume.annotation(TRANSFER_ANNOTATION).unwrap_or_default())
+                .map_err(|error| Status::internal(format!("{name} has no valid transfer: {error}")))?;
         match phase {
             Phase::Done => return Ok(()),
             Phase::Failed => {
@@ -155,7 +157,8 @@ async fn await_transfer(cluster: &Cluster, name: &ObjectName, claim: &ObjectName
 async fn await_data(cluster: &Cluster, name: &ObjectName, limit: Duration) -> Result<(), Status> {
     let polling = Polling::new(limit);
     loop {
-        match annotation(&cluster.send("GET", &name.path("v1"), None).await?, RESTORE_DATA) {
+        match cluster.send("GET", &name.path("v1"), None).await?.annotation(RESTORE_DATA).unwrap_or_default()
+        {
             "" | DATA_RESTORED => return Ok(()),
             DATA_REQUESTED | COPY_REQUESTED => {
                 polling.pause_or(|| format!("the node of {name} has not finished yet")).await?

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use api::accessors::Annotated;
 use api::annotations::VOLUME_NODE;
 use api::json::{Value, items, json, text};
 use api::{Status, meta};
@@ -13,7 +14,7 @@ use super::snapshot::{Namespace, Snapshot, Volume};
 use super::volume::{is_about_to_go, is_local, name_for, reuses_storage};
 use crate::cluster::{Cluster, Polling, concurrently};
 use crate::deleted::Deleted;
-use crate::object::{ObjectName, annotation, encoded, uid};
+use crate::object::{ObjectName, encoded, uid};
 use crate::request::Request;
 
 /// Maximum time to wait for the end of a volume's deletion.
@@ -145,7 +146,7 @@ async fn read_volume(
         volume.reused_by = later.map(|other| meta::name(other).to_owned());
     }
     if is_local(&volume.object) {
-        let node = encoded(annotation(&volume.object, VOLUME_NODE));
+        let node = encoded(volume.object.annotation(VOLUME_NODE).unwrap_or_default());
         let directory = encoded(super::volume::directory(&volume.object).unwrap_or_default());
         volume.data = cluster
             .send(

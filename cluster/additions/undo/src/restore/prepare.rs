@@ -1,5 +1,6 @@
 //! Turns a deleted object into one that can be created.
 
+use api::accessors::Conditions;
 use api::json::{Value, flag, get_mut, items, items_mut, remove, text};
 
 use crate::object::ObjectName;
@@ -98,10 +99,7 @@ pub(super) fn creatable(name: &ObjectName, old: &Value) -> (Value, Option<&'stat
 const FINISHED: &str = "it had finished, and would run again";
 
 fn is_finished(job: &Value) -> bool {
-    let is_end = |condition: &Value| matches!(text(condition, "type"), "Complete" | "Failed");
-    items(job, "status.conditions")
-        .iter()
-        .any(|condition| is_end(condition) && text(condition, "status") == "True")
+    job.is_true("Complete") || job.is_true("Failed")
 }
 
 pub(super) fn drop_keys(object: &mut Value, path: &str, keys: &[&str]) {

@@ -1,5 +1,6 @@
 //! Decides how a deleted claim gets its data back.
 
+use api::accessors::Annotated;
 use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, RESTORED_CLAIMS, VOLUME_NODE};
 use api::json::{Value, flag, get, has, set, text};
 use api::meta;
@@ -9,7 +10,7 @@ use super::prepare::{creatable, drop_keys};
 use super::snapshot::Volume;
 use super::step::VolumeStep;
 use crate::managers::is_being_restored;
-use crate::object::{ObjectName, annotate, annotation, uid};
+use crate::object::{ObjectName, annotate, uid};
 
 pub(super) const RECLAIM_POLICY: &str = "spec.persistentVolumeReclaimPolicy";
 /// For each type of volume, the fields of its spec that identify its storage.
@@ -44,7 +45,7 @@ pub(super) fn copy_prefix(claim_uid: &str) -> String {
 }
 
 pub(super) fn is_local(volume: &Value) -> bool {
-    annotation(volume, PROVISIONED_BY) == LOCAL_PROVISIONER
+    volume.annotation(PROVISIONED_BY) == Some(LOCAL_PROVISIONER)
 }
 
 /// Returns the name of a local volume's directory, which a transfer changes.
@@ -74,7 +75,7 @@ pub(super) fn survives_claim(volume: &Volume) -> bool {
 
 /// Returns whether the last claim of a volume is `claim`, or was restored from it.
 pub(super) fn is_of_successor(volume: &Value, claim: &Value) -> bool {
-    is_same_claim(annotation(volume, RESTORED_CLAIMS), claim_uid(volume), uid(claim))
+    is_same_claim(volume.annotation(RESTORED_CLAIMS).unwrap_or_default(), claim_uid(volume), uid(claim))
 }
 
 /// Returns whether `other` was created after `old`, for the same disk or directory.
@@ -144,7 +145,7 @@ pub(super) fn describe(name: &ObjectName, volume: &Volume) -> Result<String, Pro
             "the later volume {other} has the storage of {name}. If both share it on purpose, create {name} by hand"
         )));
     }
-    let node = annotation(object, VOLUME_NODE);
+    let node = object.annotation(VOLUME_NODE).unwrap_or_default();
     let size = data["size"].as_str().map(|size| format!(" ({size})")).unwrap_or_default();
     match text(data, "state") {
         "kept" => Ok(format!("the data of {name}, kept on {node} until {}{size}", text(data, "expires"))),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::Status;
+use api::accessors::Annotated;
 use api::annotations::{KEEP_DATA, VOLUME_NODE};
 use api::json::{Value, json, remove, set, text};
 use apiserver::{ViewRequest, own_agent_of_node};
@@ -26,7 +27,7 @@ pub async fn state(request: &ViewRequest<'_>) -> Result<Value, Status> {
     let volume = read(&view, &format!("{VOLUMES}{name}"))?;
     let node = match request.query.get("node") {
         "" if volume.is_null() => return Err(Status::bad_request("the parameter node is required")),
-        "" => annotation(&volume, VOLUME_NODE).unwrap_or_default(),
+        "" => volume.annotation(VOLUME_NODE).unwrap_or_default(),
         node => node,
     };
     let agent = own_agent_of_node(&view, node);
@@ -63,7 +64,7 @@ pub(super) fn keeps_data(view: &View, volume: &Value) -> Result<bool, Status> {
     let class =
         read(view, &format!("/storage.k8s.io/storageclasses/{}", text(volume, "spec.storageClassName")))?;
     let claim = claim_of(view, volume)?;
-    let [mut own, of_claim, of_class] = [volume, &claim, &class].map(|object| annotation(object, KEEP_DATA));
+    let [mut own, of_claim, of_class] = [volume, &claim, &class].map(|object| object.annotation(KEEP_DATA));
     if !claim.is_null() {
         own = keep_data::inherited(own, of_claim, class.is_object().then_some(of_class));
     }
@@ -92,12 +93,8 @@ pub(super) fn claim_ref(volume: &Value) -> [&str; 3] {
     ["namespace", "name", "uid"].map(|field| text(&volume["spec"]["claimRef"], field))
 }
 
-pub(super) fn annotation<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
-    object["metadata"]["annotations"][key].as_str()
-}
-
 pub(super) fn is_local(volume: &Value) -> bool {
-    annotation(volume, PROVISIONED_BY) == Some(LOCAL_PROVISIONER)
+    volume.annotation(PROVISIONED_BY) == Some(LOCAL_PROVISIONER)
 }
 
 pub(super) fn is_retained(volume: &Value) -> bool {

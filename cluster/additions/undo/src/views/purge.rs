@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::history::History;
 use crate::history::entries::{self, Entry};
+use api::accessors::Annotated;
 use api::annotations::DELETE_PROTECTION;
 use api::json::{Value, flag, items, json, text};
 use api::{Status, meta};
@@ -14,7 +15,7 @@ use apiserver::{RequestInfo, ViewRequest};
 use registry::request::offload;
 use registry::storage::{Store, View};
 
-use super::data::{CLAIMS, VOLUMES, annotation};
+use super::data::{CLAIMS, VOLUMES};
 use super::history::{Access, PURGE, SEARCH_BYTES, is_for_namespace, object_key};
 use super::purge_nodes::{Erasure, erase, not_erased};
 use super::purge_scope::NewestNamespace;
@@ -214,7 +215,7 @@ fn claims_to_be_deleted(view: &View, info: &RequestInfo, deletions: &[Entry]) ->
         let is_garbage =
             !owners.is_empty() && owners.iter().all(|owner| deleted.contains(text(owner, "uid")));
         if (is_terminating || is_garbage)
-            && annotation(&claim, DELETE_PROTECTION).is_none_or(api::annotations::is_off)
+            && claim.annotation(DELETE_PROTECTION).is_none_or(api::annotations::is_off)
         {
             claims.push(claim);
         }

@@ -6,15 +6,14 @@
 use std::collections::BTreeMap;
 
 use crate::history::entries::{self, Entry};
+use api::accessors::Annotated;
 use api::annotations::{COPY_OF, VOLUME_NODE};
 use api::json::{Value, text};
 use api::{Status, meta};
 use registry::storage::View;
 use rules::volumes::LOCAL_PROVISIONER;
 
-use super::data::{
-    VOLUMES, annotation, claim_of, claim_ref, directory, has_left, is_local, is_retained, keeps_data,
-};
+use super::data::{VOLUMES, claim_of, claim_ref, directory, has_left, is_local, is_retained, keeps_data};
 
 /// The claims and volumes that a user has asked, and is allowed, to purge.
 #[derive(Default)]
@@ -90,7 +89,7 @@ impl VolumeSelector<'_> {
             let reported = self.reason_to_report(&volume);
             if self.selects(&volume) && self.is_leaving(view, &volume)? {
                 // Without its node, the deletion does not end.
-                if !has_left(view, annotation(&volume, VOLUME_NODE).unwrap_or_default()) {
+                if !has_left(view, volume.annotation(VOLUME_NODE).unwrap_or_default()) {
                     plan.leaving.push(object.key.to_string());
                 }
                 plan.actions.insert(name, action_after_deletion(&volume));
@@ -115,7 +114,7 @@ impl VolumeSelector<'_> {
         let of_claims = self.claims.iter().filter_map(|(uid, claim)| {
             let own = format!("pvc-{uid}");
             let name = if claim.is_null() { own.as_str() } else { text(claim, "spec.volumeName") };
-            let provisioner = annotation(claim, "volume.kubernetes.io/storage-provisioner");
+            let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
             let is_restored = self.claim_name.is_some()
                 && text(claim, "status.phase") == "Bound"
                 && (name.starts_with("pvc-") || name.starts_with("copy-"));
@@ -123,7 +122,7 @@ impl VolumeSelector<'_> {
                 || {
                     (
                         name.to_owned(),
-                        annotation(claim, "volume.kubernetes.io/selected-node").map(str::to_owned),
+                        claim.annotation("volume.kubernetes.io/selected-node").map(str::to_owned),
                         self.spared.get(uid).copied(),
                     )
                 },
@@ -157,7 +156,7 @@ impl VolumeSelector<'_> {
     fn is_copy(&self, volume: &Value) -> bool {
         let parts = meta::name(volume).strip_prefix("copy-").and_then(|rest| rest.rsplit_once('-'));
         parts.is_some_and(|(uid, _)| self.claims.contains_key(uid))
-            || annotation(volume, COPY_OF).is_some_and(|source| {
+            || volume.annotation(COPY_OF).is_some_and(|source| {
                 self.volume_name == Some(rules::volume_transfer::volume_of_directory(source))
             })
     }
@@ -182,7 +181,7 @@ pub(super) fn deleted_object(entry: &Entry) -> Value {
 fn action_after_deletion(volume: &Value) -> VolumeAction {
     match directory(volume) {
         Some(directory) => VolumeAction::Erase {
-            node: annotation(volume, VOLUME_NODE).map(str::to_owned),
+            node: volume.annotation(VOLUME_NODE).map(str::to_owned),
             directory: directory.to_owned(),
         },
         None if is_retained(volume) => VolumeAction::Leave("its reclaim policy was Retain"),

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use api::annotations::FENCING;
 use api::well_known::FENCED_CONDITION;
 use fencing::{Terms, release_delay};
@@ -36,7 +37,7 @@ pub fn first_unfenced(pods: &[Object]) -> Result<Option<Answer>> {
 
 /// Returns the answer for a node, if it is unreachable and the pod is exclusive or terminating.
 pub fn on_unreachable_node(objects: &Objects, pod: &Object, node: &Object) -> Result<Option<Answer>> {
-    let Some(ready) = node.condition("Ready", "Unknown") else { return Ok(None) };
+    let Some(ready) = node.condition_with("Ready", "Unknown") else { return Ok(None) };
     let decoded: Pod = pod.decode()?;
     let is_binding = keeps_declarations(&node.decode::<Node>()?);
     let since = text(&ready["lastTransitionTime"]);
@@ -78,7 +79,9 @@ pub fn first_unconfirmed(objects: &Objects, pods: &[Object]) -> Result<Option<An
 
 /// Returns the answer for a fenced pod whose failover is blocked, without reading its node.
 pub fn blocked(objects: &Objects, pod: &Object) -> Result<Option<Answer>> {
-    let Some(unready) = pod.condition(FENCED_CONDITION, "True").and(pod.condition("Ready", "False")) else {
+    let Some(unready) =
+        pod.condition_with(FENCED_CONDITION, "True").and(pod.condition_with("Ready", "False"))
+    else {
         return Ok(None);
     };
     let message = obstacle(objects, pod, text(&unready["lastTransitionTime"]))?;

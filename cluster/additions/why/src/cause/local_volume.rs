@@ -1,6 +1,7 @@
 //! Local volumes: moves and restores in progress, and data that is lost with its node.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use rules::volume_transfer::{Transfer, awaits_first_data, place_of};
 
@@ -33,7 +34,7 @@ pub fn examine(objects: &Objects, claim: &Object) -> Result<Option<Answer>> {
     };
     let problem = match objects.get(NODE, "", &place.node)? {
         Lookup::Missing => "is not in the cluster",
-        Lookup::Found(node) if node.condition("Ready", "Unknown").is_some() => "is unreachable",
+        Lookup::Found(node) if node.condition_with("Ready", "Unknown").is_some() => "is unreachable",
         Lookup::Found(_) if objects.lacks_data(&object)? => "does not have its data",
         Lookup::Found(_) | Lookup::Forbidden(_) => return Ok(None),
     };

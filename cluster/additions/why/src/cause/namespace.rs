@@ -1,6 +1,7 @@
 //! Namespaces whose deletion does not end.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use kube::api::ListParams;
 
 use super::answer::Answer;
@@ -11,7 +12,8 @@ pub fn examine(objects: &Objects, namespace: &Object) -> Result<Answer> {
     if !namespace.is_deleting() {
         return Ok(Answer::fine(namespace, "is active"));
     }
-    let message = |kind: &str| namespace.condition(kind, "True").map(|condition| text(&condition["message"]));
+    let message =
+        |kind: &str| namespace.condition_with(kind, "True").map(|condition| text(&condition["message"]));
     if let Some(failure) = message("NamespaceDeletionDiscoveryFailure") {
         let help = "Repair or delete the APIService that is not available: kubectl get apiservices";
         return Ok(Answer::held_up(

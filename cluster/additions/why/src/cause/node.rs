@@ -1,6 +1,7 @@
 //! Nodes: readiness, pressure, and what keeps a drain from ending.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use api::well_known::FENCED_CONDITION;
 use kube::api::ListParams;
 use rules::fencing::conditions::REQUESTED;
@@ -27,7 +28,7 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
         ("PIDPressure", "Find the program with the most processes on its machine: ps -eLf"),
         ("NetworkUnavailable", "Check the pods of the network plugin: kubectl get pods -A -o wide"),
     ] {
-        if let Some(condition) = node.condition(kind, "True") {
+        if let Some(condition) = node.condition_with(kind, "True") {
             return Ok(Answer::held_up(node, format!("has {kind}: {}", text(&condition["message"])), help));
         }
     }
@@ -68,12 +69,13 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
 
 /// Returns the answer for an unreachable node with a pod that asks for fencing. Pods that lack it come first.
 fn waiting_pod(objects: &Objects, node: &Object) -> Result<Option<Answer>> {
-    if node.is_deleting() || node.condition("Ready", "Unknown").is_none() {
+    if node.is_deleting() || node.condition_with("Ready", "Unknown").is_none() {
         return Ok(None);
     }
     let Some(pods) = objects.pods_on(node)? else { return Ok(None) };
-    let asking = pods.iter().filter(|pod| !pod.has_ended() && pod.condition(REQUESTED, "True").is_some());
-    match asking.min_by_key(|pod| pod.condition(FENCED_CONDITION, "True").is_some()) {
+    let asking =
+        pods.iter().filter(|pod| !pod.has_ended() && pod.condition_with(REQUESTED, "True").is_some());
+    match asking.min_by_key(|pod| pod.condition_with(FENCED_CONDITION, "True").is_some()) {
         Some(pod) => failover::on_unreachable_node(objects, pod, node),
         None => Ok(None),
     }
@@ -91,7 +93,8 @@ fn schedulable(objects: &Objects, node: &Object) -> Result<Answer> {
 
 /// Returns the answer for a node that is still ready, but whose disk, agent or runtime does not work.
 pub fn stalled(node: &Object) -> Option<Answer> {
-    let ready = node.condition("Ready", "True").filter(|ready| ready["reason"] == rules::nodes::STALLED)?;
+    let ready =
+        node.condition_with("Ready", "True").filter(|ready| ready["reason"] == rules::nodes::STALLED)?;
     let cause = format!("cannot start or stop pods: {}", text(&ready["message"]));
     Some(Answer::held_up(
         node,
@@ -102,7 +105,7 @@ pub fn stalled(node: &Object) -> Option<Answer> {
 
 /// Returns the answer for a node that is still ready, but has the taint of missing heartbeats.
 pub fn without_agent(node: &Object) -> Option<Answer> {
-    node.condition("Ready", "True").filter(|ready| ready["reason"] != rules::nodes::STALLED)?;
+    node.condition_with("Ready", "True").filter(|ready| ready["reason"] != rules::nodes::STALLED)?;
     node["spec"]["taints"].as_array()?.iter().find(|taint| taint["key"] == "node.kubernetes.io/not-ready")?;
     let cause = "its agent has stopped sending heartbeats, so the status of its pods may be outdated";
     Some(Answer::held_up(node, cause.to_owned(), "On its machine: trireme status"))
@@ -110,12 +113,12 @@ pub fn without_agent(node: &Object) -> Option<Answer> {
 
 /// Returns the answer for a node on which a trial fails.
 pub fn failed_trial(node: &Object, uses_pod_network: bool) -> Option<Answer> {
-    let reported = text(&node.condition("Ready", "True")?["lastHeartbeatTime"]);
+    let reported = text(&node.condition_with("Ready", "True")?["lastHeartbeatTime"]);
     let mut kinds = uses_pod_network.then_some(POD_NETWORK_PROBLEM).into_iter().chain([MACHINE_PROBLEM]);
     kinds.find_map(|kind| {
         // After a rollback, the agent of an earlier release leaves the condition as it was.
         let problem =
-            node.condition(kind, "True").filter(|own| text(&own["lastHeartbeatTime"]) >= reported)?;
+            node.condition_with(kind, "True").filter(|own| text(&own["lastHeartbeatTime"]) >= reported)?;
         Some(with_remedy(node, &format!("has {kind}"), text(&problem["message"])))
     })
 }
@@ -137,10 +140,10 @@ fn with_remedy(node: &Object, state: &str, message: &str) -> Answer {
 
 /// Returns the answer for a node that is not ready.
 pub fn not_ready(node: &Object) -> Option<Answer> {
-    if node.condition("Ready", "True").is_some() {
+    if node.condition_with("Ready", "True").is_some() {
         return None;
     }
-    let cause = match node.condition("Ready", "False") {
+    let cause = match node.condition_with("Ready", "False") {
         Some(condition) if text(&condition["message"]).contains(REMEDY_SEPARATOR) => {
             return Some(with_remedy(node, "is not ready", text(&condition["message"])));
         }

@@ -228,11 +228,6 @@ impl Object {
         selector.is_some_and(|selector| selector.matches_map(&self["metadata"]["labels"]))
     }
 
-    /// Returns the condition of this type if it has this status.
-    pub fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
-        items(&self["status"]["conditions"]).find(|own| own["type"] == kind && own["status"] == status)
-    }
-
     /// Returns a command line of kubectl for this object.
     pub fn kubectl(&self, verb: &str, options: &str) -> String {
         // Users paste the line into a shell, and the name of a budget may have any character.

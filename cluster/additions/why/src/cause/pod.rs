@@ -1,6 +1,7 @@
 //! Pods, in the order of their life: deletion, end, scheduling, node, containers, readiness.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use rules::volume_transfer::MOVE_FINALIZER;
 
 use super::answer::Answer;
@@ -81,7 +82,7 @@ fn on_node(objects: &Objects, pod: &Object, node: &str) -> Result<Answer> {
             format!("To stop them now: {}", pod.kubectl("delete", "--now")),
         ));
     }
-    if pod.condition("Ready", "True").is_some() {
+    if pod.condition_with("Ready", "True").is_some() {
         let fine = || Answer::fine(pod, format!("is running and ready on {node}"));
         return Ok(failover::unfenced(pod)?.unwrap_or_else(fine));
     }
@@ -89,7 +90,7 @@ fn on_node(objects: &Objects, pod: &Object, node: &str) -> Result<Answer> {
         return Ok(answer);
     }
     let mut gates = items(&pod["spec"]["readinessGates"]).map(|gate| text(&gate["conditionType"]));
-    Ok(match gates.find(|gate| pod.condition(gate, "True").is_none()) {
+    Ok(match gates.find(|gate| pod.condition_with(gate, "True").is_none()) {
         Some(gate) => Answer::held_up(
             pod,
             format!("waits for its readiness gate {gate}"),
@@ -106,7 +107,7 @@ fn on_node(objects: &Objects, pod: &Object, node: &str) -> Result<Answer> {
 fn unavailable_node(objects: &Objects, pod: &Object, name: &str, found: Lookup) -> Result<Option<Answer>> {
     Ok(match found {
         Lookup::Found(node) => {
-            let needs_agent = pod.is_deleting() || pod.condition("Ready", "True").is_none();
+            let needs_agent = pod.is_deleting() || pod.condition_with("Ready", "True").is_none();
             let stalled = node::stalled(&node).filter(|_| needs_agent).or_else(|| node::without_agent(&node));
             let exclusive = failover::on_unreachable_node(objects, pod, &node)?;
             exclusive.or_else(|| node::not_ready(&node)).or(stalled).map(|answer| answer.via(pod))
@@ -148,7 +149,7 @@ fn unscheduled(objects: &Objects, pod: &Object) -> Result<Answer> {
             Lookup::Forbidden(_) => {}
         }
     }
-    let Some(condition) = pod.condition("PodScheduled", "False") else {
+    let Some(condition) = pod.condition_with("PodScheduled", "False") else {
         let cause = format!("the scheduler {} has not handled it", text(&spec["schedulerName"]));
         return Ok(Answer::held_up(
             pod,

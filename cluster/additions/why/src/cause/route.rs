@@ -1,6 +1,7 @@
 //! Ingresses, routes and Gateways: their Services, their class or parents, and the reports of their controller.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use api::json::Value;
 
 use super::answer::Answer;
@@ -163,7 +164,7 @@ fn without_address(objects: &Objects, ingress: &Object) -> Result<Answer> {
 }
 
 fn unprogrammed(gateway: &Object) -> Option<Answer> {
-    if gateway.condition("Programmed", "True").is_some() {
+    if gateway.condition_with("Programmed", "True").is_some() {
         return None;
     }
     let cause =

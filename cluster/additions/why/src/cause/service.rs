@@ -1,6 +1,7 @@
 //! Services: addresses, selectors, ready pods, ports, NetworkPolicies.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use api::json::Value;
 use kube::api::ListParams;
 
@@ -34,8 +35,9 @@ pub fn examine_endpoints(objects: &Objects, service: &Object) -> Result<Answer> 
             format!("Compare it with the labels: {}", service.kubectl_nearby("get pods --show-labels"));
         return Ok(Answer::held_up(service, format!("its selector {selector} matches no running pod"), help));
     }
-    let is_ready =
-        |pod: &&Object| pod.condition("Ready", "True").is_some() || spec["publishNotReadyAddresses"] == true;
+    let is_ready = |pod: &&Object| {
+        pod.condition_with("Ready", "True").is_some() || spec["publishNotReadyAddresses"] == true
+    };
     let ready: Vec<_> = pods.iter().filter(is_ready).collect();
     if ready.is_empty()
         && let Some(answer) = first_held_up(objects, &pods)?
@@ -73,7 +75,7 @@ fn without_address(service: &Object) -> Option<Answer> {
     if service["spec"]["type"] != "LoadBalancer" || has_address {
         return None;
     }
-    let condition = service.condition(api::well_known::ADDRESS_ASSIGNED_CONDITION, "False");
+    let condition = service.condition_with(api::well_known::ADDRESS_ASSIGNED_CONDITION, "False");
     let reason = condition.map_or("no load balancer has handled it", |condition| text(&condition["message"]));
     let help =
         "Check loadBalancerClass and loadBalancerIP, and the pool: trireme server --load-balancer-addresses";

@@ -1,6 +1,7 @@
 //! Sizes of local volumes: claims that are full, that cannot grow, or that no node has the space for.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use api::annotations::VOLUME_SIZE;
 use rules::volume_usage::{RESIZE_ERROR, USAGE};
 use rules::volumes::LOCAL_PROVISIONER;
@@ -11,12 +12,12 @@ use super::objects::{Lookup, Object, Objects, STORAGE_CLASS, text};
 /// Returns the answer for a bound claim.
 pub fn of_bound(claim: &Object) -> Answer {
     let resize = claim.kubectl("patch", r#"-p '{"spec":{"resources":{"requests":{"storage":"SIZE"}}}}'"#);
-    if let Some(refusal) = claim.condition(RESIZE_ERROR, "True") {
+    if let Some(refusal) = claim.condition_with(RESIZE_ERROR, "True") {
         let cause = format!("cannot grow: {}", text(&refusal["message"]));
         return Answer::held_up(claim, cause, format!("Make room for it, or request less: {resize}"));
     }
     let bound = format!("is bound to the volume {}", text(&claim["spec"]["volumeName"]));
-    let Some(usage) = claim.condition(USAGE, "True") else { return Answer::fine(claim, bound) };
+    let Some(usage) = claim.condition_with(USAGE, "True") else { return Answer::fine(claim, bound) };
     let state = format!("{bound}, with {}", text(&usage["message"]));
     match text(&usage["reason"]) {
         "AlmostFull" | "OverSize" => {
@@ -28,7 +29,8 @@ pub fn of_bound(claim: &Object) -> Answer {
 
 /// Returns advice if the scheduler has refused nodes to `pod` for the size of a new local volume, such as that of `claim`.
 pub fn scheduling_advice(objects: &Objects, pod: &Object, claim: &Object) -> Result<Option<String>> {
-    let message = pod.condition("PodScheduled", "False").map_or("", |condition| text(&condition["message"]));
+    let message =
+        pod.condition_with("PodScheduled", "False").map_or("", |condition| text(&condition["message"]));
     let (advice, policy) = if message.contains(rules::volume_space::NO_SPACE) {
         (
             "Other local volumes count with their sizes, not their usage. Request less, delete claims, or stop counting",

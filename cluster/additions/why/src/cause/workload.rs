@@ -1,6 +1,7 @@
 //! Deployments, ReplicaSets, StatefulSets, DaemonSets and Jobs: pods that are refused, and pods that are held up.
 
 use anyhow::Result;
+use api::accessors::Conditions;
 use kube::api::ListParams;
 
 use super::answer::Answer;
@@ -22,7 +23,7 @@ fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
     if let Some(answer) = Answer::for_finalizers(workload).or_else(|| paused(workload)) {
         return Ok(answer);
     }
-    if workload.kind == JOB && workload.condition("Complete", "True").is_some() {
+    if workload.kind == JOB && workload.condition_with("Complete", "True").is_some() {
         return Ok(Answer::fine(workload, "has completed"));
     }
     let cause = match workload.kind == DEPLOYMENT {
@@ -33,7 +34,7 @@ fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
         return Ok(answer);
     }
     let describe = format!("Details: {}", workload.kubectl("describe", ""));
-    if let Some(failed) = workload.condition("Failed", "True") {
+    if let Some(failed) = workload.condition_with("Failed", "True") {
         return Ok(Answer::held_up(workload, format!("has failed: {}", text(&failed["message"])), describe));
     }
     let (desired, ready) = counts(workload);
@@ -67,8 +68,9 @@ fn awaited_pod(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
 
 /// Returns the answer for the first of the pods that is held up.
 pub fn first_held_up(objects: &Objects, pods: &[Object]) -> Result<Option<Answer>> {
-    let is_suspect =
-        |pod: &&Object| pod.condition("Ready", "True").is_none() && pod["status"]["phase"] != "Succeeded";
+    let is_suspect = |pod: &&Object| {
+        pod.condition_with("Ready", "True").is_none() && pod["status"]["phase"] != "Succeeded"
+    };
     let mut suspects: Vec<_> = pods.iter().filter(is_suspect).collect();
     suspects.sort_by_key(|pod| (pod.has_ended(), pod.is_deleting()));
     for pod in suspects.into_iter().take(EXAMINED_PODS) {
@@ -155,8 +157,9 @@ fn in_pods(objects: &Objects, owner: &Object) -> Result<Option<Answer>> {
             matches!(text(&event["reason"]), "FailedCreate" | "SuccessfulCreate")
         })?;
         let failed = newest.filter(|event| event["reason"] == "FailedCreate");
-        let failure =
-            owner.condition("ReplicaFailure", "True").map(|condition| text(&condition["message"]).to_owned());
+        let failure = owner
+            .condition_with("ReplicaFailure", "True")
+            .map(|condition| text(&condition["message"]).to_owned());
         if let Some(message) = failure.or(failed.map(|event| text(&event["message"]).to_owned())) {
             return Ok(Some(refused(owner, &message)));
         }

@@ -1,5 +1,6 @@
 //! A parsed APIService.
 
+use api::accessors::Conditions;
 use api::formats::byte_string;
 use api::json::{Value, json};
 
@@ -66,7 +67,7 @@ impl ApiService {
 
 /// Returns the condition `Available`.
 pub(super) fn available(object: &Value) -> Option<&Value> {
-    object["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == AVAILABLE)
+    object.condition(AVAILABLE)
 }
 
 /// Sets the condition `Available`. `lastTransitionTime` changes only with the status.

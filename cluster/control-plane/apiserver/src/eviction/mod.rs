@@ -6,6 +6,7 @@ mod stored_objects;
 pub use stored_objects::StoredObjects;
 
 use api::Status;
+use api::accessors::Conditions;
 use api::json::{Value, json};
 use api::status::Cause;
 use api::writes::delete::{DeleteOptions, Deletion, before_delete};
@@ -111,8 +112,7 @@ impl Eviction<'_> {
 /// Sets the pod's condition for an eviction. A Job's podFailurePolicy, for example, can ignore such failures.
 fn set_disruption_target(pod: &mut Value, now: jiff::Timestamp) {
     const KIND: &str = "DisruptionTarget";
-    let conditions = pod["status"]["conditions"].as_array();
-    let known = conditions.and_then(|c| c.iter().find(|c| c["type"] == KIND && c["status"] == "True"));
+    let known = pod.condition_with(KIND, "True");
     let since = match known {
         Some(known) => known["lastTransitionTime"].clone(),
         None => api::meta::time(now).into(),

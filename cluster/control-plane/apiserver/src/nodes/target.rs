@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api::accessors::Conditions;
 use api::json::Value;
 use api::{NETWORK_AGENT_PORT, Status};
 
@@ -42,8 +43,7 @@ fn read_node(view: &View, name: &str) -> Result<Value, Status> {
 pub(crate) fn reachable_agent(view: &View, name: &str) -> Result<Endpoint, String> {
     let node = view.get(&format!("/core/nodes/{name}")).ok_or("it does not exist")?;
     let node: Value = node.parse_value().map_err(|error| error.to_string())?;
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {
+    if node.condition_with("Ready", "Unknown").is_some() {
         return Err("it is unreachable".to_owned());
     }
     agent_endpoint(name, &node).map_err(|status| status.message)

@@ -1,5 +1,6 @@
 //! CustomResourceDefinitions as JSON: typed ones would contain all schemas, which can be large.
 
+use api::accessors::Conditions;
 use kube::{
     api::{ApiResource, DynamicObject},
     core::GroupVersionKind,
@@ -22,6 +23,5 @@ pub(crate) fn trim(definition: &mut DynamicObject) {
 
 /// Returns whether the names of the definition were rejected.
 pub(crate) fn has_rejected_names(definition: &Value) -> bool {
-    let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == "NamesAccepted" && condition["status"] == "False")
+    definition.condition_with("NamesAccepted", "False").is_some()
 }

@@ -28,11 +28,6 @@ pub(crate) fn labels(meta: &ObjectMeta) -> &Labels {
     meta.labels.as_ref().unwrap_or(&NO_LABELS)
 }
 
-/// Returns an annotation of an object.
-pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    meta.annotations.as_ref()?.get(key).map(String::as_str)
-}
-
 pub fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or("")
 }

@@ -1,10 +1,11 @@
 //! Interpretation of a pod's state by controllers that count pods.
 
-use crate::common::objects::{MAX_NAME_LEN, annotation, controller_of, creation_time, labels, remaining};
+use crate::common::objects::{MAX_NAME_LEN, controller_of, creation_time, labels, remaining};
+use api::accessors::{Annotated, Conditions};
 use api::annotations::{EXTRA_REPLICA_FOR, FENCING, REPLACEMENT_REQUESTED};
 use api::well_known::FENCED_CONDITION;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ObjectMeta;
 use rules::fencing::conditions::REQUESTED;
@@ -51,17 +52,13 @@ pub fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && !is_deleting(pod)
 }
 
-pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
-}
-
 pub fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|c| c.status == "True")
+    pod.is_true("Ready")
 }
 
 /// Returns since when the pod has been ready; `None` if it is not.
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    let ready = condition(pod, "Ready").filter(|c| c.status == "True")?;
+    let ready = pod.condition_with("Ready", "True")?;
     Some(ready.last_transition_time.as_ref().map_or_else(|| creation_time(&pod.metadata), |t| t.0))
 }
 
@@ -92,17 +89,17 @@ pub fn node_name(pod: &Pod) -> Option<&str> {
 pub(crate) fn may_be_fenced(pod: &Pod) -> bool {
     let is_annotated = pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCING));
     node_name(pod).is_some()
-        && (is_annotated || condition(pod, REQUESTED).is_some() || must_run_once(pod, |_| None))
+        && (is_annotated || pod.condition(REQUESTED).is_some() || must_run_once(pod, |_| None))
 }
 
 /// Returns the node of a pod if that has declared that it fences the pod.
 pub(crate) fn fenced_by(pod: &Pod) -> Option<&str> {
-    condition(pod, FENCED_CONDITION).filter(|fenced| fenced.status == "True").and(node_name(pod))
+    pod.condition_with(FENCED_CONDITION, "True").and(node_name(pod))
 }
 
 /// Returns the name of the pod on a failed node for which this one is an extra replica.
 pub(crate) fn extra_replica_for(pod: &Pod) -> Option<&str> {
-    annotation(&pod.metadata, EXTRA_REPLICA_FOR)
+    pod.metadata.annotation(EXTRA_REPLICA_FOR)
 }
 
 /// Returns the value under which the extra replicas of a pod are indexed.

@@ -8,7 +8,7 @@ use crate::{
     caches::Caches,
     common::{
         api_errors::ignore_not_found,
-        objects::{annotation, api_in, name},
+        objects::{api_in, name},
         wall_clock::WallClock,
     },
     context::ControllerContext,
@@ -16,6 +16,7 @@ use crate::{
     identity::servers::members,
     key_changes::on_key_change,
 };
+use api::accessors::{Annotated, Conditions};
 use api::well_known::{ROOT_CA_CONFIG_MAP, SYSTEM_NAMESPACE};
 use client::{Api, Cache, Cacheable, ObjectKey};
 use jiff::{SignedDuration, Timestamp};
@@ -260,9 +261,8 @@ fn report(map: &ConfigMap) -> Option<(u64, Report)> {
 
 /// Returns the report of a Ready node, with its name.
 fn node_report(node: &Node) -> Option<(String, NodeReport)> {
-    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_ == "Ready" && condition.status == "True")?;
-    let report = annotation(&node.metadata, NODE_ANNOTATION)?;
+    node.condition_with("Ready", "True")?;
+    let report = node.metadata.annotation(NODE_ANNOTATION)?;
     // An unreadable report counts as empty.
     Some((name(&node.metadata).to_owned(), serde_json::from_str(report).unwrap_or_default()))
 }

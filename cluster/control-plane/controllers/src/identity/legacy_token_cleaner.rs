@@ -5,12 +5,13 @@
 use crate::{
     common::{
         api_errors::{has_status_code, ignore_not_found},
-        objects::{annotation, api_in, creation_time, labels, name, namespace, uid},
+        objects::{api_in, creation_time, labels, name, namespace, uid},
         wall_clock::WallClock,
     },
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
 };
+use api::accessors::Annotated;
 use api::well_known::{TOKEN_INVALID_SINCE_LABEL, TOKEN_LAST_USED_LABEL};
 use client::{Api, ObjectKey};
 use futures::StreamExt;
@@ -83,7 +84,7 @@ impl Controller for LegacyTokenCleaner {
         let mut in_pods = HashMap::new();
         for secret in caches.account_secrets.list() {
             let space = namespace(&secret.metadata);
-            let account = annotation(&secret.metadata, "kubernetes.io/service-account.name");
+            let account = secret.metadata.annotation("kubernetes.io/service-account.name");
             let account = account.and_then(|account| caches.service_accounts.get(space, account));
             let Some(step) = account.and_then(|account| plan(&secret, &account, since, today)) else {
                 continue;
@@ -135,8 +136,7 @@ fn plan(secret: &Secret, account: &ServiceAccount, tracked: Date, today: Date) -
     let is_old = |date: Date| (today - date).get_days() > UNUSED_DAYS;
     let label = |key| labels(meta).get(key).map(|text| text.parse::<Date>());
     let is_generated = account.secrets.iter().flatten().any(|listed| listed.name == meta.name)
-        && annotation(meta, "kubernetes.io/service-account.uid")
-            .is_none_or(|id| id == uid(&account.metadata));
+        && meta.annotation("kubernetes.io/service-account.uid").is_none_or(|id| id == uid(&account.metadata));
     let is_unused = is_old(tracked)
         && is_old(date_of(creation_time(meta)))
         && label(TOKEN_LAST_USED_LABEL).is_none_or(|used| used.is_ok_and(is_old));

@@ -4,12 +4,13 @@
 use crate::{
     common::{
         api_errors::{has_status_code, is_namespace_terminating},
-        objects::{annotation, api_in, name},
+        objects::{api_in, name},
     },
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     key_changes::on_key_change,
 };
+use api::accessors::Annotated;
 use api::well_known::{ROOT_CA_CONFIG_MAP, SIGNING_KEY_ANNOTATION};
 use client::{Api, Cache, Cacheable, ObjectKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
@@ -125,8 +126,8 @@ impl Controller for RootCaPublisher {
                 .extend(id.map(|id| (SIGNING_KEY_ANNOTATION.to_owned(), id)));
         }
         let has_key = |map: &ConfigMap| {
-            annotation(&map.metadata, SIGNING_KEY_ANNOTATION)
-                == annotation(&desired.metadata, SIGNING_KEY_ANNOTATION)
+            map.metadata.annotation(SIGNING_KEY_ANNOTATION)
+                == desired.metadata.annotation(SIGNING_KEY_ANNOTATION)
         };
         match caches.root_ca.get(&key.name, ROOT_CA_CONFIG_MAP) {
             None => {
@@ -135,7 +136,7 @@ impl Controller for RootCaPublisher {
             }
             Some(found)
                 if found.data != desired.data
-                    || annotation(&found.metadata, DESCRIPTION_KEY).is_none_or(str::is_empty)
+                    || found.metadata.annotation(DESCRIPTION_KEY).is_none_or(str::is_empty)
                     || (&*key.name == "kube-system" && !has_key(&found)) =>
             {
                 let mut repaired = (*found).clone();

@@ -4,12 +4,13 @@
 use crate::{
     common::{
         api_errors::ignore_not_found,
-        objects::{annotation, api_in, name, uid, uid_precondition},
+        objects::{api_in, name, uid, uid_precondition},
     },
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     key_changes::on_key_change,
 };
+use api::accessors::Annotated;
 use api::well_known::LEGACY_TOKEN_ISSUER;
 use client::{Api, ObjectKey};
 use k8s_openapi::{
@@ -83,7 +84,7 @@ impl TokenController {
         secret: &Secret,
         namespace: &str,
     ) -> Result<Option<Arc<ServiceAccount>>, kube::Error> {
-        let account = annotation(&secret.metadata, ACCOUNT_NAME).unwrap_or_default();
+        let account = secret.metadata.annotation(ACCOUNT_NAME).unwrap_or_default();
         if account.is_empty() {
             return Ok(None);
         }
@@ -100,7 +101,7 @@ impl TokenController {
 
 /// Returns whether the account is the one for which the Secret was created, not a later one of the same name.
 fn refers_to(secret: &Secret, account: &ServiceAccount) -> bool {
-    let expected = annotation(&secret.metadata, ACCOUNT_UID).unwrap_or_default();
+    let expected = secret.metadata.annotation(ACCOUNT_UID).unwrap_or_default();
     expected.is_empty() || expected == uid(&account.metadata)
 }
 

@@ -1,7 +1,7 @@
 //! Taint-based eviction: deletes pods from nodes whose NoExecute taints they do not tolerate, or only for a
 //! limited time.
 
-use super::taints::{condition, is_about_readiness};
+use super::taints::is_about_readiness;
 use crate::{
     caches::BY_NODE,
     common::{
@@ -13,6 +13,7 @@ use crate::{
     controller::{Controller, mapped_keys, pod_keys, run_controller},
     sabotage::{self, Sabotage},
 };
+use api::accessors::Conditions;
 use api::well_known::UNREACHABLE_TAINT;
 use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
@@ -96,7 +97,7 @@ struct TaintTimer {
 }
 
 fn is_evicted(pod: &Pod) -> bool {
-    let target = crate::common::pods::condition(pod, "DisruptionTarget");
+    let target = pod.condition("DisruptionTarget");
     is_deleting(pod) && target.is_some_and(|target| target.reason.as_deref() == Some(EVICTED))
 }
 
@@ -187,8 +188,7 @@ impl TaintEvictionController {
         }
         let current = Api::<Node>::all(self.context.client.clone()).get_opt(name(&cached.metadata)).await?;
         Ok(current.is_some_and(|node| {
-            let is_back =
-                condition(&node, "Ready") == Some("True") && no_execute(&node).any(is_about_readiness);
+            let is_back = node.is_true("Ready") && no_execute(&node).any(is_about_readiness);
             no_execute(&node).eq(no_execute(cached)) && !is_back
         }))
     }

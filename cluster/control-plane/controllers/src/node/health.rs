@@ -2,10 +2,11 @@
 
 use super::{
     options::{KUBERNETES_GRACE, NodeMonitoring, SILENT_GRACE},
-    taints::{condition, desired_taints},
+    taints::desired_taints,
     zones::Eviction,
 };
 use crate::common::objects::time;
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use rules::placement::taints;
@@ -43,7 +44,7 @@ pub(super) struct Plan {
 pub(super) fn plan(node: &Node, observed: Observed, options: &NodeMonitoring, now: Timestamp) -> Plan {
     let Observed { since_heartbeat, since_any_heartbeat, silent_for, eviction } = observed;
     let mut plan = Plan::default();
-    let posted = condition(node, "Ready");
+    let posted = node.condition_status("Ready");
     let grace = if posted.is_some() { options.longest_grace() } else { options.startup_grace_period };
     let mut left = grace.saturating_sub(since_heartbeat);
     if let Some(silent_for) = silent_for {

@@ -3,6 +3,7 @@
 
 use super::options::KUBERNETES_GRACE;
 use crate::caches::Caches;
+use api::accessors::Conditions;
 use bytes::Bytes;
 use client::Change;
 use fencing::Silence;
@@ -285,8 +286,7 @@ fn renewed(lease: &Lease) -> Option<Timestamp> {
 
 /// Returns when the node itself last updated its status.
 fn posted(node: &Node) -> Option<Timestamp> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|c| c.type_ == "Ready")?.last_heartbeat_time.as_ref().map(|t| t.0)
+    node.condition("Ready")?.last_heartbeat_time.as_ref().map(|t| t.0)
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 //! ConfigMaps, which is longer in larger clusters.
 
 use crate::{
-    common::{api_errors::ignore_not_found, objects::annotation},
+    common::api_errors::ignore_not_found,
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
 };
+use api::accessors::Annotated;
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::Node;
 use kube::{
@@ -39,7 +40,7 @@ impl Controller for TtlController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let nodes = &self.context.caches.nodes;
         let Some(node) = nodes.get("", &key.name) else { return Ok(None) };
-        let current = annotation(&node.metadata, TTL).and_then(|ttl| ttl.parse().ok());
+        let current = node.metadata.annotation(TTL).and_then(|ttl| ttl.parse().ok());
         let ttl = ttl(current, nodes.len(), has_agent(&node));
         let has_kubelet = has_kubelet(&node);
         if current != Some(ttl) || has_kubelet != node.labels().contains_key(KUBELET_LABEL) {

@@ -5,7 +5,8 @@
 //! Invariant: taints wait at most until the end of the grace period, and never for a silent machine. So no node is marked
 //! unreachable later than on Kubernetes. The safety of fencing does not depend on them.
 
-use super::{health::Plan, machine::Machine, options::SILENT_GRACE, taints::condition};
+use super::{health::Plan, machine::Machine, options::SILENT_GRACE};
+use api::accessors::Conditions;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use rules::nodes::{LARGE_CLUSTER_NODES, has_agent};
@@ -19,8 +20,7 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(1);
 
 /// Returns whether the plan has writes that are subject to the [`WriteLimit`].
 pub(super) fn may_postpone(node: &Node, plan: &Plan, since_heartbeat: Duration, machine: Machine) -> bool {
-    let is_late =
-        has_agent(node) && condition(node, "Ready") == Some("True") && since_heartbeat >= SILENT_GRACE;
+    let is_late = has_agent(node) && node.is_true("Ready") && since_heartbeat >= SILENT_GRACE;
     is_late && plan.conditions.is_empty() && plan.taints.is_some() && machine.silent_for.is_none()
 }
 

@@ -11,6 +11,7 @@
 //! - `ipam`: pod address ranges
 //! - `kubelets`: the label of nodes with a kubelet, and the time for which they may cache Secrets
 
+use api::accessors::Conditions;
 pub(crate) use rules::nodes::is_ready;
 
 pub(crate) mod eviction;
@@ -30,10 +31,10 @@ pub(crate) mod zones;
 
 /// Returns whether the node's Ready condition is Unknown.
 fn is_unreachable(node: &k8s_openapi::api::core::v1::Node) -> bool {
-    taints::condition(node, "Ready") == Some("Unknown")
+    node.condition_status("Ready") == Some("Unknown")
 }
 
 /// Returns whether the node's Ready condition is False or Unknown.
 pub fn has_failed(node: &k8s_openapi::api::core::v1::Node) -> bool {
-    taints::condition(node, "Ready").is_some_and(|status| status != "True")
+    node.condition_status("Ready").is_some_and(|status| status != "True")
 }

@@ -2,6 +2,7 @@
 
 use super::zones::Eviction;
 use crate::common::objects::time;
+use api::accessors::Conditions;
 use api::well_known::{NOT_READY_TAINT, UNREACHABLE_TAINT};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -17,12 +18,6 @@ const PRESSURES: [(&str, &str); 4] = [
 ];
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
-
-/// Returns the status of a condition of the node.
-pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a str> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|c| c.type_ == kind).map(|c| c.status.as_str())
-}
 
 /// Returns whether the node has the NoExecute taint of nodes that are not ready or unreachable.
 pub(crate) fn has_eviction_taint(node: &Node) -> bool {
@@ -52,12 +47,7 @@ pub(crate) fn desired_taints(
     };
     let mut ours: Vec<(&str, &str)> = cause.into_iter().map(|key| (key, NO_SCHEDULE)).collect();
     ours.extend(cause.filter(|_| evict).map(|key| (key, NO_EXECUTE)));
-    ours.extend(
-        PRESSURES
-            .iter()
-            .filter(|(kind, _)| condition(node, kind) == Some("True"))
-            .map(|(_, key)| (*key, NO_SCHEDULE)),
-    );
+    ours.extend(PRESSURES.iter().filter(|(kind, _)| node.is_true(kind)).map(|(_, key)| (*key, NO_SCHEDULE)));
     // Unlike a taint with its own key, this one is also removed by the servers of earlier releases.
     if cause.is_none() && (is_agent_away || rules::nodes::is_stalled(node)) {
         ours.push((NOT_READY_TAINT, NO_SCHEDULE));

@@ -5,12 +5,13 @@ use crate::{
     caches::{BY_CONTROLLER, BY_RESOURCE_CLAIM, claim_key},
     common::{
         api_errors::error_message,
-        objects::{annotation, api_in, name, namespace, owner_reference, uid, update_status},
+        objects::{api_in, name, namespace, owner_reference, uid, update_status},
         pods::{is_active, node_name},
     },
     context::ControllerContext,
     controller::{Controller, Keys, keys_of_changes, mapped_keys, run_controller},
 };
+use api::accessors::Annotated;
 use client::{Cache, Cacheable, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{Pod, PodResourceClaim},
@@ -113,7 +114,7 @@ impl ClaimCreation {
         let owned = caches.resource_claims.by_index(BY_CONTROLLER, uid(&pod.metadata));
         let mut owned =
             owned.iter().map(|claim| &claim.metadata).filter(|meta| meta.namespace == pod.metadata.namespace);
-        if let Some(meta) = owned.find(|meta| annotation(meta, POD_CLAIM_NAME) == Some(&entry.name)) {
+        if let Some(meta) = owned.find(|meta| meta.annotation(POD_CLAIM_NAME) == Some(&entry.name)) {
             return Ok(meta.name.clone());
         }
         let report = |reason: String| {

@@ -6,12 +6,13 @@ use crate::{
     caches::BY_CONTROLLER,
     common::{
         api_errors::ignore_not_found,
-        objects::{annotation, api_in, controller_of, uid, uid_precondition, update_status},
+        objects::{api_in, controller_of, uid, uid_precondition, update_status},
         pods::{is_deleting, is_terminal, node_name},
     },
     context::ControllerContext,
     controller::{Controller, changed_keys, pod_keys, run_controller},
 };
+use api::accessors::Annotated;
 use api::pods::extended_resources;
 use client::{Api, ObjectKey};
 use k8s_openapi::api::{
@@ -48,7 +49,7 @@ fn is_done(pod: &Pod) -> bool {
 
 /// Returns whether the claim was created for one pod: from a template, or for its extended resources.
 fn is_generated(claim: &ResourceClaim) -> bool {
-    annotation(&claim.metadata, POD_CLAIM_NAME).is_some()
+    claim.metadata.annotation(POD_CLAIM_NAME).is_some()
         || extended_resources::owner_uid(&claim.metadata).is_some()
 }
 

@@ -1,6 +1,7 @@
 //! Addresses that cannot be given to a Service.
 
 use crate::caches::Caches;
+use api::accessors::Annotated;
 use api::annotations::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use client::ObjectKey;
 use std::{collections::BTreeMap, net::IpAddr};
@@ -24,7 +25,7 @@ pub(crate) fn used_addresses(caches: &Caches, except: Option<&ObjectKey>) -> BTr
         let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
         addresses.for_each(|address| add(address, "the address of a server"));
         // Passive and stopped servers are not endpoints.
-        let text = slice.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
+        let text = slice.metadata.annotation(ANNOTATION);
         let reserved = text.and_then(|text| serde_json::from_str::<ReservedAddresses>(text).ok());
         for server in reserved.unwrap_or_default().servers {
             add(&server.ip().to_string(), "the address of a server");

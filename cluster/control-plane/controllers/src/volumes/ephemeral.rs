@@ -5,13 +5,14 @@ use crate::{
     caches::{BY_CLAIM, claim_key},
     common::{
         api_errors::{error_message, has_status_code},
-        objects::{annotation, api_in, name, namespace, owner_reference},
+        objects::{api_in, name, namespace, owner_reference},
         pods::is_deleting,
     },
     context::ControllerContext,
     controller::{Controller, keys_of_changes, mapped_keys, run_controller},
     gc::FORMER_OWNERS,
 };
+use api::accessors::Annotated;
 use client::{Api, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{ObjectMeta, PostParams};
@@ -64,7 +65,7 @@ fn former_pod(claim: &PersistentVolumeClaim) -> Option<&str> {
     let meta = &claim.metadata;
     let is_free =
         meta.deletion_timestamp.is_none() && meta.owner_references.as_ref().is_none_or(Vec::is_empty);
-    annotation(meta, FORMER_OWNERS).filter(|_| is_free)?.strip_prefix("Pod/")
+    meta.annotation(FORMER_OWNERS).filter(|_| is_free)?.strip_prefix("Pod/")
 }
 
 struct EphemeralVolumeController {

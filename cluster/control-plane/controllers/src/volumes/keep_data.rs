@@ -1,7 +1,8 @@
 //! Passes [`KEEP_DATA`] from claims and classes to their volumes, by the rule of [`rules::keep_data`].
 
 use super::LOCAL_PROVISIONER;
-use crate::{common::objects::annotation, context::ControllerContext};
+use crate::context::ControllerContext;
+use api::accessors::Annotated;
 use api::annotations::KEEP_DATA;
 use client::Api;
 use k8s_openapi::api::{
@@ -13,16 +14,16 @@ use rules::volumes::{PROVISIONED_BY, annotate, class_of_volume, is_bound, is_res
 
 /// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.
 pub fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
-    let of_class = class.and_then(|class| annotation(&class.metadata, KEEP_DATA));
-    rules::keep_data::is_kept(annotation(&volume.metadata, KEEP_DATA), of_class)
+    let of_class = class.and_then(|class| class.metadata.annotation(KEEP_DATA));
+    rules::keep_data::is_kept(volume.metadata.annotation(KEEP_DATA), of_class)
 }
 
 /// Updates the inherited annotation in the metadata of a volume.
 pub(super) fn inherit(volume: &mut ObjectMeta, claim: &PersistentVolumeClaim, class: Option<&StorageClass>) {
-    let of_class = class.map(|class| annotation(&class.metadata, KEEP_DATA));
+    let of_class = class.map(|class| class.metadata.annotation(KEEP_DATA));
     let value = rules::keep_data::inherited(
-        annotation(volume, KEEP_DATA),
-        annotation(&claim.metadata, KEEP_DATA),
+        volume.annotation(KEEP_DATA),
+        claim.metadata.annotation(KEEP_DATA),
         of_class,
     );
     if let Some(value) = value.map(str::to_owned) {
@@ -42,7 +43,7 @@ pub(super) async fn pass_on(
         return Ok(());
     }
     let is_local =
-        |volume: &PersistentVolume| annotation(&volume.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
+        |volume: &PersistentVolume| volume.metadata.annotation(PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
     let is_current = |volume: &PersistentVolume| {
         let mut metadata = volume.metadata.clone();
         inherit(&mut metadata, claim, context.caches.classes.get("", class_of_volume(volume)).as_deref());
@@ -111,11 +112,7 @@ mod tests {
             let claim = PersistentVolumeClaim { metadata: meta(of_claim), ..Default::default() };
             let class = of_class.map(|value| StorageClass { metadata: meta(value), ..Default::default() });
             inherit(&mut volume, &claim, class.as_ref());
-            assert_eq!(
-                annotation(&volume, KEEP_DATA).unwrap_or(""),
-                expected,
-                "{own} {of_claim} {of_class:?}"
-            );
+            assert_eq!(volume.annotation(KEEP_DATA).unwrap_or(""), expected, "{own} {of_claim} {of_class:?}");
         }
     }
 }

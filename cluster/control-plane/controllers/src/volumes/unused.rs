@@ -4,9 +4,9 @@ use crate::common::{
     objects::{name, time},
     pods::is_terminal,
 };
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
-use rules::volume_usage::condition;
 use rules::volumes::{claim_of, is_made_for};
 
 const UNUSED: &str = "Unused";
@@ -33,7 +33,7 @@ pub(super) fn with_condition(
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
     };
-    let is_shown = condition(claim, UNUSED).is_some_and(|old| old.status == status);
+    let is_shown = claim.condition(UNUSED).is_some_and(|old| old.status == status);
     if is_shown || super::phase(claim) == "Pending" || claim.metadata.deletion_timestamp.is_some() {
         return None;
     }
@@ -79,7 +79,7 @@ mod tests {
         let used = with_condition(&bound, true, at(1)).unwrap();
         let unused = with_condition(&used, false, at(2)).unwrap();
         assert_eq!(with_condition(&unused, false, at(3)), None);
-        let found = condition(&unused, UNUSED).unwrap();
+        let found = unused.condition(UNUSED).unwrap();
         assert_eq!((found.status.as_str(), &found.last_transition_time), ("True", &time(at(2))));
         assert_eq!(unused.status.unwrap().conditions.unwrap().len(), 2);
     }

@@ -1,5 +1,6 @@
 //! Passes the trace of a request on to the work that its write causes, from a workload down to its pods.
 
+use api::accessors::Annotated;
 use api::json::{Value, flag, items, members, text};
 use observe::trace::ANNOTATION;
 
@@ -18,13 +19,12 @@ const WORKLOADS: [(&str, &str); 5] = [
 /// In bytes. With more, the annotation could exceed the limit of 256 KiB.
 const MAX_OTHER_ANNOTATIONS: usize = 255 << 10;
 
-fn annotation(object: &Value) -> &str {
-    object["metadata"]["annotations"][ANNOTATION].as_str().unwrap_or_default()
-}
-
 /// Makes the request a part of the trace of a stored object, if that has one.
 pub fn join_trace(write: &Write<'_>, object: &Value) -> bool {
-    write.request.and_then(|request| request.span.as_ref()).is_some_and(|span| span.join(annotation(object)))
+    write
+        .request
+        .and_then(|request| request.span.as_ref())
+        .is_some_and(|span| span.join(object.annotation(ANNOTATION).unwrap_or_default()))
 }
 
 /// A new object inherits the trace of its owner. Without an owner, a change of the spec begins one.
@@ -51,7 +51,9 @@ pub(super) fn propagate(write: &Write<'_>, view: &View, object: &mut Value, old:
         }
         (_, Some(key)) => {
             let owner = view.get(&key).and_then(|owner| owner.parse_value().ok());
-            owner.filter(|owner| join_trace(write, owner)).map(|owner| annotation(&owner).to_owned())
+            owner
+                .filter(|owner| join_trace(write, owner))
+                .map(|owner| owner.annotation(ANNOTATION).unwrap_or_default().to_owned())
         }
         (_, None) => span.annotation(),
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
@@ -263,7 +264,7 @@ fn conditions(health: &Health, known: &NodeStatus, now: Timestamp) -> Vec<NodeCo
         ("Ready", ready(health, known)),
     ];
     let build = |(kind, (status, reason, message)): (&str, (&str, &str, String))| {
-        let before = known.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == status);
+        let before = known.condition_with(kind, status);
         NodeCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
@@ -301,9 +302,7 @@ fn ready(health: &Health, known: &NodeStatus) -> (&'static str, &'static str, St
 
 /// Events for conditions that changed: reason and message.
 pub fn condition_events(node: &str, before: &NodeStatus, now: &NodeStatus) -> Vec<(&'static str, String)> {
-    let value = |status: &NodeStatus, kind: &str| {
-        status.conditions.iter().flatten().find(|c| c.type_ == kind).map(|c| c.status == "True")
-    };
+    let value = |status: &NodeStatus, kind: &str| status.condition(kind).map(|c| c.status == "True");
     let reasons = [
         ("MemoryPressure", "NodeHasInsufficientMemory", "NodeHasSufficientMemory"),
         ("DiskPressure", "NodeHasDiskPressure", "NodeHasNoDiskPressure"),

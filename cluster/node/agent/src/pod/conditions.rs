@@ -1,5 +1,6 @@
 //! Pod conditions that the agent owns. Pure.
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -16,11 +17,6 @@ const OPTIONAL: [&str; 3] = ["PodResizePending", "PodResizeInProgress", "AllCont
 /// Returns whether only the agent writes this condition.
 pub fn is_owned(kind: &str) -> bool {
     ALWAYS.contains(&kind) || OPTIONAL.contains(&kind)
-}
-
-/// Returns the condition of type `kind`.
-pub fn find<'a>(status: &'a PodStatus, kind: &str) -> Option<&'a PodCondition> {
-    status.conditions.iter().flatten().find(|c| c.type_ == kind)
 }
 
 /// Generation of the object that this status reflects. A version with other resource requests counts only when the node
@@ -111,7 +107,7 @@ fn build(
     now: Timestamp,
 ) -> PodCondition {
     let value = if v.status { "True" } else { "False" };
-    let before = find(previous, kind).filter(|c| c.status == value);
+    let before = previous.condition(kind).filter(|c| c.status == value);
     PodCondition {
         type_: kind.to_owned(),
         status: value.to_owned(),
@@ -141,7 +137,7 @@ fn initialized(state: &PodState, new: &PodStatus, phase: &str, previous: &PodSta
             || now.is_some_and(|n| n.running.is_some() || n.terminated.is_some())
     });
     // An initialized pod stays so while its init containers run again.
-    let before = find(previous, "Initialized").is_some_and(|c| c.status == "True");
+    let before = previous.is_true("Initialized");
     if begun || before {
         return Value::is_true();
     }
@@ -192,7 +188,7 @@ fn ready(state: &PodState, new: &PodStatus, phase: &str) -> Value {
     let mut missing = Vec::new();
     for gate in spec::spec(&state.pod).readiness_gates.iter().flatten() {
         let kind = &gate.condition_type;
-        match find(&current, kind) {
+        match current.condition(kind) {
             None => {
                 missing.push(format!(
                     "corresponding condition of pod readiness gate \"{kind}\" does not exist."

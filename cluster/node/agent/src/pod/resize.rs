@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -19,7 +20,7 @@ use super::effect::Effect;
 use super::resources::{AllocatedResources, ResizeCondition};
 use super::spec::{self, Role};
 use super::state::{ContainerState, PodState, RestartMode, Run};
-use super::{conditions, qos, termination};
+use super::{qos, termination};
 
 /// Delay before a failed cgroup update is retried, in seconds.
 const RETRY_S: i64 = 10;
@@ -132,7 +133,7 @@ fn restore_pod_level(
 }
 
 fn condition(status: &PodStatus, kind: &str) -> Option<ResizeCondition> {
-    let c = conditions::find(status, kind)?;
+    let c = status.condition(kind)?;
     let reason = ["Deferred", "Error"].into_iter().find(|r| c.reason.as_deref() == Some(r));
     Some(ResizeCondition { reason, message: c.message.clone(), generation: c.observed_generation })
 }

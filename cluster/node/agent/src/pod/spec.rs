@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::accessors::Annotated;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, EphemeralContainer, Pod, PodSpec, Probe};
 
 /// Role of a container in its pod.
@@ -190,6 +191,6 @@ pub fn is_critical(pod: &Pod) -> bool {
 
 /// Returns whether the pod is static: from a manifest file of this node, not from the API.
 pub fn is_static(pod: &Pod) -> bool {
-    let source = pod.metadata.annotations.as_ref().and_then(|a| a.get("kubernetes.io/config.source"));
+    let source = pod.metadata.annotation("kubernetes.io/config.source");
     source.is_some_and(|s| s != "api")
 }

@@ -9,11 +9,11 @@
 
 use std::time::Duration;
 
+use api::accessors::{Annotated, Conditions};
 use api::annotations::WAIT_FOR_PROXIES;
 use jiff::Timestamp;
 
 use super::backoff::after;
-use super::conditions;
 use super::effect::Effect;
 use super::input::ProbeKind;
 use super::spec::{self, Role};
@@ -43,10 +43,10 @@ pub fn begin(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
 fn needs_proxy_wait(state: &PodState) -> bool {
     let metadata = &state.pod.metadata;
     let status = state.pod.status.as_ref();
-    let choice = metadata.annotations.as_ref().and_then(|all| all.get(WAIT_FOR_PROXIES));
+    let choice = metadata.annotation(WAIT_FOR_PROXIES);
     metadata.deletion_grace_period_seconds.is_some_and(|grace_s| grace_s > 0)
         && choice.is_none_or(|choice| !api::annotations::is_off(choice))
-        && status.and_then(|status| conditions::find(status, "Ready")).is_some_and(|c| c.status == "True")
+        && status.is_some_and(|status| status.is_true("Ready"))
         && may_serve(state)
 }
 

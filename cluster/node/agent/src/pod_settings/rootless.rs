@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -116,7 +117,7 @@ pub fn failure_event(log: &str) -> Option<(&'static str, String)> {
 /// Returns the condition of a node without root. `known` is its status in the API.
 pub fn condition(known: &NodeStatus, now: Timestamp) -> Option<NodeCondition> {
     let (reason, message) = is_rootless().then(|| describe(&UNENFORCED, has_one_user()))?;
-    let before = known.conditions.iter().flatten().find(|condition| condition.type_ == ROOTLESS);
+    let before = known.condition(ROOTLESS);
     Some(NodeCondition {
         type_: ROOTLESS.to_owned(),
         status: "True".to_owned(),

@@ -1,5 +1,6 @@
 //! The SELinux settings of a pod, and the node's condition about SELinux. Pure.
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, NodeCondition, NodeStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -58,7 +59,7 @@ pub fn relabel(pod: &Pod, container: &Container, volume: Option<&str>) -> Relabe
 
 /// Returns the node's condition. A node that never had SELinux has none.
 pub fn condition(support: &Support, known: &NodeStatus, now: Timestamp) -> Option<NodeCondition> {
-    let before = known.conditions.iter().flatten().find(|condition| condition.type_ == CONDITION);
+    let before = known.condition(CONDITION);
     let (status, reason, message) = match support {
         Support::Disabled if before.is_none() => return None,
         Support::Disabled => ("False", "SELinuxDisabled", "SELinux is not enabled".to_owned()),

@@ -1,5 +1,6 @@
 //! Spans for the steps that start a pod, in the trace of the request that has caused it.
 
+use api::accessors::Annotated;
 use observe::trace::{ANNOTATION, Span};
 
 use crate::pod::effect::Effect;
@@ -21,11 +22,7 @@ pub fn begin(state: &PodState, effect: &Effect) -> Option<Step> {
         Effect::Start { container, .. } => ("StartContainer", Some(*container)),
         _ => return None,
     };
-    Some(Step {
-        span: Span::of_object(state.pod.metadata.annotations.as_ref()?.get(ANNOTATION)?)?,
-        name,
-        container,
-    })
+    Some(Step { span: Span::of_object(state.pod.metadata.annotation(ANNOTATION)?)?, name, container })
 }
 
 impl Step {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use api::accessors::Annotated;
 use api::admission::node_restriction;
 use api::json::{Value, json};
 use api::well_known::{CONFIG_SOURCE_ANNOTATION, MIRROR_ANNOTATION};
@@ -133,12 +134,12 @@ pub fn mirror(pod: &Pod, node: &str, node_uid: &str) -> Pod {
 
 /// Hash of the manifest from which a static pod was created.
 pub fn manifest_hash(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(HASH).map(String::as_str)
+    pod.metadata.annotation(HASH)
 }
 
 /// Hash of the manifest from which a mirror pod was created; `None` if `pod` is not a mirror pod.
 pub fn mirrored_hash(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(MIRROR_ANNOTATION).map(String::as_str)
+    pod.metadata.annotation(MIRROR_ANNOTATION)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod mirror;
 
 use std::sync::Arc;
 
+use api::accessors::Annotated;
 use api::well_known::CONFIG_SOURCE_ANNOTATION;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -19,7 +20,7 @@ pub use mirror::MirrorPods;
 
 /// Marks a pod from the API as such, whatever source its annotations specify.
 pub fn from_api(mut pod: Arc<Pod>) -> Arc<Pod> {
-    let source = pod.metadata.annotations.as_ref().and_then(|a| a.get(CONFIG_SOURCE_ANNOTATION));
+    let source = pod.metadata.annotation(CONFIG_SOURCE_ANNOTATION);
     if source.is_some_and(|s| s != "api") && mirrored_hash(&pod).is_none() {
         let annotations = Arc::make_mut(&mut pod).metadata.annotations.get_or_insert_default();
         annotations.insert(CONFIG_SOURCE_ANNOTATION.to_owned(), "api".to_owned());

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use base::mount_table::{self, Mount};
 use anyhow::{Context, Result};
+use base::mount_table::{self, Mount};
 use rustix::fs::Access;
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 

@@ -6,6 +6,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use api::accessors::Annotated;
 use base::atomic_file::{self, Durability, FileMode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -45,7 +46,7 @@ impl PrivateKey {
 impl PublicKey {
     /// Returns the key that a node has published, if it is valid.
     pub fn from_node(node: &Node) -> Option<Self> {
-        decode(node.metadata.annotations.as_ref()?.get(KEY_ANNOTATION)?).map(Self)
+        decode(node.metadata.annotation(KEY_ANNOTATION)?).map(Self)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use api::accessors::Conditions;
 use client::{Api, Cache};
 use futures::StreamExt;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
@@ -144,8 +145,7 @@ fn report_changes(
 
 /// Reduces a definition to the version in which its objects can be read, if it is established.
 fn keep_only_version(definition: &mut DynamicObject) {
-    let mut conditions = definition.data["status"]["conditions"].as_array().into_iter().flatten();
-    let is_established = conditions.any(|c| c["type"] == "Established" && c["status"] == "True");
+    let is_established = definition.data.is_true("Established");
     let versions = definition.data["spec"]["versions"].as_array().into_iter().flatten();
     let version =
         versions.filter(|v| is_established && v["served"] == true).max_by_key(|v| v["storage"] == true);

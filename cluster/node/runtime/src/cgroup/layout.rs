@@ -121,7 +121,11 @@ impl Layout {
 
 /// Returns the mount of a delegated cgroup v2. This process must be in it, according to its
 /// `/proc/self/cgroup` in `own`: only root can move processes in from outside.
-fn delegated_mount<'a>(mounts: &'a [Mount], own: &str, is_writable: impl Fn(&Path) -> bool) -> Option<&'a Mount> {
+fn delegated_mount<'a>(
+    mounts: &'a [Mount],
+    own: &str,
+    is_writable: impl Fn(&Path) -> bool,
+) -> Option<&'a Mount> {
     // A later mount covers earlier ones.
     let mount = mounts.iter().rfind(|mount| mount.fs_type == "cgroup2" && is_writable(&mount.point))?;
     let own = Path::new(own.lines().find_map(|line| line.strip_prefix("0::"))?);

@@ -31,7 +31,9 @@ fn every_encoding_and_line_ending_gives_the_same_text() {
         let plain = CLEAN.replace('\n', ending);
         let marked = format!("\u{feff}{plain}");
         let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
-        for bytes in [plain.into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked.into_bytes()] {
+        for bytes in
+            [plain.into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked.into_bytes()]
+        {
             assert_eq!(to_text(&bytes), CLEAN, "{bytes:?}");
         }
     }

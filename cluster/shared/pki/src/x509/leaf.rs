@@ -85,7 +85,8 @@ impl Leaf<'_> {
             extensions.push(ExtendedKeyUsage(purposes).to_extension(subject, &[])?);
         }
         if let Some(id) = self.issuer_key_id {
-            let id = AuthorityKeyIdentifier { key_identifier: Some(OctetString::new(id)?), ..Default::default() };
+            let id =
+                AuthorityKeyIdentifier { key_identifier: Some(OctetString::new(id)?), ..Default::default() };
             extensions.push(id.to_extension(subject, &[])?);
         }
         if !self.alternative_names.is_empty() {

@@ -1,6 +1,7 @@
 //! Objects that the decision about an eviction reads.
 
-use api::json::{Value, items, text};
+use api::accessors::Conditions;
+use api::json::{Value, text};
 use api::meta;
 use k8s_openapi::jiff::Timestamp;
 
@@ -44,7 +45,6 @@ pub trait Objects {
 
 /// Returns since when the pod has been ready; `None` if it is not.
 pub fn ready_since(pod: &Value) -> Option<Timestamp> {
-    let ready =
-        items(pod, "status.conditions").iter().find(|c| c["type"] == "Ready" && c["status"] == "True")?;
+    let ready = pod.condition_with("Ready", "True")?;
     Some(meta::parse_time(text(ready, "lastTransitionTime")).unwrap_or(Timestamp::UNIX_EPOCH))
 }

@@ -2,6 +2,7 @@
 //!
 //! They are in the status, which tenants cannot write. While a condition is true, its message is JSON. Otherwise it says why not.
 
+use api::accessors::Conditions;
 use api::well_known::FENCED_CONDITION;
 use fencing::{Limits, Terms};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -56,13 +57,8 @@ impl Unfenced {
     }
 }
 
-/// Returns the pod's condition of a type.
-pub fn find<'p>(pod: &'p Pod, kind: &str) -> Option<&'p PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
-}
-
 fn message_if_true<'p>(pod: &'p Pod, kind: &str) -> Option<&'p str> {
-    find(pod, kind).filter(|condition| condition.status == "True")?.message.as_deref()
+    pod.condition_with(kind, "True")?.message.as_deref()
 }
 
 /// Returns whether the pod has a declaration, or may get one from a write that is under way.
@@ -82,7 +78,7 @@ pub fn declared(pod: &Pod) -> Option<Terms> {
 
 /// Returns whether the pod has this declaration or withdrawal.
 pub fn shows(pod: &Pod, declaration: Result<&Terms, Unfenced>) -> bool {
-    match (declaration, find(pod, FENCED_CONDITION)) {
+    match (declaration, pod.condition(FENCED_CONDITION)) {
         (Ok(terms), _) => declared(pod).as_ref() == Some(terms),
         (Err(cause), Some(found)) => {
             found.status == "False" && found.reason.as_deref() == Some(cause.reason())
@@ -120,7 +116,7 @@ pub fn condition(kind: &str, status: &str, reason: &str, message: String) -> Pod
 
 /// Returns the strategic merge patch of the status that sets a condition, and fails if the pod has changed.
 pub fn patch(pod: &Pod, mut condition: PodCondition, now: Time) -> Value {
-    let unchanged = find(pod, &condition.type_).filter(|old| old.status == condition.status);
+    let unchanged = pod.condition(&condition.type_).filter(|old| old.status == condition.status);
     condition.last_transition_time = unchanged.and_then(|old| old.last_transition_time.clone()).or(Some(now));
     json!({
         "metadata": { "uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version },

@@ -4,6 +4,7 @@ pub mod conditions;
 
 use std::{sync::Arc, time::Duration};
 
+use api::accessors::Annotated;
 use api::annotations::FENCING;
 use api::well_known::UNREACHABLE_TAINT;
 use base::Version;
@@ -31,9 +32,9 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
         .labels
         .as_ref()
         .is_some_and(|labels| labels.contains_key("statefulset.kubernetes.io/pod-name"));
-    let choice = pod.metadata.annotations.as_ref().and_then(|all| all.get(FENCING));
+    let choice = pod.metadata.annotation(FENCING);
     if has_identity
-        || choice.is_some_and(|choice| api::annotations::is_on(choice))
+        || choice.is_some_and(api::annotations::is_on)
         || owners.any(|owner| owner.controller == Some(true) && owner.kind == "StatefulSet")
     {
         return true;

@@ -138,8 +138,7 @@ fn users(secret: &Secret, is_map: bool) -> Result<(BTreeMap<String, String>, Opt
         if file.lines().count() > USERS {
             return Err(format!("it has more lines than the limit of {USERS}"));
         }
-        let lines =
-            file.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.starts_with('#'));
+        let lines = file.lines().map(str::trim).filter(|line| !line.starts_with('#'));
         for (user, rest) in lines.filter_map(|line| line.split_once(':')) {
             add(user, rest.split(':').next().unwrap_or_default());
         }

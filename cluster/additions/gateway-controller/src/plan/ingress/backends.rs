@@ -8,8 +8,9 @@ use super::{
 };
 use crate::plan::{
     builder::{self, Builder},
-    objects::{Cluster, Lookup, annotation, name, namespace},
+    objects::{Cluster, Lookup, name, namespace},
 };
+use api::accessors::Annotated;
 use api::annotations::{ALLOW_AUTH_SERVERS, ALLOW_EXTERNAL_NAME_FROM};
 use gateway::config::is_outside;
 use ipnet::IpNet;
@@ -150,7 +151,7 @@ impl Backends<'_> {
             return Ok(&[]);
         }
         let Some(target) = target else { return Ok(&self.cluster.networks) };
-        let mut allowed = list(annotation(&target.metadata, ALLOW_EXTERNAL_NAME_FROM).unwrap_or_default());
+        let mut allowed = list(target.metadata.annotation(ALLOW_EXTERNAL_NAME_FROM).unwrap_or_default());
         let namespace = namespace(&target.metadata);
         let name = name(&target.metadata);
         if namespace == from || allowed.any(|allowed| allowed == "*" || allowed == from) {

@@ -8,10 +8,11 @@ use super::{
     table::{self, Input, Outcome},
 };
 use crate::plan::acme;
-use crate::plan::objects::{Lookup, Snapshot, annotation, name, precedence};
+use crate::plan::objects::{Lookup, Snapshot, name, precedence};
 use crate::plan::output::{Plan, WARNINGS, Warning};
 use crate::plan::references::values;
 use crate::plan::workload::{Workload, is_managed, name_for};
+use api::accessors::Annotated;
 use api::well_known::{BUILT_IN_GATEWAY, INGRESS_CLASS_ANNOTATION, SYSTEM_NAMESPACE};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressTLS};
 use kube::Resource;
@@ -48,13 +49,13 @@ fn of_class<'a>(snapshot: &'a Snapshot, class: &'a IngressClass) -> impl Iterato
 pub fn default_class(classes: &[Arc<IngressClass>]) -> Option<&str> {
     let classes = classes.iter().map(|class| &class.metadata);
     let defaults: Vec<_> =
-        classes.filter(|class| annotation(class, DEFAULT_ANNOTATION) == Some("true")).collect();
+        classes.filter(|class| class.annotation(DEFAULT_ANNOTATION) == Some("true")).collect();
     if let [only] = defaults[..] { Some(name(only)) } else { None }
 }
 
 pub fn class_name(ingress: &Ingress) -> Option<&str> {
     let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    field.or(annotation(&ingress.metadata, INGRESS_CLASS_ANNOTATION))
+    field.or(ingress.metadata.annotation(INGRESS_CLASS_ANNOTATION))
 }
 
 pub fn served(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Ingress>> {

@@ -1,7 +1,7 @@
 //! The annotations that let a namespace use the host or the authorization server of another.
 
 use super::annotations::list;
-use crate::plan::objects::annotation;
+use api::accessors::Annotated;
 use gateway::hosts;
 use kube::api::ObjectMeta;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -15,7 +15,7 @@ pub struct Permissions(HashSet<String>);
 
 impl Permissions {
     pub fn read(metadata: &ObjectMeta, key: &str) -> Self {
-        Self::parse(annotation(metadata, key).unwrap_or_default())
+        Self::parse(metadata.annotation(key).unwrap_or_default())
     }
 
     pub fn parse(value: &str) -> Self {

@@ -9,7 +9,8 @@ use super::{
     sharing::{Permissions, extended, host_entry, namespace_of},
     table::{self, Input, Outcome},
 };
-use crate::plan::objects::{Lookup, Owners, Snapshot, annotation, namespace};
+use crate::plan::objects::{Lookup, Owners, Snapshot, namespace};
+use api::accessors::Annotated;
 use api::annotations::{ALLOW_AUTH_SERVERS, SHARE_HOSTS_WITH};
 use gateway::{config::Config, hosts};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -72,7 +73,7 @@ fn of_class(
         if has_choice { BTreeSet::new() } else { shared_hosts(&config, &ingresses, &outcomes, refused) };
     let servers = outcomes.into_iter().flat_map(|outcome| outcome.auth_servers);
     let servers = servers.filter(|entry| !refused.has(entry) && !refused.has(namespace_of(entry))).collect();
-    let extend = |(key, entries)| Some((key, extended(annotation(&class.metadata, key), entries)?));
+    let extend = |(key, entries)| Some((key, extended(class.metadata.annotation(key), entries)?));
     [(SHARE_HOSTS_WITH, hosts), (ALLOW_AUTH_SERVERS, servers)].into_iter().filter_map(extend).collect()
 }
 

@@ -1,12 +1,13 @@
 //! The steps for claims and volumes.
 
+use api::accessors::Annotated;
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use api::json::{Value, remove, set, text};
 use api::meta;
 
 use super::{Omission, Planner, TERMINATING, obstacle};
 use crate::managers::is_being_restored;
-use crate::object::{annotation, uid};
+use crate::object::uid;
 use crate::request::Need;
 use crate::restore::from_backup;
 use crate::restore::snapshot::{Volume, uses_claim};
@@ -111,7 +112,7 @@ impl<'a> Planner<'a> {
             return Err(Omission::Blocked(reason, Need::Existing));
         }
         // Controllers of release 0.3 bind a volume before its data is back.
-        Ok(["", DATA_RESTORED].contains(&annotation(found, RESTORE_DATA)))
+        Ok(["", DATA_RESTORED].contains(&found.annotation(RESTORE_DATA).unwrap_or_default()))
     }
 
     fn plan_swap(&self, step: &mut Step, claim: &Value) -> Result<(), Omission> {
@@ -156,7 +157,8 @@ impl<'a> Planner<'a> {
             Some(current) if meta::is_deleting(current) => Err(obstacle(format!("it {TERMINATING}"))),
             Some(current)
                 if is_being_restored(current)
-                    || !["", DATA_RESTORED].contains(&annotation(current, RESTORE_DATA)) =>
+                    || !["", DATA_RESTORED]
+                        .contains(&current.annotation(RESTORE_DATA).unwrap_or_default()) =>
             {
                 step.action = Action::Finish { uid: uid(current).to_owned() };
                 Ok(())

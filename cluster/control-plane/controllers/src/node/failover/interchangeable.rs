@@ -3,16 +3,14 @@
 //! Every rule lists what is allowed, so that a new kind of volume or owner gets the times of Kubernetes.
 
 use crate::{
-    common::{
-        objects::annotation,
-        pods::{extra_replica_for, fenced_by, is_active, is_ready},
-    },
+    common::pods::{extra_replica_for, fenced_by, is_active, is_ready},
     node::{
         self,
         options::{DEFAULT_TOLERATION, NodeMonitoring},
     },
     sabotage::{self, Sabotage},
 };
+use api::accessors::Annotated;
 use api::annotations::REPLACEMENT_REQUESTED;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Volume};
 use rules::{
@@ -34,7 +32,7 @@ pub(super) fn delay(pod: &Pod, template: &PodSpec, options: &NodeMonitoring) -> 
         && !is_ready(pod)
         && extra_replica_for(pod).is_none()
         // A drain has started its replacement already.
-        && annotation(&pod.metadata, REPLACEMENT_REQUESTED).is_none();
+        && pod.metadata.annotation(REPLACEMENT_REQUESTED).is_none();
     let may_run_twice = !must_run_once(pod, |_| None) && fenced_by(pod).is_none();
     let is_stateless = spec.volumes.iter().flatten().all(holds_no_state)
         && spec.resource_claims.as_ref().is_none_or(Vec::is_empty);

@@ -9,6 +9,7 @@ use crate::{
         pods::node_name,
     },
 };
+use api::accessors::Annotated;
 use api::annotations::{FENCE_BY_DEFAULT, FENCING, is_off, is_on};
 use api::well_known::SYSTEM_NAMESPACE;
 use fencing::Limits;
@@ -46,7 +47,7 @@ impl Surroundings {
         let volumes: Vec<_> = volumes.collect::<Option<_>>()?;
         let system = caches.namespaces.get("", SYSTEM_NAMESPACE)?;
         let is_stored_default = system.annotations().get(FENCE_BY_DEFAULT).is_some_and(|value| is_on(value));
-        let choice = |metadata: &ObjectMeta| annotation(metadata).map(str::to_owned);
+        let choice = |metadata: &ObjectMeta| metadata.annotation(FENCING).map(str::to_owned);
         Some(Self {
             must_run_once: must_run_once(pod, claim),
             has_local_volume: volumes.iter().any(|volume| is_node_local(volume, node)),
@@ -69,7 +70,7 @@ pub(super) enum Request {
 
 pub(super) fn decide(pod: &Pod, around: &Surroundings, options: &NodeMonitoring) -> Request {
     let toleration = unreachable_toleration(pod);
-    let own_choice = annotation(&pod.metadata);
+    let own_choice = pod.metadata.annotation(FENCING);
     let choices = [
         (own_choice, "PodAnnotation"),
         (around.workload_choice.as_deref(), "WorkloadAnnotation"),
@@ -103,10 +104,6 @@ pub(super) fn decide(pod: &Pod, around: &Surroundings, options: &NodeMonitoring)
         Some(_) => Request::Refused("NotApplicable", format!("The pod is not fenced: {obstacle}.")),
         None => Request::None,
     }
-}
-
-pub(super) fn annotation(metadata: &ObjectMeta) -> Option<&str> {
-    metadata.annotations.as_ref()?.get(FENCING).map(String::as_str)
 }
 
 fn limits(pod: &Pod, toleration: Duration, options: &NodeMonitoring) -> Limits {

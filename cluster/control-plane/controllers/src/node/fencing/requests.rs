@@ -1,7 +1,7 @@
 //! Writes into the conditions of pods whether they ask for fencing. Agents follow the request.
 
 use super::{
-    decision::{Request, Surroundings, annotation, decide},
+    decision::{Request, Surroundings, decide},
     upgrade::Upgrade,
 };
 use crate::node::options::NodeMonitoring;
@@ -15,6 +15,8 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, Keys, keys_of_changes, mapped_keys, run_controller},
 };
+use api::accessors::{Annotated, Conditions};
+use api::annotations::FENCING;
 use api::well_known::SYSTEM_NAMESPACE;
 use client::{Cache, Cacheable, EventType, ObjectKey, Recorder};
 use k8s_openapi::{
@@ -64,7 +66,8 @@ pub(crate) async fn run(context: ControllerContext, options: NodeMonitoring) {
 fn workload_keys<K: Cacheable>(workloads: &Cache<K>, pods: &Cache<Pod>) -> Keys {
     let pods = pods.clone();
     keys_of_changes(workloads.later_changes(), move |change| {
-        let choice = |workload: &Option<Arc<K>>| annotation(workload.as_ref()?.meta()).map(str::to_owned);
+        let choice =
+            |workload: &Option<Arc<K>>| workload.as_ref()?.meta().annotation(FENCING).map(str::to_owned);
         if choice(&change.old) == choice(&change.new) {
             return Vec::new();
         }
@@ -75,7 +78,7 @@ fn workload_keys<K: Cacheable>(workloads: &Cache<K>, pods: &Cache<Pod>) -> Keys 
 
 /// Returns the condition to write; `None` if the pod is up to date.
 fn changed_condition(pod: &Pod, request: &Request) -> Option<PodCondition> {
-    let found = conditions::find(pod, REQUESTED);
+    let found = pod.condition(REQUESTED);
     let (status, reason, message) = match request {
         Request::Fence(limits, reason) => ("True", *reason, serde_json::json!(limits).to_string()),
         Request::Refused(reason, message) => ("False", *reason, message.clone()),

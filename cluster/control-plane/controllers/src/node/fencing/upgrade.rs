@@ -17,6 +17,7 @@ use crate::{
     context::ControllerContext,
     node::options::NodeMonitoring,
 };
+use api::accessors::Conditions;
 use api::annotations::{FENCE_BY_DEFAULT, FENCE_BY_TOLERATION, FENCING, FENCING_UPGRADED};
 use api::well_known::SYSTEM_NAMESPACE;
 use client::{
@@ -82,7 +83,7 @@ impl Upgrade {
             };
             let Some(around) = Surroundings::of_pod(&pod, caches, &self.options) else { continue };
             let by_default = Surroundings { is_cluster_default: true, ..around.clone() };
-            let was_fenced = conditions::find(&pod, REQUESTED).is_none() && self.is_fenced(&pod, &by_default);
+            let was_fenced = pod.condition(REQUESTED).is_none() && self.is_fenced(&pod, &by_default);
             if was_fenced && self.would_lose_fencing(&pod, &around) {
                 match self.annotate(&pod, &around).await {
                     // A tenant can cause this with too many annotations, and must not keep the pass open.
@@ -110,7 +111,7 @@ impl Upgrade {
 
     fn has_earlier_request(&self, pod: &Pod) -> bool {
         self.options.upgrades_fencing
-            && match conditions::find(pod, REQUESTED).and_then(|request| request.reason.as_deref()) {
+            && match pod.condition(REQUESTED).and_then(|request| request.reason.as_deref()) {
                 Some(BY_TOLERATION) => self.setting(FENCE_BY_TOLERATION).is_none_or(|value| value == "true"),
                 Some(BY_DEFAULT) => self.fenced_by_age(),
                 _ => false,

@@ -1,6 +1,7 @@
 //! Decides the addresses of one LoadBalancer Service.
 
 use super::pool::AddressRange;
+use api::accessors::{Annotated, Conditions};
 use api::well_known::ADDRESS_ASSIGNED_CONDITION;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Condition};
 use std::net::IpAddr;
@@ -87,21 +88,16 @@ pub(super) fn assigned_message(addresses: &[IpAddr]) -> String {
 
 /// Returns the condition of this controller.
 pub(super) fn condition(service: &Service) -> Option<&Condition> {
-    service
-        .status
-        .as_ref()?
-        .conditions
-        .as_ref()?
-        .iter()
-        .find(|condition| condition.type_ == ADDRESS_ASSIGNED_CONDITION)
+    service.condition(ADDRESS_ASSIGNED_CONDITION)
 }
 
 /// Returns the addresses that a Service requests, and the field or annotation with them.
 fn requests(service: &Service) -> (&'static str, Vec<&str>) {
-    let annotated =
-        REQUESTS.iter().filter_map(|name| Some((*name, service.metadata.annotations.as_ref()?.get(*name)?)));
-    let in_spec =
-        service.spec.iter().filter_map(|spec| Some(("spec.loadBalancerIP", spec.load_balancer_ip.as_ref()?)));
+    let annotated = REQUESTS.iter().filter_map(|name| Some((*name, service.metadata.annotation(name)?)));
+    let in_spec = service
+        .spec
+        .iter()
+        .filter_map(|spec| Some(("spec.loadBalancerIP", spec.load_balancer_ip.as_deref()?)));
     let found = in_spec.chain(annotated).find(|(_, list)| !list.trim().is_empty());
     found.map_or(("", Vec::new()), |(field, list)| (field, list.split(',').map(str::trim).collect()))
 }

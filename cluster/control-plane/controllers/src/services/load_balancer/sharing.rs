@@ -1,5 +1,6 @@
 //! Decides which Services may have the same address.
 
+use api::accessors::Annotated;
 use k8s_openapi::api::core::v1::Service;
 use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
@@ -45,8 +46,8 @@ pub(super) fn can_share(service: &Service, other: &Service) -> bool {
         && !has_same_port()
 }
 
-fn key(service: &Service) -> Option<&String> {
-    ANNOTATIONS.iter().find_map(|name| service.metadata.annotations.as_ref()?.get(*name))
+fn key(service: &Service) -> Option<&str> {
+    ANNOTATIONS.iter().find_map(|name| service.metadata.annotation(name))
 }
 
 fn balancer_ips(service: &Service) -> impl Iterator<Item = &String> {

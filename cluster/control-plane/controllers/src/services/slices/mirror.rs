@@ -6,10 +6,11 @@ use super::{
 };
 use crate::{
     caches::{BY_SERVICE, service_key},
-    common::objects::{annotation, labels, name, namespace, owner_reference, uid},
+    common::objects::{labels, name, namespace, owner_reference, uid},
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
 };
+use api::accessors::Annotated;
 use api::well_known::{SERVICE_NAME_LABEL, SLICE_MANAGER_LABEL};
 use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
@@ -77,7 +78,7 @@ impl Controller for EndpointSliceMirroringController {
 
 fn is_mirrored(endpoints: &Endpoints) -> bool {
     labels(&endpoints.metadata).get(SKIP_LABEL).is_none_or(|skip| skip != "true")
-        && annotation(&endpoints.metadata, LEADER_ANNOTATION).is_none()
+        && endpoints.metadata.annotation(LEADER_ANNOTATION).is_none()
 }
 
 /// Returns the message about addresses beyond [`MAX_ADDRESSES`], if there are any.

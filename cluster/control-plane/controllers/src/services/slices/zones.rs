@@ -1,10 +1,8 @@
 //! Topology aware routing (`service.kubernetes.io/topology-mode: Auto`): assigns the ready endpoints of a Service to
 //! zones in proportion to their allocatable CPU.
 
-use crate::{
-    common::objects::{annotation, labels},
-    node::is_ready,
-};
+use crate::{common::objects::labels, node::is_ready};
+use api::accessors::Annotated;
 use api::formats::quantity::Quantity;
 use api::well_known::ZONE_LABEL;
 use k8s_openapi::api::{
@@ -27,7 +25,7 @@ pub(super) type ZoneSizes = BTreeMap<String, u128>;
 
 /// Returns whether the Service requests this routing.
 pub(super) fn is_automatic(service: &Service) -> bool {
-    matches!(ANNOTATIONS.iter().find_map(|key| annotation(&service.metadata, key)), Some("Auto" | "auto"))
+    matches!(ANNOTATIONS.iter().find_map(|key| service.metadata.annotation(key)), Some("Auto" | "auto"))
 }
 
 /// Returns the zone and the CPU that a node adds to it, either of which may be missing; `None` if it does not count.

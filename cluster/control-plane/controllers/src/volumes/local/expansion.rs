@@ -6,12 +6,13 @@ use crate::{
     common::objects::{api_in, name, namespace, update_status},
     context::ControllerContext,
 };
+use api::accessors::Conditions;
 use client::{Api, EventType, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::PostParams;
-use rules::volume_usage::{RESIZE_ERROR, condition, with_condition};
+use rules::volume_usage::{RESIZE_ERROR, with_condition};
 use rules::volumes::{capacity, is_reserved_for, requested};
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ async fn refuse(
     why: String,
 ) -> Result<Option<Duration>, kube::Error> {
     const REASON: &str = "VolumeResizeFailed";
-    if condition(claim, RESIZE_ERROR).and_then(|old| old.message.as_ref()) != Some(&why) {
+    if claim.condition(RESIZE_ERROR).and_then(|old| old.message.as_ref()) != Some(&why) {
         let refused = with_condition(claim, RESIZE_ERROR, REASON, why.clone(), Time(Timestamp::now()));
         write_status(context, &refused).await?;
         recorder.event_for(claim, EventType::Warning, REASON, why);

@@ -1,12 +1,13 @@
 //! Next step of the local volume provisioner.
 
 use crate::{
-    common::objects::{annotation, controller_of, name, uid},
+    common::objects::{controller_of, name, uid},
     volumes::{
         LOCAL_PROVISIONER,
         keep_data::{inherit, keeps_data},
     },
 };
+use api::accessors::Annotated;
 use api::annotations::{
     COPY_OF, COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, DELETE_PROTECTION, KEEP_DATA, RESTORE_DATA,
     VOLUME_NODE, VOLUME_SIZE,
@@ -54,7 +55,7 @@ pub(super) fn plan_claim(
         return ClaimStep::None;
     }
     if is_bound(claim) {
-        let ours = volume.is_some_and(|v| annotation(&v.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER));
+        let ours = volume.is_some_and(|v| v.metadata.annotation(PROVISIONED_BY) == Some(LOCAL_PROVISIONER));
         let current = storage(claim.status.as_ref().and_then(|s| s.capacity.as_ref()));
         let must_expand = ours && current > 0 && requested(claim) > current;
         return if must_expand { ClaimStep::Expand } else { ClaimStep::None };
@@ -72,7 +73,7 @@ pub(super) fn plan_claim(
     if let Err(error) = SizePolicy::from_class(class) {
         return ClaimStep::Reject(error.to_string());
     }
-    let step = match annotation(&claim.metadata, SELECTED_NODE) {
+    let step = match claim.metadata.annotation(SELECTED_NODE) {
         _ if asks_for_backup(claim) => ClaimStep::AwaitPopulator,
         Some(node) => ClaimStep::Create { node: node.to_owned() },
         None => return ClaimStep::None,
@@ -112,7 +113,7 @@ pub(super) enum VolumeStep {
 
 /// Returns the next step for a volume.
 pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
-    let is_ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
+    let is_ours = volume.metadata.annotation(PROVISIONED_BY) == Some(LOCAL_PROVISIONER);
     let phase = volume.status.as_ref().and_then(|s| s.phase.as_deref());
     let is_reclaimed = reclaim_policy(volume) == "Delete";
     if volume.metadata.deletion_timestamp.is_none() {
@@ -130,7 +131,7 @@ pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
     if Transfer::read(volume).is_some_and(|transfer| !transfer.has_ended() || !transfer.cleanups.is_empty()) {
         return VolumeStep::None;
     }
-    let remove = match annotation(&volume.metadata, RESTORE_DATA) {
+    let remove = match volume.metadata.annotation(RESTORE_DATA) {
         _ if awaits_first_data(volume) => false,
         None | Some(DATA_RESTORED | DATA_REQUESTED) => is_reclaimed,
         // An unfinished copy is stopped under any policy.
@@ -147,13 +148,13 @@ pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
 
 /// Returns whether the volume's request for data has no answer yet.
 fn awaits_data(volume: &PersistentVolume) -> bool {
-    matches!(annotation(&volume.metadata, RESTORE_DATA), Some(DATA_REQUESTED | COPY_REQUESTED))
+    matches!(volume.metadata.annotation(RESTORE_DATA), Some(DATA_REQUESTED | COPY_REQUESTED))
 }
 
 /// Returns the source, if the volume asks for a copy.
 pub(super) fn copy_source(volume: &PersistentVolume) -> Option<&str> {
-    let is_copy = annotation(&volume.metadata, RESTORE_DATA) == Some(COPY_REQUESTED);
-    is_copy.then(|| annotation(&volume.metadata, COPY_OF).unwrap_or_default())
+    let is_copy = volume.metadata.annotation(RESTORE_DATA) == Some(COPY_REQUESTED);
+    is_copy.then(|| volume.metadata.annotation(COPY_OF).unwrap_or_default())
 }
 
 fn plan_restore(volume: &PersistentVolume, is_ours: bool) -> VolumeStep {
@@ -164,7 +165,7 @@ fn plan_restore(volume: &PersistentVolume, is_ours: bool) -> VolumeStep {
             "a copy must be a local volume, and name another one in trireme.io/copy-of",
         );
     }
-    match annotation(&volume.metadata, PROVISIONED_BY) {
+    match volume.metadata.annotation(PROVISIONED_BY) {
         Some(LOCAL_PROVISIONER) if is_held(volume) => VolumeStep::Restore,
         Some(LOCAL_PROVISIONER) => VolumeStep::Adopt,
         Some(_) if reclaim_policy(volume) == "Delete" => {
@@ -201,7 +202,7 @@ pub(super) fn directory_name(volume: &PersistentVolume) -> Option<&str> {
 
 /// Returns whether the node has the volume's directory.
 pub(super) fn is_on_node(volume: &PersistentVolume, node: &Node) -> bool {
-    match annotation(&volume.metadata, VOLUME_NODE) {
+    match volume.metadata.annotation(VOLUME_NODE) {
         Some(known) => known == name(&node.metadata),
         None => fits_node(volume, node),
     }
@@ -226,7 +227,7 @@ pub(super) fn new_volume(
     }
     // Ephemeral volumes cannot be restored without their pod, but a protected claim outlives its pod.
     let is_protected =
-        annotation(&claim.metadata, DELETE_PROTECTION).is_some_and(|value| !api::annotations::is_off(value));
+        claim.metadata.annotation(DELETE_PROTECTION).is_some_and(|value| !api::annotations::is_off(value));
     if !is_protected && controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
         annotate(&mut metadata, KEEP_DATA, "false");
     }

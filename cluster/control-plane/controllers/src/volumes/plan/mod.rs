@@ -1,7 +1,8 @@
 //! Next step for a claim or a volume. Reasons and messages are those of Kubernetes.
 
 use super::{EventDetails, LOCAL_PROVISIONER, phase};
-use crate::common::objects::{annotation, creation_time, name};
+use crate::common::objects::{creation_time, name};
+use api::accessors::Annotated;
 use api::annotations::{COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
@@ -54,7 +55,7 @@ pub(super) fn plan_claim(
     claim: &PersistentVolumeClaim,
     snapshot: &ClaimSnapshot,
 ) -> (ClaimStep, Option<EventDetails>) {
-    if is_bound(claim) || annotation(&claim.metadata, rules::volumes::BIND_COMPLETED).is_some() {
+    if is_bound(claim) || claim.metadata.annotation(rules::volumes::BIND_COMPLETED).is_some() {
         return bound_claim(claim, snapshot);
     }
     if volume_name(claim).is_empty() {
@@ -78,7 +79,7 @@ fn missing_data(volume: &PersistentVolume) -> Option<EventDetails> {
         let message = format!("persistentvolume \"{name}\" has not been restored from its backup yet");
         return Some(EventDetails::normal("WaitForRestore", message));
     }
-    match annotation(&volume.metadata, RESTORE_DATA)? {
+    match volume.metadata.annotation(RESTORE_DATA)? {
         DATA_RESTORED => None,
         DATA_REQUESTED | COPY_REQUESTED => {
             let message = format!("persistentvolume \"{name}\" waits for its data to be restored");
@@ -116,7 +117,7 @@ fn bound_claim(claim: &PersistentVolumeClaim, snapshot: &ClaimSnapshot) -> (Clai
 /// Returns the event for a claim that requests more than it has: the provisioner of its volume must expand it.
 fn expansion(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<EventDetails> {
     let current = storage(claim.status.as_ref().and_then(|s| s.capacity.as_ref()));
-    let external = annotation(&volume.metadata, PROVISIONED_BY) != Some(LOCAL_PROVISIONER);
+    let external = volume.metadata.annotation(PROVISIONED_BY) != Some(LOCAL_PROVISIONER);
     let message = "waiting for an external controller to expand this PVC";
     (external && current > 0 && requested(claim) > current)
         .then(|| EventDetails::normal("ExternalExpanding", message))
@@ -164,7 +165,7 @@ fn unbound_claim(
         let message = "no persistent volumes available for this claim and no storage class is set";
         return (ClaimStep::Wait, Some(EventDetails::normal("FailedBinding", message)));
     }
-    if waits && annotation(&claim.metadata, SELECTED_NODE).is_none() {
+    if waits && claim.metadata.annotation(SELECTED_NODE).is_none() {
         return (ClaimStep::Wait, Some(waiting_for(&snapshot.pods)));
     }
     let Some(class) = class else {
@@ -203,7 +204,7 @@ fn waiting_for(pods: &[Arc<Pod>]) -> EventDetails {
 /// Returns the newest class that is marked as the default.
 fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
     let marked = |class: &&Arc<StorageClass>| {
-        DEFAULT_CLASS.iter().any(|m| annotation(&class.metadata, m) == Some("true"))
+        DEFAULT_CLASS.iter().any(|m| class.metadata.annotation(m) == Some("true"))
     };
     let rank = |class: &&Arc<StorageClass>| {
         (creation_time(&class.metadata), std::cmp::Reverse(name(&class.metadata).to_owned()))
@@ -226,7 +227,7 @@ pub(super) fn claim_with_phase(
     status.access_modes = spec.as_ref().and_then(|spec| spec.access_modes.clone());
     if is_new_phase || spec.is_none() {
         status.capacity = spec.as_ref().and_then(|spec| spec.capacity.clone());
-        let size = volume.and_then(|volume| annotation(&volume.metadata, BEFORE_RESIZE));
+        let size = volume.and_then(|volume| volume.metadata.annotation(BEFORE_RESIZE));
         if let Some(size) = size.map(|size| Quantity(size.to_owned())).filter(|size| bytes(size).is_some()) {
             status.capacity.get_or_insert_default().insert("storage".to_owned(), size);
         }
@@ -265,7 +266,7 @@ pub(super) fn plan_volume(volume: &PersistentVolume, claim: Option<&PersistentVo
                 VolumeStep::Phase("Pending")
             }
         }
-        _ if annotation(&volume.metadata, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" => {
+        _ if volume.metadata.annotation(PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" => {
             VolumeStep::Release(reclaim_failure(volume))
         }
         _ => VolumeStep::Unbind,
@@ -293,7 +294,7 @@ pub(super) fn mode_mismatch(
 /// Returns an event if the reclaim policy of a released volume cannot be applied. A volume is deleted by its
 /// provisioner or its CSI driver.
 fn reclaim_failure(volume: &PersistentVolume) -> Option<EventDetails> {
-    let provisioner = annotation(&volume.metadata, PROVISIONED_BY);
+    let provisioner = volume.metadata.annotation(PROVISIONED_BY);
     match reclaim_policy(volume) {
         "Retain" => None,
         "Delete" if volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some()) => None,

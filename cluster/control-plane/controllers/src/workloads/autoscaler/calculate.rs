@@ -6,8 +6,9 @@
 use super::sample::{Sample, Samples, thousandths};
 use crate::common::{
     objects::name,
-    pods::{condition, is_deleting, is_ready, phase},
+    pods::{is_deleting, is_ready, phase},
 };
+use api::accessors::Conditions;
 use api::pods::resources::PodResources;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -189,7 +190,7 @@ impl Calculator<'_> {
     /// Returns whether the CPU sample may contain the work of the pod's start.
     fn is_starting(&self, pod: &Pod, sample: &Sample) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-        let (Some(started), Some(ready)) = (started, condition(pod, "Ready")) else { return true };
+        let (Some(started), Some(ready)) = (started, pod.condition("Ready")) else { return true };
         let changed = ready.last_transition_time.as_ref().map_or(started.0, |time| time.0);
         if self.now.duration_since(started.0) < CPU_INITIALIZATION {
             ready.status == "False"

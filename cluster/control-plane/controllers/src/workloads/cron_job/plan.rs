@@ -1,7 +1,8 @@
 //! Actions for a CronJob: Jobs to create and to delete, its status and events.
 
 use super::times::{MISSED_LIMIT, scheduled_times, time_zone};
-use crate::common::objects::{annotation, creation_time, name, owner_reference, time};
+use crate::common::objects::{creation_time, name, owner_reference, time};
+use api::accessors::Annotated;
 use client::EventType;
 use jiff::{SignedDuration, Timestamp, Zoned, tz::TimeZone};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
@@ -108,7 +109,7 @@ fn update_active_jobs(status: &mut CronJobStatus, jobs: &[Arc<Job>], plan: &mut 
 
 /// Returns the scheduled time of a Job; `None` if the controller did not create it.
 fn scheduled_at(job: &Job) -> Option<Timestamp> {
-    annotation(&job.metadata, SCHEDULED_TIMESTAMP)?.parse().ok()
+    job.metadata.annotation(SCHEDULED_TIMESTAMP)?.parse().ok()
 }
 
 /// Plans the Job of the latest scheduled time, if it has not been started.

@@ -4,8 +4,8 @@ use super::memory::Memory;
 use crate::{
     common::{
         objects::{
-            ClaimedObjects, annotation, claim_objects, creation_time, labels, name, namespace,
-            owner_reference, scaled_value, selector,
+            ClaimedObjects, claim_objects, creation_time, labels, name, namespace, owner_reference,
+            scaled_value, selector,
         },
         pods::{
             self, is_active, is_available, is_deleting, is_ready, is_terminal, next_available, node_name,
@@ -14,6 +14,7 @@ use crate::{
     },
     workloads::revisions::HASH_LABEL,
 };
+use api::accessors::Annotated;
 use api::well_known::TEMPLATE_GENERATION_ANNOTATION;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -180,7 +181,10 @@ impl<'a> Rollout<'a> {
     fn is_new(&self, pod: &Pod) -> bool {
         let has = |key: &str, value: &str| labels(&pod.metadata).get(key).is_some_and(|own| own == value);
         // An older pod has the generation of another DaemonSet.
-        let generation = annotation(&self.set.metadata, TEMPLATE_GENERATION_ANNOTATION)
+        let generation = self
+            .set
+            .metadata
+            .annotation(TEMPLATE_GENERATION_ANNOTATION)
             .filter(|_| creation_time(&pod.metadata) >= creation_time(&self.set.metadata));
         has(HASH_LABEL, self.hash) || generation.is_some_and(|generation| has(GENERATION_LABEL, generation))
     }
@@ -377,7 +381,7 @@ fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> Pod {
         pods::from_template(&template, name(&set.metadata), namespace(&set.metadata), owner_reference(set));
     let own = pod.metadata.labels.get_or_insert_default();
     own.insert(HASH_LABEL.into(), hash.into());
-    if let Some(generation) = annotation(&set.metadata, TEMPLATE_GENERATION_ANNOTATION) {
+    if let Some(generation) = set.metadata.annotation(TEMPLATE_GENERATION_ANNOTATION) {
         own.insert(GENERATION_LABEL.into(), generation.to_owned());
     }
     let mut spec = daemon_pod_spec(set);

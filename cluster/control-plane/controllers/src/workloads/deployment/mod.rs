@@ -12,13 +12,14 @@ use crate::{
         api_errors::{error_message, has_status_code, ignore_not_found, is_namespace_terminating},
         indexes::{claimable, selecting},
         objects::{
-            adopt_and_release, annotation, api_in, controller_key, controller_of, labels, name, namespace,
+            adopt_and_release, api_in, controller_key, controller_of, labels, name, namespace,
             owner_reference, selector, uid, uid_precondition, update_status,
         },
     },
     context::ControllerContext,
     controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
 };
+use api::accessors::Annotated;
 use client::{Api, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
@@ -199,7 +200,7 @@ impl DeploymentController {
         tracing::info!(
             deployment = name(&deployment.metadata),
             replicaset = name(&set.metadata),
-            annotation = annotation(&set.metadata, revision::REVISION),
+            annotation = set.metadata.annotation(revision::REVISION),
             "hash collision, retrying with another hash"
         );
         Err(error)

@@ -2,10 +2,11 @@
 
 use crate::{
     common::objects::{
-        Labels, annotation, creation_time, hashed_name, labels, name, owner_reference, template_hash, uid,
+        Labels, creation_time, hashed_name, labels, name, owner_reference, template_hash, uid,
     },
     workloads::templates,
 };
+use api::accessors::Annotated;
 use api::well_known::TEMPLATE_HASH_LABEL;
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec},
@@ -98,7 +99,7 @@ pub(crate) fn split_by_template(
 
 /// Returns the revision number of a ReplicaSet or Deployment; 0 if it has none.
 pub(crate) fn revision_of(meta: &ObjectMeta) -> i64 {
-    annotation(meta, REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
+    meta.annotation(REVISION).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
 /// Updates the annotations of the new ReplicaSet; returns whether any changed.
@@ -151,7 +152,7 @@ pub(crate) fn annotate_size(set: &mut ReplicaSet, desired: i32, max: i32) -> boo
 
 /// Returns the size stored under `key`.
 pub(crate) fn annotated_size(set: &ReplicaSet, key: &str) -> Option<i32> {
-    annotation(&set.metadata, key)?.parse().ok()
+    set.metadata.annotation(key)?.parse().ok()
 }
 
 /// Returns a new ReplicaSet for the Deployment's template, still without replicas.

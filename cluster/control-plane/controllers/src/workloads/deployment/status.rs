@@ -4,7 +4,8 @@ use super::{
     revision::HISTORY,
     rollout::{available, desired, resolve_fenceposts, size},
 };
-use crate::common::objects::{annotation, name, remaining, time};
+use crate::common::objects::{name, remaining, time};
+use api::accessors::{Annotated, Conditions};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 use std::{sync::Arc, time::Duration};
@@ -22,20 +23,16 @@ pub(crate) fn deadline(deployment: &Deployment) -> Option<Duration> {
     (seconds != i32::MAX).then(|| api::formats::duration::seconds(seconds.into()))
 }
 
-pub(crate) fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a DeploymentCondition> {
-    status.conditions.iter().flatten().find(|c| c.type_ == kind)
-}
-
 /// Returns whether the condition Progressing is missing, or reports the completion of another ReplicaSet's rollout: the status
 /// may not have been written after the creation of `set`. A rollback creates no ReplicaSet, and keeps the condition.
 pub(crate) fn lacks_progress_of(status: &DeploymentStatus, set: &ReplicaSet) -> bool {
-    condition(status, "Progressing").is_none_or(|progress| {
+    status.condition("Progressing").is_none_or(|progress| {
         let named = progress
             .message
             .as_deref()
             .and_then(|text| text.strip_prefix("ReplicaSet \"")?.split('"').next());
         progress.reason.as_deref() == Some(COMPLETE)
-            && annotation(&set.metadata, HISTORY).is_none()
+            && set.metadata.annotation(HISTORY).is_none()
             && named.is_some_and(|named| named != name(&set.metadata))
     })
 }
@@ -50,7 +47,7 @@ pub(crate) fn set(
     message: &str,
     now: Timestamp,
 ) {
-    let old = condition(status, kind).cloned();
+    let old = status.condition(kind).cloned();
     if old.as_ref().is_some_and(|c| c.status == value && c.reason.as_deref() == Some(reason)) {
         return;
     }
@@ -133,7 +130,7 @@ fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
 }
 
 fn has_timed_out(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> bool {
-    let (Some(limit), Some(progress)) = (deadline(deployment), condition(status, "Progressing")) else {
+    let (Some(limit), Some(progress)) = (deadline(deployment), status.condition("Progressing")) else {
         return false;
     };
     match progress.reason.as_deref() {
@@ -159,7 +156,7 @@ pub(crate) fn update_progress(
     };
     let old = deployment.status.clone().unwrap_or_default();
     let was_complete = status.replicas == status.updated_replicas
-        && condition(status, "Progressing").is_some_and(|c| c.reason.as_deref() == Some(COMPLETE));
+        && status.condition("Progressing").is_some_and(|c| c.reason.as_deref() == Some(COMPLETE));
     if deadline(deployment).is_none() {
         remove(status, "Progressing");
     } else if !was_complete {
@@ -167,7 +164,7 @@ pub(crate) fn update_progress(
             let message = format!("{subject} has successfully progressed.");
             set(status, "Progressing", "True", COMPLETE, &message, now);
         } else if has_progressed(&old, status) {
-            let since = condition(status, "Progressing").filter(|c| c.status == "True");
+            let since = status.condition_with("Progressing", "True");
             let since = since.and_then(|c| c.last_transition_time.clone());
             remove(status, "Progressing");
             set(
@@ -207,7 +204,7 @@ pub(crate) fn update_paused(deployment: &Deployment, status: &mut DeploymentStat
         return;
     }
     let paused = deployment.spec.as_ref().and_then(|spec| spec.paused).unwrap_or(false);
-    let reason = condition(status, "Progressing").and_then(|c| c.reason.clone());
+    let reason = status.condition("Progressing").and_then(|c| c.reason.clone());
     match (paused, reason.as_deref()) {
         (_, Some(TIMED_OUT)) => {}
         (true, reason) if reason != Some(PAUSED) => {
@@ -225,7 +222,7 @@ pub(crate) fn time_until_deadline(
     now: Timestamp,
 ) -> Option<Duration> {
     let limit = deadline(deployment)?;
-    let progress = condition(status, "Progressing")?;
+    let progress = status.condition("Progressing")?;
     if is_complete(deployment, status) || matches!(progress.reason.as_deref(), Some(TIMED_OUT | COMPLETE)) {
         return None;
     }

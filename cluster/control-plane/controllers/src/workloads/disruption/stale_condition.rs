@@ -6,11 +6,12 @@ use crate::{
     common::{
         api_errors::ignore_not_found,
         objects::{api_in, remaining, time},
-        pods::{condition, is_active},
+        pods::is_active,
     },
     context::ControllerContext,
     controller::{Controller, keys_of_changes, run_controller},
 };
+use api::accessors::Conditions;
 use client::{Api, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -59,7 +60,7 @@ impl Controller for StaleConditionController {
 
 /// Returns the transition time of `DisruptionTarget`; `None` if it is not true or the pod terminates.
 fn disrupted_since(pod: &Pod) -> Option<Timestamp> {
-    let condition = condition(pod, DISRUPTION_TARGET).filter(|condition| condition.status == "True")?;
+    let condition = pod.condition_with(DISRUPTION_TARGET, "True")?;
     let is_stale = is_active(pod) && condition.reason.as_deref() != Some(TERMINATION_BY_KUBELET);
     condition.last_transition_time.as_ref().filter(|_| is_stale).map(|since| since.0)
 }

@@ -1,9 +1,10 @@
 //! Ranking of pods for deletion when there are too many.
 
 use crate::common::{
-    objects::{annotation, creation_time, uid},
+    objects::{creation_time, uid},
     pods::{is_ready, node_name, phase, ready_since, restart_count},
 };
+use api::accessors::Annotated;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
@@ -23,7 +24,7 @@ pub(crate) fn rank(pods: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> V
     }
     let mut ranked = pods.to_vec();
     ranked.sort_by_cached_key(|pod| {
-        let cost = annotation(&pod.metadata, DELETION_COST).and_then(|c| c.parse::<i32>().ok()).unwrap_or(0);
+        let cost = pod.metadata.annotation(DELETION_COST).and_then(|c| c.parse::<i32>().ok()).unwrap_or(0);
         let neighbours = node_name(pod).and_then(|node| pods_by_node.get(node)).copied().unwrap_or(0);
         (
             (node_name(pod).is_some(), phase_rank(pod), is_ready(pod), cost),

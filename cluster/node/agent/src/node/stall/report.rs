@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use api::accessors::Conditions;
 use client::{Api, Servers};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
@@ -12,8 +13,8 @@ use tokio::sync::watch;
 
 use super::containers::FailedContainers;
 use super::decide::{Stall, TICK};
+use crate::pod::spec;
 use crate::pod::workers::PodWorkers;
-use crate::pod::{conditions, spec};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -63,8 +64,7 @@ impl StallReporter {
     async fn write_node(&self, stall: &Stall) -> kube::Result<()> {
         let api: Api<Node> = Api::all(self.client.clone());
         let node = api.get(&self.node_name).await?;
-        let ready =
-            rules::nodes::ready_condition(&node).and_then(|ready| stall.correct(ready, Timestamp::now()));
+        let ready = node.condition("Ready").and_then(|ready| stall.correct(ready, Timestamp::now()));
         let Some(ready) = ready else { return Ok(()) };
         let version = node.metadata.resource_version;
         let patch = json!({"metadata": {"resourceVersion": version}, "status": {"conditions": [ready]}});
@@ -75,7 +75,7 @@ impl StallReporter {
     async fn write_pods(&self, unready: &mut HashSet<String>) {
         for worker in self.workers.all() {
             let view = worker.view.borrow().clone();
-            let Some(mut ready) = conditions::find(&view.status, "Ready").cloned() else { continue };
+            let Some(mut ready) = view.status.condition("Ready").cloned() else { continue };
             self.failed.apply(&view.state, &mut ready);
             let uid = view.state.uid();
             let is_unready = ready.status != "True";

@@ -1,6 +1,7 @@
 //! Turns the results of trials into conditions, events and the readiness of a new node. Pure.
 
-use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
+use api::accessors::Conditions;
+use k8s_openapi::api::core::v1::NodeStatus;
 use rules::trials::{MACHINE_PROBLEM, ONE_NODE, Outcome, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR, Trial};
 
 /// Number of failed rounds in a row that make a problem.
@@ -95,7 +96,7 @@ impl TrialReport {
     /// Returns both conditions. Those of `known` stay until a restarted agent has its own verdict.
     pub fn conditions<'a>(&self, known: &'a NodeStatus) -> [Condition<'a>; 2] {
         [(MACHINE_PROBLEM, &self.machine), (POD_NETWORK_PROBLEM, &self.network)].map(|(kind, verdict)| {
-            let state = match (verdict, find(known, kind)) {
+            let state = match (verdict, known.condition(kind)) {
                 (Verdict::Fine, _) => ("False", "NoTrialFailed", "no trial has failed".to_owned()),
                 (Verdict::Problem { message, .. }, _) => ("True", "TrialFailed", message.clone()),
                 (Verdict::Pending, None) => {
@@ -122,13 +123,9 @@ pub fn problem_events(before: &NodeStatus, now: &NodeStatus) -> Vec<(bool, Strin
     [MACHINE_PROBLEM, POD_NETWORK_PROBLEM].into_iter().filter_map(event).collect()
 }
 
-fn find<'a>(status: &'a NodeStatus, kind: &str) -> Option<&'a NodeCondition> {
-    status.conditions.iter().flatten().find(|condition| condition.type_ == kind)
-}
-
 /// Returns the message of a condition that is True.
 fn active<'a>(status: &'a NodeStatus, kind: &str) -> Option<&'a str> {
-    let condition = find(status, kind).filter(|condition| condition.status == "True")?;
+    let condition = status.condition_with(kind, "True")?;
     Some(condition.message.as_deref().unwrap_or_default())
 }
 

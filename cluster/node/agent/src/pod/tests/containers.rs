@@ -1,5 +1,7 @@
 //! Container restarts and their delays.
 
+use api::accessors::Conditions;
+
 use super::*;
 
 fn with_rules(pod_policy: &str, container: Value) -> Value {
@@ -43,7 +45,7 @@ fn a_restart_rule_can_restart_all_containers() {
     let mut w = TestPod::new(spec);
     let restarting = |w: &TestPod| {
         let s = w.status();
-        let c = conditions::find(&s, "AllContainersRestarting").unwrap();
+        let c = s.condition("AllContainersRestarting").unwrap();
         (c.status.clone(), s.phase.unwrap())
     };
     w.exit("i10", 0);
@@ -55,7 +57,7 @@ fn a_restart_rule_can_restart_all_containers() {
     assert_eq!(restarting(&w).0, "False");
     let b = w.status().container_statuses.unwrap().remove(1);
     assert_eq!(b.last_state.unwrap().terminated.unwrap().reason.as_deref(), Some("RestartingAllContainers"));
-    assert_eq!(conditions::find(&w.status(), "Initialized").unwrap().status, "True");
+    assert_eq!(w.status().condition("Initialized").unwrap().status, "True");
     w.exit("i11", 0);
     assert_eq!(w.running(), ["a", "b"]);
     w.exit("b1", 0);

@@ -8,6 +8,7 @@ mod termination;
 
 use std::sync::Arc;
 
+use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Value, json};
@@ -19,7 +20,7 @@ use super::input::{Input, ProbeKind, PullFailure, StartFailure};
 use super::resources::AllocatedResources;
 use super::state::{FailureCause, Instance, PodFailure, PodState, Run, Stage, Terminated};
 use super::state_machine::{next_wake, step};
-use super::{conditions, spec, status};
+use super::{spec, status};
 
 fn pod(spec: Value) -> Arc<Pod> {
     let object = json!({
@@ -139,7 +140,7 @@ impl TestPod {
     }
 
     fn ready(&self) -> bool {
-        conditions::find(&self.status(), "Ready").unwrap().status == "True"
+        self.status().condition("Ready").unwrap().status == "True"
     }
 
     fn stops(&self) -> Vec<String> {
@@ -280,7 +281,7 @@ fn init_containers_run_in_order_and_sidecars_keep_running() {
     assert_eq!(w.running(), ["s", "i2"]);
     w.exit("i20", 0);
     assert_eq!((w.running(), w.phase()), (vec!["s", "m"], "Running".into()));
-    assert_eq!(conditions::find(&w.status(), "Initialized").unwrap().status, "True");
+    assert_eq!(w.status().condition("Initialized").unwrap().status, "True");
     w.exit("s0", 1);
     assert_eq!(w.running(), ["s", "m"], "a sidecar is restarted");
 }
@@ -427,7 +428,7 @@ fn a_pod_terminated_by_the_node_fails_with_the_reason_within_its_grace_period() 
     w.exit("a0", 137);
     let s = w.status();
     assert_eq!((s.phase.as_deref(), s.reason.as_deref()), (Some("Failed"), Some("R")));
-    let disrupted = conditions::find(&s, "DisruptionTarget").unwrap();
+    let disrupted = s.condition("DisruptionTarget").unwrap();
     assert_eq!((disrupted.status.as_str(), disrupted.message.as_deref()), ("True", Some("d")));
     assert_eq!(w.state.stage, Stage::Finished, "it is not started again");
     w.input(Input::Removed);

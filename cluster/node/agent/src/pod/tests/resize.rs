@@ -1,5 +1,7 @@
 //! In-place resize.
 
+use api::accessors::Conditions;
+
 use super::*;
 
 fn spec(cpu: &str, policy: Value) -> Value {
@@ -151,7 +153,7 @@ fn an_undecided_resize_is_not_observed_yet() {
     assert_eq!(step(&mut state, Input::Updated(newer), at(1)), [Effect::RequestResize]);
     let s = status::generate(&state, &[], &before, at(1));
     assert_eq!(s.observed_generation, Some(1));
-    assert_eq!(conditions::find(&s, "Ready").unwrap().observed_generation, Some(1));
+    assert_eq!(s.condition("Ready").unwrap().observed_generation, Some(1));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use api::accessors::Annotated;
 use api::annotations::{COPY_REQUESTED, DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use client::Api;
 use k8s_openapi::api::core::v1::{
@@ -257,7 +258,7 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
 
 /// Fails for a volume that was created again after its deletion, until its data is back.
 fn check_restored(volume: &PersistentVolume, name: String) -> Result<(), ClaimError> {
-    match volume.metadata.annotations.as_ref().and_then(|all| all.get(RESTORE_DATA)).map(String::as_str) {
+    match volume.metadata.annotation(RESTORE_DATA) {
         None | Some(DATA_RESTORED) => Ok(()),
         Some(DATA_REQUESTED | COPY_REQUESTED) => Err(ClaimError::Restoring(name)),
         Some(reason) => Err(ClaimError::NotRestored { volume: name, reason: reason.to_owned() }),

@@ -9,7 +9,6 @@ use client::newer_kinds::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use kube::ResourceExt;
 
-
 /// Error of a `clusterTrustBundle` source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TrustBundleError {
@@ -66,8 +65,7 @@ mod tests {
 
     #[test]
     fn bundles_are_selected_by_name_or_by_signer_and_labels() {
-        let text =
-            |anchors: &str| String::from_iter(anchors.bytes().map(|b| pki::pem("CERTIFICATE", &[b])));
+        let text = |anchors: &str| String::from_iter(anchors.bytes().map(|b| pki::pem("CERTIFICATE", &[b])));
         let bundle = |name: &str, signer: &str, stage: &str, anchors: &str| {
             let spec = json!({"signerName": signer, "trustBundle": format!("comment\n{}", text(anchors))});
             from_value(json!({"metadata": {"name": name, "labels": {"stage": stage}}, "spec": spec})).unwrap()

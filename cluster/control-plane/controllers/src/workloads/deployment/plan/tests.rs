@@ -1,5 +1,6 @@
 use super::*;
 use crate::testing::{at, object, pod};
+use api::accessors::Conditions;
 use serde_json::{Value, json};
 
 fn deployment(replicas: i32, image: &str, extra: Value) -> Deployment {
@@ -56,7 +57,7 @@ fn sizes(plan: &Plan) -> Vec<String> {
 }
 
 fn progress(status: &DeploymentStatus) -> (String, String, String) {
-    let c = status::condition(status, "Progressing").unwrap();
+    let c = status.condition("Progressing").unwrap();
     (c.status.clone(), c.reason.clone().unwrap(), c.message.clone().unwrap())
 }
 
@@ -86,7 +87,7 @@ fn a_new_deployment_creates_its_first_revision() {
     assert_eq!(plan.revision.as_deref(), Some("1"));
     let status = plan.status.unwrap();
     assert_eq!(progress(&status).1, "NewReplicaSetCreated");
-    assert_eq!(status::condition(&status, "Available").unwrap().status, "False");
+    assert_eq!(status.condition("Available").unwrap().status, "False");
     assert_eq!((status.unavailable_replicas, status.observed_generation), (Some(3), Some(1)));
     assert_eq!(plan.again_after, Some(Duration::from_secs(601)));
 }
@@ -184,7 +185,7 @@ fn conditions_follow_the_rollout() {
     let start = decide(&with_status(None), &[]).status.unwrap();
     let half = decide(&with_status(Some(start)), &[set(&d, 1, 2, 1)]).status.unwrap();
     assert_eq!(progress(&half).1, "ReplicaSetUpdated");
-    assert_eq!(status::condition(&half, "Available").unwrap().status, "False");
+    assert_eq!(half.condition("Available").unwrap().status, "False");
     // 10 minutes without any movement:
     let stuck = decide_with(&with_status(Some(half.clone())), &[set(&d, 1, 2, 1)], &|_| Vec::new(), 701);
     let (value, reason, message) = progress(stuck.status.as_ref().unwrap());

@@ -1,9 +1,7 @@
 //! Delay before a Job replaces failed pods.
 
-use crate::common::{
-    objects::{creation_time, remaining, uid},
-    pods::condition,
-};
+use crate::common::objects::{creation_time, remaining, uid};
+use api::accessors::Conditions;
 use base::Backoff;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -64,7 +62,7 @@ pub(super) fn finish_time(pod: &Pod) -> Timestamp {
         .map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0))
         .collect();
     let stopped = || {
-        let unready = condition(pod, "Ready").filter(|c| c.status == "False")?;
+        let unready = pod.condition_with("Ready", "False")?;
         unready.last_transition_time.as_ref().map(|time| time.0)
     };
     let deleted = || {

@@ -1,6 +1,6 @@
 //! Indexes of an Indexed Job: text format of index sets, and failure counts passed from pod to pod.
 
-use crate::common::objects::annotation;
+use api::accessors::Annotated;
 use k8s_openapi::api::core::v1::Pod;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ impl Failures {
     /// Reads the annotations of a pod; invalid numbers count as 0.
     pub fn from_annotations(pod: &Pod) -> Self {
         let read = |key: &str| -> i32 {
-            let number = annotation(&pod.metadata, key).and_then(|text| text.parse::<i32>().ok());
+            let number = pod.metadata.annotation(key).and_then(|text| text.parse::<i32>().ok());
             number.unwrap_or(0).max(0)
         };
         Self { counted: read(FAILURES_KEY), ignored: read(IGNORED_KEY) }
@@ -62,7 +62,7 @@ impl Failures {
 }
 
 pub(super) fn index_of(pod: &Pod) -> Option<i32> {
-    annotation(&pod.metadata, INDEX_KEY)?.parse().ok()
+    pod.metadata.annotation(INDEX_KEY)?.parse().ok()
 }
 
 /// Parses `1,3-5,7`; ignores indexes that are not below `end`.

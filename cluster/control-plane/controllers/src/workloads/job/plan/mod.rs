@@ -11,6 +11,7 @@ use crate::common::{
     objects::{ClaimedObjects, claim_objects, selector, time, uid},
     pods::{TRACKING_FINALIZER, is_active, is_deleting, is_ready, is_terminal, is_tracked, node_name, phase},
 };
+use api::accessors::Conditions;
 pub(super) use backoff::RecentFailures;
 use client::EventType;
 use count::UncountedPods;
@@ -152,7 +153,7 @@ impl<'a> Step<'a> {
 
     /// Returns the condition `kind` if it is true.
     fn condition(&self, kind: &str) -> Option<&JobCondition> {
-        self.status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == "True")
+        self.status.condition_with(kind, "True")
     }
 
     fn has(&self, kind: &str) -> bool {

@@ -6,11 +6,12 @@ use super::{
 };
 use crate::{
     common::{
-        objects::{annotation, name},
+        objects::name,
         pods::{BURST_REPLICAS, TRACKING_FINALIZER},
     },
     testing::{START, at, object, pod},
 };
+use api::accessors::Annotated;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -399,7 +400,7 @@ fn every_index_has_its_own_limit_and_delay() {
 fn pods_carry_the_failure_count_of_their_index() {
     let first = &decide(&independent(json!({}), json!({})), &[], 0).create[0];
     let count = |pod: &Pod, kind: &str| {
-        annotation(&pod.metadata, &format!("batch.kubernetes.io/job-index-{kind}-count")).map(str::to_owned)
+        pod.metadata.annotation(&format!("batch.kubernetes.io/job-index-{kind}-count")).map(str::to_owned)
     };
     assert_eq!((count(first, "failure"), count(first, "ignored-failure")), (Some("0".to_owned()), None));
     let unready = json!({ "onPodConditions": [{ "type": "Ready", "status": "False" }] });

@@ -3,9 +3,10 @@
 
 use super::Owner;
 use crate::common::{
-    objects::{annotation, remaining},
+    objects::remaining,
     pods::{is_available, is_ready, next_available},
 };
+use api::accessors::Annotated;
 use api::annotations::REPLACEMENT_REQUESTED;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -40,10 +41,10 @@ pub(super) fn plan(owner: &Owner, ranked: Vec<Arc<Pod>>, now: Timestamp) -> Repl
     let wait_s = owner.progress_deadline_seconds.unwrap_or(LONGEST_WAIT_S).min(LONGEST_WAIT_S);
     let lifetime = api::formats::duration::seconds((wait_s + MARK_MARGIN_S).into());
     let time_left = |pod: &Pod| {
-        let requested: Timestamp = annotation(&pod.metadata, REPLACEMENT_REQUESTED)?.parse().ok()?;
+        let requested: Timestamp = pod.metadata.annotation(REPLACEMENT_REQUESTED)?.parse().ok()?;
         remaining(now, lifetime, requested).and(remaining(requested, lifetime, now))
     };
-    let has_mark = |pod: &Pod| annotation(&pod.metadata, REPLACEMENT_REQUESTED).is_some();
+    let has_mark = |pod: &Pod| pod.metadata.annotation(REPLACEMENT_REQUESTED).is_some();
     let (mut marked, mut counted): (Vec<_>, Vec<_>) =
         ranked.into_iter().partition(|pod| time_left(pod).is_some());
     // After a mark has expired, the replacement goes: a budget may have refused the eviction of the marked pod.

@@ -11,6 +11,7 @@ pub(crate) use tolerations::{check as check_tolerations, merge as merge_tolerati
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Status;
+use api::accessors::Annotated;
 use api::json::{Value, json};
 
 use crate::admission::Attributes;
@@ -22,7 +23,7 @@ const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContain
 fn annotation(attributes: &Attributes<'_>, key: &str) -> Result<Option<String>, Status> {
     let found = attributes.view.get(&format!("/core/namespaces/{}", attributes.write.namespace));
     let namespace = found.map(|found| found.parse_value()).transpose()?.unwrap_or_default();
-    Ok(namespace["metadata"]["annotations"][key].as_str().map(str::to_owned))
+    Ok(namespace.annotation(key).map(str::to_owned))
 }
 
 /// AlwaysPullImages: sets the pull policy.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::accessors::Annotated;
 use async_trait::async_trait;
 use client::{Api, Cache};
 use futures::StreamExt;
@@ -132,10 +133,12 @@ impl Publisher {
         let _guard = self.writing.lock().await;
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = nodes.get(&self.node).await?;
-        let ids = node.metadata.annotations.as_ref().and_then(|all| all.get(NODE_IDS));
+        let ids = node.metadata.annotation(NODE_IDS);
         let own_ids = with_id(ids, driver, &info.node_id);
         let labels = node.metadata.labels.clone().unwrap_or_default();
-        if ids != Some(&own_ids) || info.topology.iter().any(|(key, value)| labels.get(key) != Some(value)) {
+        if ids != Some(own_ids.as_str())
+            || info.topology.iter().any(|(key, value)| labels.get(key) != Some(value))
+        {
             let metadata = json!({"annotations": {NODE_IDS: own_ids}, "labels": info.topology});
             let patch = Patch::Merge(json!({ "metadata": metadata }));
             nodes.patch(&self.node, &PatchParams::default(), &patch).await?;
@@ -187,7 +190,7 @@ impl Publisher {
         }
         let nodes: Api<Node> = Api::all(self.client.clone());
         let Some(node) = nodes.get_opt(&self.node).await? else { return Ok(()) };
-        let ids = node.metadata.annotations.as_ref().and_then(|all| all.get(NODE_IDS));
+        let ids = node.metadata.annotation(NODE_IDS);
         if let Some(rest) = ids.and_then(|ids| without_id(ids, driver)) {
             let patch = Patch::Merge(json!({ "metadata": { "annotations": { NODE_IDS: rest } } }));
             nodes.patch(&self.node, &PatchParams::default(), &patch).await?;
@@ -232,7 +235,7 @@ fn with_driver(node: &CSINode, driver: &str, info: &NodeInfo) -> CSINode {
 }
 
 /// The annotation with this node's id of the driver added.
-fn with_id(old: Option<&String>, driver: &str, id: &str) -> String {
+fn with_id(old: Option<&str>, driver: &str, id: &str) -> String {
     let mut all: BTreeMap<String, String> =
         old.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     all.insert(driver.to_owned(), id.to_owned());
@@ -264,7 +267,7 @@ mod tests {
         assert_eq!(shown, ["a=2", "b=3"]);
         assert_eq!(again.spec.drivers[0].allocatable.as_ref().unwrap().count, Some(9));
         assert_eq!(again.spec.drivers[1].topology_keys.as_deref(), Some(&["zone".to_owned()][..]));
-        let both = with_id(Some(&"{\"a\":\"1\"}".into()), "b", "2");
+        let both = with_id(Some("{\"a\":\"1\"}"), "b", "2");
         assert_eq!(both, "{\"a\":\"1\",\"b\":\"2\"}");
         assert_eq!(without_id(&both, "a"), Some(json!("{\"b\":\"2\"}")));
         assert_eq!((without_id("{\"b\":\"2\"}", "b"), without_id(&both, "c")), (Some(Value::Null), None));

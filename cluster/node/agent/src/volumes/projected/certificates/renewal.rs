@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::new_keys::NewKey;
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
+use pki::new_keys::NewKey;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pki::new_keys::{self, NewKey};
 use client::newer_kinds::PodCertificateRequest;
 use client::{Api, Cache};
 use jiff::Timestamp;
@@ -13,6 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAcc
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
+use pki::new_keys::{self, NewKey};
 use tokio::sync::{Semaphore, watch};
 
 use super::state::Pending;
@@ -60,8 +60,11 @@ impl CertificateRequests {
 
     /// Generates a key on a thread of its own.
     pub(super) async fn generate_key(&self, key_type: &str) -> Result<NewKey, String> {
-        let permit =
-            if new_keys::is_slow(key_type) { self.slow_keys.clone().acquire_owned().await.ok() } else { None };
+        let permit = if new_keys::is_slow(key_type) {
+            self.slow_keys.clone().acquire_owned().await.ok()
+        } else {
+            None
+        };
         let key_type = key_type.to_owned();
         let generate = move || {
             // The thread outlives a cancelled caller.

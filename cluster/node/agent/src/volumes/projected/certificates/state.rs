@@ -8,7 +8,6 @@ use client::newer_kinds::PodCertificateRequest;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-
 /// Maximum number of `podCertificate` sources in a pod.
 pub const MAX_PER_POD: usize = 32;
 /// Maximum random delay of a renewal, so that pods that started together do not renew together.

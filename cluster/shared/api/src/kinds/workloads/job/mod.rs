@@ -8,6 +8,7 @@ pub use spec::validate_spec;
 
 use jiff::Timestamp;
 
+use crate::accessors::Conditions;
 use crate::context::Ctx;
 use crate::field::FieldError;
 use crate::json::{
@@ -181,7 +182,7 @@ fn validate_template_change(new: &Value, old: &Value, errors: &mut Errors) {
 
 /// Returns whether the job is suspended and the controller has stopped its pods.
 fn is_stopped(job: &Value) -> bool {
-    let stopped = !has(job, "status.startTime") || has_condition(job, "Suspended");
+    let stopped = !has(job, "status.startTime") || job.is_true("Suspended");
     flag(job, "spec.suspend") && stopped && int(job, "status.active").unwrap_or_default() == 0
 }
 
@@ -275,16 +276,8 @@ fn validate_host_names(job: &Value, errors: &mut Errors) {
     }
 }
 
-fn has_condition(object: &Value, kind: &str) -> bool {
-    condition_is(object, kind, "True")
-}
-
-fn condition_is(object: &Value, kind: &str, status: &str) -> bool {
-    items(object, "status.conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == status)
-}
-
 fn status_cell(object: &Value) -> &'static str {
-    let is = |kind: &str| has_condition(object, kind);
+    let is = |kind: &str| object.is_true(kind);
     match () {
         () if is("Complete") => "Complete",
         () if is("Failed") => "Failed",

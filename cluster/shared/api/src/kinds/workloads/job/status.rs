@@ -2,7 +2,8 @@
 
 use std::collections::HashSet;
 
-use super::{condition_is, has_condition, indexes};
+use super::indexes;
+use crate::accessors::Conditions;
 use crate::field::FieldError;
 use crate::json::{Value, flag, get, has, int, text, texts};
 use crate::kinds::checks::Errors;
@@ -21,7 +22,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 fn is_finished(job: &Value) -> bool {
-    has_condition(job, "Complete") || has_condition(job, "Failed")
+    job.is_true("Complete") || job.is_true("Failed")
 }
 
 fn refuse(job: &Value, path: &str, detail: impl Into<String>, errors: &mut Errors) {
@@ -68,8 +69,8 @@ fn counts(new: &Value, old: &Value, errors: &mut Errors) {
 
 fn conditions(new: &Value, old: &Value, errors: &mut Errors) {
     const MET: &str = "SuccessCriteriaMet";
-    let is = |kind| has_condition(new, kind);
-    let was = |kind| has_condition(old, kind);
+    let is = |kind| new.is_true(kind);
+    let was = |kind| old.is_true(kind);
     let mut refuse = |detail: String| errors.invalid("status.conditions", Value::Null, detail);
     for success in ["Complete", MET] {
         for failure in ["Failed", "FailureTarget"].into_iter().filter(|failure| is(success) && is(failure)) {
@@ -94,7 +95,7 @@ fn times(new: &Value, old: &Value, errors: &mut Errors) {
     let time = |job, path| meta::parse_time(text(job, path));
     let start = time(new, START);
     let completion = time(new, COMPLETION);
-    match (has_condition(new, "Complete"), completion) {
+    match (new.is_true("Complete"), completion) {
         (true, None) => errors.required(COMPLETION, "completionTime is required for Complete jobs"),
         (false, Some(_)) => {
             refuse(
@@ -116,7 +117,7 @@ fn times(new: &Value, old: &Value, errors: &mut Errors) {
     if is_finished(new) && start.is_none() && !(is_suspended && int(new, "spec.completions") == Some(0)) {
         errors.required(START, "startTime is required for finished job");
     }
-    let resumes = has_condition(old, "Suspended") && condition_is(new, "Suspended", "False");
+    let resumes = old.is_true("Suspended") && new.condition_with("Suspended", "False").is_some();
     if !is_suspended && !resumes && time(old, START).is_some_and(|before| Some(before) != start) {
         refuse(new, START, "field is immutable for unsuspended job once set", errors);
     }

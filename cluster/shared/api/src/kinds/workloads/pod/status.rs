@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
+use crate::accessors::Conditions;
 use crate::json::{Value, flag, get, has, int, items, text};
 use crate::meta;
 use crate::resource::columns::{age_cell, human_duration, name_cell, or_none};
@@ -66,7 +67,7 @@ fn summarize(pod: &Value) -> Summary {
     summary.total += items(pod, "spec.initContainers").iter().filter(|c| is_sidecar(c)).count();
     let sidecars = match init_containers(pod, &mut summary) {
         Some(sidecars) => sidecars,
-        None if condition(pod, "Initialized") => Summary::default(),
+        None if pod.is_true("Initialized") => Summary::default(),
         None => return terminating(pod, phase, summary),
     };
     summary.restarts = sidecars.restarts;
@@ -88,12 +89,6 @@ fn terminating(pod: &Value, phase: &str, mut summary: Summary) -> Summary {
 
 fn is_sidecar(container: &Value) -> bool {
     text(container, "restartPolicy") == "Always"
-}
-
-fn condition(pod: &Value, kind: &str) -> bool {
-    let has_type = |c: &&Value| text(c, "type") == kind;
-    let found = items(pod, "status.conditions").iter().find(has_type);
-    found.is_some_and(|c| text(c, "status") == "True")
 }
 
 /// Evaluates init containers. Returns the restarts of the sidecars if all others are done; while the pod initializes,
@@ -158,7 +153,7 @@ fn containers(pod: &Value, summary: &mut Summary) {
         }
     }
     if summary.reason == "Completed" {
-        if running && condition(pod, "Ready") {
+        if running && pod.is_true("Ready") {
             summary.reason = "Running".into();
         } else if !failure.is_empty() {
             summary.reason = failure;
@@ -173,6 +168,6 @@ fn readiness_gates(pod: &Value) -> String {
     if gates.is_empty() {
         return "<none>".into();
     }
-    let ready = gates.iter().filter(|gate| condition(pod, text(gate, "conditionType"))).count();
+    let ready = gates.iter().filter(|gate| pod.is_true(text(gate, "conditionType"))).count();
     format!("{ready}/{}", gates.len())
 }

@@ -70,8 +70,7 @@ impl Api {
             if token.is_empty() {
                 return Ok(items);
             }
-            let encoded: String = token.bytes().map(|byte| format!("%{byte:02X}")).collect();
-            next = format!("{first}&continue={encoded}");
+            next = format!("{first}&continue={}", client::url_encode(token));
         }
     }
 

@@ -254,8 +254,7 @@ pub fn driver_volume(driver: &str, handle: &str) -> String {
 /// and agents look it up.
 pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     let digest = Sha256::digest(format!("{handle}{driver}{node}"));
-    let digits: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("csi-{digits}")
+    format!("csi-{}", hex::encode(digest))
 }
 
 /// Returns whether two UIDs are of one claim, or of claims that undo has restored from it. `restored`: the volume's annotation

@@ -75,8 +75,7 @@ pub struct Bus {
 impl Bus {
     pub async fn connect(path: &Path) -> io::Result<Bus> {
         let mut stream = UnixStream::connect(path).await?;
-        let user: String =
-            rustix::process::geteuid().as_raw().to_string().bytes().map(|b| format!("{b:02x}")).collect();
+        let user = hex::encode(rustix::process::geteuid().as_raw().to_string());
         stream.write_all(format!("\0AUTH EXTERNAL {user}\r\n").as_bytes()).await?;
         for (expected, next) in [("OK ", "NEGOTIATE_UNIX_FD\r\n"), ("AGREE_UNIX_FD", "BEGIN\r\n")] {
             let line = line(&mut stream).await?;

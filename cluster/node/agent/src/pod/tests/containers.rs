@@ -1,7 +1,5 @@
 //! Container restarts and their delays.
 
-use api::accessors::Conditions;
-
 use super::*;
 
 fn with_rules(pod_policy: &str, container: Value) -> Value {

@@ -1,7 +1,5 @@
 //! In-place resize.
 
-use api::accessors::Conditions;
-
 use super::*;
 
 fn spec(cpu: &str, policy: Value) -> Value {

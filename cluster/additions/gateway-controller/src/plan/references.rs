@@ -5,6 +5,7 @@ use super::{
     spec::Reference,
     status::{Problem, items, problem},
 };
+use api::accessors::Annotated;
 use gateway::{
     certificates::{BUNDLE_BYTES, Certificate, KeyPair, bundle},
     passwords,
@@ -137,7 +138,7 @@ pub fn parse_certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
 /// Returns the data of a ConfigMap with settings or headers.
 pub fn values(map: &ConfigMap) -> Result<&BTreeMap<String, String>, String> {
     static NONE: BTreeMap<String, String> = BTreeMap::new();
-    if is_large(map) || super::objects::annotation(&map.metadata, TRIMMED) == Some("") {
+    if is_large(map) || map.metadata.annotation(TRIMMED) == Some("") {
         return Err(format!("it exceeds the limit of {VALUES_BYTES} bytes"));
     }
     Ok(map.data.as_ref().unwrap_or(&NONE))

@@ -20,8 +20,10 @@
 //! - [`reviews`]: the responses of webhooks
 //! - [`json`]: JSON values; [`formats`]: names, quantities and other single values; [`selector`]: label and field selectors
 //! - [`meta`]: object metadata; [`pods`]: resources and references of pods; [`user`]: identity of a request's user
+//! - [`accessors`]: read the annotations and conditions of any object
 //! - [`annotations`]: Trireme's own annotations; [`well_known`]: names that several components share
 
+pub mod accessors;
 pub mod annotations;
 pub mod cel;
 pub mod context;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use api::accessors::Annotated;
 use kinds::admission::node_restriction;
 use api::json::{Value, json};
 use api::well_known::{CONFIG_SOURCE_ANNOTATION, MIRROR_ANNOTATION};
@@ -39,8 +40,7 @@ impl From<Status> for ManifestError {
 pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Pod, ManifestError> {
     let resource_set = ResourceSet::builtin();
     let resource = resource_set.get("", "v1", "pods").ok_or(ManifestError::NoName)?;
-    let text = base::config_file::decode(bytes.to_vec())
-        .map_err(|error| ManifestError::Invalid(error.to_string()))?;
+    let text = base::config_file::to_text(bytes);
     let document = match base::config_file::documents(&text)[..] {
         [_, (line, _), ..] => {
             return Err(ManifestError::Invalid(format!("line {line}: a file can have only one static pod")));
@@ -135,12 +135,12 @@ pub fn mirror(pod: &Pod, node: &str, node_uid: &str) -> Pod {
 
 /// Hash of the manifest from which a static pod was created.
 pub fn manifest_hash(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(HASH).map(String::as_str)
+    pod.metadata.annotation(HASH)
 }
 
 /// Hash of the manifest from which a mirror pod was created; `None` if `pod` is not a mirror pod.
 pub fn mirrored_hash(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(MIRROR_ANNOTATION).map(String::as_str)
+    pod.metadata.annotation(MIRROR_ANNOTATION)
 }
 
 #[cfg(test)]

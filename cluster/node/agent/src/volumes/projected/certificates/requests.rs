@@ -12,9 +12,9 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAcc
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
+use pki::new_keys::{self, NewKey};
 use tokio::sync::{Semaphore, watch};
 
-use super::key::{self, NewKey};
 use super::state::Pending;
 use crate::common::blocking;
 use crate::pod::spec;
@@ -60,13 +60,16 @@ impl CertificateRequests {
 
     /// Generates a key on a thread of its own.
     pub(super) async fn generate_key(&self, key_type: &str) -> Result<NewKey, String> {
-        let permit =
-            if key::is_slow(key_type) { self.slow_keys.clone().acquire_owned().await.ok() } else { None };
+        let permit = if new_keys::is_slow(key_type) {
+            self.slow_keys.clone().acquire_owned().await.ok()
+        } else {
+            None
+        };
         let key_type = key_type.to_owned();
         let generate = move || {
             // The thread outlives a cancelled caller.
             let _permit = permit;
-            key::generate(&key_type).map_err(std::io::Error::other)
+            new_keys::generate(&key_type).map_err(std::io::Error::other)
         };
         blocking::run_apart(generate)
             .await

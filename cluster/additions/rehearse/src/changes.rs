@@ -6,8 +6,9 @@ use api::json::{Value, members};
 use registry::storage::{Event, Object, View};
 use store::EventKind;
 
-use crate::objects::{Name, is_present, parse, read, uid};
+use crate::objects::{KeyParts, Name, is_present, parse, read, uid};
 use crate::requests::Refusals;
+use crate::simulation::Obstacle;
 
 /// Beginnings of the keys that change all the time.
 const BACKGROUND: [&str; 3] = ["/trireme/", "/core/events/", "/coordination.k8s.io/leases/"];
@@ -21,6 +22,7 @@ pub struct Change {
 
 /// A pod that did not start although the copy was at rest.
 pub struct StuckPod {
+    pub key: String,
     pub workload: Name,
     pub cause: String,
 }
@@ -32,10 +34,10 @@ pub struct Changes {
     pub all: Vec<Change>,
     /// Indexes of `all` by key.
     by_key: BTreeMap<String, Vec<usize>>,
-    /// By key and UID.
-    pub stuck_pods: BTreeMap<(String, String), StuckPod>,
+    /// By UID.
+    pub stuck_pods: BTreeMap<String, StuckPod>,
     /// Workloads whose running pods could not start again, with the reason.
-    pub unrestartable: BTreeSet<(Name, String)>,
+    pub unrestartable: BTreeSet<(Name, Obstacle)>,
     /// Writes that controllers kept trying while the copy was at rest.
     pub refused_to_controllers: Refusals,
     pub refused_to_command: Refusals,
@@ -94,16 +96,17 @@ impl Changes {
         }
         for (target, refusal) in self.refused_to_command.iter().chain(&self.refused_to_controllers) {
             // An invalid object may have anything in the place of a name.
-            if refusal.fields.is_empty() {
-                filter.learn(&refusal.created);
+            if refusal.fields.is_empty()
+                && let Some(created) = &refusal.created
+            {
+                filter.learn(created);
             }
             refusal.fields.iter().for_each(|field| filter.learn_name(field));
             namespaces.insert(target.namespace.clone());
         }
         for object in self.after.range("/", None).filter(|object| import::is_object_key(&object.key)) {
-            // The key of an object in a namespace is /GROUP/RESOURCE/NAMESPACE/NAME.
-            let namespace = object.key.splitn(4, '/').nth(3).and_then(|name| name.split_once('/'));
-            if namespaces.contains(namespace.map_or("", |(namespace, _)| namespace)) {
+            let namespace = KeyParts::parse(&object.key).and_then(|key| key.namespace);
+            if namespaces.contains(namespace.unwrap_or_default()) {
                 filter.learn(&parse(&object));
             }
         }

@@ -17,8 +17,8 @@ use crate::original::{Original, file, live};
 use crate::process::child::{self, Launcher};
 use crate::process::connections;
 use crate::process::directory::Directory;
-use crate::report::{Class, Format, Report};
-use crate::rest::{Ending, Runner};
+use crate::report::{Class, Ending, Format, Report};
+use crate::rest::Runner;
 
 /// Exit status if there is a finding of a class of `--fail-on`.
 const HAS_FINDINGS: i32 = 3;
@@ -63,6 +63,15 @@ pub struct Source {
     pub namespace: String,
 }
 
+/// The cluster or file that was read.
+struct Input {
+    original: Original,
+    /// Its name in the report.
+    name: String,
+    /// Namespace for the command.
+    namespace: String,
+}
+
 /// Rehearses, prints the report, and returns the exit status. Calls `connect` inside a tokio runtime, unless a file is copied.
 /// The caller must end the process, in which the server of the copy keeps running.
 pub fn run(
@@ -85,7 +94,7 @@ pub fn run(
     std::io::stdout().flush()?;
     Ok(if report.findings.iter().any(|finding| options.fail_on.contains(&finding.class)) {
         HAS_FINDINGS
-    } else if report.exit_status == Some(0) {
+    } else if report.ending == Ending::Exited(0) {
         0
     } else {
         COMMAND_FAILED
@@ -99,7 +108,8 @@ fn rehearse(
     mut filter: Filter,
     progress: &ProgressBar,
 ) -> Result<Report> {
-    let (mut original, name, namespace) = new_runtime()?.block_on(read(options, connect, progress))?;
+    let Input { mut original, name, namespace } =
+        new_runtime()?.block_on(read(options, connect, progress))?;
     original.unread.has_secret_values = options.secret_values;
     if let Some((class, kind)) =
         blind_classes(&original.unread).find(|(class, _)| options.fail_on.contains(class))
@@ -127,26 +137,22 @@ fn rehearse(
     show(progress, "Waiting for the effects of the command");
     let changes = runner.come_to_rest()?;
     [&earlier, &changes].into_iter().for_each(|changes| changes.teach(&mut filter));
-    Ok(evaluate(&name, &copy, [earlier, changes], &ending, &runner.simulation.notes, &filter))
+    Ok(evaluate(&name, &copy, [earlier, changes], ending, &runner.simulation.notes, &filter))
 }
 
-/// Returns the original, its name, and the namespace for the command.
 async fn read(
     options: &Options,
     connect: impl FnOnce() -> Result<Source>,
     progress: &ProgressBar,
-) -> Result<(Original, String, String)> {
+) -> Result<Input> {
     if let Some(path) = &options.from {
         show(progress, &format!("Reading {path}"));
         let keys = file::Keys {
             backup: options.key_file.as_ref(),
             database: options.encryption_provider_config.as_deref(),
         };
-        return Ok((
-            file::read(path, &keys, options.secret_values).await?,
-            path.clone(),
-            "default".to_owned(),
-        ));
+        let original = file::read(path, &keys, options.secret_values).await?;
+        return Ok(Input { original, name: path.clone(), namespace: "default".to_owned() });
     }
     let Source { client, name, namespace } = connect()?;
     progress.set_style(ProgressStyle::with_template(
@@ -154,7 +160,8 @@ async fn read(
     )?);
     progress.set_prefix(name.clone());
     progress.set_length(0);
-    Ok((live::read(&client, options.secret_values, progress).await?, name, namespace))
+    let original = live::read(&client, options.secret_values, progress).await?;
+    Ok(Input { original, name, namespace })
 }
 
 fn run_command(
@@ -174,12 +181,12 @@ fn run_command(
     }
     let mut child = launcher.spawn(command)?;
     let ending = runner.follow(&mut child, if is_interactive { Duration::MAX } else { options.idle_timeout });
-    if !matches!(ending, Ok(Ending::Exited(_))) {
+    if !matches!(ending, Ok(Ending::Exited(_) | Ending::Killed)) {
         child::kill_tree(Pid::from_child(&child));
         child.wait().context("wait for the command")?;
     }
     // The status of a shell is that of its last command.
-    ending.map(|ending| if is_interactive { Ending::Exited(Default::default()) } else { ending })
+    ending.map(|ending| if is_interactive { Ending::Exited(0) } else { ending })
 }
 
 fn new_runtime() -> Result<Runtime> {

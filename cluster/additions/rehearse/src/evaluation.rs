@@ -8,10 +8,9 @@ use sharing::Filter;
 use crate::changes::{Changes, Effect};
 use crate::copy::ClusterCopy;
 use crate::findings::{effects, find, remove_earlier, unknown};
-use crate::objects::{self, Name, PODS, SECRETS, is_active, is_ready};
+use crate::objects::{self, GroupKind, Name, PODS, SECRETS, is_active, is_ready};
 use crate::original::Unread;
-use crate::report::{BeforeCommand, Class, Notes, Report};
-use crate::rest::Ending;
+use crate::report::{BeforeCommand, Class, Ending, Notes, Report};
 
 /// Group and name of the kinds without which a class would miss findings.
 const NEEDED_KINDS: [(&[Class], &str, &[&str]); 5] = [
@@ -29,9 +28,7 @@ const NEEDED_KINDS: [(&[Class], &str, &[&str]); 5] = [
 /// Returns the classes of findings that need a kind which was not read, each with that kind.
 pub fn blind_classes(unread: &Unread) -> impl Iterator<Item = (Class, &'static str)> {
     NEEDED_KINDS.iter().flat_map(move |(classes, group, kinds)| {
-        let missing = kinds
-            .iter()
-            .filter(move |kind| unread.kinds.contains(&((*group).to_owned(), (**kind).to_owned())));
+        let missing = kinds.iter().filter(move |kind| unread.kinds.contains(&GroupKind::new(group, kind)));
         missing.flat_map(|kind| classes.iter().map(|class| (*class, *kind)))
     })
 }
@@ -41,7 +38,7 @@ pub fn evaluate(
     original: &str,
     copy: &ClusterCopy,
     [earlier, mut changes]: [Changes; 2],
-    ending: &Ending,
+    ending: Ending,
     simulation_notes: &Notes,
     filter: &Filter,
 ) -> Report {
@@ -68,8 +65,7 @@ pub fn evaluate(
         .map(|effect| effects.get(&effect).map_or(0, Vec::len));
     Report {
         original: sharing::name(original).to_owned(),
-        exit_status: if let Ending::Exited(status) = ending { status.code() } else { None },
-        was_stopped: matches!(ending, Ending::Waits),
+        ending,
         has_secret_values: copy.unread.has_secret_values,
         created,
         changed,

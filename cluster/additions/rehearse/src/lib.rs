@@ -14,7 +14,7 @@
 //! - `copy`: writes the store, and starts its server; `requests`: the refusals and webhooks that the server reports
 //! - `rest`: runs the copy until nothing changes, with `simulation` for nodes, provisioners and load balancers
 //! - `changes`: the record of such a run; `findings` searches it, `evaluation` makes the report, and `report` prints it
-//! - `objects`: keys, names and owners of objects
+//! - `objects`: keys, names, kinds and owners of objects
 
 mod changes;
 pub mod command;

@@ -1,4 +1,4 @@
-//! Keys, names and owners of the objects in the store of the copy.
+//! Keys, names, kinds and owners of the objects in the store of the copy.
 
 use std::fmt;
 
@@ -16,16 +16,126 @@ pub const SECRETS: &str = "/core/secrets/";
 pub const SLICES: &str = "/discovery.k8s.io/endpointslices/";
 pub const CLASSES: &str = "/storage.k8s.io/storageclasses/";
 
-/// Built-in kinds that own pods: `apiVersion`, kind, and the prefix of their keys.
-pub const WORKLOADS: [[&str; 3]; 7] = [
-    ["apps/v1", "Deployment", "/apps/deployments/"],
-    ["apps/v1", "StatefulSet", "/apps/statefulsets/"],
-    ["apps/v1", "DaemonSet", "/apps/daemonsets/"],
-    ["apps/v1", "ReplicaSet", "/apps/replicasets/"],
-    ["batch/v1", "Job", "/batch/jobs/"],
-    ["batch/v1", "CronJob", "/batch/cronjobs/"],
-    ["v1", "ReplicationController", "/core/replicationcontrollers/"],
+/// A built-in kind that owns pods.
+pub struct Workload {
+    pub api_version: &'static str,
+    pub kind: &'static str,
+    /// Beginning of the keys of its objects.
+    pub prefix: &'static str,
+}
+
+const DEPLOYMENT: Workload = Workload::new("apps/v1", "Deployment", "/apps/deployments/");
+const STATEFUL_SET: Workload = Workload::new("apps/v1", "StatefulSet", "/apps/statefulsets/");
+const DAEMON_SET: Workload = Workload::new("apps/v1", "DaemonSet", "/apps/daemonsets/");
+/// The workloads that a change of their configuration can roll.
+pub const ROLLING_WORKLOADS: [Workload; 3] = [DEPLOYMENT, STATEFUL_SET, DAEMON_SET];
+const WORKLOADS: [Workload; 7] = [
+    DEPLOYMENT,
+    STATEFUL_SET,
+    DAEMON_SET,
+    Workload::new("apps/v1", "ReplicaSet", "/apps/replicasets/"),
+    Workload::new("batch/v1", "Job", "/batch/jobs/"),
+    Workload::new("batch/v1", "CronJob", "/batch/cronjobs/"),
+    Workload::new("v1", "ReplicationController", "/core/replicationcontrollers/"),
 ];
+
+impl Workload {
+    const fn new(api_version: &'static str, kind: &'static str, prefix: &'static str) -> Self {
+        Self { api_version, kind, prefix }
+    }
+
+    pub fn from_kind(kind: &str) -> Option<&'static Self> {
+        WORKLOADS.iter().find(|workload| workload.kind == kind)
+    }
+
+    pub fn list(&self, view: &View, namespace: &str) -> Vec<Value> {
+        list(view, &format!("{}{namespace}/", self.prefix))
+    }
+}
+
+/// The parts of a key in the store: `/GROUP/RESOURCE/NAME`, or `/GROUP/RESOURCE/NAMESPACE/NAME`.
+pub struct KeyParts<'a> {
+    pub resource: &'a str,
+    pub namespace: Option<&'a str>,
+    pub name: &'a str,
+}
+
+impl<'a> KeyParts<'a> {
+    pub fn parse(key: &'a str) -> Option<Self> {
+        let (_group, rest) = key.strip_prefix('/')?.split_once('/')?;
+        let (resource, rest) = rest.split_once('/')?;
+        Some(match rest.split_once('/') {
+            Some((namespace, name)) => Self { resource, namespace: Some(namespace), name },
+            None => Self { resource, namespace: None, name: rest },
+        })
+    }
+}
+
+/// A kind with its API group, which is empty for the core group.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupKind {
+    group: String,
+    kind: String,
+}
+
+impl GroupKind {
+    pub fn new(group: &str, kind: &str) -> Self {
+        Self { group: group.to_owned(), kind: kind.to_owned() }
+    }
+}
+
+/// The kinds from which pods get their configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SourceKind {
+    ConfigMap,
+    Secret,
+}
+
+impl SourceKind {
+    pub fn from_key(key: &str) -> Option<Self> {
+        [Self::ConfigMap, Self::Secret].into_iter().find(|kind| key.starts_with(kind.prefix()))
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::ConfigMap => "ConfigMap",
+            Self::Secret => "Secret",
+        }
+    }
+
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::ConfigMap => CONFIG_MAPS,
+            Self::Secret => SECRETS,
+        }
+    }
+}
+
+/// Reason of a pod's condition `DisruptionTarget`.
+#[derive(Clone, Copy)]
+pub enum Disruption {
+    Eviction,
+    Preemption,
+    Taint,
+    DeletedNode,
+}
+
+impl Disruption {
+    pub fn from_pod(pod: &Value) -> Option<Self> {
+        let reason = text(true_condition(pod, "DisruptionTarget")?, "reason");
+        let all = [Self::Eviction, Self::Preemption, Self::Taint, Self::DeletedNode];
+        all.into_iter().find(|disruption| disruption.as_str() == reason)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Eviction => "EvictionByEvictionAPI",
+            Self::Preemption => "PreemptionByScheduler",
+            Self::Taint => "DeletionByTaintManager",
+            Self::DeletedNode => "DeletionByPodGC",
+        }
+    }
+}
 
 /// Name of an object in a report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
@@ -118,9 +228,10 @@ pub fn controller_of(object: &Value) -> Option<&Value> {
 /// Returns the controller of an object, if it is a built-in workload that exists.
 pub fn owner_of(view: &View, object: &Value) -> Option<Value> {
     let reference = controller_of(object)?;
-    let [.., prefix] = WORKLOADS
-        .iter()
-        .find(|[version, kind, _]| reference["apiVersion"] == *version && reference["kind"] == *kind)?;
+    let Workload { api_version, prefix, .. } = Workload::from_kind(text(reference, "kind"))?;
+    if reference["apiVersion"] != *api_version {
+        return None;
+    }
     let owner = read(view, &format!("{prefix}{}/{}", meta::namespace(object), text(reference, "name")));
     (uid(&owner) == text(reference, "uid")).then_some(owner)
 }

@@ -68,8 +68,15 @@ pub struct Finding {
 #[derive(Default)]
 pub struct Notes {
     names: BTreeMap<String, BTreeSet<String>>,
-    /// Sentence, name, and the message of an error. They are no part of a report before [`Notes::extend`] has filtered them.
-    errors: BTreeSet<[String; 3]>,
+    /// They are no part of a report before [`Notes::extend`] has filtered them.
+    errors: BTreeSet<ErrorNote>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ErrorNote {
+    sentence: String,
+    name: String,
+    error: String,
 }
 
 impl Serialize for Notes {
@@ -86,7 +93,11 @@ impl Notes {
     }
 
     pub fn add_error(&mut self, sentence: &str, name: impl Display, error: impl Display) {
-        self.errors.insert([sentence.to_owned(), name.to_string(), error.to_string()]);
+        self.errors.insert(ErrorNote {
+            sentence: sentence.to_owned(),
+            name: name.to_string(),
+            error: error.to_string(),
+        });
     }
 
     pub fn extend(&mut self, other: &Notes, filter: &sharing::Filter) {
@@ -94,7 +105,7 @@ impl Notes {
             .names
             .iter()
             .for_each(|(sentence, names)| names.iter().for_each(|name| self.add(sentence, name)));
-        for [sentence, name, error] in &other.errors {
+        for ErrorNote { sentence, name, error } in &other.errors {
             self.add(&format!("{sentence} ({})", filter.text(error)), name);
         }
     }
@@ -111,10 +122,8 @@ impl Notes {
 pub struct Report {
     /// Name of the context or file.
     pub original: String,
-    /// Exit status of the command; `None` if it was killed.
-    pub exit_status: Option<i32>,
-    /// The rehearsal has ended the command, which waited although nothing changed any more.
-    pub was_stopped: bool,
+    #[serde(flatten)]
+    pub ending: Ending,
     /// The values of all Secrets were read, and not only those of Helm's records.
     pub has_secret_values: bool,
     /// Numbers of objects.
@@ -124,6 +133,25 @@ pub struct Report {
     pub findings: Vec<Finding>,
     pub before_command: BeforeCommand,
     pub unknown: Notes,
+}
+
+/// The end of the command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// With this exit status.
+    Exited(i32),
+    /// By a signal.
+    Killed,
+    /// By the rehearsal: it waited although nothing changed any more.
+    Stopped,
+}
+
+impl Serialize for Ending {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let exit_status = if let Self::Exited(status) = self { Some(status) } else { None };
+        serde_json::json!({"exitStatus": exit_status, "wasStopped": *self == Self::Stopped})
+            .serialize(serializer)
+    }
 }
 
 /// Changes and refusals in the copy before the command started.
@@ -149,13 +177,13 @@ impl Report {
     }
 
     fn summary(&self) -> String {
-        let ending = match self.exit_status {
-            _ if self.was_stopped => {
+        let ending = match self.ending {
+            Ending::Stopped => {
                 " The command was stopped: it kept waiting, and nothing changed for the time of --idle-timeout.".to_owned()
             }
-            Some(0) => String::new(),
-            Some(status) => format!(" The command failed with the exit status {status}."),
-            None => " The command was killed.".to_owned(),
+            Ending::Exited(0) => String::new(),
+            Ending::Exited(status) => format!(" The command failed with the exit status {status}."),
+            Ending::Killed => " The command was killed.".to_owned(),
         };
         let Self { original, created, changed, deleted, .. } = self;
         let verdict = if self.findings.is_empty() {
@@ -218,8 +246,7 @@ mod tests {
         let message = "is refused:\n\x1b[2J<img> [a](b) @all http://a.example WWW.b.example".to_owned();
         let report = Report {
             original: "prod".to_owned(),
-            exit_status: Some(1),
-            was_stopped: false,
+            ending: Ending::Exited(1),
             has_secret_values: false,
             created: 1,
             changed: 0,
@@ -235,5 +262,7 @@ mod tests {
         );
         let expected = "\n### Refusals\n- Pod a/b is refused:  \\[2J&lt;img> \\[a\\](b) @&#8203;all http:/&#8203;/a.example WWW&#8203;.b.example\n";
         assert!(report.render(Format::Markdown).contains(expected));
+        let json: serde_json::Value = serde_json::from_str(&report.render(Format::Json)).unwrap();
+        assert!(json["exitStatus"] == 1 && json["wasStopped"] == false, "{json}");
     }
 }

@@ -1,6 +1,7 @@
 //! The requests that the server of the copy reports: refusals, skipped webhooks, and the activity of the command.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Instant;
 
 use api::Status;
@@ -20,15 +21,33 @@ pub struct Target {
     pub namespace: String,
     /// For an object that a controller creates, the UID of its owner, because each attempt may have another name.
     pub name: String,
-    /// Such as `creation` or `eviction`.
-    pub action: &'static str,
+    pub action: Action,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Action {
+    Creation,
+    Deletion,
+    Eviction,
+    Update,
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Creation => "creation",
+            Self::Deletion => "deletion",
+            Self::Eviction => "eviction",
+            Self::Update => "update",
+        })
+    }
 }
 
 #[derive(Clone, Debug)]
 pub struct Refusal {
     body: Vec<u8>,
-    /// The object of a creation; otherwise null.
-    pub created: Value,
+    /// The object of a creation.
+    pub created: Option<Value>,
     pub message: String,
     /// Paths of the invalid fields.
     pub fields: Vec<String>,
@@ -55,7 +74,9 @@ impl Requests {
         if is_remote && info.resource == "secrets" && info.group.is_empty() {
             self.used_secrets.insert(Name::new("Secret", &info.namespace, &info.name));
         }
-        self.last_request = is_remote.then(Instant::now).or(self.last_request);
+        if is_remote {
+            self.last_request = Some(Instant::now());
+        }
         let Some(action) = action_of(exchange) else { return };
         let refusal = error.filter(|status| is_refusal(action, is_remote, status));
         if is_remote && error.is_none() {
@@ -68,7 +89,7 @@ impl Requests {
             if is_remote { &mut self.refused_to_command } else { &mut self.refused_to_controllers };
         // Another update, such as a rollback, does not make up for a refused one.
         let is_repeated =
-            refusals.get(&target).is_some_and(|earlier| action != "update" || earlier.body == body);
+            refusals.get(&target).is_some_and(|earlier| action != Action::Update || earlier.body == body);
         match refusal {
             Some(status) => {
                 let causes = status.details.iter().flat_map(|details| &details.causes);
@@ -87,53 +108,56 @@ impl Requests {
     }
 }
 
-/// Returns the noun for a write; `None` for any other request.
-fn action_of(Exchange { info, .. }: &Exchange<'_>) -> Option<&'static str> {
+/// Returns the action of a write; `None` for any other request.
+fn action_of(Exchange { info, .. }: &Exchange<'_>) -> Option<Action> {
     if BACKGROUND.contains(&info.resource.as_str()) || info.resource.ends_with("reviews") || !info.is_resource
     {
         return None;
     }
     match (info.verb, info.subresource.as_str()) {
-        ("create", "") => Some("creation"),
-        ("create", "eviction") => Some("eviction"),
-        ("update" | "patch", _) => Some("update"),
-        ("delete" | "deletecollection", _) => Some("deletion"),
+        ("create", "") => Some(Action::Creation),
+        ("create", "eviction") => Some(Action::Eviction),
+        ("update" | "patch", _) => Some(Action::Update),
+        ("delete" | "deletecollection", _) => Some(Action::Deletion),
         _ => None,
     }
 }
 
 /// Returns whether an error is a decision about the request, and not a race that clients expect.
-fn is_refusal(action: &str, is_remote: bool, status: &Status) -> bool {
+fn is_refusal(action: Action, is_remote: bool, status: &Status) -> bool {
     let has_cause = |reason: &str| {
         status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == reason)
     };
     match status.code {
         403 => is_remote || !has_cause("NamespaceTerminating"),
-        404 => is_remote && action == "creation",
+        404 => is_remote && action == Action::Creation,
         409 => has_cause("FieldManagerConflict"),
         400 | 413 | 422 => true,
-        _ => action == "eviction",
+        _ => action == Action::Eviction,
     }
 }
 
-fn target_of(Exchange { info, is_remote, body, .. }: &Exchange<'_>, action: &'static str) -> (Target, Value) {
-    let created = if info.name.is_empty() { api::json::parse(body).unwrap_or_default() } else { Value::Null };
-    let name = match controller_of(&created) {
-        Some(owner) if !is_remote => text(owner, "uid"),
-        _ if info.name.is_empty() => api::meta::name(&created),
-        _ => &info.name,
-    };
-    let namespace = if info.in_namespace { info.namespace.clone() } else { String::new() };
-    (
-        Target {
-            group: info.group.clone(),
-            resource: info.resource.clone(),
-            namespace,
-            name: name.to_owned(),
-            action,
+/// Returns the target of a write, and the object if it is a creation.
+fn target_of(
+    Exchange { info, is_remote, body, .. }: &Exchange<'_>,
+    action: Action,
+) -> (Target, Option<Value>) {
+    let created = if info.name.is_empty() { api::json::parse(body).ok() } else { None };
+    let name = match &created {
+        None => &info.name,
+        Some(object) => match controller_of(object) {
+            Some(owner) if !is_remote => text(owner, "uid"),
+            _ => api::meta::name(object),
         },
-        created,
-    )
+    };
+    let target = Target {
+        group: info.group.clone(),
+        resource: info.resource.clone(),
+        namespace: if info.in_namespace { info.namespace.clone() } else { String::new() },
+        name: name.to_owned(),
+        action,
+    };
+    (target, created)
 }
 
 /// Returns the message, with the causes that it lacks, such as the name of a disruption budget. The message of a validation can

@@ -4,7 +4,7 @@
 //! plane is idle. The copy is at rest when neither that step nor the retries of the controllers change anything.
 
 use std::collections::BTreeMap;
-use std::process::{Child, ExitStatus};
+use std::process::Child;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::changes::{Changes, StuckPod};
 use crate::copy::ClusterCopy;
-use crate::objects::{self, CONFIG_MAPS, Name, PODS, SECRETS, WORKLOADS, is_active, is_ready, uid};
+use crate::objects::{self, KeyParts, Name, PODS, ROLLING_WORKLOADS, SourceKind, is_active, is_ready, uid};
 use crate::process::{connections, threads};
+use crate::report::Ending;
 use crate::simulation::Simulation;
 
 /// Pods start no earlier than this after a write of a running command, so that its writes count as one change.
@@ -43,13 +44,6 @@ const LEASES: [&str; 2] = [
     "/coordination.k8s.io/leases/kube-system/kube-controller-manager",
     "/coordination.k8s.io/leases/kube-system/kube-scheduler",
 ];
-
-/// The end of a command.
-pub enum Ending {
-    Exited(ExitStatus),
-    /// It still runs, but nothing changes any more.
-    Waits,
-}
 
 pub struct Runner<'a> {
     copy: &'a ClusterCopy,
@@ -118,7 +112,7 @@ impl<'a> Runner<'a> {
         let mut last_contact = Instant::now();
         loop {
             if let Some(status) = command.try_wait().context("wait for the command")? {
-                return Ok(Ending::Exited(status));
+                return Ok(status.code().map_or(Ending::Killed, Ending::Exited));
             }
             self.receive()?;
             if !self.is_at_rest {
@@ -133,9 +127,11 @@ impl<'a> Runner<'a> {
                 waiting_since = Instant::now();
             }
             if is_in_contact && waiting_since.elapsed() > idle_timeout {
-                return Ok(Ending::Waits);
+                return Ok(Ending::Stopped);
             }
-            last_contact = if is_in_contact { Instant::now() } else { last_contact };
+            if is_in_contact {
+                last_contact = Instant::now();
+            }
             (self.last_start, self.changing_since) = (Instant::now(), Instant::now());
             self.pause(5 * POLL)?;
         }
@@ -216,17 +212,18 @@ impl<'a> Runner<'a> {
 
     /// Returns whether a key is that of a ConfigMap or Secret which a workload follows.
     fn may_cause_roll(&self, key: &str) -> bool {
-        let source =
-            key.strip_prefix(CONFIG_MAPS).or(key.strip_prefix(SECRETS)).and_then(|name| name.split_once('/'));
-        let Some((namespace, name)) = source else { return false };
+        if !self.copy.is_trireme || SourceKind::from_key(key).is_none() {
+            return false;
+        }
+        let Some(KeyParts { namespace: Some(namespace), name, .. }) = KeyParts::parse(key) else {
+            return false;
+        };
         let follows = |workload: &api::json::Value| {
             get(workload, "metadata.annotations")[CONFIGURATION_DIGESTS]
                 .as_str()
                 .is_some_and(|digests| digests.contains(&format!("/{name}\"")))
         };
-        let workloads = |prefix| objects::list(&self.changes.before, &format!("{prefix}{namespace}/"));
-        self.copy.is_trireme
-            && WORKLOADS[..3].iter().any(|[.., prefix]| workloads(prefix).iter().any(follows))
+        ROLLING_WORKLOADS.iter().any(|kind| kind.list(&self.changes.before, namespace).iter().any(follows))
     }
 
     /// Records the pods and controllers that are stuck now. A later step of the command, such as a rollback, may remove them.
@@ -239,7 +236,7 @@ impl<'a> Runner<'a> {
             if uid(&pod.old) != uid(&pod.new) {
                 let workload = Name::from_object(&objects::workload_of(&self.changes.after, &pod.new));
                 let cause = causes.entry(workload.clone()).or_insert_with(|| self.explain(&pod.new)).clone();
-                stuck.push(((pod.key.to_owned(), uid(&pod.new).to_owned()), StuckPod { workload, cause }));
+                stuck.push((uid(&pod.new).to_owned(), StuckPod { key: pod.key.to_owned(), workload, cause }));
             }
         }
         self.changes.stuck_pods.extend(stuck);

@@ -44,8 +44,7 @@ pub fn find(changes: &Changes, filter: &Filter) -> Vec<(Name, String)> {
 
 /// Returns the object of a refused write, or null.
 fn object_of(changes: &Changes, target: &Target, refusal: &Refusal) -> Value {
-    if refusal.created.is_object() {
-        let mut created = refusal.created.clone();
+    if let Some(mut created) = refusal.created.clone().filter(Value::is_object) {
         api::json::set(&mut created, "metadata.namespace", target.namespace.as_str());
         return created;
     }
@@ -63,7 +62,8 @@ fn object_of(changes: &Changes, target: &Target, refusal: &Refusal) -> Value {
 pub fn remove_earlier(changes: &mut Changes, earlier: &Changes) {
     let Changes { before, after, refused_to_controllers, .. } = changes;
     refused_to_controllers.retain(|target, refusal| {
-        let [old, new] = [&*before, &*after].map(|view| owner_of(view, &refusal.created).unwrap_or_default());
+        let owner_in = |view| refusal.created.as_ref().and_then(|created| owner_of(view, created));
+        let [old, new] = [&*before, &*after].map(|view| owner_in(view).unwrap_or_default());
         let is_same = OWNER_FIELDS.iter().all(|field| get(&old, field) == get(&new, field));
         !(is_same && earlier.refused_to_controllers.contains_key(target))
     });

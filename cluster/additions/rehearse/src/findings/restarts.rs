@@ -9,17 +9,7 @@ use terminal::plural::counted;
 
 use super::template;
 use crate::changes::{Changes, Versions};
-use crate::objects::{
-    self, Name, PODS, WORKLOADS, containers, is_active, is_present, read, true_condition, uid,
-};
-
-/// Reasons of the condition `DisruptionTarget`, and their causes in a report.
-const DISRUPTIONS: [(&str, &str); 4] = [
-    ("EvictionByEvictionAPI", "evicted from"),
-    ("PreemptionByScheduler", "preempted on"),
-    ("DeletionByTaintManager", "evicted by a taint of"),
-    ("DeletionByPodGC", "deleted with the node"),
-];
+use crate::objects::{self, Disruption, Name, PODS, Workload, containers, is_active, is_present, read, uid};
 
 /// The pods that a workload loses.
 #[derive(Default)]
@@ -58,15 +48,19 @@ fn images(pod: &Value) -> Vec<&str> {
 
 fn disruption(changes: &Changes, pod: &Versions<'_>) -> Option<String> {
     let last = changes.states(pod.key).take_while(|state| uid(state) == uid(&pod.old)).last()?;
-    let reason = text(true_condition(&last, "DisruptionTarget")?, "reason");
-    let (_, cause) = DISRUPTIONS.iter().find(|(known, _)| *known == reason)?;
+    let cause = match Disruption::from_pod(&last)? {
+        Disruption::Eviction => "evicted from",
+        Disruption::Preemption => "preempted on",
+        Disruption::Taint => "evicted by a taint of",
+        Disruption::DeletedNode => "deleted with the node",
+    };
     Some(format!("{cause} {}", text(&pod.old, "spec.nodeName")))
 }
 
 fn describe(changes: &Changes, filter: &Filter, Loss { workload: old, pods, disruptions }: &Loss) -> String {
     let pods = counted(pods, "pod", "pods");
     let disruptions = Vec::from_iter(disruptions.iter().map(String::as_str)).join(", ");
-    let Some([.., prefix]) = WORKLOADS.iter().find(|[_, kind, _]| old["kind"] == *kind) else {
+    let Some(Workload { prefix, .. }) = Workload::from_kind(text(old, "kind")) else {
         let cause = if disruptions.is_empty() { "deleted" } else { &disruptions };
         let end = if objects::controller_of(old).is_none() {
             ", and has no controller that replaces it"

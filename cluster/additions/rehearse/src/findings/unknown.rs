@@ -9,7 +9,7 @@ use rules::volumes::PROVISIONED_BY;
 
 use super::pods::awaits_other_scheduler;
 use crate::changes::{Changes, Effect, Versions};
-use crate::objects::{self, CONFIG_MAPS, Name, PODS, SECRETS, WORKLOADS, containers, controller_of};
+use crate::objects::{self, Name, PODS, ROLLING_WORKLOADS, SourceKind, Workload, containers, controller_of};
 use crate::original::UNREAD_OWNERS;
 use crate::report::Notes;
 
@@ -41,9 +41,7 @@ pub fn find(changes: &Changes, has_rolls: bool, notes: &mut Notes) {
         }
         let Some(effect) = object.effect() else { continue };
         operators(changes, &object, &builtin).for_each(|reason| notes.add(&reason, &name));
-        if effect == Effect::Changed
-            && [CONFIG_MAPS, SECRETS].iter().any(|prefix| object.key.starts_with(prefix))
-        {
+        if effect == Effect::Changed && SourceKind::from_key(object.key).is_some() {
             reconfigured.insert(name.namespace.clone());
         }
         changed.insert(name);
@@ -111,7 +109,7 @@ fn operators(
     });
     let workload = objects::workload_of(&changes.before, last);
     let is_unread_workload = |owner: &Value| {
-        owner["apiVersion"] == UNREAD_OWNERS && WORKLOADS.iter().any(|[_, kind, _]| owner["kind"] == *kind)
+        owner["apiVersion"] == UNREAD_OWNERS && Workload::from_kind(text(owner, "kind")).is_some()
     };
     if let Some(owner) =
         controller_of(&workload).filter(|owner| is_custom(owner) && !is_unread_workload(owner))
@@ -143,10 +141,7 @@ fn is_policy(Versions { old, new, .. }: &Versions<'_>) -> bool {
 }
 
 fn add_reloader(changes: &Changes, namespace: &str, notes: &mut Notes) {
-    for workload in WORKLOADS[..3]
-        .iter()
-        .flat_map(|[.., prefix]| objects::list(&changes.after, &format!("{prefix}{namespace}/")))
-    {
+    for workload in ROLLING_WORKLOADS.iter().flat_map(|kind| kind.list(&changes.after, namespace)) {
         if members(&workload, "metadata.annotations").any(|(key, _)| key.contains(RELOADER)) {
             notes.add("Reloader did not run, and may restart", Name::from_object(&workload));
         }

@@ -10,6 +10,7 @@ use import::OldKeys;
 use registry::storage::View;
 
 use super::{Original, secrets};
+use crate::objects::GroupKind;
 
 const UNREADABLE: &str = "These objects cannot be decrypted or decoded, so the copy lacks them (see --key-file and --encryption-provider-config)";
 
@@ -39,18 +40,18 @@ pub async fn read(path: &str, keys: &Keys<'_>, wants_secret_values: bool) -> Res
     Ok(original)
 }
 
-/// Returns group and kind for a key of etcd or Trireme, if the absence of such an object could be mistaken for its deletion.
-fn kind_of(key: &str, objects: &[Value]) -> Option<(String, String)> {
+/// Returns the kind for a key of etcd or Trireme, if the absence of such an object could be mistaken for its deletion.
+fn kind_of(key: &str, objects: &[Value]) -> Option<GroupKind> {
     let mut parts = key.split('/').filter(|part| !["", "registry", "core"].contains(part));
     match (parts.next()?, parts.next()?) {
-        ("secrets", _) => Some((String::new(), "Secret".to_owned())),
-        ("configmaps", _) => Some((String::new(), "ConfigMap".to_owned())),
+        ("secrets", _) => Some(GroupKind::new("", "Secret")),
+        ("configmaps", _) => Some(GroupKind::new("", "ConfigMap")),
         (group, plural) => {
             let mut definitions =
                 objects.iter().filter(|object| object["kind"] == "CustomResourceDefinition");
             let definition =
                 definitions.find(|definition| meta::name(definition) == format!("{plural}.{group}"))?;
-            Some((group.to_owned(), text(definition, "spec.names.kind").to_owned()))
+            Some(GroupKind::new(group, text(definition, "spec.names.kind")))
         }
     }
 }

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 
 use super::{Original, secrets};
-use crate::objects::api_path;
+use crate::objects::{GroupKind, api_path};
 
 const PAGE_SIZE: usize = 500;
 /// A record of Helm can have a megabyte.
@@ -49,6 +49,13 @@ impl Listed {
     fn api_version(&self) -> String {
         api::resource::api_version(&self.group, &self.version)
     }
+}
+
+/// The form in which a list is requested.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Objects,
+    Table,
 }
 
 /// Reason why a resource was not listed.
@@ -175,16 +182,14 @@ impl Lister<'_> {
         chosen
     }
 
-    /// Returns the members of the list `field` of all pages. `query` is empty, or begins with `&`.
-    async fn pages(
-        &self,
-        resource: &Listed,
-        query: &str,
-        accept: &str,
-        field: &str,
-    ) -> Result<Vec<Value>, Failure> {
+    /// Returns the objects or rows of all pages. `query` is empty, or begins with `&`.
+    async fn pages(&self, resource: &Listed, query: &str, form: Form) -> Result<Vec<Value>, Failure> {
+        let (accept, field) = match form {
+            Form::Objects => (JSON, "items"),
+            Form::Table => (TABLE, "rows"),
+        };
         let limit =
-            if resource.plural == "secrets" && accept == JSON { SECRETS_PAGE_SIZE } else { PAGE_SIZE };
+            if resource.plural == "secrets" && form == Form::Objects { SECRETS_PAGE_SIZE } else { PAGE_SIZE };
         let path = format!("{}/{}?limit={limit}{query}", api_path(&resource.api_version()), resource.plural);
         let mut page = self.get(&path, accept).await?;
         let rest = api::json::int(&page, "metadata.remainingItemCount").unwrap_or(0);
@@ -203,7 +208,7 @@ impl Lister<'_> {
     }
 
     async fn list(&self, resource: &Listed, query: &str) -> Result<Vec<Value>, Failure> {
-        let mut objects = self.pages(resource, query, JSON, "items").await?;
+        let mut objects = self.pages(resource, query, Form::Objects).await?;
         for object in &mut objects {
             object["apiVersion"] = resource.api_version().into();
             object["kind"] = resource.kind.as_str().into();
@@ -220,7 +225,7 @@ impl Lister<'_> {
             )
         };
         let rows =
-            self.pages(resource, &format!("{}&includeObject=Metadata", by_type("!=")), TABLE, "rows").await?;
+            self.pages(resource, &format!("{}&includeObject=Metadata", by_type("!=")), Form::Table).await?;
         let mut all = self.list(resource, &by_type("=")).await?;
         all.extend(rows.iter().map(|row| secrets::from_row(row, &mut self.original.unread)));
         Ok(all)
@@ -247,7 +252,7 @@ impl Lister<'_> {
 
     /// Returns the notes, which need the reason.
     fn leave_out(&mut self, resource: &Listed) -> &mut crate::report::Notes {
-        self.original.unread.kinds.insert((resource.group.clone(), resource.kind.clone()));
+        self.original.unread.kinds.insert(GroupKind::new(&resource.group, &resource.kind));
         &mut self.original.unread.notes
     }
 }

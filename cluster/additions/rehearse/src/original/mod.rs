@@ -12,7 +12,7 @@ use api::json::{Value, items_mut, json, text, texts};
 use api::meta;
 use ipnet::IpNet;
 
-use crate::objects::Name;
+use crate::objects::{GroupKind, Name};
 use crate::report::Notes;
 
 /// API group that replaces that of an owner whose kind was not read. No server has it, so the garbage collector cannot find out
@@ -33,8 +33,8 @@ pub struct Original {
 pub struct Unread {
     /// Their names, by the reason.
     pub notes: Notes,
-    /// Group and name of each kind that is missing as a whole.
-    pub kinds: BTreeSet<(String, String)>,
+    /// Kinds that are missing as a whole.
+    pub kinds: BTreeSet<GroupKind>,
     /// The user has asked for the values of all Secrets.
     pub has_secret_values: bool,
     /// Secrets with placeholders instead of their values.
@@ -49,7 +49,7 @@ impl Original {
         if !self.unread.kinds.is_empty() {
             self.objects.iter_mut().for_each(|object| hide_unread_owners(object, &self.unread.kinds));
         }
-        if self.unread.kinds.contains(&(String::new(), "PersistentVolume".to_owned())) {
+        if self.unread.kinds.contains(&GroupKind::new("", "PersistentVolume")) {
             let volumes = Vec::from_iter(self.objects.iter().filter_map(assumed_volume));
             let sentence = "These volumes are assumed to fit every node, and to be deleted with their claims";
             volumes.iter().for_each(|volume| self.unread.notes.add(sentence, meta::name(volume)));
@@ -85,10 +85,10 @@ fn assumed_volume(claim: &Value) -> Option<Value> {
     )
 }
 
-fn hide_unread_owners(object: &mut Value, kinds: &BTreeSet<(String, String)>) {
+fn hide_unread_owners(object: &mut Value, kinds: &BTreeSet<GroupKind>) {
     for owner in items_mut(object, "metadata.ownerReferences") {
         let group = text(owner, "apiVersion").split_once('/').map_or("", |(group, _)| group);
-        if kinds.contains(&(group.to_owned(), text(owner, "kind").to_owned())) {
+        if kinds.contains(&GroupKind::new(group, text(owner, "kind"))) {
             owner["apiVersion"] = UNREAD_OWNERS.into();
         }
     }
@@ -145,7 +145,7 @@ mod tests {
         let owners =
             json!([{"apiVersion": "a.io/v1", "kind": "Db"}, {"apiVersion": "b.io/v1", "kind": "Db"}]);
         let mut pod = json!({"metadata": {"ownerReferences": owners}});
-        hide_unread_owners(&mut pod, &BTreeSet::from([("a.io".to_owned(), "Db".to_owned())]));
+        hide_unread_owners(&mut pod, &BTreeSet::from([GroupKind::new("a.io", "Db")]));
         let versions = Vec::from_iter(
             items_mut(&mut pod, "metadata.ownerReferences").map(|owner| owner["apiVersion"].take()),
         );

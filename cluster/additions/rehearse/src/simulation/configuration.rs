@@ -1,8 +1,40 @@
 //! Finds the ConfigMap, Secret or key whose absence keeps a pod from starting. Pure.
 
+use std::fmt;
+
 use api::json::{Value, flag, items, text};
 
-use crate::objects::containers;
+use crate::objects::{SourceKind, containers};
+
+/// Reason why a pod cannot start. It is displayed as the error of a kubelet.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// The name of the image, without credentials.
+    InvalidImage(String),
+    MissingSource {
+        kind: SourceKind,
+        name: String,
+    },
+    MissingKey {
+        kind: SourceKind,
+        name: String,
+        key: String,
+    },
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InvalidImage(image) => write!(f, "invalid image name {image:?}"),
+            Self::MissingSource { kind, name } => {
+                write!(f, "{} {name:?} not found", kind.as_str().to_lowercase())
+            }
+            Self::MissingKey { kind, name, key } => {
+                write!(f, "couldn't find key {key} in {} {name}", kind.as_str())
+            }
+        }
+    }
+}
 
 /// Result of looking up a ConfigMap or Secret.
 pub enum Source {
@@ -14,25 +46,25 @@ pub enum Source {
 
 /// A use of a ConfigMap or Secret.
 struct Reference<'a> {
-    kind: &'static str,
+    kind: SourceKind,
     /// The object with `optional`, and with `key` or `items`.
     selector: &'a Value,
     name: &'a str,
 }
 
-/// Returns the error of a kubelet. `find` gets a kind and a name.
-pub fn obstacle(spec: &Value, find: impl Fn(&'static str, &str) -> Source) -> Option<String> {
+/// Returns the first missing source or key. `find` gets a kind and a name.
+pub fn obstacle(spec: &Value, find: impl Fn(SourceKind, &str) -> Source) -> Option<Obstacle> {
     let required =
         references(spec).into_iter().filter(|used| !used.name.is_empty() && !flag(used.selector, "optional"));
     required.into_iter().find_map(|Reference { kind, selector, name }| match find(kind, name) {
         Source::Unknown => None,
-        Source::Missing => Some(format!("{} {name:?} not found", kind.to_lowercase())),
+        Source::Missing => Some(Obstacle::MissingSource { kind, name: name.to_owned() }),
         Source::Found(source) => {
             let mut keys =
                 items(selector, "items").iter().chain([selector]).filter_map(|item| item["key"].as_str());
             let missing = keys
                 .find(|key| source["data"].get(*key).is_none() && source["binaryData"].get(*key).is_none())?;
-            Some(format!("couldn't find key {missing} in {kind} {name}"))
+            Some(Obstacle::MissingKey { kind, name: name.to_owned(), key: missing.to_owned() })
         }
     })
 }
@@ -48,21 +80,21 @@ fn references(spec: &Value) -> Vec<Reference<'_>> {
             .any(|mount| mount["name"] == volume["name"])
     };
     for volume in items(spec, "volumes").iter().filter(is_mounted) {
-        add("Secret", &volume["secret"], "secretName");
-        add("ConfigMap", &volume["configMap"], "name");
+        add(SourceKind::Secret, &volume["secret"], "secretName");
+        add(SourceKind::ConfigMap, &volume["configMap"], "name");
         for source in items(volume, "projected.sources") {
-            add("Secret", &source["secret"], "name");
-            add("ConfigMap", &source["configMap"], "name");
+            add(SourceKind::Secret, &source["secret"], "name");
+            add(SourceKind::ConfigMap, &source["configMap"], "name");
         }
     }
     for container in containers(spec) {
         for source in items(container, "envFrom") {
-            add("Secret", &source["secretRef"], "name");
-            add("ConfigMap", &source["configMapRef"], "name");
+            add(SourceKind::Secret, &source["secretRef"], "name");
+            add(SourceKind::ConfigMap, &source["configMapRef"], "name");
         }
         for variable in items(container, "env") {
-            add("Secret", &variable["valueFrom"]["secretKeyRef"], "name");
-            add("ConfigMap", &variable["valueFrom"]["configMapKeyRef"], "name");
+            add(SourceKind::Secret, &variable["valueFrom"]["secretKeyRef"], "name");
+            add(SourceKind::ConfigMap, &variable["valueFrom"]["configMapKeyRef"], "name");
         }
     }
     found
@@ -98,7 +130,11 @@ mod tests {
                 Some("couldn't find key c in ConfigMap there"),
             ),
         ] {
-            assert_eq!(obstacle(&spec, find).as_deref(), expected, "{spec}");
+            assert_eq!(
+                obstacle(&spec, find).map(|obstacle| obstacle.to_string()).as_deref(),
+                expected,
+                "{spec}"
+            );
         }
     }
 }

@@ -21,12 +21,13 @@ use registry::storage::View;
 use crate::changes::Changes;
 use crate::copy::ClusterCopy;
 use crate::objects::{
-    CLAIMS, CLASSES, CONFIG_MAPS, NODES, Name, PODS, SECRETS, VOLUMES, is_active, list, read, uid,
+    CLAIMS, CLASSES, CONFIG_MAPS, NODES, Name, PODS, SECRETS, VOLUMES, is_active, list, parse, read, uid,
     workload_of,
 };
 use crate::report::Notes;
+pub use configuration::Obstacle;
 use pods::Pods;
-use write::{Step, Write};
+use write::{RefusedWrite, Step, Write};
 
 /// Number of objects that are written at a time.
 const CONCURRENCY: usize = 32;
@@ -86,14 +87,16 @@ impl<'a> Simulation<'a> {
         let results = stream::iter(writes)
             .map(|writes| write::send(&self.client, writes))
             .buffer_unordered(CONCURRENCY);
-        for (object, error) in results.collect::<Vec<_>>().await.into_iter().filter_map(Result::err) {
-            self.notes.add_error("The copy has refused these steps of the simulation", object, error);
+        for RefusedWrite { object, message } in
+            results.collect::<Vec<_>>().await.into_iter().filter_map(Result::err)
+        {
+            self.notes.add_error("The copy has refused these steps of the simulation", object, message);
         }
         has_writes
     }
 
     /// Returns the workloads whose pods still run, but lack a ConfigMap, Secret or key that they had before.
-    pub fn unrestartable(&self, changes: &Changes) -> BTreeSet<(Name, String)> {
+    pub fn unrestartable(&self, changes: &Changes) -> BTreeSet<(Name, Obstacle)> {
         let sources = changes.written(CONFIG_MAPS).chain(changes.written(SECRETS));
         let namespaces = BTreeSet::from_iter(sources.map(|source| meta::namespace(&source.last).to_owned()));
         let pods =
@@ -128,20 +131,21 @@ impl<'a> Simulation<'a> {
     fn step_of(&mut self, view: &View, key: &str) -> Step {
         let object = read(view, key);
         let original =
-            Some(read(&self.first, key)).filter(|original| uid(original) == uid(&object)).unwrap_or_default();
+            self.first.get(key).as_ref().map(parse).filter(|original| uid(original) == uid(&object));
+        let original = original.as_ref();
+        let was_pending_claim =
+            || original.is_some_and(|claim| volumes::provision(&self.first, claim).is_some());
         let step = match text(&object, "kind") {
             _ if !key.starts_with("/core/") => Step::None,
-            "Pod" => self.pods.step([&self.first, view], [&original, &object]),
+            "Pod" => self.pods.step(&self.first, original, view, &object),
             "Node" => nodes::step(&object).into(),
-            "PersistentVolumeClaim" if volumes::provision(&self.first, &original).is_none() => {
-                volumes::provision(view, &object).into()
-            }
+            "PersistentVolumeClaim" if !was_pending_claim() => volumes::provision(view, &object).into(),
             "PersistentVolume" => volumes::step(view, &object).into(),
             "Service" => operators::assign_address(&object).into(),
             _ => Step::None,
         };
         match step {
-            Step::None if !meta::is_deleting(&original) => {
+            Step::None if !original.is_some_and(meta::is_deleting) => {
                 self.finalize(key, &object).map_or(Step::None, Step::Slow)
             }
             _ => step,

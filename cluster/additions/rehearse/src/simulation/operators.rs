@@ -5,7 +5,7 @@ use api::meta;
 use registry::storage::View;
 
 use super::write::Write;
-use crate::objects::{is_present, list};
+use crate::objects::{KeyParts, is_present, list};
 
 /// An address for documentation (RFC 5737).
 const ADDRESS: &str = "192.0.2.1";
@@ -40,7 +40,7 @@ pub fn remove_finalizer<'a>(key: &str, object: &'a Value) -> Option<(&'a str, Wr
     let foreign = finalizers().find(|name| !OWN_FINALIZERS.contains(name))?;
     let patch =
         json!({"metadata": {"finalizers": Vec::from_iter(finalizers().filter(|name| *name != foreign))}});
-    Some((foreign, Write::merge(key.split('/').nth(2)?, object, patch)))
+    Some((foreign, Write::merge(KeyParts::parse(key)?.resource, object, patch)))
 }
 
 /// Returns whether a custom resource asks for a Secret, as those of cert-manager, External Secrets and Sealed Secrets do.

@@ -11,12 +11,13 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use registry::storage::View;
 use rules::placement::{taints, toleration_limit};
 
-use super::configuration::{self, Source};
+use super::configuration::{self, Obstacle, Source};
 use super::write::{Step, Write};
 use super::{nodes, operators};
 use crate::copy::ClusterCopy;
 use crate::objects::{
-    self, CONFIG_MAPS, NODES, Name, SECRETS, containers, has_ended, is_ready, read, true_condition,
+    self, Disruption, GroupKind, NODES, Name, SourceKind, containers, has_ended, is_ready, read,
+    true_condition,
 };
 
 pub struct Pods<'a> {
@@ -32,8 +33,8 @@ impl<'a> Pods<'a> {
         Self { copy, named_by_jobs: BTreeSet::new(), addresses: 0 }
     }
 
-    /// Gets the cluster and the pod as they were in the original, and as they are. `original` is null for a new pod.
-    pub fn step(&mut self, [first, view]: [&View; 2], [original, pod]: [&Value; 2]) -> Step {
+    /// Gets the cluster and the pod as they were in the original, and as they are. A new pod has no `original`.
+    pub fn step(&mut self, first: &View, original: Option<&Value>, view: &View, pod: &Value) -> Step {
         let Some(node) = pod["spec"]["nodeName"].as_str() else { return Step::None };
         let node = read(view, &format!("{NODES}{node}"));
         if meta::is_deleting(pod) {
@@ -46,9 +47,9 @@ impl<'a> Pods<'a> {
             };
         }
         // A new pod is not evicted early: its replacement could get the same node, for ever.
-        let may_be_evicted = !original.is_null() || (node.is_null() && is_ready(pod));
+        let may_be_evicted = original.is_some() || (node.is_null() && is_ready(pod));
         if may_be_evicted && let Some(reason) = reason_to_evict(pod, &node) {
-            let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason});
+            let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason.as_str()});
             return Step::Quick(vec![
                 Write::status(pod, json!({"conditions": [condition]})),
                 Write::delete(pod, None),
@@ -57,35 +58,36 @@ impl<'a> Pods<'a> {
         if text(pod, "status.phase") != "Pending" || !is_ready(&node) {
             return skip_min_ready(view, pod).map_or(Step::None, Step::Slow);
         }
-        let was_on_node = !text(original, "spec.nodeName").is_empty();
+        let scheduled = original.filter(|original| !text(original, "spec.nodeName").is_empty());
+        if scheduled.is_some_and(|original| self.obstacle(first, original).is_none()) {
+            // It was pending in the original for an unknown reason.
+            return Step::None;
+        }
         match self.obstacle(view, pod) {
-            _ if was_on_node && self.obstacle(first, original).is_none() => Step::None,
-            Some(_) if was_on_node => Step::Wait(None),
-            Some(obstacle) => Step::Wait(Some(Write::status(pod, waiting(pod, &obstacle)))),
+            Some(_) if scheduled.is_some() => Step::Wait(None),
+            Some(obstacle) => Step::Wait(Some(Write::status(pod, waiting(pod, &obstacle.to_string())))),
             None => {
                 self.started(pod, node).map_or(Step::None, |status| Step::Slow(Write::status(pod, status)))
             }
         }
     }
 
-    pub fn obstacle(&self, view: &View, pod: &Value) -> Option<String> {
+    pub fn obstacle(&self, view: &View, pod: &Value) -> Option<Obstacle> {
         let mut images = containers(&pod["spec"]).map(|container| text(container, "image"));
         if let Some(image) = images.find(|image| runtime::image::normalize(image).is_err()) {
-            return Some(format!("invalid image name {:?}", runtime::image::redact_credentials(image)));
+            return Some(Obstacle::InvalidImage(runtime::image::redact_credentials(image).to_string()));
         }
         let unread = &self.copy.unread;
         let namespace = meta::namespace(pod);
         configuration::obstacle(&pod["spec"], |kind, name| {
-            let is_secret = kind == "Secret";
-            let source =
-                read(view, &format!("{}{namespace}/{name}", if is_secret { SECRETS } else { CONFIG_MAPS }));
-            let full_name = Name::new(kind, namespace, name);
+            let source = read(view, &format!("{}{namespace}/{name}", kind.prefix()));
+            let full_name = Name::new(kind.as_str(), namespace, name);
             let may_be_created = || {
                 self.named_by_jobs.contains(&full_name)
-                    || (is_secret && operators::would_create_secret(view, namespace, name))
+                    || (kind == SourceKind::Secret && operators::would_create_secret(view, namespace, name))
             };
             match source.is_null() {
-                true if unread.kinds.contains(&(String::new(), kind.to_owned())) || may_be_created() => {
+                true if unread.kinds.contains(&GroupKind::new("", kind.as_str())) || may_be_created() => {
                     Source::Unknown
                 }
                 true => Source::Missing,
@@ -152,9 +154,9 @@ fn stop(pod: &Value) -> Step {
 }
 
 /// Returns the reason with which a controller deletes a pod sooner or later. The node is null if it does not exist.
-fn reason_to_evict(pod: &Value, node: &Value) -> Option<&'static str> {
+fn reason_to_evict(pod: &Value, node: &Value) -> Option<Disruption> {
     if node.is_null() {
-        return Some("DeletionByPodGC");
+        return Some(Disruption::DeletedNode);
     }
     if !nodes::may_evict(node) {
         return None;
@@ -163,7 +165,7 @@ fn reason_to_evict(pod: &Value, node: &Value) -> Option<&'static str> {
         from_value(json!({"spec": {"containers": [], "tolerations": pod["spec"]["tolerations"]}})).ok()?;
     let node: Node = from_value(json!({"spec": node["spec"]})).ok()?;
     let mut evicting = taints(&node).iter().filter(|taint| taint.effect == "NoExecute");
-    evicting.any(|taint| toleration_limit(&pod, taint).is_some()).then_some("DeletionByTaintManager")
+    evicting.any(|taint| toleration_limit(&pod, taint).is_some()).then_some(Disruption::Taint)
 }
 
 /// Moves the time at which a pod became ready into the past, if its owner still waits for `minReadySeconds`.

@@ -1,6 +1,5 @@
 //! The requests of the simulation.
 
-use anyhow::{Result, anyhow};
 use api::json::{Value, json, text};
 use api::meta;
 use http::Method;
@@ -89,19 +88,26 @@ fn collection_of(plural: &str, object: &Value) -> String {
     }
 }
 
+/// A write that the copy has refused.
+pub struct RefusedWrite {
+    pub object: Name,
+    pub message: String,
+}
+
 /// Sends the writes for one object in their order. If it has changed, it gets another step anyway.
-pub async fn send(client: &kube::Client, writes: Vec<Write>) -> Result<(), (Name, anyhow::Error)> {
+pub async fn send(client: &kube::Client, writes: Vec<Write>) -> Result<(), RefusedWrite> {
     for Write { object, method, path, content_type, body } in writes {
         let request = http::Request::builder()
             .method(method)
             .uri(path)
             .header(http::header::CONTENT_TYPE, content_type);
-        let request =
-            request.body(api::json::to_vec(&body)).map_err(|error| (object.clone(), error.into()))?;
+        let request = request
+            .body(api::json::to_vec(&body))
+            .map_err(|error| RefusedWrite { object: object.clone(), message: error.to_string() })?;
         match client.request_text(request).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => break,
-            Err(error) => return Err((object, anyhow!(client::error_message(&error)))),
+            Err(error) => return Err(RefusedWrite { object, message: client::error_message(&error) }),
         }
     }
     Ok(())

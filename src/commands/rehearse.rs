@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::admin::connect::Target;
 use crate::daemons::server::{self, Settings, Standalone};
+use crate::support::release::USER_AGENT;
 
 /// Options of the server of every copy. It has no metrics of pods.
 const SERVER_OPTIONS: &str = "--name=rehearsal --listen=127.0.0.1:0 --peer-listen=127.0.0.1:0 --anonymous-auth=false \
@@ -38,10 +39,9 @@ pub fn run(Options { rehearsal, target }: Options) -> Result<()> {
     let connect = || {
         let target = target.preferring_current_context();
         let namespace = target.namespace(None)?.to_owned();
-        // A ping can wait for seconds behind a large list.
-        let endpoints = client::Endpoints { has_slow_pings: true, ..target.endpoints()? };
-        let name = target.selected_context()?.unwrap_or(&endpoints.urls[0]).to_owned();
-        Ok(Source { client: client::connect(endpoints)?, name, namespace })
+        let cluster = target.cluster()?;
+        let name = target.selected_context()?.unwrap_or(cluster.url()).to_owned();
+        Ok(Source { client: cluster.client(USER_AGENT)?, name, namespace })
     };
     let filter = crate::support::release::sharing_filter();
     std::process::exit(rehearse::command::run(&rehearsal, connect, serve, filter)?)

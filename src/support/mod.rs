@@ -4,7 +4,6 @@ pub mod allocator;
 pub mod config;
 pub mod help;
 pub mod image_api;
-pub mod kubeconfig;
 pub mod log_archive;
 pub mod logging;
 pub mod release;

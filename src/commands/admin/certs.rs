@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connect::Target;
+use crate::support::release::USER_AGENT;
 use terminal::duration;
 use terminal::output::{self, OutputFormat};
 use terminal::requests::{api_error, request};
@@ -118,17 +119,16 @@ pub fn run(action: &Action) -> Result<()> {
 }
 
 async fn status(output: OutputFormat, target: &Target) -> Result<()> {
-    let endpoints = target.endpoints()?;
-    let admin = endpoints.identity.as_ref().map(|(certificate, _)| certificate.clone());
-    let client = client::connect(endpoints)?;
+    let cluster = target.cluster()?;
+    let client = cluster.client(USER_AGENT)?;
     let maps: Value = client.request(request("GET", CONFIG_MAPS, None)?).await.map_err(api_error)?;
     let nodes: Value = client.request(request("GET", "/api/v1/nodes", None)?).await.map_err(api_error)?;
     let state = rotation_state(&maps)?;
     let now = Timestamp::now();
     let mut certificates = server_certificates(&maps, now);
     certificates.extend(node_certificates(&nodes, now));
-    if let Some(admin) = admin {
-        certificates.push(locate("this command", describe("administrator", &admin)?, now));
+    if let Some(admin) = cluster.client_certificate() {
+        certificates.push(locate("this command", describe("administrator", admin)?, now));
     }
     if output.is_structured() {
         let rotation = config_map_field(&maps, STATE_CONFIG_MAP, "state").unwrap_or(Value::Null);

@@ -7,9 +7,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kubeconfig::{Cluster, Merged};
 use pki::Pki;
 
-use crate::support::kubeconfig::Merged;
+use crate::support::release::USER_AGENT;
 use host::caller;
 use host::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
 use host::process::record::ProcessRecord;
@@ -60,27 +61,29 @@ impl Target {
 
     /// Returns a client of the cluster. Must be called within a tokio runtime.
     pub fn client(&self) -> Result<kube::Client> {
-        Ok(client::connect(self.endpoints()?)?)
+        self.cluster()?.client(USER_AGENT)
     }
 
-    /// Returns the cluster's addresses and the administrator's credentials.
-    pub fn endpoints(&self) -> Result<client::Endpoints> {
-        let mut endpoints = match &self.server_dir()? {
-            Some(dir) => server_endpoints(dir)?,
-            None => self.kubeconfig_endpoints()?,
-        };
+    /// Returns the cluster's addresses and the user's credentials.
+    pub fn cluster(&self) -> Result<Cluster> {
+        let Some(dir) = self.server_dir()? else { return self.cluster_of_kubeconfig() };
+        let mut endpoints = server_endpoints(&dir)?;
         if let Some(server) = &self.server {
             endpoints.urls = vec![server.clone()];
         }
-        Ok(endpoints)
+        Cluster::from_keys(endpoints)
     }
 
     /// Returns the URL for other machines: with a server's data directory, that of its kubeconfig.
-    pub fn public_url(&self, endpoints: &client::Endpoints) -> String {
-        let dir =
-            self.data_dir.as_ref().filter(|_| self.server.is_none() && !is_loopback(&endpoints.urls[0]));
-        let own = dir.and_then(|dir| pki::Access::read(&dir.join(KUBECONFIG_FILE)).ok());
-        own.map_or_else(|| endpoints.urls[0].clone(), |access| access.server)
+    pub fn public_url(&self, cluster: &Cluster) -> String {
+        if self.server.is_none()
+            && !is_loopback(cluster.url())
+            && let Some(dir) = &self.data_dir
+            && let Ok(access) = pki::Access::read(&dir.join(KUBECONFIG_FILE))
+        {
+            return access.server;
+        }
+        cluster.url().to_owned()
     }
 
     /// Returns the cluster's keys if a server's data directory was given.
@@ -156,25 +159,26 @@ impl Target {
         }
     }
 
-    fn kubeconfig_endpoints(&self) -> Result<client::Endpoints> {
+    fn cluster_of_kubeconfig(&self) -> Result<Cluster> {
         let merged = self.merged()?;
         let paths = &merged.paths;
-        let mut endpoints = merged.endpoints()?;
+        let mut cluster = merged.cluster(self.server.as_deref())?;
+        if self.server.is_some() {
+            return Ok(cluster);
+        }
         if let Some(dir) = context::cluster_of(paths, self.context_name().as_deref()) {
-            ensure!(
-                self.server.is_some() || !is_stopped(&dir, &endpoints.urls[0]),
-                local_cluster::stopped(&dir)
-            );
+            ensure!(!is_stopped(&dir, cluster.url()), local_cluster::stopped(&dir));
         }
         // The kubeconfig of a server may name the virtual IP, which no server has without a quorum.
-        let dir = paths[0]
-            .parent()
-            .filter(|dir| paths[0].ends_with(KUBECONFIG_FILE) && data_dir::kind(dir) == Some(Kind::Server));
-        let own = dir.and_then(ProcessRecord::read).map(|record| record.urls).unwrap_or_default();
-        endpoints
-            .urls
-            .extend(own.into_iter().take(1).filter(|url| *url != endpoints.urls[0]).collect::<Vec<_>>());
-        Ok(endpoints)
+        if paths[0].ends_with(KUBECONFIG_FILE)
+            && let Some(dir) = paths[0].parent()
+            && data_dir::kind(dir) == Some(Kind::Server)
+            && let Some(record) = ProcessRecord::read(dir)
+            && let Some(url) = record.urls.first()
+        {
+            cluster.add_server(url)?;
+        }
+        Ok(cluster)
     }
 
     /// Returns the files to merge; at least one.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use api::user::MASTERS;
 use client::{Api, wait_for_object};
 use k8s_openapi::ByteString;
@@ -19,6 +19,7 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::json;
 
 use super::connect::{Target, is_loopback};
+use crate::support::release::USER_AGENT;
 use terminal::duration;
 use terminal::requests::api_error;
 
@@ -47,9 +48,13 @@ pub struct Options {
 /// Prints the kubeconfig to standard output, and notes about it to standard error.
 pub fn run(options: &Options) -> Result<()> {
     check(options)?;
-    let endpoints = options.target.endpoints()?;
-    let url = options.target.public_url(&endpoints);
-    let ca_pem = endpoints.ca_pem.clone();
+    let cluster = options.target.cluster()?;
+    let url = options.target.public_url(&cluster);
+    ensure!(
+        url.starts_with("https://"),
+        "{url} takes no client certificates: use the https:// URL of the server"
+    );
+    let ca_pem = cluster.ca_pem().unwrap_or_default();
     let issued = match options.target.pki()? {
         Some(pki) => pki.issue_client_for(&options.user, options.group.as_deref().as_slice(), options.ttl)?,
         None if options.group.as_deref() == Some(MASTERS) => {
@@ -59,10 +64,13 @@ pub fn run(options: &Options) -> Result<()> {
         }
         None => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async { request_certificate(&client::connect(endpoints)?, options).await })?
+            runtime.block_on(async { request_certificate(&cluster.client(USER_AGENT)?, options).await })?
         }
     };
-    print!("{}", pki::kubeconfig("trireme", &url, &ca_pem, &options.user, &issued));
+    print!("{}", pki::kubeconfig("trireme", &url, ca_pem, &options.user, &issued));
+    if cluster.is_indirect() {
+        eprintln!("Add your proxy-url or tls-server-name to the new kubeconfig if its user needs them, too.");
+    }
     print_notes(options, &url, &issued)
 }
 

@@ -12,6 +12,7 @@ use pki::{JoinRole, JoinToken, TokenOptions, ca_hash};
 use serde_json::{Value, json};
 
 use super::connect::{Target, is_loopback};
+use crate::support::release::USER_AGENT;
 use terminal::duration;
 use terminal::output::{self, OutputFormat};
 use terminal::requests::{SECRETS, api_error, create_token, request};
@@ -84,14 +85,14 @@ async fn execute(action: &Action) -> Result<()> {
                 single_use,
                 description: description.clone(),
             };
-            let endpoints = target.endpoints()?;
-            if endpoints.trust != client::Trust::Ca {
-                bail!("a join token pins the cluster's CA: use a kubeconfig with certificate-authority-data");
-            }
-            let hash = ca_hash(&endpoints.ca_pem)?;
-            let server = target.public_url(&endpoints);
-            let key_hash = pki::ca_key_hash(&endpoints.ca_pem)?;
-            let token = create_token(&client::connect(endpoints)?, hash, &terms).await?;
+            let cluster = target.cluster()?;
+            let ca_pem = cluster.ca_pem().context(
+                "a join token pins the cluster's CA: use a kubeconfig with certificate-authority-data",
+            )?;
+            let hash = ca_hash(ca_pem)?;
+            let server = target.public_url(&cluster);
+            let key_hash = pki::ca_key_hash(ca_pem)?;
+            let token = create_token(&cluster.client(USER_AGENT)?, hash, &terms).await?;
             println!("{}", token.expose());
             print_instructions(&terms, &server, key_hash);
             Ok(())

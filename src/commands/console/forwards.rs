@@ -42,13 +42,13 @@ pub struct Forward {
 }
 
 pub struct Forwards {
-    endpoints: client::Endpoints,
+    client: kube::Client,
     by_local_port: Mutex<BTreeMap<u16, Forward>>,
 }
 
 impl Forwards {
-    pub fn new(endpoints: client::Endpoints) -> Arc<Self> {
-        Arc::new(Forwards { endpoints, by_local_port: Mutex::default() })
+    pub fn new(client: kube::Client) -> Arc<Self> {
+        Arc::new(Forwards { client, by_local_port: Mutex::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u16, Forward>> {
@@ -106,7 +106,7 @@ impl Forwards {
             (header::SEC_WEBSOCKET_KEY, generate_key().parse()?),
             (header::SEC_WEBSOCKET_PROTOCOL, PROTOCOL.parse()?),
         ]);
-        match upgrade::request(&self.endpoints, &path, headers).await? {
+        match upgrade::request(&self.client, &path, headers).await? {
             Upgrade::Accepted(_, server) => {
                 relay(stream, WebSocketStream::from_raw_socket(server, Role::Client, None).await).await
             }

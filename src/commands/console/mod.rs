@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::admin::connect::Target;
+use crate::support::release::USER_AGENT;
 use host::caller;
 use proxy::Proxy;
 use session::Session;
@@ -38,10 +39,10 @@ pub struct Options {
 /// Runs until a signal ends the process.
 pub fn run(options: &Options) -> Result<()> {
     let context = options.target.selected_context()?;
-    let endpoints = options.target.endpoints()?;
+    let cluster = options.target.cluster()?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let client = client::connect(endpoints.clone())?;
-        let server = endpoints.urls[0].clone();
+        let client = cluster.client(USER_AGENT)?;
+        let server = cluster.url();
         let answer = client.request_text(request("GET", "/version", None)?).await;
         answer.map_err(api_error).with_context(|| format!("connect to {server}"))?;
         let settings = json!({"name": cluster_name(&client).await.as_deref().or(context), "server": server});
@@ -57,7 +58,7 @@ pub fn run(options: &Options) -> Result<()> {
         {
             eprintln!("Open the link yourself. No browser was started: {error:#}");
         }
-        Arc::new(Proxy::new(client, endpoints, session, &settings)).serve(listener).await
+        Arc::new(Proxy::new(client, session, &settings)).serve(listener).await
     })
 }
 

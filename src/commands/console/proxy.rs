@@ -39,7 +39,6 @@ const MAX_ANONYMOUS: usize = 64;
 
 pub struct Proxy {
     client: kube::Client,
-    endpoints: client::Endpoints,
     session: Session,
     files: Vec<(&'static str, Bytes)>,
     /// Name and address of the cluster. Other users of the machine cannot read them.
@@ -48,15 +47,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(
-        client: kube::Client,
-        endpoints: client::Endpoints,
-        session: Session,
-        settings: &Value,
-    ) -> Proxy {
+    pub fn new(client: kube::Client, session: Session, settings: &Value) -> Proxy {
         let files = web_console::FILES.iter().map(|(name, text)| (*name, Bytes::from(*text))).collect();
-        let forwards = Forwards::new(endpoints.clone());
-        Proxy { client, endpoints, session, files, settings: settings.to_string(), forwards }
+        let forwards = Forwards::new(client.clone());
+        Proxy { client, session, files, settings: settings.to_string(), forwards }
     }
 
     /// Accepts connections forever. All users of the machine can connect, so only the newest connections that have not
@@ -137,10 +131,13 @@ impl Proxy {
 
     async fn forward(&self, request: Request<Incoming>) -> Result<Response<ApiBody>> {
         let (mut parts, body) = request.into_parts();
-        parts.headers = only(&parts.headers, &[header::ACCEPT, header::CONTENT_TYPE, header::USER_AGENT]);
+        parts.headers = only(&parts.headers, &[header::ACCEPT, header::CONTENT_TYPE]);
         let body = kube::client::Body::from(body.collect().await?.to_bytes());
         let (mut parts, body) = self.client.send(Request::from_parts(parts, body)).await?.into_parts();
         parts.version = http::Version::HTTP_11;
+        // They describe the connection to the server.
+        parts.headers.remove(header::CONNECTION);
+        parts.headers.remove(header::TRANSFER_ENCODING);
         parts.headers.insert(header::CACHE_CONTROL, header::HeaderValue::from_static("no-store"));
         Ok(Response::from_parts(parts, streamed(body)))
     }
@@ -163,14 +160,13 @@ impl Proxy {
             request.uri().path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
         let headers = upgrade_headers(request.headers())?;
         let mut response = plain(StatusCode::SWITCHING_PROTOCOLS, "");
-        let mut server =
-            match upgrade::request(&self.endpoints, path.context("invalid path")?, headers).await? {
-                Upgrade::Refused(status, text) => return Ok(plain(status, &text)),
-                Upgrade::Accepted(headers, server) => {
-                    *response.headers_mut() = headers;
-                    server
-                }
-            };
+        let mut server = match upgrade::request(&self.client, path.context("invalid path")?, headers).await? {
+            Upgrade::Refused(status, text) => return Ok(plain(status, &text)),
+            Upgrade::Accepted(headers, server) => {
+                *response.headers_mut() = headers;
+                server
+            }
+        };
         tokio::spawn(async move {
             let Ok(browser) = hyper::upgrade::on(request).await else { return };
             let mut browser = TokioIo::new(browser);
@@ -272,12 +268,7 @@ mod tests {
         let token = session.redeem(link.split_once('=').unwrap().1.as_bytes(), 0).unwrap().to_owned();
         let unused =
             hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new()).build_http();
-        let proxy = Proxy::new(
-            kube::Client::new(unused, "default"),
-            client::Endpoints::default(),
-            session,
-            &Value::Null,
-        );
+        let proxy = Proxy::new(kube::Client::new(unused, "default"), session, &Value::Null);
         tokio::spawn(Arc::new(proxy).serve(listener));
         let request =
             format!("GET /console/ HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n");

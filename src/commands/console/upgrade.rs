@@ -1,33 +1,26 @@
 //! Opens WebSocket connections to the API server, with the credentials of the kubeconfig.
 
 use anyhow::Result;
-use http::{HeaderMap, StatusCode};
-use tokio::io::{AsyncRead, AsyncWrite};
+use http::{HeaderMap, Request, StatusCode};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 
 /// The server's response to a handshake.
-pub enum Upgrade<S> {
-    Accepted(HeaderMap, S),
+pub enum Upgrade {
+    Accepted(HeaderMap, TokioIo<Upgraded>),
     Refused(StatusCode, String),
 }
 
-/// Sends a handshake with these headers, on a new connection with HTTP/1.1. `path` must begin with a slash.
-pub async fn request(
-    endpoints: &client::Endpoints,
-    path: &str,
-    headers: HeaderMap,
-) -> Result<Upgrade<impl AsyncRead + AsyncWrite + Unpin + Send + use<>>> {
-    let mut tls = client::tls_config(endpoints)?;
-    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let url = format!("{}{path}", endpoints.urls[0].trim_end_matches('/'));
-    let mut request = https::builder(tls)?.no_proxy().http1_only().build()?.get(url).headers(headers);
-    if let Some(token) = &endpoints.token {
-        request = request.bearer_auth(token.expose());
+/// Sends a handshake with these headers. `path` must begin with a slash.
+pub async fn request(client: &kube::Client, path: &str, headers: HeaderMap) -> Result<Upgrade> {
+    let mut request = Request::get(path).body(kube::client::Body::empty())?;
+    *request.headers_mut() = headers;
+    let response = client.send(request).await?;
+    let status = response.status();
+    if status != StatusCode::SWITCHING_PROTOCOLS {
+        let body = response.into_body().collect_bytes().await?;
+        return Ok(Upgrade::Refused(status, String::from_utf8_lossy(&body).into_owned()));
     }
-    let response = request.send().await?;
-    Ok(match response.status() {
-        StatusCode::SWITCHING_PROTOCOLS => {
-            Upgrade::Accepted(response.headers().clone(), response.upgrade().await?)
-        }
-        status => Upgrade::Refused(status, response.text().await?),
-    })
+    let headers = response.headers().clone();
+    Ok(Upgrade::Accepted(headers, TokioIo::new(hyper::upgrade::on(response).await?)))
 }

@@ -55,7 +55,8 @@ pub(super) fn report(dir: &Path, kind: Kind, runtime: &tokio::runtime::Runtime) 
 }
 
 fn server_client(dir: &Path) -> Result<client::kube::Client> {
-    Ok(client::connect(crate::commands::admin::connect::server_endpoints(dir)?)?)
+    let keys = crate::commands::admin::connect::server_endpoints(dir)?;
+    kubeconfig::Cluster::from_keys(keys)?.client(crate::support::release::USER_AGENT)
 }
 
 async fn backup_lines(dir: &Path) -> Result<Vec<String>> {

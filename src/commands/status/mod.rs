@@ -163,8 +163,8 @@ pub fn run(options: &Options) -> Result<()> {
             Defaults::default().existing().into_iter().chain(clusters).collect()
         }
     };
-    if let Some(endpoints) = by_kubeconfig::select(options, !found.is_empty())? {
-        return by_kubeconfig::print(options, endpoints);
+    if let Some(cluster) = by_kubeconfig::select(options, !found.is_empty())? {
+        return by_kubeconfig::print(options, &cluster);
     }
     if found.is_empty() {
         bail!("{}{}", nothing_found(given.as_deref()), data_dir::other_clusters());

@@ -23,7 +23,7 @@ pub struct Api(Arc<Shared>);
 
 struct Shared {
     runtime: Runtime,
-    endpoints: Box<dyn Fn() -> Result<Endpoints> + Send + Sync>,
+    connect: Box<dyn Fn(usize) -> Result<kube::Client> + Send + Sync>,
     connection: Mutex<Connection>,
 }
 
@@ -40,13 +40,26 @@ impl Api {
         namespace: Option<File>,
         endpoints: impl Fn() -> Result<Endpoints> + Send + Sync + 'static,
     ) -> Result<Api> {
+        Self::with_clients(namespace, move |failures| {
+            let mut endpoints = endpoints()?;
+            let first = failures % endpoints.urls.len().max(1);
+            endpoints.urls.rotate_left(first);
+            Ok(client::connect(endpoints)?)
+        })
+    }
+
+    /// Like [`Api::new`], with the clients that `connect` returns. It gets the number of clients that have failed.
+    pub fn with_clients(
+        namespace: Option<File>,
+        connect: impl Fn(usize) -> Result<kube::Client> + Send + Sync + 'static,
+    ) -> Result<Api> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         if let Some(namespace) = namespace {
             builder
                 .on_thread_start(move || crate::programs::enter(&namespace).expect("root enters namespaces"));
         }
         let runtime = builder.worker_threads(1).enable_all().build()?;
-        Ok(Api(Arc::new(Shared { runtime, endpoints: Box::new(endpoints), connection: Mutex::default() })))
+        Ok(Api(Arc::new(Shared { runtime, connect: Box::new(connect), connection: Mutex::default() })))
     }
 
     pub fn get(&self, path: &str) -> Result<Value> {
@@ -128,11 +141,9 @@ impl Api {
         let client = match connection.client.clone() {
             Some(client) => client,
             None => {
-                let mut endpoints = (self.0.endpoints)()?;
-                let first = connection.generation % endpoints.urls.len().max(1);
-                endpoints.urls.rotate_left(first);
                 let _inside = self.0.runtime.enter();
-                connection.client.insert(client::connect(endpoints)?).clone()
+                let client = (self.0.connect)(connection.generation)?;
+                connection.client.insert(client).clone()
             }
         };
         Ok((client, connection.generation))

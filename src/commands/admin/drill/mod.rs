@@ -17,9 +17,11 @@ use faults::monitor::probe::{self, Probe, Probes, Url};
 use faults::monitor::writer::{self, Writer};
 use faults::report::Journal;
 use faults::{Api, Clock, Problem, StopRequest};
+use kubeconfig::Cluster;
 use serde_json::{Value, json};
 
 use super::connect::{Target, is_loopback};
+use crate::support::release::USER_AGENT;
 use crate::support::restart_request as request;
 use crate::support::restart_request::NAME;
 use api::well_known::SYSTEM_NAMESPACE;
@@ -84,19 +86,15 @@ struct Drill<'a> {
 /// Runs the drill. Returns an error if it found a problem.
 pub fn run(options: &Options) -> Result<()> {
     options.report.prepare()?;
-    let endpoints = with_all_servers(options.target.endpoints()?)?;
+    let cluster = with_all_servers(options.target.cluster()?)?;
     if !options.yes {
-        eprintln!(
-            "The servers of the cluster at {} will be restarted, one after the other.",
-            endpoints.urls[0]
-        );
+        eprintln!("The servers of the cluster at {} will be restarted, one after the other.", cluster.url());
         confirm::ask("drill")?;
     }
     let journal = Journal::new("Drill", None, true);
     let clock = Clock::start();
-    let drill =
-        Drill { options, api: connect(&endpoints)?, journal, clock, stop: StopRequest::on_signals()? };
-    let calls = drill.run(&endpoints).unwrap_or_else(|error| {
+    let drill = Drill { options, api: connect(&cluster)?, journal, clock, stop: StopRequest::on_signals()? };
+    let calls = drill.run(&cluster).unwrap_or_else(|error| {
         drill.journal.problem(Problem::new(
             clock.now(),
             "preconditions",
@@ -111,14 +109,18 @@ pub fn run(options: &Options) -> Result<()> {
     options.report.finish("drill", &drill.journal.finish(clock.now(), calls))
 }
 
-fn connect(endpoints: &client::Endpoints) -> Result<Api> {
-    let endpoints = endpoints.clone();
-    Api::new(None, move || Ok(endpoints.clone()))
+fn connect(cluster: &Cluster) -> Result<Api> {
+    let cluster = cluster.clone();
+    Api::with_clients(None, move |failures| {
+        let mut cluster = cluster.clone();
+        cluster.rotate_servers(failures);
+        cluster.client(USER_AGENT)
+    })
 }
 
 /// Adds the addresses of all servers: the kubeconfig may name one of those that will restart.
-fn with_all_servers(mut endpoints: client::Endpoints) -> Result<client::Endpoints> {
-    let api = connect(&endpoints)?;
+fn with_all_servers(mut cluster: Cluster) -> Result<Cluster> {
+    let api = connect(&cluster)?;
     let servers = StopRequest::default()
         .retry(CHECK_TIMEOUT, || api.get(health::SERVERS))
         .context("list the servers")?;
@@ -126,15 +128,17 @@ fn with_all_servers(mut endpoints: client::Endpoints) -> Result<client::Endpoint
         items(&servers, "").iter().filter_map(|server| text(server, "/address").parse().ok()).collect();
     // Behind a tunnel, or the balancer of a local cluster, they belong to another network than this machine's.
     let is_on_this_machine = |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_ok();
-    if !is_loopback(&endpoints.urls[0]) || addresses.iter().any(is_on_this_machine) {
-        endpoints.urls.extend(addresses.iter().map(|address| format!("https://{address}")));
+    if !is_loopback(cluster.url()) || addresses.iter().any(is_on_this_machine) {
+        for address in addresses {
+            cluster.add_server(&format!("https://{address}"))?;
+        }
     }
-    Ok(endpoints)
+    Ok(cluster)
 }
 
 impl Drill<'_> {
     /// Executes the steps up to the first problem. Returns an error only if it has not begun.
-    fn run(&self, endpoints: &client::Endpoints) -> Result<Vec<CallSummary>> {
+    fn run(&self, cluster: &Cluster) -> Result<Vec<CallSummary>> {
         let steps = self.stop.retry(CHECK_TIMEOUT, || self.plan())?;
         let mut probes = Vec::new();
         for url in &self.options.probe {
@@ -144,7 +148,7 @@ impl Drill<'_> {
         }
         self.check_failover();
         let mut state = State::read(&self.api)?;
-        let writer = Writer::start(connect(endpoints)?, "trireme-drill", self.clock)?;
+        let writer = Writer::start(connect(cluster)?, "trireme-drill", self.clock)?;
         let calls = || {
             let of_probes =
                 probes.iter().map(|probes| CallSummary::new(probes.url.as_str(), &probes.calls()));

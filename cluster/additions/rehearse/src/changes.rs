@@ -7,8 +7,8 @@ use registry::storage::{Event, Object, View};
 use store::EventKind;
 
 use crate::objects::{KeyParts, Name, is_present, parse, read, uid};
+use crate::obstacle::Obstacle;
 use crate::requests::Refusals;
-use crate::simulation::Obstacle;
 
 /// Beginnings of the keys that change all the time.
 const BACKGROUND: [&str; 3] = ["/trireme/", "/core/events/", "/coordination.k8s.io/leases/"];

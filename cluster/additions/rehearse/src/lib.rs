@@ -14,7 +14,7 @@
 //! - `copy`: writes the store, and starts its server; `requests`: the refusals and webhooks that the server reports
 //! - `rest`: runs the copy until nothing changes, with `simulation` for nodes, provisioners and load balancers
 //! - `changes`: the record of such a run; `findings` searches it, `evaluation` makes the report, and `report` prints it
-//! - `objects`: keys, names, kinds and owners of objects
+//! - `objects`: keys, names, kinds and owners of objects; `obstacle`: why a pod cannot start
 
 mod changes;
 pub mod command;
@@ -22,6 +22,7 @@ mod copy;
 mod evaluation;
 mod findings;
 mod objects;
+mod obstacle;
 mod original;
 mod process;
 mod report;

@@ -5,9 +5,8 @@ use client::{Endpoints, Trust};
 use https::{Url, redact_password};
 use kube::config::{self, AuthInfo, ExecAuthCluster};
 
-use crate::files::{nonempty, read_pem};
+use crate::fields::{nonempty, read_pem};
 use crate::route::{self, Route};
-use crate::service::Sender;
 use crate::user::User;
 
 /// The addresses of a cluster, and the credentials for it.
@@ -97,12 +96,6 @@ impl Cluster {
     pub fn rotate_servers(&mut self, count: usize) {
         let first = count % self.routes.len();
         self.routes.rotate_left(first);
-    }
-
-    /// Returns a client that connects on its first request. Runs the credential plugin, which may ask the user on the terminal.
-    /// Must be called within a tokio runtime.
-    pub fn client(&self, user_agent: &str) -> Result<kube::Client> {
-        Ok(Sender::new(self.clone(), user_agent.parse()?)?.into_client())
     }
 }
 

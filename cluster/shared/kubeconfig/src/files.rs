@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use api::formats::byte_string;
 use base::config_file;
 use kube::config::{AuthInfo, Kubeconfig};
 
 use crate::Cluster;
+use crate::fields::{nonempty, read_text};
 
 /// Merged kubeconfig files, with a selected context.
 #[derive(Clone, Debug)]
@@ -78,25 +78,6 @@ impl Merged {
         };
         Cluster::new(cluster, user)
     }
-}
-
-/// Returns the value of a field. As in Go, an empty one counts as missing.
-pub(crate) fn nonempty(field: &Option<String>) -> Option<&str> {
-    field.as_deref().filter(|value| !value.is_empty())
-}
-
-pub(crate) fn read_text(path: impl AsRef<Path>) -> std::io::Result<String> {
-    std::fs::read(path).and_then(config_file::decode)
-}
-
-/// Returns the PEM text in the field `NAME-data`, or in the file that the field `NAME` names.
-pub(crate) fn read_pem(name: &str, data: Option<&str>, file: Option<&str>) -> Result<Option<String>> {
-    ensure!(data.is_none() || file.is_none(), "{name} and {name}-data are both set: remove one");
-    if let Some(data) = data {
-        let bytes = byte_string::decode(data.trim()).with_context(|| format!("{name}-data"))?;
-        return config_file::decode(bytes).map(Some).with_context(|| format!("{name}-data"));
-    }
-    file.map(|file| read_text(file).with_context(|| format!("{name} {file}"))).transpose()
 }
 
 fn existing(paths: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {

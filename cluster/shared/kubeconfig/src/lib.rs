@@ -11,11 +11,12 @@
 //!
 //! Map
 //! - `files`: reads and merges files, and selects a context; `cluster`: the server and user of that context
-//! - `user`: chooses among the credentials of a user; `plugin`: credential plugins
+//! - `user`: chooses among the credentials of a user; `plugin`: credential plugins; `fields`: values, and the files that they name
 //! - `route`: proxies; `dial`: connections; `service`: sends the requests
 
 mod cluster;
 mod dial;
+mod fields;
 mod files;
 mod plugin;
 mod route;

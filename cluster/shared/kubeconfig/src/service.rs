@@ -31,25 +31,33 @@ const READ_RETRIES: u32 = 2;
 
 type Reply = Response<UnsyncBoxBody<bytes::Bytes, BoxError>>;
 
+impl Cluster {
+    /// Returns a client that connects on its first request. Runs the credential plugin, which may ask the user on the terminal.
+    /// Must be called within a tokio runtime.
+    pub fn client(&self, user_agent: &str) -> Result<kube::Client> {
+        Ok(Sender::new(self.clone(), user_agent.parse()?)?.into_client())
+    }
+}
+
 /// The connections for one set of credentials.
 struct Session {
     service: BoxCloneSyncService<Request<Body>, Reply, BoxError>,
     plugin_certificate: Option<Arc<CertifiedKey>>,
 }
 
-pub(crate) struct Sender {
+struct Sender {
     cluster: Cluster,
     user_agent: HeaderValue,
     session: Mutex<Arc<Session>>,
 }
 
 impl Sender {
-    pub fn new(cluster: Cluster, user_agent: HeaderValue) -> Result<Self> {
+    fn new(cluster: Cluster, user_agent: HeaderValue) -> Result<Self> {
         let session = Session::new(&cluster, &user_agent)?;
         Ok(Self { cluster, user_agent, session: Mutex::new(Arc::new(session)) })
     }
 
-    pub fn into_client(self) -> kube::Client {
+    fn into_client(self) -> kube::Client {
         let sender = Arc::new(self);
         kube::Client::new(service_fn(move |request| sender.clone().send(request).boxed()), "default")
     }

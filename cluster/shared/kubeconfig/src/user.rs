@@ -6,7 +6,7 @@ use http::HeaderValue;
 use kube::config::{AuthInfo, ExecAuthCluster};
 use secrecy::{ExposeSecret, SecretString};
 
-use crate::files::{nonempty, read_pem, read_text};
+use crate::fields::{nonempty, read_pem, read_text};
 
 #[derive(Clone)]
 pub(crate) struct User {

@@ -1,40 +1,9 @@
 //! Finds the ConfigMap, Secret or key whose absence keeps a pod from starting. Pure.
 
-use std::fmt;
-
 use api::json::{Value, flag, items, text};
 
 use crate::objects::{SourceKind, containers};
-
-/// Reason why a pod cannot start. It is displayed as the error of a kubelet.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
-    /// The name of the image, without credentials.
-    InvalidImage(String),
-    MissingSource {
-        kind: SourceKind,
-        name: String,
-    },
-    MissingKey {
-        kind: SourceKind,
-        name: String,
-        key: String,
-    },
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InvalidImage(image) => write!(f, "invalid image name {image:?}"),
-            Self::MissingSource { kind, name } => {
-                write!(f, "{} {name:?} not found", kind.as_str().to_lowercase())
-            }
-            Self::MissingKey { kind, name, key } => {
-                write!(f, "couldn't find key {key} in {} {name}", kind.as_str())
-            }
-        }
-    }
-}
+use crate::obstacle::Obstacle;
 
 /// Result of looking up a ConfigMap or Secret.
 pub enum Source {

@@ -24,8 +24,8 @@ use crate::objects::{
     CLAIMS, CLASSES, CONFIG_MAPS, NODES, Name, PODS, SECRETS, VOLUMES, is_active, list, parse, read, uid,
     workload_of,
 };
+use crate::obstacle::Obstacle;
 use crate::report::Notes;
-pub use configuration::Obstacle;
 use pods::Pods;
 use write::{RefusedWrite, Step, Write};
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use registry::storage::View;
 use rules::placement::{taints, toleration_limit};
 
-use super::configuration::{self, Obstacle, Source};
+use super::configuration::{self, Source};
 use super::write::{Step, Write};
 use super::{nodes, operators};
 use crate::copy::ClusterCopy;
@@ -19,6 +19,7 @@ use crate::objects::{
     self, Disruption, GroupKind, NODES, Name, SourceKind, containers, has_ended, is_ready, read,
     true_condition,
 };
+use crate::obstacle::Obstacle;
 
 pub struct Pods<'a> {
     copy: &'a ClusterCopy,

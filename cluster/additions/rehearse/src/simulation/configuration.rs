@@ -2,7 +2,8 @@
 
 use api::json::{Value, flag, items, text};
 
-use crate::objects::containers;
+use crate::objects::{SourceKind, containers};
+use crate::obstacle::Obstacle;
 
 /// Result of looking up a ConfigMap or Secret.
 pub enum Source {
@@ -14,25 +15,25 @@ pub enum Source {
 
 /// A use of a ConfigMap or Secret.
 struct Reference<'a> {
-    kind: &'static str,
+    kind: SourceKind,
     /// The object with `optional`, and with `key` or `items`.
     selector: &'a Value,
     name: &'a str,
 }
 
-/// Returns the error of a kubelet. `find` gets a kind and a name.
-pub fn obstacle(spec: &Value, find: impl Fn(&'static str, &str) -> Source) -> Option<String> {
+/// Returns the first missing source or key. `find` gets a kind and a name.
+pub fn obstacle(spec: &Value, find: impl Fn(SourceKind, &str) -> Source) -> Option<Obstacle> {
     let required =
         references(spec).into_iter().filter(|used| !used.name.is_empty() && !flag(used.selector, "optional"));
     required.into_iter().find_map(|Reference { kind, selector, name }| match find(kind, name) {
         Source::Unknown => None,
-        Source::Missing => Some(format!("{} {name:?} not found", kind.to_lowercase())),
+        Source::Missing => Some(Obstacle::MissingSource { kind, name: name.to_owned() }),
         Source::Found(source) => {
             let mut keys =
                 items(selector, "items").iter().chain([selector]).filter_map(|item| item["key"].as_str());
             let missing = keys
                 .find(|key| source["data"].get(*key).is_none() && source["binaryData"].get(*key).is_none())?;
-            Some(format!("couldn't find key {missing} in {kind} {name}"))
+            Some(Obstacle::MissingKey { kind, name: name.to_owned(), key: missing.to_owned() })
         }
     })
 }
@@ -48,21 +49,21 @@ fn references(spec: &Value) -> Vec<Reference<'_>> {
             .any(|mount| mount["name"] == volume["name"])
     };
     for volume in items(spec, "volumes").iter().filter(is_mounted) {
-        add("Secret", &volume["secret"], "secretName");
-        add("ConfigMap", &volume["configMap"], "name");
+        add(SourceKind::Secret, &volume["secret"], "secretName");
+        add(SourceKind::ConfigMap, &volume["configMap"], "name");
         for source in items(volume, "projected.sources") {
-            add("Secret", &source["secret"], "name");
-            add("ConfigMap", &source["configMap"], "name");
+            add(SourceKind::Secret, &source["secret"], "name");
+            add(SourceKind::ConfigMap, &source["configMap"], "name");
         }
     }
     for container in containers(spec) {
         for source in items(container, "envFrom") {
-            add("Secret", &source["secretRef"], "name");
-            add("ConfigMap", &source["configMapRef"], "name");
+            add(SourceKind::Secret, &source["secretRef"], "name");
+            add(SourceKind::ConfigMap, &source["configMapRef"], "name");
         }
         for variable in items(container, "env") {
-            add("Secret", &variable["valueFrom"]["secretKeyRef"], "name");
-            add("ConfigMap", &variable["valueFrom"]["configMapKeyRef"], "name");
+            add(SourceKind::Secret, &variable["valueFrom"]["secretKeyRef"], "name");
+            add(SourceKind::ConfigMap, &variable["valueFrom"]["configMapKeyRef"], "name");
         }
     }
     found
@@ -98,7 +99,11 @@ mod tests {
                 Some("couldn't find key c in ConfigMap there"),
             ),
         ] {
-            assert_eq!(obstacle(&spec, find).as_deref(), expected, "{spec}");
+            assert_eq!(
+                obstacle(&spec, find).map(|obstacle| obstacle.to_string()).as_deref(),
+                expected,
+                "{spec}"
+            );
         }
     }
 }

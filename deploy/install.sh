@@ -51,8 +51,6 @@ reload_network_manager() {
 
 # Lets users start local clusters where AppArmor restricts user namespaces. AppArmor 3 cannot parse the profile.
 install_apparmor_profile() {
-    # After a rollback, a release before 0.5 could not stop containers under the profile.
-    [ ! -e "$program.previous" ] || return 0
     if [ ! -e $apparmor ] && [ -e /etc/apparmor.d/abi/4.0 ] && grep -qsx 1 /proc/sys/kernel/apparmor_restrict_unprivileged_userns; then
         install -m 644 "$archive/apparmor/trireme" $apparmor
         apparmor_parser --replace $apparmor || echo "install.sh: a local cluster needs root until $apparmor is loaded" >&2

@@ -65,8 +65,7 @@ pub struct Common {
 struct MemberList {
     members: Vec<Member>,
     problem: Option<String>,
-    /// Missing in the response of earlier releases.
-    cluster_version: Option<String>,
+    cluster_version: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -160,9 +159,7 @@ fn print(common: &Common, list: &Value) -> Result<()> {
                 table.add_row(row(member));
             });
             println!("{table}");
-            if let Some(version) = list.cluster_version {
-                println!("\nCluster version: {version}");
-            }
+            println!("\nCluster version: {}", list.cluster_version);
             if let Some(problem) = list.problem {
                 println!("\nWarning: {problem}. This list comes from one server and may be outdated.");
             }

@@ -61,12 +61,6 @@ pub enum Action {
         #[command(flatten)]
         keys: Keys,
     },
-    /// Convert the snapshot of a stopped server to the format of release 0.1, before going back to it.
-    Convert {
-        /// Data directory of the server.
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
-    },
     /// Create a key pair for encrypted backups. Prints the public key.
     CreateKey {
         /// Path of the private key to create.
@@ -88,7 +82,6 @@ pub fn run(action: &Action) -> Result<()> {
         Action::Restore { backup, data_dir, key_file, keys } => {
             runtime.block_on(restore(backup, data_dir, key_file.as_ref(), keys))
         }
-        Action::Convert { data_dir } => convert(data_dir),
         Action::CreateKey { file } => backup::create_key(file),
     }
 }
@@ -118,20 +111,6 @@ fn print_ca(hash: Option<&str>) {
     if let Some(hash) = hash {
         println!("  CA        sha256:{hash}");
     }
-}
-
-fn convert(data_dir: &Path) -> Result<()> {
-    let dir = data_dir.display();
-    match offline::convert_snapshot(&data_dir.join("store")) {
-        Err(store::OpenError::Locked { .. }) => bail!("the server of {dir} is running: stop it first"),
-        Err(error) => return Err(error.into()),
-        Ok(None) => println!("Nothing to do: {dir} has no snapshot."),
-        Ok(Some(summary)) => {
-            println!("Converted the snapshot in {dir}. Go back before this release makes its next snapshot.");
-            print_summary(&summary);
-        }
-    }
-    Ok(())
 }
 
 async fn save(file: &Path, target: &Target) -> Result<()> {

@@ -60,8 +60,7 @@ pub struct MachineOptions {
     #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
     #[serde(alias = "podPidsLimit")]
     pod_max_pids: Option<i64>,
-    /// Runtime name in the container IDs of new pods: containerd or trireme [default: containerd, or trireme on a node that
-    /// ran a release before 0.5].
+    /// Runtime name in the container IDs of new pods: containerd or trireme [default: containerd].
     #[arg(long, value_name = "NAME")]
     container_id_prefix: Option<String>,
     /// Hard eviction thresholds: below them pods are evicted immediately. A list replaces all defaults

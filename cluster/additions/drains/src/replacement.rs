@@ -16,7 +16,7 @@ use rules::eviction::LONGEST_WAIT_S;
 
 use rules::eviction::objects::{CLAIM, DEPLOYMENT, Kind, NAMESPACE, Objects, REPLICA_SET, ready_since};
 
-/// Time limit while there is no replacement: a quota refuses it, or the controllers are of a release that ignores the mark.
+/// Time limit while there is no replacement, as when a quota refuses it.
 pub const CREATION_LIMIT: Duration = Duration::from_secs(30);
 
 /// Decision about the eviction of a pod.

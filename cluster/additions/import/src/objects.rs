@@ -127,10 +127,6 @@ fn convert_all(
             Err(reason) => report.unreadable(&key, reason),
         }
     }
-    // Release 0.3 converts objects of another version than the storage version only if they are older than their definition.
-    for object in objects.iter_mut().filter(|object| converter.mixed.contains(&object.put.key)) {
-        object.revision = newest_revision;
-    }
     let existing: BTreeSet<&str> = objects.iter().map(|object| object.put.key.as_str()).collect();
     let range = facts.service_range().map_err(|status| anyhow!(status.message))?;
     let mut missing: Vec<Put> = converter.reservations.into_iter().chain(range).collect();
@@ -251,8 +247,6 @@ struct Converter {
     ip_addresses: Arc<Resource>,
     /// Objects that reserve the addresses and node ports of Services.
     reservations: Vec<Put>,
-    /// Keys of definitions with objects in several versions.
-    mixed: BTreeSet<String>,
     cron_time_zone: String,
 }
 
@@ -275,7 +269,6 @@ impl Converter {
             definitions,
             ip_addresses,
             reservations: Vec::new(),
-            mixed: BTreeSet::new(),
             cron_time_zone: zone.to_owned(),
         }
     }
@@ -339,9 +332,6 @@ impl Converter {
         let own = resource_set.by_kind(&resource.group, &version, &resource.kind);
         let own =
             own.ok_or_else(|| Status::bad_request(format!("its definition has no version {version}")))?;
-        let definitions = ResourceSet::builtin();
-        let definitions = definitions.get("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-        self.mixed.extend(definitions.map(|resource| resource.key("", &custom.definition)));
         encoded(own, key, &object)
     }
 }

@@ -213,8 +213,8 @@ fn custom_resources_that_only_a_webhook_can_convert_keep_their_version() {
         })
     };
     let webhook = json!({"strategy": "Webhook", "webhook": {"clientConfig": {"url": "https://x.example"}}});
-    for (conversion, expected, definition_revision) in
-        [(webhook, "example.com/v1beta1", 9), (json!({"strategy": "None"}), "example.com/v1", 3)]
+    for (conversion, expected) in
+        [(webhook, "example.com/v1beta1"), (json!({"strategy": "None"}), "example.com/v1")]
     {
         let widget =
             json!({"apiVersion": "example.com/v1beta1", "kind": "Widget", "metadata": {"name": "a"}});
@@ -230,7 +230,7 @@ fn custom_resources_that_only_a_webhook_can_convert_keep_their_version() {
             import::convert(rows, &OldKeys::default(), "America/New_York", Timestamp::now()).unwrap();
         let [definition, widget] = &imported.objects[..] else { panic!("{}", imported.report) };
         assert_eq!(served(widget).unwrap()["apiVersion"], expected);
-        assert_eq!((definition.revision, widget.revision), (definition_revision, 5));
+        assert_eq!((definition.revision, widget.revision), (3, 5));
     }
 }
 

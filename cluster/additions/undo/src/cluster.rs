@@ -137,16 +137,7 @@ impl Cluster {
 
     /// Returns the history of an object, with its gaps.
     pub(super) async fn history(&self, object: &ObjectName) -> Result<Value, Status> {
-        from_current_release(self.send("GET", &object.view_path("history"), None).await?)
-    }
-
-    /// Fails if the history shows that the server is too old for a checked restore.
-    pub(super) async fn require_current_release(&self) -> Result<(), Status> {
-        match self.send("GET", "/trireme/v1/namespaces/default/deleted", None).await {
-            // A backup can be restored without a history.
-            Err(status) if matches!(status.code, 400 | 403) => Ok(()),
-            list => from_current_release(list?).map(drop),
-        }
+        self.send("GET", &object.view_path("history"), None).await
     }
 
     /// Lists a resource of the core group.
@@ -230,10 +221,4 @@ impl Cluster {
             Err(error) => Err(Status::service_unavailable(format!("{:#}", anyhow::Error::from(error)))),
         }
     }
-}
-
-/// Refuses a response of a server that does not report the reach of its history. It reports no gaps either.
-fn from_current_release(response: Value) -> Result<Value, Status> {
-    let message = "the server is older than 0.4, and cannot check an undo: upgrade it, or use the program of its release";
-    if response["reach"].is_object() { Ok(response) } else { Err(Status::bad_request(message)) }
 }

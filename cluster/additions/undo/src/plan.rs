@@ -65,7 +65,6 @@ impl<'a> Plan<'a> {
         let work = match source {
             Source::History(object) => from_history(cluster, object, request, &mut outcome).await?,
             Source::Backup(deleted) => {
-                cluster.require_current_release().await?;
                 let request =
                     Request { existing: request.existing.or(Some(Existing::Keep)), ..request.clone() };
                 Work::Restore(restore::plan(cluster, deleted, &request, &mut outcome).await?)

@@ -23,7 +23,7 @@ pub fn admin_endpoints(data_dir: &Path) -> Result<client::Endpoints> {
     })
 }
 
-/// Returns the URLs that the server has recorded. Those of release 0.1 recorded none.
+/// Returns the URLs that the server has recorded, or the default one.
 pub fn recorded_urls(data_dir: &Path) -> Vec<String> {
     ProcessRecord::read(data_dir)
         .map_or_else(|| vec!["https://127.0.0.1:6443".to_owned()], |server| server.urls)

@@ -37,7 +37,7 @@ pub struct Caches {
 impl Caches {
     /// Starts the caches; their copies on disk are in `dir`. Must be called within a tokio runtime.
     pub fn start(client: &kube::Client, dir: &Path) -> Caches {
-        let nodes = Cache::<Node>::builder(Api::all(client.clone())).network_only().trim(trim_node);
+        let nodes = Cache::<Node>::builder(Api::all(client.clone())).network_only();
         let slices = Cache::<EndpointSlice>::builder(Api::all(client.clone()))
             .network_only()
             .index(SLICES_BY_SERVICE, slice_index_values);
@@ -103,12 +103,4 @@ fn external_ports(service: &Service) -> Vec<String> {
 
 fn slice_index_values(slice: &EndpointSlice) -> Vec<String> {
     service_of_slice(slice).iter().map(ObjectKey::to_string).collect()
-}
-
-/// Removes images and conditions, which servers of earlier releases send.
-fn trim_node(node: &mut Node) {
-    if let Some(status) = &mut node.status {
-        status.images = None;
-        status.conditions = None;
-    }
 }

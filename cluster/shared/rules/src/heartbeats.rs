@@ -14,9 +14,6 @@ pub enum Answer {
     /// Like `Renewed`, and the servers have set the time of the Lease back. The agent must write the status of its Node: until
     /// then, Kubernetes' node controller ignores renewals with an earlier time.
     Lowered(u64),
-    /// All servers get the heartbeat, but the agent must also write its Lease regularly. A server of release 0.4 answers so
-    /// until it knows the releases of the others.
-    Relayed(u64),
     /// The Lease is missing, or the heartbeat was not passed on. The agent must repeat it as a patch.
     Refused,
 }
@@ -25,7 +22,6 @@ impl Answer {
     pub fn to_bytes(self) -> [u8; 9] {
         let (kind, version) = match self {
             Answer::Refused => (0, 0),
-            Answer::Relayed(version) => (1, version),
             Answer::Renewed(version) => (2, version),
             Answer::Lowered(version) => (3, version),
         };
@@ -38,7 +34,6 @@ impl Answer {
     pub fn from_bytes(bytes: [u8; 9]) -> Answer {
         let [kind, version @ ..] = bytes;
         match kind {
-            1 => Answer::Relayed(u64::from_be_bytes(version)),
             2 => Answer::Renewed(u64::from_be_bytes(version)),
             3 => Answer::Lowered(u64::from_be_bytes(version)),
             _ => Answer::Refused,
@@ -54,9 +49,8 @@ mod tests {
     fn answers_keep_their_bytes() {
         for (answer, bytes) in [
             (Answer::Refused, [0; 9]),
-            (Answer::Relayed(258), [1, 0, 0, 0, 0, 0, 0, 1, 2]),
             (Answer::Lowered(7), [3, 0, 0, 0, 0, 0, 0, 0, 7]),
-            (Answer::Renewed(7), [2, 0, 0, 0, 0, 0, 0, 0, 7]),
+            (Answer::Renewed(258), [2, 0, 0, 0, 0, 0, 0, 1, 2]),
         ] {
             assert_eq!((answer.to_bytes(), Answer::from_bytes(bytes)), (bytes, answer));
         }

@@ -3,8 +3,7 @@
 use api::annotations::{ROLL_LABEL, ROLLED_FOR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// Prefix of the value that replaces the digest of a ConfigMap or Secret while its change waits for a roll. It differs from every
-/// digest, so release 0.3 rolls for it, too.
+/// Prefix of the value that replaces the digest of a ConfigMap or Secret while its change waits for a roll.
 pub const WAITING: &str = "waiting-";
 
 /// Returns the stamp of the roll that a pod or pod template belongs to. It has both parts, because release 0.4 changes only the annotation.

@@ -64,7 +64,7 @@ pub fn skip_network(reason: &str) -> Vec<Trial> {
     [DNS, SERVICES, OTHER_NODES].map(|name| Trial::skipped(name, reason)).into()
 }
 
-/// Returns whether a condition is True and current. The agent of an earlier release leaves it as it was.
+/// Returns whether a condition is True and current. A kubelet that has replaced the agent leaves it as it was.
 pub fn has_problem(node: &Node, kind: &str) -> bool {
     let reported = ready_condition(node).and_then(|ready| ready.last_heartbeat_time.as_ref());
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());

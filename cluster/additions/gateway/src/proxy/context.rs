@@ -259,8 +259,6 @@ impl<'a> Context<'a> {
         let mut path = path::decoded(&self.target.path).into_owned();
         let groups = |path: &[u8]| match &self.entry.path {
             PathMatch::Location(location) => location.groups(path),
-            // In a table for release 0.2.
-            PathMatch::Regex(pattern) => pattern.groups(path),
             _ => Default::default(),
         };
         let mut found = groups(&path);

@@ -17,7 +17,7 @@ use anyhow::{Context, Result};
 
 use crate::context::{self, selection};
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
+use crate::local_cluster::{self, host_link, lock, switch, user_namespace};
 use host::data_dir;
 use host::process::Process;
 use terminal::progress;
@@ -57,7 +57,7 @@ pub fn run(options: &Options) -> Result<()> {
     progress::step("containers", || remove_containers(&files, &cluster))?;
     progress::step("servers", || stop_all(&files, &servers))?;
     progress::step("balancer", || stop_all(&files, &["balancer".to_owned()]))?;
-    progress::step("network", || remove_network(&files, &cluster))?;
+    progress::step("network", || remove_network(&cluster))?;
     user_namespace::kill_remaining(&files)?;
     progress::step("mounts", || leftovers::unmount(&files, &cluster))?;
     if options.purge {
@@ -78,7 +78,7 @@ pub fn clean_up(files: &Files, cluster: &Cluster) -> Result<()> {
     let names = cluster.hosts().into_iter().map(|host| host.name).chain(["balancer".to_owned()]);
     stop_all(files, &Vec::from_iter(names))?;
     remove_containers(files, cluster)?;
-    remove_network(files, cluster)?;
+    remove_network(cluster)?;
     leftovers::unmount(files, cluster)
 }
 
@@ -132,8 +132,7 @@ fn remove_cgroups(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn remove_network(files: &Files, cluster: &Cluster) -> Result<()> {
-    earlier_egress::remove(files, cluster)?;
+fn remove_network(cluster: &Cluster) -> Result<()> {
     host_link::remove(cluster)?;
     switch::remove(&cluster.id)?;
     let dir = PathBuf::from(format!("/run/trireme-{}", cluster.id));

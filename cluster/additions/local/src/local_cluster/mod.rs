@@ -4,10 +4,8 @@
 //! - `server_options`: certificate names and manifests; `setup`: published ports, mounts and the rest of a cluster file
 //! - `lock`: prevents concurrent changes; `origin`: copied and moved directories; `pressure`: lack of disk space or memory
 //! - `switch`: virtual switch that connects the hosts; `host_link`: connection of the host to the switch
-//! - `earlier_egress`: the egress of earlier releases
 //! - `user_namespace`: namespaces of a cluster without root
 
-pub mod earlier_egress;
 pub mod host_link;
 pub mod layout;
 pub mod listen;

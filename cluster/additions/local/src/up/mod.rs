@@ -38,7 +38,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::{self, earlier_egress, host_link, lock, switch, user_namespace};
+use crate::local_cluster::{self, host_link, lock, switch, user_namespace};
 use crate::{context, down};
 use host::data_dir;
 pub use options::Options;
@@ -119,7 +119,6 @@ fn remove_outdated(files: &Files, previous: &Cluster, cluster: &Cluster) -> Resu
     if previous.connects_host && !cluster.connects_host {
         host_link::remove(previous)?;
     }
-    earlier_egress::remove(files, cluster)?;
     project::stop_outdated_agents(files, previous, cluster)
 }
 

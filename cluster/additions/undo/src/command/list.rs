@@ -192,10 +192,6 @@ fn purge_result(counts: &Value) -> Result<()> {
             bail!("data may remain that you must remove on its machine")
         }
         _ if has_any("remaining") => bail!("the data of some volumes remains"),
-        _ if counts["erased"].is_null() => {
-            eprintln!("Warning: the server runs a release that does not erase the kept data of volumes.");
-            Ok(())
-        }
         _ => Ok(()),
     }
 }

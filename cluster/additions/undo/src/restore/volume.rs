@@ -153,9 +153,6 @@ pub(super) fn describe(name: &ObjectName, volume: &Volume) -> Result<String, Pro
             "{name} is on {node}, which does not answer: {}",
             text(data, "reason")
         ))),
-        "unknown" => {
-            Ok(format!("the data of {name}, if {node} still has it (its release cannot report that)"))
-        }
         _ => Ok(format!("the data of {name}")),
     }
 }

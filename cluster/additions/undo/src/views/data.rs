@@ -43,16 +43,12 @@ pub async fn state(request: &ViewRequest<'_>) -> Result<Value, Status> {
         Err(status) => Err(status),
     };
     let mut report = match answer {
-        Ok(Some(report)) => report,
-        Ok(None) => json!({ "state": "unknown", "reason": format!("node {node} runs an earlier release") }),
+        Ok(report) => report,
         Err(_) if is_gone => {
             json!({ "state": "missing", "reason": format!("its node {node} is not in the cluster") })
         }
         Err(status) => json!({ "state": "unreachable", "reason": status.message }),
     };
-    if is_for_copy && text(&report, "state") == "unknown" {
-        set(&mut report, "copyProblem", format!("node {node} runs a release that does not copy volumes"));
-    }
     let node_keeps = remove(&mut report, "keepsData").and_then(|keeps| keeps.as_bool()) == Some(true);
     set(&mut report, "keptAfterDeletion", is_retained(&volume) || (asks_to_keep && node_keeps));
     Ok(report)

@@ -110,15 +110,10 @@ async fn ask_nodes(
     let path = kept_path(directory);
     let mut answers = Vec::new();
     for batch in endpoints.chunks(PARALLEL_NODES) {
-        let requests: Vec<_> = batch.iter().map(|agent| ask(agents, method.clone(), agent, &path)).collect();
+        let requests: Vec<_> = batch.iter().map(|agent| agents.request_json(method.clone(), agent, &path, ERASE_TIMEOUT)).collect();
         answers.extend(try_join_all(requests).await?);
     }
     Ok(answers)
-}
-
-async fn ask(agents: &Agents, method: Method, agent: &Endpoint, path: &str) -> Result<Value, Status> {
-    let answer = agents.request_json(method, agent, path, ERASE_TIMEOUT).await?;
-    answer.ok_or_else(|| Status::service_unavailable(format!("{} must be upgraded first", agent.what)))
 }
 
 /// Returns the agents of all nodes. A node without one has no local volumes.

@@ -9,7 +9,8 @@ use api::well_known::FENCED_CONDITION;
 use fencing::{Terms, release_delay};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use rules::fencing::conditions::{REQUESTED, declared};
-use rules::fencing::{keeps_declarations, must_run_once};
+use rules::fencing::must_run_once;
+use rules::nodes::has_agent;
 
 use super::answer::Answer;
 use super::claim;
@@ -38,7 +39,7 @@ pub fn first_unfenced(pods: &[Object]) -> Result<Option<Answer>> {
 pub fn on_unreachable_node(objects: &Objects, pod: &Object, node: &Object) -> Result<Option<Answer>> {
     let Some(ready) = node.condition("Ready", "Unknown") else { return Ok(None) };
     let decoded: Pod = pod.decode()?;
-    let is_binding = keeps_declarations(&node.decode::<Node>()?);
+    let is_binding = has_agent(&node.decode::<Node>()?);
     let since = text(&ready["lastTransitionTime"]);
     let (state, help) = match declared(&decoded).filter(|_| is_binding) {
         Some(terms) => match obstacle(objects, pod, since)? {
@@ -116,7 +117,7 @@ fn schedule(terms: &Terms) -> String {
 fn unfenced_reason(pod: &Pod) -> String {
     match missing_fencing(pod) {
         Some(missing) => missing.reason,
-        None if declared(pod).is_some() => "the node's agent is of a release before 0.4".to_owned(),
+        None if declared(pod).is_some() => "its node has a kubelet".to_owned(),
         None => format!("it did not ask for that with the annotation {FENCING}=true, or cannot be fenced"),
     }
 }

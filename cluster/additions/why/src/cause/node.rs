@@ -113,7 +113,7 @@ pub fn failed_trial(node: &Object, uses_pod_network: bool) -> Option<Answer> {
     let reported = text(&node.condition("Ready", "True")?["lastHeartbeatTime"]);
     let mut kinds = uses_pod_network.then_some(POD_NETWORK_PROBLEM).into_iter().chain([MACHINE_PROBLEM]);
     kinds.find_map(|kind| {
-        // After a rollback, the agent of an earlier release leaves the condition as it was.
+        // A kubelet that has replaced the agent leaves the condition as it was.
         let problem =
             node.condition(kind, "True").filter(|own| text(&own["lastHeartbeatTime"]) >= reported)?;
         Some(with_remedy(node, &format!("has {kind}"), text(&problem["message"])))

@@ -37,21 +37,20 @@ impl Agents {
         response.await.map_err(|error| failure(agent, error))
     }
 
-    /// Returns the JSON object in a successful response; `None` if the agent's release does not have the path.
+    /// Returns the JSON object in a successful response.
     pub async fn request_json(
         &self,
         method: Method,
         agent: &Endpoint,
         path: &str,
         limit: Duration,
-    ) -> Result<Option<Value>, Status> {
+    ) -> Result<Value, Status> {
         let exchange = async {
             let (head, body) = self.send(method, agent, path).await?.into_parts();
             let body = Limited::new(body, MAX_JSON_BYTES).collect().await;
             let body = body.map_err(|error| failure(agent, error))?.to_bytes();
             match (head.status.as_u16(), serde_json::from_slice::<Value>(&body)) {
-                (200, Ok(object)) if object.is_object() => Ok(Some(object)),
-                (400 | 404 | 405, _) => Ok(None),
+                (200, Ok(object)) if object.is_object() => Ok(object),
                 _ => Err(failure(agent, format!("{}: {}", head.status, String::from_utf8_lossy(&body)))),
             }
         };

@@ -15,14 +15,13 @@ pub(crate) fn key_of(name: &str, member: u64) -> String {
     format!("{KEY_PREFIX}{name}/{member}")
 }
 
-/// Returns the server's name in a key. Keys of earlier releases have no member ID.
+/// Returns the server's name in a key.
 fn name_in(key: &str) -> Option<&str> {
     let name = key.strip_prefix(KEY_PREFIX)?;
-    Some(name.rsplit_once('/').map_or(name, |(name, _)| name))
+    Some(name.rsplit_once('/')?.0)
 }
 
-/// Returns the field of a registration that has the server's address. A passive server has its own field, because servers of
-/// release 0.3 publish every `address` as an endpoint.
+/// Returns the field of a registration that has the server's address. A passive server has its own field.
 pub(crate) fn address_field(is_passive: bool) -> &'static str {
     if is_passive { "passiveAddress" } else { "address" }
 }
@@ -37,9 +36,9 @@ pub(crate) struct RunningServer {
     pub passive: bool,
     /// The machine's ID (machine-id(5)); empty: unknown.
     pub machine: String,
-    /// Disk of its data directory; none in earlier releases.
+    /// Disk of its data directory.
     pub disk: Option<Disk>,
-    /// Addresses that its options reserve; none in earlier releases.
+    /// Addresses that its options reserve.
     #[serde(skip)]
     pub reserved: ReservedAddresses,
 }
@@ -96,7 +95,7 @@ mod tests {
         for (key, expected) in [
             (key_of("s1", 7), Some("s1")),
             (key_of("host.example.com", 7), Some("host.example.com")),
-            (format!("{KEY_PREFIX}s1"), Some("s1")),
+            (format!("{KEY_PREFIX}s1"), None),
             ("/core/nodes/s1".to_owned(), None),
         ] {
             assert_eq!(name_in(&key), expected, "{key}");

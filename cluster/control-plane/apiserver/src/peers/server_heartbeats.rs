@@ -39,7 +39,7 @@ pub(crate) enum Renewed {
     },
 }
 
-/// The heartbeat of a registration, with the sender's clock. It is also a [`Renewed`]: release 0.4 ignores the clock.
+/// The heartbeat of a registration, with the sender's clock. It can also be read as a [`Renewed`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum WithClock {

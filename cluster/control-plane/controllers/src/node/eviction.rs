@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
 use rules::{
-    fencing::keeps_declarations,
+    nodes::has_agent,
     placement::{taints, toleration_limit},
 };
 use std::{collections::HashMap, time::Duration};
@@ -46,7 +46,7 @@ pub(crate) async fn run(context: ControllerContext) {
         };
         let relevant = |node: Option<&Node>| {
             let taints = no_execute_taints(node);
-            (!taints.is_empty() && node.is_some_and(keeps_declarations), taints)
+            (!taints.is_empty() && node.is_some_and(has_agent), taints)
         };
         if relevant(change.old.as_deref()) == relevant(change.new.as_deref()) {
             return Vec::new();
@@ -103,7 +103,7 @@ fn is_evicted(pod: &Pod) -> bool {
 /// Returns a timer for each taint, so that a taint that comes and goes does not restart the toleration of another.
 fn update_timers(pod: &Pod, node: &Node, earlier: &[TaintTimer], now: Instant) -> Vec<TaintTimer> {
     // A ReplicaSet would replace an evicted pod at once. A fenced one is released when it has been stopped.
-    let is_fenced = fenced_by(pod).is_some() && keeps_declarations(node);
+    let is_fenced = fenced_by(pod).is_some() && has_agent(node);
     let timer = |taint: &Taint| {
         let limit = toleration_limit(pod, taint);
         let continues = |old: &&TaintTimer| match old.taint.key == taint.key {

@@ -58,7 +58,6 @@ pub(crate) fn desired_taints(
             .filter(|(kind, _)| condition(node, kind) == Some("True"))
             .map(|(_, key)| (*key, NO_SCHEDULE)),
     );
-    // Unlike a taint with its own key, this one is also removed by the servers of earlier releases.
     if cause.is_none() && (is_agent_away || rules::nodes::is_stalled(node)) {
         ours.push((NOT_READY_TAINT, NO_SCHEDULE));
     }

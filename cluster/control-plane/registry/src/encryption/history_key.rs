@@ -25,7 +25,7 @@ pub fn prefix_for(objects: &str) -> String {
     [PREFIX, objects.trim_start_matches('/')].concat()
 }
 
-/// Returns the key of a new entry. Release 0.3 reads `expiry`.
+/// Returns the key of a new entry.
 pub fn new_key(object: &str, verb: &str, expiry: Timestamp) -> String {
     format!("{}/{verb}-{}-{:x}", prefix_for(object), expiry.as_second(), rand::random::<u64>())
 }

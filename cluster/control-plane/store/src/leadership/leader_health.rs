@@ -290,11 +290,9 @@ impl LeaderHealth {
                     on_time = self.wait_heartbeat() => self.record_missed(on_time),
                 }
             };
-            // Release 0.4 reports one disk, usually its own, until it has the introduction of this member.
-            let own = |low_space: Option<DiskSpace>| Vec::from_iter(low_space.map(|space| (leader, space)));
             let (disks, is_quiescent) = match response {
-                Ok(HealthCheckResponse::Leader { low_space }) => (Some(own(low_space)), false),
-                Ok(HealthCheckResponse::QuiescentLeader { low_space }) => (Some(own(low_space)), true),
+                Ok(HealthCheckResponse::Leader { .. }) => (Some(Vec::new()), false),
+                Ok(HealthCheckResponse::QuiescentLeader { .. }) => (Some(Vec::new()), true),
                 Ok(HealthCheckResponse::LeaderWithoutSpace { disks, is_quiescent }) => {
                     (Some(disks), is_quiescent)
                 }

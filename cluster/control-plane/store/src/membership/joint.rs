@@ -1,7 +1,7 @@
 //! Writes a change of the membership: every change of the voters goes through a joint membership.
 //!
 //! openraft would skip the joint membership wherever the quorums overlap. That is safe only if each leader commits an entry
-//! before its first change, which a leader of release 0.3 or earlier does not wait for.
+//! before its first change. A joint membership is safe without that condition.
 
 use std::collections::{BTreeMap, BTreeSet};
 

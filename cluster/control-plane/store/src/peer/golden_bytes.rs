@@ -54,7 +54,7 @@ fn check(table: &[(&str, String, &str)]) {
     assert!(changed.is_empty(), "{changed:#?}");
 }
 
-const REPORT: &str = r#"{"release":"0.2.0","totalBytes":1,"logAtStart":{"term":5,"lastIndex":9},"reportsVote":true,"allowsQuiescence":true,"recipientLostLog":false}"#;
+const REPORT: &str = r#"{"release":"0.2.0","totalBytes":1,"logAtStart":{"term":5,"lastIndex":9},"allowsQuiescence":true,"recipientLostLog":false}"#;
 
 #[test]
 fn messages_of_raft() {
@@ -121,10 +121,6 @@ fn messages_of_the_store() {
         total_bytes: Some(1),
         log_at_start: Some(LogAtStart { term: 5, last_index: 9 }),
         state: None,
-        reports_vote: true,
-        accepts_disks: false,
-        accepts_broadcasts: false,
-        accepts_renewals: false,
         is_passive: false,
         allows_quiescence: true,
         recipient_lost_log: false,

@@ -19,16 +19,8 @@ pub(crate) struct Introduction {
     /// Last checksum of all objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateChecksum>,
-    /// Always true, like the three fields `accepts_...`. Release 0.4 uses these features only with members that report them.
-    pub reports_vote: bool,
-    /// Support for [quiescence](crate::leadership::quiescence), by its release and its configuration.
+    /// Support for [quiescence](crate::leadership::quiescence), by its configuration.
     pub allows_quiescence: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub accepts_disks: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub accepts_broadcasts: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub accepts_renewals: bool,
     /// It is [passive](crate::StoreConfig::is_passive).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_passive: bool,

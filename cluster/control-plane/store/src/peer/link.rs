@@ -355,7 +355,7 @@ impl Runner {
                 let report: Vec<u8> = codec::decode(&body).map_err(io::Error::other)?;
                 Introduction::from_bytes(&report)
             }
-            // The first release refuses this request.
+            // A peer that refuses this request is too old.
             Some(_) => Introduction::default(),
             None => return Err(io::ErrorKind::UnexpectedEof.into()),
         };

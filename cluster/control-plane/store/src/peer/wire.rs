@@ -119,8 +119,7 @@ pub(crate) enum MembershipRequest {
     /// Returns the members without a change.
     List,
     /// Not a change: an [`Introduction`](crate::peer::introduction::Introduction), for which the recipient returns its
-    /// own. A request of this kind because the first release refuses it and keeps the connection; it would close the
-    /// connection on an unknown kind.
+    /// own.
     Introduce {
         report: Vec<u8>,
     },
@@ -157,7 +156,7 @@ pub(crate) struct HealthCheckRequest {
 pub(crate) enum HealthCheckResponse {
     /// The recipient leads and has contact with a quorum.
     Leader {
-        /// Disk space because of which the store must not grow.
+        /// Always `None`, here and in `QuiescentLeader`. It is part of the encoding.
         low_space: Option<DiskSpace>,
     },
     /// The recipient does not lead, or could not commit anything.

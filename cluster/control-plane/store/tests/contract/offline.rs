@@ -29,37 +29,6 @@ fn restored_config(cluster: &Cluster, id: MemberId, data_dir: PathBuf) -> StoreC
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_incremental_snapshot_is_converted_to_the_first_format() {
-    let mut cluster = Cluster::empty();
-    cluster.releases = vec!["0.2.0"];
-    let limits = &mut cluster.limits;
-    // A single snapshot is due, so that none is being written when the member stops.
-    (limits.incremental_snapshot_bytes, limits.snapshot_entries, limits.history_events) = (0, 70, 5);
-    let mut cluster = cluster.grown(1).await;
-    let dir = cluster.data_dir(0);
-    // Format version of each snapshot file.
-    let formats = || -> Vec<u8> {
-        let paths =
-            std::fs::read_dir(dir.join("snapshots")).expect("a directory").flatten().map(|file| file.path());
-        let paths =
-            paths.filter(|path| path.extension().is_some_and(|end| end == "snap" || end == "objects"));
-        paths.filter_map(|path| std::fs::read(path).ok()?.get(7).copied()).collect()
-    };
-    for index in 0..100 {
-        apply(cluster.store(0), create(&format!("/k/{index}"), "v")).await.expect("written");
-    }
-    until("a snapshot is incremental", async || (formats() == [2, 2]).then_some(())).await;
-    assert!(matches!(offline::convert_snapshot(&dir), Err(OpenError::Locked { .. })));
-    assert!(matches!(offline::convert_snapshot(cluster.dir.path()), Err(OpenError::Unusable { .. })));
-    cluster.kill(0).await;
-    offline::convert_snapshot(&dir).expect("converted").expect("a snapshot");
-    assert_eq!(formats(), [1]);
-    cluster.open(0).await;
-    assert_eq!(linearizable(cluster.store(0)).await.count("/k/"), 100);
-    cluster.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_continues_at_a_higher_revision() {
     let cluster = Cluster::of(3).await;
     for index in 0..300 {

@@ -115,7 +115,7 @@ impl NameClaim {
         let name = self.node_name.clone();
         let mut lease = leases.get_opt(&name).await?;
         let node = Api::<Node>::all(self.client.clone()).get_opt(&name).await?;
-        // Kubelets and earlier releases do not annotate the Lease.
+        // Kubelets do not annotate the Lease.
         let registered = || rules::nodes::agent_address(node.as_ref()?).map(|agent| agent.ip());
         let other = lease.as_ref().and_then(holder).or_else(registered);
         if let Some(address) = other.filter(|other| *other != self.address) {

@@ -189,7 +189,7 @@ impl Heartbeat {
                     .schedule
                     .set_renewed_by_servers(session.is_marked && matches!(answer, Some(Answer::Renewed(_))));
             }
-            if let Some(Answer::Renewed(version) | Answer::Relayed(version)) = answer
+            if let Some(Answer::Renewed(version)) = answer
                 && session.version == Some(version)
             {
                 return Ok(true);

@@ -34,8 +34,6 @@ const INHIBIT: [&str; 4] = ["shutdown", "trireme", "The pods of this node need t
 /// Drop-in file with the inhibitor delay that this agent needs. The last name in the alphabet wins, and the package
 /// unattended-upgrades has a file with its own name.
 const DROP_IN: &str = "zz-trireme.conf";
-/// Its name up to release 0.3.
-const FORMER_DROP_IN: &str = "99-trireme.conf";
 /// logind reloads its settings without notice, so that the agent queries them repeatedly, after pauses that double.
 const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(100), Duration::MAX);
 const QUERIES: u32 = 5;
@@ -161,7 +159,6 @@ async fn raise_inhibit_delay(bus: &mut Bus, logind_dir: &Path, delay: Duration) 
     let setting = format!("# Written by trireme agent\n[Login]\nInhibitDelayMaxSec={seconds}\n");
     std::fs::create_dir_all(logind_dir)?;
     std::fs::write(logind_dir.join(DROP_IN), setting)?;
-    runtime::remove_tree(&logind_dir.join(FORMER_DROP_IN))?;
     bus.call_with(SYSTEMD, "KillUnit", &["systemd-logind.service", "all"], Some(libc::SIGHUP)).await?;
     let mut backoff = BACKOFF;
     for _ in 0..QUERIES {

@@ -8,7 +8,7 @@ pub enum IdPrefix {
     /// Many tools accept only the names of well-known runtimes, and then use the CRI socket or the cgroups.
     #[default]
     Containerd,
-    /// The only prefix that agents up to release 0.4 recognise.
+    /// The name that the Node and the CRI socket report.
     Trireme,
 }
 

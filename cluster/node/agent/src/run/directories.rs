@@ -2,43 +2,23 @@
 
 use std::path::Path;
 
-use base::atomic_file::{self, Durability, FileMode};
 use runtime::Runtime;
 
 use crate::config::{AgentConfig, AgentError};
 use crate::logs::{self, LogLinks};
-use crate::pod::container_id::IdPrefix;
 use crate::volumes::{Layout, layout};
 
-/// Empty file in a data directory that release 0.5 or a later one has created.
-const CONTAINERD_IDS: &str = "containerd-ids";
-
-/// Creates the directories of volumes and logs, which other users of the machine cannot enter. Sets the default prefix of
-/// container IDs.
+/// Creates the directories of volumes and logs, which other users of the machine cannot enter.
 pub fn prepare_dirs(cfg: &mut AgentConfig) -> Result<Layout, AgentError> {
     for dir in [&mut cfg.data_dir, &mut cfg.log_dir] {
         // Mount sources must be absolute: they are resolved from other working directories.
         *dir = std::path::absolute(&*dir).map_err(|source| AgentError::File { path: dir.clone(), source })?;
     }
     let layout = Layout::new(&cfg.data_dir).with_host_path_map(cfg.host_path_map.clone());
-    let prefix = prepare_data_dir(&layout, &cfg.data_dir);
-    let prefix = prefix.map_err(|source| AgentError::File { path: cfg.data_dir.clone(), source })?;
-    cfg.container_id_prefix.get_or_insert(prefix);
+    layout.prepare().map_err(|source| AgentError::File { path: cfg.data_dir.clone(), source })?;
     layout::create_private_dir(&cfg.log_dir)
         .map_err(|source| AgentError::File { path: cfg.log_dir.clone(), source })?;
     Ok(layout)
-}
-
-/// Returns the default prefix of container IDs. An upgraded node keeps that of its earlier release, which would not
-/// recognise its containers by another one after a rollback.
-fn prepare_data_dir(layout: &Layout, data_dir: &Path) -> std::io::Result<IdPrefix> {
-    let marker = data_dir.join(CONTAINERD_IDS);
-    let is_new = !layout.pods().try_exists()?;
-    layout.prepare()?;
-    if is_new {
-        atomic_file::write(&marker, "", FileMode::Ordinary, Durability::Durable)?;
-    }
-    Ok(if marker.try_exists()? { IdPrefix::Containerd } else { IdPrefix::Trireme })
 }
 
 /// Makes the logs of existing containers available in the directories of the configuration.

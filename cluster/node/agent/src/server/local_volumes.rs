@@ -4,8 +4,7 @@
 //! - `PUT /localVolumes/.sizes` takes the sizes of volumes, sets their quotas, and returns their usage.
 //! - `DELETE /localVolumes/NAME` removes it; with `keep=true`, its data is kept for a time. With `withdraw=true`, it only
 //!   takes back an unfinished restore or copy.
-//! - `PUT /localVolumes/NAME/restore` moves kept data back, or returns the reason in `missing`. It has a path of its own, because
-//!   release 0.2 would ignore a parameter and create an empty directory.
+//! - `PUT /localVolumes/NAME/restore` moves kept data back, or returns the reason in `missing`.
 //! - `PUT /localVolumes/NAME/copy?of=SOURCE` creates it as a copy. It returns `pending` until it answers like a restore.
 //! - `GET /localVolumes/NAME/kept` returns the state of its data; with `copy=true`, also a `copyProblem`.
 //! - `DELETE /localVolumes/NAME/kept` erases its kept data.

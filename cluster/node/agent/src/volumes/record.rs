@@ -86,7 +86,7 @@ impl Layout {
     }
 }
 
-/// Marker file of a pod that may have a declaration. Release 0.3 also starts no container of such a pod without a server.
+/// Marker file of a pod that may have a declaration.
 const FENCED: &str = "fenced";
 
 impl Layout {

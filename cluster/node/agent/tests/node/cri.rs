@@ -156,19 +156,19 @@ async fn security_agents_see_privileges_mounts_users_and_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_and_upgraded_nodes_keep_their_prefix_of_container_ids() {
-    let mut node = Node::start("id-prefix").await;
+async fn a_pod_keeps_its_prefix_of_container_ids() {
+    let prefix = std::sync::Arc::new(std::sync::Mutex::new(Some(agent::IdPrefix::Trireme)));
+    let configured = prefix.clone();
+    let mut node =
+        Node::start_tuned("id-prefix", move |cfg| cfg.container_id_prefix = *configured.lock().unwrap()).await;
     let spec = json!({"containers": [shell("a", "sleep 1000")]});
     let id = async |node: &Node, path: &str| {
         node.ready(path).await["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().to_owned()
     };
-    node.restart().await;
     let first = node.bind("first", spec.clone());
     let before = id(&node, &first).await;
-    assert!(before.starts_with("containerd://"), "{before}");
-    // The data directory of an earlier release lacks this file.
-    std::fs::remove_file(node.dir.join("agent/containerd-ids")).unwrap();
-    node.restart().await;
-    assert!(id(&node, &node.bind("second", spec)).await.starts_with("trireme://"));
+    assert!(before.starts_with("trireme://"), "{before}");
+    node.restart_after(|| *prefix.lock().unwrap() = None).await;
+    assert!(id(&node, &node.bind("second", spec)).await.starts_with("containerd://"));
     assert_eq!(id(&node, &first).await, before);
 }

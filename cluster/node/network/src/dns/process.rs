@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use corefile::Corefile;
 use parking_lot::RwLock;
@@ -38,7 +38,6 @@ pub async fn run_process() -> io::Result<()> {
     // Signals for the agent's terminal or process group must not end it.
     rustix::process::setsid()?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let address_written = address_written();
     let agent = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     agent.set_nonblocking(true)?;
     let agent = UnixStream::from_std(agent)?;
@@ -53,9 +52,8 @@ pub async fn run_process() -> io::Result<()> {
         }
         if state.serving.is_some() {
             tracing::info!("cluster DNS: the agent has ended, answering from its last data");
-            // Otherwise the node was removed, or an agent of an earlier release answers the queries.
-            let is_needed = || address_written.is_some() && self::address_written() == address_written;
-            while is_needed() && !state.is_unreachable.load(Ordering::Relaxed) {
+            // The file is deleted when the node is removed.
+            while std::path::Path::new(ADDRESS_FILE).exists() && !state.is_unreachable.load(Ordering::Relaxed) {
                 sleep(CHECK_INTERVAL).await;
             }
         }
@@ -71,10 +69,6 @@ pub async fn run_process() -> io::Result<()> {
         Some(serving) => Ok(serving.await?),
         None => Ok(()),
     }
-}
-
-fn address_written() -> Option<SystemTime> {
-    std::fs::metadata(ADDRESS_FILE).and_then(|file| file.modified()).ok()
 }
 
 struct State {

@@ -27,8 +27,7 @@ use super::zone::ZoneConfig;
 /// Unix socket in the state directory. The process that answers queries sends its [`Sockets`] on each connection. Every later
 /// release must understand that.
 pub const HANDOVER_SOCKET: &str = "dns.sock";
-/// File in the state directory with the address of the cluster DNS. Agents that answer queries themselves (0.2 and earlier)
-/// write it at each start, others only when the address changes.
+/// File in the state directory with the address of the cluster DNS. A process without an agent runs while it exists.
 pub const ADDRESS_FILE: &str = "dns-address";
 const MAX_DESCRIPTORS: usize = 3;
 

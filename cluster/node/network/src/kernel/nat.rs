@@ -45,12 +45,3 @@ pub fn redirect_marked(interface: &str, address: Ipv4Addr) -> Result<(), Request
     }
     batch.commit(&Socket::open()?)
 }
-
-/// Removes an IPv4 table; succeeds if it does not exist.
-pub fn remove(table: &'static str) -> Result<(), RequestError> {
-    let socket = Socket::open()?;
-    let mut batch = Batch::new(Family::V4, table);
-    batch.add_table();
-    batch.delete_table();
-    batch.commit(&socket)
-}

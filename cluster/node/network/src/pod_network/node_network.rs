@@ -19,7 +19,7 @@ pub struct NodeNetwork {
     pub dns: IpAddr,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub add_ons: Vec<AddOn>,
-    /// Port of the service proxy's health checks. Agents of release 0.3 do not publish it.
+    /// Port of the service proxy's health checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthz_port: Option<u16>,
     /// Port of the probe endpoint at the last address of the pod CIDR, if the node has one.
@@ -38,7 +38,7 @@ pub enum AddOn {
 }
 
 impl NodeNetwork {
-    /// Reads the annotation; `None` for a node with a kubelet, or with an agent of an earlier release.
+    /// Reads the annotation; `None` for a node with a kubelet.
     pub fn from_node(node: &Node) -> Option<Self> {
         serde_json::from_str(node.annotations().get(ANNOTATION)?).ok()
     }

@@ -94,8 +94,7 @@ fn no_query_is_lost_while_agents_come_and_go() {
         upstream.send_to(&datagram[..len], client).unwrap();
         assert_eq!(external.join().unwrap().metadata.response_code, ResponseCode::NoError);
     });
-    // An agent of release 0.2 writes this file, and then answers the queries itself.
-    std::fs::write(node.state.path().join("dns-address"), "10.96.0.10").unwrap();
+    std::fs::remove_file(node.state.path().join("dns-address")).unwrap();
     eventually("the port is free", || node.namespace.run(|| UdpSocket::bind("10.96.0.10:10053").ok()));
 }
 
@@ -146,7 +145,6 @@ fn pods_get_port_53_of_their_node_also_while_the_agent_is_away() {
     assert_served_by("host-port", &node.namespace);
 }
 
-/// Release 0.4 also listens on port 53.
 #[test]
 fn a_process_on_port_53_is_taken_over_with_its_port() {
     let mut lab = Lab::new(1);

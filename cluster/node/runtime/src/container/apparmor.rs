@@ -13,18 +13,15 @@ use crate::sys::id_map::IdMap;
 /// Profile of containers without an explicit one. An administrator may load another one with this name.
 const DEFAULT: &str = "trireme-default";
 const DEFAULT_TEXT: &str = include_str!("../../../../../deploy/apparmor/trireme-default");
-const OUTDATED_TEXT: &str = include_str!("apparmor-0.3.txt");
 const PARSER: &str = "apparmor_parser";
 /// Feature set to which the default profile refers. AppArmor 2 has none.
 const ABI: &str = "/etc/apparmor.d/abi/3.0";
 const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
-/// Has a directory for each loaded profile.
-const POLICY: &str = "/sys/kernel/security/apparmor/policy/profiles";
 /// Files with which a process requests its profile at the next `execve`; the second one is for older kernels.
 const AT_EXEC: [&str; 2] = ["/proc/self/attr/apparmor/exec", "/proc/self/attr/exec"];
 
-/// Held while the default profile is loaded or replaced.
+/// Held while the default profile is loaded.
 static LOADING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Returns whether the kernel enforces AppArmor profiles for containers. Only root can load and list profiles.
@@ -63,32 +60,6 @@ fn parse_missing_default(profiles: &Path, command: &mut Command) -> Result<(), S
         return Ok(());
     }
     parse(DEFAULT_TEXT, command.arg("--replace")).map(drop).map_err(|error| error.to_string())
-}
-
-/// Replaces the default profile of an earlier release, also for running containers. A failure is logged.
-pub async fn update_default() {
-    if !is_enabled() {
-        return;
-    }
-    let _loading = LOADING.lock().await;
-    let replaced =
-        tokio::task::spawn_blocking(|| replace_outdated(Path::new(POLICY), || Command::new(PARSER))).await;
-    if let Err(error) = replaced.map_err(io::Error::other).flatten() {
-        tracing::warn!(%error, "AppArmor profile not updated: the loaded one stays until a reboot");
-    }
-}
-
-/// Replaces the loaded profile only if it equals the compiled outdated one, so that an administrator's stays.
-fn replace_outdated(policy: &Path, parser: impl Fn() -> Command) -> io::Result<()> {
-    for entry in std::fs::read_dir(policy)? {
-        let dir = entry?.path();
-        if std::fs::read_to_string(dir.join("name")).is_ok_and(|name| name.trim() == DEFAULT)
-            && std::fs::read(dir.join("raw_data"))? == parse(OUTDATED_TEXT, parser().arg("--stdout"))?
-        {
-            return parse(DEFAULT_TEXT, parser().arg("--replace")).map(drop);
-        }
-    }
-    Ok(())
 }
 
 /// Passes a profile to the parser, and returns its output.
@@ -165,25 +136,6 @@ mod tests {
         assert_eq!(load(failing), Err("apparmor_parser failed: syntax error".to_owned()));
         assert_eq!(load(r"sed -n 's/^profile \([^ ]*\) .*/\1 (enforce)/p' > $0"), Ok(()));
         assert_eq!(load(failing), Ok(()), "the parser does not run again");
-    }
-
-    #[test]
-    fn an_outdated_profile_is_replaced_and_that_of_an_administrator_stays() {
-        let policy = tempfile::tempdir().expect("directory");
-        let loaded = policy.path().join("trireme-default.7/raw_data");
-        std::fs::create_dir(policy.path().join("trireme-default.7")).expect("mkdir");
-        std::fs::write(loaded.with_file_name("name"), "trireme-default\n").expect("write");
-        let parser = || {
-            let mut command = Command::new("sh");
-            command.args(["-c", r#"if [ $1 = --stdout ]; then cat; else cat >"$0"; fi"#]).arg(&loaded);
-            command
-        };
-        for (text, stacked_peers) in [(OUTDATED_TEXT, 2), ("profile trireme-default {}", 0)] {
-            parse(text, parser().arg("--replace")).expect("load");
-            replace_outdated(policy.path(), parser).expect("replace");
-            let after = std::fs::read_to_string(&loaded).expect("read");
-            assert_eq!(after.matches("peer=trireme-default//&unconfined,").count(), stacked_peers);
-        }
     }
 
     #[test]

@@ -49,7 +49,6 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         }
     }
     let lock = lock(&root)?;
-    tokio::spawn(crate::container::apparmor::update_default());
     let trash = Trash::open(&root);
     let layout = Layout::detect().map_err(OpenError::Cgroup)?;
     Group::new(&layout, &cfg.cgroup_parent).create().map_err(OpenError::Cgroup)?;

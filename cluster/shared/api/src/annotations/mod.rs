@@ -42,7 +42,7 @@ pub const ERASED_BY_CLASS: &str = "false-by-class";
 pub const DATA_REQUESTED: &str = "requested";
 /// Value of [`RESTORE_DATA`] after the data is back in the volume.
 pub const DATA_RESTORED: &str = "restored";
-/// Value of [`RESTORE_DATA`] that asks for a copy of the volume in [`COPY_OF`]. Release 0.3 ignores it.
+/// Value of [`RESTORE_DATA`] that asks for a copy of the volume in [`COPY_OF`].
 pub const COPY_REQUESTED: &str = "copy-requested";
 
 /// On a PersistentVolume: the UIDs of a claim and of the successors that undo has restored, separated by spaces.

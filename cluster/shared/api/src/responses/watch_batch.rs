@@ -3,7 +3,7 @@
 //!
 //! The request is a POST of [`BatchedWatch`]es in JSON. The server handles each as a request of its own. The response consists of
 //! frames: a length of four bytes, the position of a watch in two bytes, and a piece of its response. The first piece is the
-//! status code in two bytes, and an empty one is the end. A server of release 0.4 refuses the request; the watches are then sent alone.
+//! status code in two bytes, and an empty one is the end. If the request is refused, the watches are sent alone.
 
 use bytes::{BufMut, BytesMut};
 use serde::{Deserialize, Serialize};

@@ -114,7 +114,7 @@ impl<K: Cacheable> CacheBuilder<K> {
         self
     }
 
-    /// Asks for only those fields of Nodes or EndpointSlices that the pod network needs. Earlier releases send all.
+    /// Asks for only those fields of Nodes or EndpointSlices that the pod network needs.
     pub fn network_only(mut self) -> Self {
         self.settings.part_header = Some(api::meta::NETWORK_ONLY_HEADER);
         self

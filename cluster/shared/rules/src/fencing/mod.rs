@@ -6,11 +6,9 @@ use std::{sync::Arc, time::Duration};
 
 use api::annotations::FENCING;
 use api::well_known::UNREACHABLE_TAINT;
-use base::Version;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint};
 
 use crate::{
-    nodes::has_agent,
     placement::{toleration_limit, untolerated},
     volumes::claims_of,
 };
@@ -45,14 +43,6 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| volume.iscsi.as_ref()).any(|disk| disk.read_only != Some(true))
         || claims_of(pod).any(|name| claim(&name).is_none_or(exclusive))
-}
-
-/// Returns whether the declarations of the node's pods are binding: it has an agent that this release runs beside.
-pub fn keeps_declarations(node: &Node) -> bool {
-    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-    let runtime = info.map_or("", |info| &info.container_runtime_version);
-    let release = runtime.strip_prefix("trireme://").and_then(Version::parse);
-    has_agent(node) && release.is_none_or(|release| Version::current().check_beside(release).is_ok())
 }
 
 /// Returns whether only one node can use the volume, given that `node` does: its pods cannot run elsewhere.
@@ -154,21 +144,6 @@ mod tests {
             ["true", "false"].map(|choice| must_run_once(&annotated(choice), |_| None)),
             [true, false]
         );
-    }
-
-    #[test]
-    fn only_current_agents_keep_declarations() {
-        for (runtime, expected) in [
-            (concat!("trireme://", env!("CARGO_PKG_VERSION")), true),
-            ("trireme://0.5.0", true),
-            ("trireme://0.4.0", false),
-            ("containerd://1.6.20", false),
-        ] {
-            let mut node = Node::default();
-            let info = node.status.get_or_insert_default().node_info.get_or_insert_default();
-            info.container_runtime_version = runtime.to_owned();
-            assert_eq!(keeps_declarations(&node), expected, "{runtime}");
-        }
     }
 
     #[test]

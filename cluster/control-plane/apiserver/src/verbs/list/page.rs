@@ -21,8 +21,8 @@ struct ContinueToken {
     rv: i64,
     /// Last key of the previous page.
     start: String,
-    /// Time of the previous page, in seconds since the Unix epoch. Releases before 0.4 omit and ignore it.
-    issued: Option<i64>,
+    /// Time of the previous page, in seconds since the Unix epoch.
+    issued: i64,
 }
 
 /// Age at which a token expires, as with the compaction of Kubernetes. The history of an idle cluster is much longer.
@@ -46,14 +46,14 @@ impl ContinueToken {
             v: "meta.k8s.io/v1".into(),
             rv,
             start: start.to_owned(),
-            issued: Some(Timestamp::now().as_second()),
+            issued: Timestamp::now().as_second(),
         }
     }
 
     /// A token for the newest revision does not expire.
     fn is_expired(&self, newest: Revision, now_s: i64) -> bool {
         Revision::try_from(self.rv).is_ok_and(|revision| revision < newest)
-            && self.issued.is_some_and(|issued| now_s.saturating_sub(issued) >= TOKEN_LIFETIME_S)
+            && now_s.saturating_sub(self.issued) >= TOKEN_LIFETIME_S
     }
 
     fn expired_error(&self) -> Status {
@@ -185,9 +185,7 @@ mod tests {
             (LATEST_REVISION, 900, false),
         ] {
             let token = ContinueToken::decode(&ContinueToken::new(rv, "a").encode()).unwrap();
-            assert_eq!(token.is_expired(8, token.issued.unwrap() + age_s), expected, "{rv} {age_s}");
+            assert_eq!(token.is_expired(8, token.issued + age_s), expected, "{rv} {age_s}");
         }
-        let without_time = URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":7,"start":"a"}"#);
-        assert!(!ContinueToken::decode(&without_time).unwrap().is_expired(8, i64::MAX));
     }
 }

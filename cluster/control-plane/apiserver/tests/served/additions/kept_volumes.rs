@@ -234,9 +234,9 @@ async fn a_failed_purge_removes_secrets_and_its_repetition_follows_restores() {
     delete_shop_with(&admin, "second").await;
 
     let history = format!("{SHOP}/history");
-    for (code, state) in [(500, "unreachable"), (404, "unknown")] {
+    for code in [500, 404] {
         disk.lock().failure = Some(code);
-        assert_eq!(data(&admin, "first").await["state"], state);
+        assert_eq!(data(&admin, "first").await["state"], "unreachable");
         assert!(admin.delete(&history).await.expect(503)["message"].as_str().unwrap().contains("node n1"));
         let secret = admin.get(&format!("{SHOP}/secrets/leak/history")).await.expect(200);
         assert!(secret["items"][0]["verb"] == "purge" && secret["items"][1].is_null(), "{secret}");

@@ -94,7 +94,6 @@ async fn a_heartbeat_stream_reports_the_stored_lease_and_ends_with_its_server() 
     for (user, group, media_type, code) in [
         ("system:node:n2", "system:nodes", MEDIA_TYPE, 403),
         ("admin", "system:masters", MEDIA_TYPE, 400),
-        // An earlier release treats a stream like this.
         ("system:node:n1", "system:nodes", "application/unknown", 415),
     ] {
         let opened = Duplex::open(&connect(user, group), &path, media_type).await.unwrap();

@@ -96,7 +96,7 @@ async fn only_nodes_have_batches_and_only_of_watches() {
     }
     let (admin, _) = connect(&cluster, "admin", "system:masters", Duration::from_millis(1));
     assert_eq!(post_batch(&admin, &json!([valid])).await, 404);
-    // A server of release 0.4 refuses the batches of nodes, too.
+    // The watches of a refused batch are sent alone.
     let resumed = Request::get("/api/v1/services?watch=true&resourceVersion=0").body(Vec::new()).unwrap();
     let (admin, _) = connect(&cluster, "admin", "system:masters", Duration::from_millis(1));
     cluster.admin().post(SERVICES, &service("a", 1)).await.expect(201);

@@ -29,7 +29,7 @@ use kube::{
     api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use rules::{
-    fencing::{conditions, keeps_declarations},
+    fencing::conditions, nodes::has_agent,
     placement::taints,
 };
 use std::{
@@ -114,7 +114,7 @@ impl Controller for Releases {
         let due: Vec<DeclaredPod> = pods.into_iter().filter(|pod| servers.duration >= pod.delay()).collect();
         // The backoff of the queue would grow during an outage, and delay the failover after it.
         if !due.is_empty()
-            && self.tainted_node(&key.name).is_some_and(|node| keeps_declarations(&node))
+            && self.tainted_node(&key.name).is_some_and(|node| has_agent(&node))
             && let Err(error) = self.release_due(&key.name, &due, servers).await
         {
             tracing::warn!(node = %key.name, %error, "fenced pods not released, retrying");
@@ -162,7 +162,7 @@ impl Releases {
         let client = &self.context.client;
         let lease = api_in::<Lease>(client, NODE_LEASE_NAMESPACE).get_opt(node).await?;
         let is_binding =
-            Api::<Node>::all(client.clone()).get_opt(node).await?.as_ref().is_some_and(keeps_declarations);
+            Api::<Node>::all(client.clone()).get_opt(node).await?.as_ref().is_some_and(has_agent);
         let version = lease.as_ref().and_then(lease_version).filter(|_| is_binding);
         Ok(version.map(|version| Silence { version, duration: Duration::ZERO }))
     }

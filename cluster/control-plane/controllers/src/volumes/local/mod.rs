@@ -258,17 +258,13 @@ impl LocalVolumeProvisioner {
             return self.answer(&now, "the node of the volume is not in the cluster").await.map(|()| None);
         };
         let directory = url_encode(directory);
-        let (path, unsupported) = match plan::copy_source(&now) {
-            Some(source) => (format!("{directory}/copy?of={}", url_encode(source)), "copy volumes"),
-            None => (format!("{directory}/restore"), "keep the data of deleted volumes"),
+        let path = match plan::copy_source(&now) {
+            Some(source) => format!("{directory}/copy?of={}", url_encode(source)),
+            None => format!("{directory}/restore"),
         };
         let answer = match self.send_to_agent::<Restoration>(node, &path, http::Method::PUT).await {
             Ok(outcome) if outcome.pending => return Ok(Some(COPY_POLL)),
             Ok(outcome) => outcome.missing.unwrap_or_else(|| DATA_RESTORED.to_owned()),
-            // Earlier releases refuse the path.
-            Err(error) if has_status_code(&error, 400) || has_status_code(&error, 404) => {
-                format!("the node runs a release that does not {unsupported}")
-            }
             Err(error) => {
                 self.recorder.event_for(
                     volume,

@@ -179,7 +179,7 @@ fn is_held(volume: &PersistentVolume) -> bool {
     volume.metadata.finalizers.iter().flatten().any(|f| f == FINALIZER)
 }
 
-/// Returns the query with which the node deletes the volume's directory. Release 0.3 ignores `withdraw`.
+/// Returns the query with which the node deletes the volume's directory.
 pub(super) fn deletion_query(volume: &PersistentVolume, class: Option<&StorageClass>) -> &'static str {
     match (awaits_data(volume), keeps_data(volume, class)) {
         (true, _) => "keep=true&withdraw=true",

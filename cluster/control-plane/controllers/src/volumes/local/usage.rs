@@ -68,7 +68,7 @@ impl Controller for UsageReporter {
         let node: &str = &key.name;
         let mut volumes = caches.volumes.by_index(BY_NODE, node);
         volumes.retain(|volume| node_of(volume) == Some(node));
-        // Agents of release 0.3 neither publish their space nor measure.
+        // Only a node that publishes its space measures its volumes.
         if volumes.is_empty() || caches.nodes.get("", node).as_deref().and_then(node_space).is_none() {
             return Ok(None);
         }

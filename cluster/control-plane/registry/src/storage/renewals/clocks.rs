@@ -1,7 +1,7 @@
 //! The wall clocks of the servers, as their heartbeats report them.
 //!
 //! The quorum's time is the earliest time that a majority of the clocks has not passed. It is unknown without recent clocks of a
-//! majority of the voters; servers of 0.4 send none.
+//! majority of the voters.
 //!
 //! | time | the next record |
 //! |---|---|

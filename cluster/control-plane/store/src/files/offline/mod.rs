@@ -4,7 +4,6 @@
 //! The new cluster has one member, with a new id and data directory: members of the old cluster can neither reach
 //! it nor connect to it, and so cannot damage it later. Only `rewind` keeps the members, for copies of a whole cluster.
 
-mod convert;
 mod read_only;
 pub mod rewind;
 
@@ -15,7 +14,6 @@ use std::sync::Arc;
 
 use openraft::vote::RaftLeaderId;
 
-pub use self::convert::convert_snapshot;
 use self::read_only::ReadOnlyDisk;
 pub use self::rewind::rewind;
 use crate::common::member::MemberId;

@@ -223,8 +223,7 @@ impl SnapshotFiles {
         Ok(self.disk.list(&self.dir)?.contains(&reference.file_name()))
     }
 
-    /// Records that a member has refused a snapshot. The next one is written whole: the objects file may be damaged, or
-    /// the member's release may be unable to read it.
+    /// Records that a member has refused a snapshot. The next one is written whole: the objects file may be damaged.
     pub(crate) fn record_refusal(&self) {
         self.is_refused.store(true, Ordering::Relaxed);
     }

@@ -9,20 +9,16 @@ use super::format::{self, Writer};
 use super::incremental_sync::IncrementalSync;
 use super::objects_file::{OBJECTS_SUFFIX, ObjectsFile, Reference};
 use crate::common::member::MemberId;
-use crate::common::version::Version;
 use crate::object::PREFETCH_DISTANCE;
 use crate::raft::SnapshotMeta;
 use crate::sabotage::{self, Sabotage};
 use crate::state::{ChangedKeys, Root, Session, prefetched};
 
-/// First cluster version whose members read incremental snapshots.
-const FIRST_VERSION: Version = Version { major: 0, minor: 2 };
-
 impl SnapshotFiles {
     /// Returns whether the next snapshot, of `root`, is incremental; clears a recorded refusal. `min_bytes`: see
     /// [`crate::Limits`].
     pub(crate) fn next_is_incremental(&self, root: &Root, min_bytes: u64) -> bool {
-        !self.take_refusal() && root.bytes >= min_bytes && root.cluster_version() >= FIRST_VERSION
+        !self.take_refusal() && root.bytes >= min_bytes
     }
 
     /// Writes a root and its sessions as the current snapshot; blocking. Returns it, and the number of bytes written. All

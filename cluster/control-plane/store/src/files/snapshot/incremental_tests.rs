@@ -11,7 +11,6 @@ use rand::{RngExt, SeedableRng};
 
 use super::tests::open;
 use super::{SnapshotFiles, format};
-use crate::common::version::CLUSTER_VERSION_KEY;
 use crate::disk::HostDisk;
 use crate::error::OpenError;
 use crate::object::{Op, Put, Txn};
@@ -224,14 +223,8 @@ fn damage_to_either_file_is_an_error_and_removes_nothing() {
 }
 
 #[test]
-fn only_large_stores_of_upgraded_clusters_have_incremental_snapshots() {
-    let mut member = Member::with_objects(10, 1);
-    assert!(!member.files.next_is_incremental(&member.state.root, 0), "members may go back to release 0.1");
-    member.apply(vec![Op::Put(Put {
-        key: CLUSTER_VERSION_KEY.into(),
-        value: "0.2".into(),
-        ..Put::default()
-    })]);
+fn only_large_stores_have_incremental_snapshots() {
+    let member = Member::with_objects(10, 1);
     let files = &member.files;
     let root = &member.state.root;
     assert!(files.next_is_incremental(root, root.bytes));

@@ -1,7 +1,7 @@
 //! Data of deleted local volumes: kept for a time, unless the disk needs the space, and moved back on request.
 //!
 //! The data is in `local-volumes/.kept`, on the disk of the volumes. Only root can enter that directory, and no volume can
-//! have its name, also in release 0.2. Each change of state is one synced rename.
+//! have its name. Each change of state is one synced rename.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};

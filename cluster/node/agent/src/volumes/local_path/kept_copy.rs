@@ -1,6 +1,6 @@
 //! Copies kept data, or an unused volume, into a new volume. One copy runs at a time, on a thread of its own.
 //!
-//! The copy grows in a directory that is named like expired data, so an agent that starts removes it, also in release 0.3. It
+//! The copy grows in a directory that is named like expired data, so an agent that starts removes it. It
 //! gets the name of its volume only if nothing has used or moved the source meanwhile (`local::interrupt_copy`).
 
 use std::path::{Path, PathBuf};

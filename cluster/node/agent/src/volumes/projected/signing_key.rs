@@ -22,7 +22,7 @@ pub struct SigningKey {
 }
 
 impl SigningKey {
-    /// Follows the published key while a receiver exists. Earlier releases publish none.
+    /// Follows the published key while a receiver exists.
     pub fn follow(client: &kube::Client) -> watch::Receiver<Option<SigningKey>> {
         let (namespace, name) = CONFIG_MAP;
         let maps = Cache::<ConfigMap>::builder(Api::namespaced(client.clone(), namespace));

@@ -47,7 +47,7 @@ impl CertificateRequests {
         })
     }
 
-    /// Returns the node's requests. They are watched only while a pod holds the cache: older servers lack the kind.
+    /// Returns the node's requests. They are watched only while a pod holds the cache.
     pub(super) fn watch(&self) -> Arc<Cache<PodCertificateRequest>> {
         let mut shared = self.cache.lock();
         shared.upgrade().unwrap_or_else(|| {

@@ -5,11 +5,13 @@
 mod exec;
 mod select;
 
+use std::collections::HashMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use futures::future::join_all;
 use runtime::{ContainerState, ContainerStatus, DirectSandbox};
 use serde_json::json;
 
@@ -124,6 +126,9 @@ pub fn run(action: Action) -> Result<()> {
 
 async fn list(root: &Path, all: bool, format: OutputFormat) -> Result<()> {
     let sandboxes = DirectSandbox::list(root).await?;
+    let releases = join_all(sandboxes.iter().map(async |pod| (&pod.spec().id, pod.release().await))).await;
+    let releases = HashMap::<_, _>::from_iter(releases);
+    let shim = |pod: &DirectSandbox| releases[&pod.spec().id].to_string();
     let mut rows: Vec<_> = select::containers(&sandboxes).collect();
     rows.retain(|(_, container)| all || container.state == ContainerState::Running);
     rows.sort_by_key(|(pod, container)| {
@@ -134,13 +139,13 @@ async fn list(root: &Path, all: bool, format: OutputFormat) -> Result<()> {
             json!({
                 "namespace": pod.spec().namespace, "pod": pod.spec().name, "container": container.name, "id": container.id,
                 "state": state(pod, container), "restarts": container.attempt, "image": container.image_ref,
-                "pid": container.pid, "startedAt": container.started_at, "log": container.log_path,
+                "pid": container.pid, "startedAt": container.started_at, "log": container.log_path, "shim": shim(pod),
             })
         };
         return format.print(&rows.iter().map(describe).collect::<Vec<_>>());
     }
-    let header = ["NAMESPACE", "POD", "CONTAINER", "STATE", "RESTARTS", "AGE", "ID", "PID", "IMAGE"];
-    let columns = if format == OutputFormat::Wide { header.len() } else { header.len() - 2 };
+    let header = ["NAMESPACE", "POD", "CONTAINER", "STATE", "RESTARTS", "AGE", "ID", "PID", "IMAGE", "SHIM"];
+    let columns = if format == OutputFormat::Wide { header.len() } else { header.len() - 3 };
     let mut table = output::table(&header[..columns]);
     for (pod, container) in rows {
         let age = jiff::Timestamp::now().duration_since(container.created_at).try_into().unwrap_or_default();
@@ -154,6 +159,7 @@ async fn list(root: &Path, all: bool, format: OutputFormat) -> Result<()> {
             container.id.chars().take(12).collect(),
             container.pid.to_string(),
             container.image_ref.clone(),
+            shim(pod),
         ];
         table.add_row(&row[..columns]);
     }

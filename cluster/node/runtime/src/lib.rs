@@ -58,7 +58,7 @@ test_support::sandbox!(
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
 pub use full_disk::is_disk_full;
 pub use guard_order::GuardOrder;
-pub use handle::{DirectSandbox, ExecSession, Pause, Runtime, stop_all, system_uuid};
+pub use handle::{DirectSandbox, ExecSession, Pause, Runtime, ShimRelease, stop_all, system_uuid};
 pub use handler::BUILT_IN_HANDLERS;
 pub use image::{
     ImageConfig, ImageInfo, NeededImages, PullProgress, Pulled, Pulling, Removal, check_registries,

@@ -22,7 +22,7 @@ use crate::cgroup::Group;
 use crate::error::RuntimeError;
 use crate::guard_order::GuardOrder;
 use crate::sys::scm_rights;
-use crate::wire::{self, GuardRequest, Reply};
+use crate::wire::{self, GuardRequest, GuardState, Reply};
 
 pub struct Guards {
     /// By the id of the sandbox, which need not exist. Orders are sent under this lock, so that the last one arrives last.
@@ -63,10 +63,7 @@ impl Runtime {
     /// Returns the fence that an earlier agent has left with the guard of a sandbox; `None` if no deadline is enforced.
     pub async fn guarded_fence(&self, id: &str) -> Result<Option<Fence>, RuntimeError> {
         let Ok(entry) = self.sandboxes.get(id) else { return Ok(None) };
-        let Some(connection) = send(&entry, &GuardRequest::Get).map_err(guard_error(id))? else {
-            return Ok(None);
-        };
-        let fence = receive(connection).await.map_err(guard_error(id))?;
+        let Some(GuardState { fence, .. }) = state_of_guard(&entry).await? else { return Ok(None) };
         Ok(fence.deadline.is_some().then_some(fence))
     }
 }
@@ -125,6 +122,14 @@ async fn start_guard(spawner: Arc<ShimSpawner>, entry: Arc<SandboxEntry>) -> io:
     }
 }
 
+/// Returns `None` if the sandbox has no guard.
+pub(super) async fn state_of_guard(entry: &SandboxEntry) -> Result<Option<GuardState>, RuntimeError> {
+    let Some(connection) = send(entry, &GuardRequest::Get).map_err(guard_error(entry.id()))? else {
+        return Ok(None);
+    };
+    receive(connection).await.map(Some).map_err(guard_error(entry.id()))
+}
+
 /// Sends a request without waiting. Returns the connection for the reply; `None` if the sandbox has no guard.
 fn send(entry: &SandboxEntry, request: &GuardRequest) -> io::Result<Option<ShimConnection>> {
     let socket = UnixDatagram::unbound()?;
@@ -140,9 +145,9 @@ fn send(entry: &SandboxEntry, request: &GuardRequest) -> io::Result<Option<ShimC
     Ok(Some(ShimConnection::new(ours)))
 }
 
-async fn receive(mut connection: ShimConnection) -> io::Result<Fence> {
+async fn receive(mut connection: ShimConnection) -> io::Result<GuardState> {
     match connection.reply().await? {
-        Reply::Guarding(fence) => Ok(fence),
+        Reply::Guarding(state) => Ok(state),
         other => Err(io::Error::other(format!("unexpected reply {other:?}"))),
     }
 }

@@ -35,7 +35,7 @@ use futures::future::BoxFuture;
 use tokio::sync::broadcast;
 
 pub use containers::ExecOutput;
-pub use direct::DirectSandbox;
+pub use direct::{DirectSandbox, ShimRelease};
 pub use machine::system_uuid;
 pub use pauses::Pause;
 pub use session::{ExecSession, Reader, Resizer, Writer};

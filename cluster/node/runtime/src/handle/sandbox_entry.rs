@@ -39,6 +39,8 @@ pub struct SandboxEntry {
 pub struct SandboxState {
     /// PID of the shim; 0 if there is none.
     pub shim_pid: u32,
+    /// Release that the shim has reported.
+    pub release: Option<String>,
     /// Set after the shim was asked to exit.
     pub stopping: bool,
     /// Status of its containers, by id.
@@ -64,6 +66,7 @@ impl SandboxState {
     /// Updates the cache from the shim's state, and adds missing containers.
     pub fn merge(&mut self, state: ShimState) {
         self.shim_pid = state.shim_pid;
+        self.release = state.release;
         for status in state.containers {
             self.containers.entry(status.id.clone()).or_insert_with(|| status.clone());
             self.update(status);
@@ -204,7 +207,7 @@ impl SandboxEntry {
     pub fn save(&self) -> io::Result<()> {
         let cached = self.state.lock();
         let containers = cached.containers.values().cloned().collect();
-        let state = ShimState { shim_pid: cached.shim_pid, containers };
+        let state = ShimState { shim_pid: cached.shim_pid, release: cached.release.clone(), containers };
         drop(cached);
         crate::full_disk::replace_json(&self.path.join(wire::STATE), serde_json::to_vec(&state)?)
     }

@@ -304,7 +304,7 @@ impl Shim {
     /// Returns the status of the shim and all its containers.
     pub fn state(&self) -> ShimState {
         let containers = self.containers.values().map(|c| c.status.clone()).collect();
-        ShimState { shim_pid: std::process::id(), containers }
+        ShimState { shim_pid: std::process::id(), release: Some(wire::RELEASE.to_owned()), containers }
     }
 
     /// Writes the state file. It must survive the shim and the agent, but not a crash of the machine: a sync

@@ -20,7 +20,7 @@ use super::{memory, setup};
 use crate::cgroup::{Group, Layout};
 use crate::guard_order::GuardOrder;
 use crate::sys::scm_rights;
-use crate::wire::{self, GuardRequest, Reply, ShimSpec, ShimState};
+use crate::wire::{self, GuardRequest, GuardState, Reply, ShimSpec, ShimState};
 
 /// Time that the agent has to begin a graceful termination, which then includes the pod's hooks.
 const AGENT_HEAD_START: Duration = Duration::from_secs(1);
@@ -143,7 +143,9 @@ impl Guard {
             GuardRequest::Get => {}
         }
         if let Some(connection) = fds.pop() {
-            reply(connection, &Reply::Guarding(self.order.fence.clone()));
+            let state =
+                GuardState { fence: self.order.fence.clone(), release: Some(wire::RELEASE.to_owned()) };
+            reply(connection, &Reply::Guarding(state));
         }
         Ok(())
     }

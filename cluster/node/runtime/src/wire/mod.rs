@@ -16,6 +16,8 @@ use crate::selinux::ContainerTypes;
 use crate::spec::SandboxSpec;
 use crate::status::{ContainerStatus, EventKind};
 
+/// Release that the shims and guards of this program report.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Maximum size of a frame in bytes, many times that of a container's environment and mounts.
 pub const MAX_FRAME: usize = 8 << 20;
 /// File name of the socket in a sandbox's directory.
@@ -65,6 +67,9 @@ impl ShimSpec {
 pub struct ShimState {
     /// PID of the shim; 0 before it is ready.
     pub shim_pid: u32,
+    /// Release of the shim. Those up to 0.5 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
     /// Status of all containers.
     pub containers: Vec<ContainerStatus>,
 }
@@ -156,8 +161,18 @@ pub enum Reply {
     PersistentExecStarted,
     /// The process of `Exec` has exited: exit code, or 128 + signal.
     ExecExited(i32),
-    /// The fence that a guard enforces.
-    Guarding(#[serde(with = "crate::guard_order::on_both_clocks")] fencing::Fence),
+    /// The state of a guard.
+    Guarding(GuardState),
+}
+
+/// State that a guard reports.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GuardState {
+    /// The fence that it enforces.
+    #[serde(flatten, with = "crate::guard_order::on_both_clocks")]
+    pub fence: fencing::Fence,
+    /// Release of the guard. Those up to 0.5 report none.
+    pub release: Option<String>,
 }
 
 /// Encodes a message as a frame.

@@ -65,6 +65,17 @@ fn launch() -> Value {
     })
 }
 
+#[test]
+fn a_guard_of_release_0_5_reports_its_fence_without_a_release() {
+    let time = json!({"secs": 9, "nanos": 0});
+    let deadline = json!({"stop_at": time, "kill_at": time});
+    let reply =
+        json!({"Guarding": {"terms": [], "deadline": deadline, "is_held": false, "raw_deadline": deadline}});
+    let Ok(Reply::Guarding(state)) = serde_json::from_str(&reply.to_string()) else { panic!("{reply}") };
+    assert_eq!(state.fence.deadline.map(|deadline| deadline.kill_at.as_secs()), Some(9));
+    assert_eq!(state.release, None);
+}
+
 /// Shims keep running when the agent is updated or rolled back.
 #[test]
 fn the_format_is_the_same_in_all_releases() {
@@ -92,6 +103,8 @@ fn the_format_is_the_same_in_all_releases() {
         json!("NotFound"),
         json!({"WrongState": "exited"}),
         json!({"State": {"shim_pid": 7, "containers": [container_status()]}}),
+        json!({"State": {"shim_pid": 7, "release": "0.6.0", "containers": []}}),
+        json!({"Guarding": {"terms": [], "deadline": null, "is_held": true, "raw_deadline": null, "release": "0.6.0"}}),
         json!({"Event": {"kind": "Oom", "status": container_status()}}),
         json!("ExecStarted"),
         json!("PersistentExecStarted"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::clock::raw_time;
 use fencing::{Deadline, Fence};
-use runtime::{GuardOrder, RuntimeError, SandboxSpec};
+use runtime::{DirectSandbox, GuardOrder, RuntimeError, SandboxSpec, ShimRelease};
 
 use super::processes_named;
 use crate::support::*;
@@ -193,4 +193,12 @@ async fn a_guard_exits_with_its_shim_and_leaves_no_process_of_the_pod() {
     f.drop_runtime().await;
     kill(orphaned.shim);
     wait_for(|| guards(&f).is_empty() && !runs(orphaned.container)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shim_and_guard_report_their_release() {
+    let f = Fixture::with_busybox("guard-release").await;
+    start_guarded(&f, "p", IDLE).await;
+    let sandboxes = DirectSandbox::list(&f.root).await.expect("a list");
+    assert_eq!(sandboxes[0].release().await, ShimRelease::Reported(base::Version::current()));
 }

@@ -23,9 +23,9 @@ const SHOWN_DELETIONS = 200;
 
 /**
  * Returns a sentence about the period that the history covers.
- * @param {Reach} [reach] absent if the server is of release 0.3
+ * @param {Reach} reach
  */
-const reachNote = reach => reach?.since && h(reach.trimmed ? 'p.warning' : 'p.muted', null,
+const reachNote = reach => reach.since && h(reach.trimmed ? 'p.warning' : 'p.muted', null,
   `The history reaches back to ${timeAndAge(reach.since)}.`, reach.trimmed && ' Its size limit has removed earlier entries.');
 
 /** @param {Change} change */

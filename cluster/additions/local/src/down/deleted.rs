@@ -108,7 +108,7 @@ impl Directory {
             results.push(runtime::Runtime::purge(&absent.root, &cgroup).context("remove the containers"));
         }
         results.extend([
-            super::remove_network(&absent, &cluster),
+            super::remove_network(&cluster),
             user_namespace::kill_members(&self.root),
             self.unmount(&cluster),
         ]);

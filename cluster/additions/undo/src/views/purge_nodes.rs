@@ -110,7 +110,10 @@ async fn ask_nodes(
     let path = kept_path(directory);
     let mut answers = Vec::new();
     for batch in endpoints.chunks(PARALLEL_NODES) {
-        let requests: Vec<_> = batch.iter().map(|agent| agents.request_json(method.clone(), agent, &path, ERASE_TIMEOUT)).collect();
+        let requests: Vec<_> = batch
+            .iter()
+            .map(|agent| agents.request_json(method.clone(), agent, &path, ERASE_TIMEOUT))
+            .collect();
         answers.extend(try_join_all(requests).await?);
     }
     Ok(answers)

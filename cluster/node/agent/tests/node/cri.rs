@@ -159,8 +159,10 @@ async fn security_agents_see_privileges_mounts_users_and_limits() {
 async fn a_pod_keeps_its_prefix_of_container_ids() {
     let prefix = std::sync::Arc::new(std::sync::Mutex::new(Some(agent::IdPrefix::Trireme)));
     let configured = prefix.clone();
-    let mut node =
-        Node::start_tuned("id-prefix", move |cfg| cfg.container_id_prefix = *configured.lock().unwrap()).await;
+    let mut node = Node::start_tuned("id-prefix", None, move |cfg| {
+        cfg.container_id_prefix = *configured.lock().unwrap()
+    })
+    .await;
     let spec = json!({"containers": [shell("a", "sleep 1000")]});
     let id = async |node: &Node, path: &str| {
         node.ready(path).await["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().to_owned()

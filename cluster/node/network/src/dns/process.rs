@@ -53,7 +53,8 @@ pub async fn run_process() -> io::Result<()> {
         if state.serving.is_some() {
             tracing::info!("cluster DNS: the agent has ended, answering from its last data");
             // The file is deleted when the node is removed.
-            while std::path::Path::new(ADDRESS_FILE).exists() && !state.is_unreachable.load(Ordering::Relaxed) {
+            while std::path::Path::new(ADDRESS_FILE).exists() && !state.is_unreachable.load(Ordering::Relaxed)
+            {
                 sleep(CHECK_INTERVAL).await;
             }
         }

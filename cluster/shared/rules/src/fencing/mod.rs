@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::annotations::FENCING;
 use api::well_known::UNREACHABLE_TAINT;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint};
 
 use crate::{
     placement::{toleration_limit, untolerated},

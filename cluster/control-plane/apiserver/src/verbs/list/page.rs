@@ -42,12 +42,7 @@ may show up in the list.";
 
 impl ContinueToken {
     fn new(rv: i64, start: &str) -> Self {
-        Self {
-            v: "meta.k8s.io/v1".into(),
-            rv,
-            start: start.to_owned(),
-            issued: Timestamp::now().as_second(),
-        }
+        Self { v: "meta.k8s.io/v1".into(), rv, start: start.to_owned(), issued: Timestamp::now().as_second() }
     }
 
     /// A token for the newest revision does not expire.

@@ -28,10 +28,7 @@ use kube::{
     Resource,
     api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
 };
-use rules::{
-    fencing::conditions, nodes::has_agent,
-    placement::taints,
-};
+use rules::{fencing::conditions, nodes::has_agent, placement::taints};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

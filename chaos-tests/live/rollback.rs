@@ -1,4 +1,5 @@
-//! History and delete protection across a rollback: the previous release continues both.
+//! The way back from the cluster version of this release, and history and delete protection across it: the previous release
+//! continues both.
 //!
 //! | namespace | content |
 //! |---|---|
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
+use store::Version;
 use test_support::wait;
 
 use super::cluster::{LiveCluster, SERVERS};
@@ -43,9 +45,16 @@ pub fn check(stage: Stage, cluster: &LiveCluster, endpoints: &ClusterEndpoints) 
         let mut client = Client(ApiConnection::new(&endpoints.credentials, server));
         client.0.user = Some(USER);
         match stage {
-            Stage::Upgraded => prepare(&mut client).await,
+            Stage::Upgraded => {
+                client.change_version("raise", Version::current()).await?;
+                prepare(&mut client).await?;
+                client.change_version("lower", Version::current().previous()).await
+            }
             Stage::Back => use_previous_release(&mut client).await,
-            Stage::UpgradedAgain => check_protection(&mut client).await.and(check_undo(&mut client).await),
+            Stage::UpgradedAgain => {
+                client.change_version("raise", Version::current()).await?;
+                check_protection(&mut client).await.and(check_undo(&mut client).await)
+            }
         }
     })??;
     let disks: Vec<PathBuf> = (1..=SERVERS).map(|server| cluster.disk(server)).collect();
@@ -180,6 +189,13 @@ struct Client(ApiConnection);
 impl Client {
     async fn get(&mut self, path: &str) -> Result<Value, String> {
         self.send("GET", path, None, &[200]).await
+    }
+
+    /// Repeats the change until all servers are connected.
+    async fn change_version(&mut self, verb: &str, expected: Version) -> Result<(), String> {
+        let path = format!("/trireme/v1/cluster-version/{verb}");
+        let (_, mut status) = self.repeat("POST", &path, None, |code, _| code == 200).await;
+        expect("the cluster version", status["clusterVersion"].take(), expected.to_string())
     }
 
     async fn create(&mut self, collection: &str, name: &str, mut object: Value) -> Result<(), String> {

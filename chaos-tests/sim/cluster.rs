@@ -158,6 +158,7 @@ impl SimCluster {
                 read: Duration::from_millis(1500),
                 catch_up: Duration::from_secs(5),
                 state_comparison: Duration::from_secs(10),
+                version_raise: Duration::ZERO,
                 ..Timings::default()
             },
             limits: self.limits.clone(),

@@ -6,6 +6,7 @@ use super::workload::{self, Client};
 const UPGRADE: &str = "release/upgrade.sh --servers 'm1 m2 m3' --nodes 'm1 m2 m3'";
 const ADMIN: &str = "trireme admin";
 const DATA: &str = "--data-dir /var/lib/trireme/server";
+const OLD_PODS: &str = "shim or guard of an earlier release";
 
 pub fn run() {
     let previous = test_support::releases::previous();
@@ -23,7 +24,10 @@ pub fn run() {
     let api = Client::start(workstation, "api", api);
     workstation.sh(UPGRADE);
     assert_runs(workstation, "release/trireme", "m1 m2 m3");
-    assert!(!workstation.sh(UPGRADE).contains("trireme-server"), "a second run restarts nothing");
+    let report = workstation.sh(UPGRADE);
+    assert!(!report.contains("trireme-server"), "a second run restarts nothing");
+    assert!(report.contains(OLD_PODS) && report.contains("  hello/"), "{report}");
+    workstation.sh(&format!("ssh m1 {ADMIN} cluster-version raise {DATA}"));
     workstation.sh(&format!("{UPGRADE} --rollback"));
     assert_runs(workstation, "previous", "m1 m2 m3");
     stop_at_a_failure(workstation, &machines);

@@ -1,10 +1,11 @@
 //! `trireme admin`: administers the cluster's store, certificates, tokens and encryption keys.
 //!
-//! `member`, `certs`, `token`, `kubeconfig`, `secrets`, `drill` and `snapshot save` need a running cluster. `snapshot verify`,
+//! `member`, `cluster-version`, `certs`, `token`, `kubeconfig`, `secrets`, `drill` and `snapshot save` need a running cluster. `snapshot verify`,
 //! `snapshot restore`, `recover` and `import` work on files. `export` reads either.
 
 pub mod backup;
 mod certs;
+pub mod cluster_version;
 pub mod connect;
 mod drill;
 mod export;
@@ -25,6 +26,9 @@ pub enum Action {
     /// List and change the members of the store.
     #[command(subcommand)]
     Member(member::Action),
+    /// Lower the cluster version to go back to the previous release, or raise it.
+    #[command(subcommand)]
+    ClusterVersion(cluster_version::Action),
     /// Save, list, verify and restore backups and snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::Action),
@@ -55,6 +59,7 @@ pub enum Action {
 pub fn run(action: Action) -> Result<()> {
     match action {
         Action::Member(action) => member::run(&action),
+        Action::ClusterVersion(action) => cluster_version::run(&action),
         Action::Snapshot(action) => snapshot::run(&action),
         Action::Certs(action) => certs::run(&action),
         Action::Token(action) => token::run(&action),

@@ -81,7 +81,7 @@ fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, all).await.context("the API does not respond")? })
 }
 
-fn server_client(settings: &server::Settings) -> Result<kube::Client> {
+pub fn server_client(settings: &server::Settings) -> Result<kube::Client> {
     let endpoints = connect::server_endpoints(&settings.data_dir)?;
     Ok(client::connect(client::Endpoints { urls: settings.urls(), ..endpoints })?)
 }

@@ -3,9 +3,10 @@
 //! The new program does the work, so a program that does not run on this machine changes nothing.
 //!
 //! - `service`: a running unit with its settings; `health`: decides whether a server or node works
-//! - `releases`: refuses an upgrade that skips a release
+//! - `releases`: refuses an upgrade that skips a release; `old_pods`: names the pods whose shims are of an earlier one
 
 mod health;
+mod old_pods;
 mod releases;
 mod service;
 
@@ -17,6 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use base::Version;
 use base::atomic_file::{Durability, FileMode, StagedFile};
 
+use crate::commands::admin::cluster_version;
 use crate::support::release::RELEASE;
 use host::privilege;
 use host::services::{Unit, has_manager};
@@ -75,7 +77,14 @@ pub fn run(options: &Options) -> Result<()> {
     if options.rollback {
         return undo(&services, &program, new, options);
     }
-    upgrade(services, &program, new, options)
+    upgrade(&services, &program, new, options)?;
+    for agent in services.iter().filter_map(|service| service.settings.agent.as_ref()) {
+        // The upgrade has succeeded, and its exit code must say so.
+        if let Err(error) = old_pods::report(agent) {
+            eprintln!("Warning: cannot read the releases of the pods: {}", errors::with_causes(&error));
+        }
+    }
+    Ok(())
 }
 
 /// Goes back, if this program is installed or runs.
@@ -92,9 +101,30 @@ fn undo(services: &[Service], program: &Path, new: &Path, options: &Options) -> 
         println!("{DRY_RUN}");
         return Ok(());
     }
-    roll_back(services, program, options.timeout)?;
+    for service in services {
+        match lower_cluster_version(service, &previous(program)) {
+            Err(error) if options.force => eprintln!("Warning: {}", errors::with_causes(&error)),
+            lowered => lowered.context("the program was not changed (--force continues anyway)")?,
+        }
+    }
+    roll_back(&Vec::from_iter(services), program, options.timeout)?;
     println!("This machine runs the previous program again.");
     Ok(())
+}
+
+/// Lets a server start with the `saved` program, if that is of an earlier release. A server that does not work cannot do that.
+fn lower_cluster_version(service: &Service, saved: &Path) -> Result<()> {
+    let Some(server) = &service.settings.server else { return Ok(()) };
+    if !saved.exists() || !service.runs(Path::new(OWN_PROGRAM)) || !health::is_serving(&service.settings) {
+        return Ok(());
+    }
+    if releases::of_program(saved).context("read the release of the previous program")? >= Version::current()
+    {
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let lower = async { cluster_version::lower(&health::server_client(server)?).await.map(drop) };
+    progress::step("cluster version", || runtime.block_on(lower))
 }
 
 fn check_running_release(service: &Service) -> Result<()> {
@@ -112,13 +142,13 @@ fn check_cluster_releases(service: &Service, is_forced: bool) -> Result<()> {
     }
 }
 
-fn upgrade(mut services: Vec<Service>, program: &Path, new: &Path, options: &Options) -> Result<()> {
+fn upgrade(services: &[Service], program: &Path, new: &Path, options: &Options) -> Result<()> {
     services.iter().try_for_each(check_running_release)?;
     if !options.force {
         progress::step("health", || services.iter().try_for_each(Service::check)).context(UNHEALTHY)?;
     }
     services.iter().try_for_each(|service| check_cluster_releases(service, options.force))?;
-    services.retain(|service| !service.runs(new));
+    let services = Vec::from_iter(services.iter().filter(|service| !service.runs(new)));
     let Some(first) = services.first() else {
         println!("Nothing to do: release {RELEASE} is running.");
         return if options.dry_run || is_same(program, new)? { Ok(()) } else { install(new, program) };
@@ -145,7 +175,7 @@ fn upgrade(mut services: Vec<Service>, program: &Path, new: &Path, options: &Opt
 }
 
 /// Restores the previous program, and restarts the services that do not run it.
-fn roll_back(services: &[Service], program: &Path, timeout: Duration) -> Result<()> {
+fn roll_back(services: &[&Service], program: &Path, timeout: Duration) -> Result<()> {
     let saved = previous(program);
     ensure!(
         saved.exists(),

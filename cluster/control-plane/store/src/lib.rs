@@ -44,8 +44,8 @@
 //!   whether all have received it.
 //! - **Peers** use one version of the wire protocol, which the first frame in each direction contains: a member
 //!   with another version is refused, and both sides log the two versions.
-//! - **Releases**: the cluster version ([`Version`]) is the lowest release of all members. New formats are used only when it
-//!   has reached their release; until then, members can go back to the earlier one. A write that the leader cannot decode is
+//! - **Releases**: the cluster version ([`Version`]) is at most the lowest release of all members. New formats are used only when it
+//!   has reached their release. [`Store::lower_cluster_version`] lets members go back to the previous one. A write that the leader cannot decode is
 //!   rejected, and never enters the log. A member refuses peers that are older than the previous release, and stops if the
 //!   others are no quorum.
 //! - **Leadership**: a leader that cannot exchange messages with a quorum in both directions is replaced after the
@@ -137,6 +137,7 @@ pub use peer::{CertificateCheck, Incoming, Listener, Network, Socket};
 pub use sabotage::{SABOTAGES, Sabotage, choose as choose_sabotage};
 pub use state::view::{Consistency, View};
 pub use store::Store;
+pub use store::cluster_version::VersionError;
 pub use store::inspect::LogRecord;
 pub use store::status::Status;
 pub use watch::{Event, WatchEnd, WatchItem, WatchRequest, WatchStream};

@@ -31,6 +31,12 @@ impl Version {
         }
     }
 
+    /// Returns the release before this one. The first one of a major version has none, and returns itself.
+    #[must_use]
+    pub fn previous(self) -> Version {
+        Version { minor: self.minor.saturating_sub(1), ..self }
+    }
+
     /// Checks that a server or node of this release can run beside one of `other`. The newer of the two decides.
     ///
     /// # Errors

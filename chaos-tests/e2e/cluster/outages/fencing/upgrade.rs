@@ -4,9 +4,10 @@ use test_support::wait;
 
 use super::application::Application;
 use super::lab::{Lab, hold};
+use crate::cluster::admin::{admin, succeeded};
 use crate::cluster::outages::faults::Fault;
 use crate::cluster::outages::{NODES, SERVERS};
-use crate::cluster::support::local::cluster_program;
+use crate::cluster::support::local::{cluster_program, program};
 use crate::cluster::support::tools;
 
 /// A fenced pod is killed 12 s after the last promise.
@@ -44,6 +45,9 @@ pub fn run() {
     let annotated =
         r"get statefulsets -o jsonpath={.items[?(@.metadata.annotations.trireme\.io/fencing)].metadata.name}";
     assert_eq!(lab.cluster().k(annotated).trim(), "in-rollback tolerant");
+    assert_eq!(oldest_shim(lab, "node-1"), "0.5 or earlier");
+    succeeded(&admin(lab.cluster(), &["cluster-version", "raise"]));
+    succeeded(&admin(lab.cluster(), &["cluster-version", "lower"]));
 
     let isolated = Fault::unplug(lab.cluster(), &["node-2"]);
     tolerant.wait_until_replaced();
@@ -59,6 +63,19 @@ pub fn run() {
     in_rollback.observe();
     assert_eq!(tolerant.observe().len(), 2, "neither the released pod nor its replacement starts again");
     [unfenced, first, second].iter().for_each(Application::assert_undisturbed);
+}
+
+fn oldest_shim(lab: &Lab, node: &str) -> String {
+    let dir = lab.cluster().host_dir(node);
+    let list =
+        program().args(["node", "ps", "--output=json", "--data-dir"]).arg(dir).output().expect("it runs");
+    let containers: Vec<serde_json::Value> = serde_json::from_slice(&list.stdout).expect("a list");
+    containers
+        .iter()
+        .filter_map(|container| container["shim"].as_str())
+        .min()
+        .expect("a container")
+        .to_owned()
 }
 
 fn replace_servers(lab: &Lab) {

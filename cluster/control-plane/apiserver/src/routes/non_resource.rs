@@ -89,6 +89,12 @@ const ROUTES: &[(&str, &str, Handler)] = &[
     ("post", "/trireme/v1/members/{id}/lead", |r, p| {
         Box::pin(members::transfer_leadership(&r.writer.store, p))
     }),
+    ("post", "/trireme/v1/cluster-version/lower", |r, p| {
+        Box::pin(members::lower_version(&r.writer.store, p))
+    }),
+    ("post", "/trireme/v1/cluster-version/raise", |r, p| {
+        Box::pin(members::raise_version(&r.writer.store, p))
+    }),
     ("post", "/trireme/v1/proxies/confirm", |r, p| Box::pin(r.proxy_waits.confirm(p))),
     ("post", "/trireme/v1/proxies/wait", |r, p| Box::pin(r.proxy_waits.wait(p, &r.stop))),
     ("get", "/trireme/v1/snapshot", |r, p| Box::pin(members::snapshot(&r.writer.store, p))),

@@ -355,6 +355,14 @@ impl Store {
     pub async fn transfer_leadership_to(&self, id: Option<MemberId>) -> Result<(), MembershipError> {
         self.raw.transfer_leadership_to(id).await
     }
+
+    pub async fn lower_cluster_version(&self) -> Result<(), store::VersionError> {
+        self.raw.lower_cluster_version().await
+    }
+
+    pub async fn raise_cluster_version(&self) -> Result<(), store::VersionError> {
+        self.raw.raise_cluster_version().await
+    }
 }
 
 /// Immutable snapshot of all objects at one revision.

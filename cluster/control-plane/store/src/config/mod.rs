@@ -65,6 +65,9 @@ pub struct Timings {
     pub progress: Duration,
     /// Interval at which the members compare their objects; the same for all.
     pub state_comparison: Duration,
+    /// Time for which all members must run a newer release before the cluster version is raised. Until then, a failed upgrade
+    /// can go back without the help of the new release.
+    pub version_raise: Duration,
 }
 
 impl Timings {
@@ -92,6 +95,7 @@ impl Default for Timings {
             catch_up: Duration::from_secs(30),
             progress: Duration::from_secs(1),
             state_comparison: Duration::from_hours(1),
+            version_raise: Duration::from_mins(10),
         }
     }
 }

@@ -142,7 +142,9 @@ impl MembershipManager {
             MembershipRequest::TransferLeadership { id } => {
                 self.transfer_leadership(*id).await.map_err(StepError::from)
             }
-            MembershipRequest::List | MembershipRequest::Introduce { .. } => Ok(()),
+            MembershipRequest::List
+            | MembershipRequest::Introduce { .. }
+            | MembershipRequest::Compact { .. } => Ok(()),
         };
         match done {
             Ok(()) => Some(Ok(list(&self.metrics(), self.peers.me()))),

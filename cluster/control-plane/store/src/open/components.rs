@@ -76,6 +76,7 @@ pub(crate) struct Components {
     pub leader_health: Arc<LeaderHealth>,
     pub quiescence: Arc<Quiescence>,
     pub broadcasts: Broadcasts,
+    pub compaction: Compaction,
     pub leadership: watch::Receiver<Leadership>,
     pub metrics: Arc<Metrics>,
     pub disk_space: Arc<DiskSpaceMonitor>,
@@ -105,9 +106,8 @@ pub(crate) fn start(
     let publisher = LeadershipSenders::default();
     let leadership = publisher.reported.subscribe();
     let (read_index, reads) = start_reads(&cfg.timings, &core, leadership.clone(), &cancel);
-    let server = create_peer_server(&cfg.timings, &core, &publisher, read_index, clock.clone());
+    let server = create_peer_server(&cfg, &core, &publisher, read_index, clock.clone());
     let disk = core.disk.clone();
-    let snapshots = core.snapshots.clone();
     let components = Arc::new(Components {
         hub: start_hub(&cfg, &core),
         proposer: start_proposer(&cfg, &core, server.batcher.clone(), leadership.clone(), stopped),
@@ -121,6 +121,7 @@ pub(crate) fn start(
         leader_health: server.leader_health.clone(),
         quiescence: server.quiescence.clone(),
         broadcasts: server.broadcasts.clone(),
+        compaction: server.compaction.clone(),
         leadership,
         metrics: core.metrics,
         disk_space: core.disk_space,
@@ -136,20 +137,21 @@ pub(crate) fn start(
     components.start_known_peers(disk.clone());
     components.start_monitors(&server, publisher, disk, timer);
     components.start_transfers(timer);
-    components.start_maintenance(clock, snapshots, timer);
+    components.start_maintenance(clock, timer);
     components.start_comparison(core.selected_states);
     (components, server)
 }
 
 /// Creates the components that handle the requests of peers.
 fn create_peer_server(
-    timings: &Timings,
+    cfg: &StoreConfig,
     core: &Core,
     senders: &LeadershipSenders,
     read_index: LeaderReadIndex,
     clock: Clock,
 ) -> PeerServer {
     let Core { raft, peers, metrics, .. } = core;
+    let timings = &cfg.timings;
     let leadership = senders.reported.subscribe();
     let quiescence = Quiescence::new(peers.clone(), timings.heartbeat, metrics.is_quiescent.clone());
     let leader_health = LeaderHealth::new(
@@ -172,6 +174,16 @@ fn create_peer_server(
             metrics.clone(),
         ),
         broadcasts: Broadcasts::new(peers.clone()),
+        compaction: Compaction {
+            raft: raft.clone(),
+            wal: core.wal.clone(),
+            published: core.published.clone(),
+            snapshots: core.snapshots.clone(),
+            peers: peers.clone(),
+            disk_space: core.disk_space.clone(),
+            snapshot_trail: cfg.limits.snapshot_trail,
+            retained_log_bytes: cfg.limits.retained_log_bytes,
+        },
         read_index,
         membership: MembershipManager::new(
             raft.clone(),
@@ -393,7 +405,7 @@ impl Components {
     }
 
     /// Starts the tasks that dispatch events, delete expired objects and compact the log.
-    fn start_maintenance(&self, clock: Clock, snapshots: Arc<SnapshotFiles>, timer: AlignedTimer) {
+    fn start_maintenance(&self, clock: Clock, timer: AlignedTimer) {
         let dispatcher = EventDispatcher {
             me: self.cfg.id,
             published: self.published.clone(),
@@ -416,19 +428,11 @@ impl Components {
             published: self.published.clone(),
             peers: self.peers.clone(),
             proposer: self.proposer.clone(),
+            own: self.peers.own_introduction().version(),
+            delay: self.cfg.timings.version_raise,
         };
         self.spawn("store: cluster version", versions.run());
-        let compaction = Compaction {
-            raft: self.raft.clone(),
-            wal: self.wal.clone(),
-            published: self.published.clone(),
-            snapshots,
-            peers: self.peers.clone(),
-            disk_space: self.disk_space.clone(),
-            snapshot_trail: self.cfg.limits.snapshot_trail,
-            retained_log_bytes: self.cfg.limits.retained_log_bytes,
-        };
-        self.spawn("store: compaction", compaction.run());
+        self.spawn("store: compaction", self.compaction.clone().run());
         self.spawn(
             "store: disk space",
             monitor_disk_space(self.disk_space.clone(), self.blocking.clone(), timer),

@@ -152,6 +152,7 @@ fn messages_of_the_store() {
         ("lead", encoded(&MembershipRequest::TransferLeadership { id: None }), "0400"),
         ("list", encoded(&MembershipRequest::List), "05"),
         ("introduce", encoded(&MembershipRequest::Introduce { report: b"{}".to_vec() }), "06027b7d"),
+        ("compact", encoded(&MembershipRequest::Compact { index: 9 }), "0709"),
         ("members", encoded(&members), "0100010303683a31010109010000"),
         ("catching up", encoded(&catching_up), "010104030101"),
         ("failed?", encoded(&LeaderFailureRequest { leader: 2, term: 5 }), "0205"),

@@ -123,6 +123,10 @@ pub(crate) enum MembershipRequest {
     Introduce {
         report: Vec<u8>,
     },
+    /// Not a change: the recipient compacts its files up to this log index, and returns whether it did. Unknown to release 0.5.
+    Compact {
+        index: u64,
+    },
 }
 
 /// The members after the change, according to the leader; `None` if the recipient does not lead.

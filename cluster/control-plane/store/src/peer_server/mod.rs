@@ -28,6 +28,7 @@ use crate::leadership::leader_health::LeaderHealth;
 use crate::leadership::quiescence::Quiescence;
 use crate::leadership::raft_timer::RaftTimer;
 use crate::membership::MembershipManager;
+use crate::open::tasks::Compaction;
 use crate::peer::broadcast::Broadcasts;
 use crate::peer::frame::{self, Frame, Kind};
 use crate::peer::raft_messages::{
@@ -52,6 +53,7 @@ pub(crate) struct PeerServer {
     pub peers: Arc<Peers>,
     pub batcher: Batcher,
     pub broadcasts: Broadcasts,
+    pub compaction: Compaction,
     pub read_index: LeaderReadIndex,
     pub membership: Arc<MembershipManager>,
     pub failover: Arc<Failover>,
@@ -348,6 +350,9 @@ impl PeerServer {
             Kind::LastVote => response(frame, &self.wal.vote()),
             Kind::Membership => match codec::decode(body).map_err(text)? {
                 MembershipRequest::Introduce { report } => response(frame, &self.introduce(from, &report)),
+                MembershipRequest::Compact { index } => {
+                    response(frame, &self.compaction.compact_up_to(index).await)
+                }
                 change => response(frame, &self.membership.change_as_leader(&change).await),
             },
             Kind::LeaderFailure => {

@@ -1,5 +1,6 @@
 //! Public interface of the store.
 
+pub(crate) mod cluster_version;
 pub(crate) mod inspect;
 pub(crate) mod status;
 

@@ -1,6 +1,8 @@
 //! Members of several releases.
 
-use store::{OpenError, Store, UnknownReason, Version};
+use std::time::{Duration, Instant};
+
+use store::{OpenError, Store, UnknownReason, Version, VersionError};
 
 use crate::common::{Cluster, apply, create, linearizable, until};
 
@@ -18,6 +20,7 @@ async fn until_version(cluster: &Cluster, expected: Version) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_version_is_the_lowest_release_of_all_members() {
     let mut cluster = Cluster::empty();
+    cluster.timings.version_raise = Duration::ZERO;
     cluster.releases = vec!["7.2.0", "7.3.1+3f2c1a9"];
     let mut cluster = cluster.grown(2).await;
     until_version(&cluster, version(7, 2)).await;
@@ -94,15 +97,18 @@ async fn a_stopped_cluster_may_skip_a_release_and_refuses_a_member_that_was_left
 
 /// No other member connects after it has applied its membership.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_member_raises_the_version() {
+async fn a_single_member_raises_the_version_of_an_upgraded_cluster_after_a_delay() {
     let mut cluster = Cluster::empty();
     cluster.releases = vec!["7.2.0"];
     let mut cluster = cluster.grown(1).await;
     until_version(&cluster, version(7, 2)).await;
     cluster.kill(0).await;
+    cluster.timings.version_raise = Duration::from_secs(2);
     cluster.releases[0] = "7.3.0";
+    let upgraded = Instant::now();
     cluster.open(0).await;
     until_version(&cluster, version(7, 3)).await;
+    assert!(upgraded.elapsed() >= cluster.timings.version_raise);
     cluster.shutdown().await;
 }
 
@@ -129,17 +135,47 @@ async fn a_proposal_that_the_leader_cannot_decode_never_enters_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_this_release_can_go_back_to_the_previous_one() {
+async fn members_go_back_after_the_version_was_lowered() {
     let mut cluster = Cluster::empty();
-    cluster.releases = vec![env!("CARGO_PKG_VERSION")];
-    let mut cluster = cluster.grown(1).await;
-    until("the version is raised", async || {
-        (cluster.store(0).status().cluster_version > Version::FIRST).then_some(())
-    })
-    .await;
-    cluster.kill(0).await;
-    cluster.releases = vec!["0.5.0"];
-    cluster.open(0).await;
-    apply(cluster.store(0), create("/a", "v")).await.expect("written");
+    cluster.timings.version_raise = Duration::ZERO;
+    // The snapshots have the higher version.
+    cluster.limits.snapshot_entries = 20;
+    cluster.releases = vec!["7.3.0"; 3];
+    let mut cluster = cluster.grown(3).await;
+    until_version(&cluster, version(7, 3)).await;
+    for index in 0..50 {
+        apply(cluster.store(0), create(&format!("/{index}"), "v")).await.expect("written");
+    }
+
+    cluster.kill(2).await;
+    cluster.leader_without(2).await;
+    let error = cluster.store(0).lower_cluster_version().await.expect_err("a member is down");
+    let down = cluster.addrs[2].to_string();
+    assert!(matches!(&error, VersionError::NotRewritten { addresses } if *addresses == [down]), "{error}");
+    cluster.open(2).await;
+
+    // As `trireme upgrade --rollback` does, each member lowers it before its restart.
+    for index in [1, 2, 0] {
+        until("the version is lowered", async || cluster.store(index).lower_cluster_version().await.ok())
+            .await;
+        assert_eq!(cluster.store(index).status().cluster_version, version(7, 2));
+        cluster.kill(index).await;
+        cluster.releases[index] = "7.2.0";
+        cluster.open(index).await;
+        cluster.leader().await;
+        assert_eq!(linearizable(cluster.store(index)).await.count("/"), 50);
+    }
+
+    for index in 0..3 {
+        cluster.kill(index).await;
+        cluster.releases[index] = "7.3.0";
+        cluster.open(index).await;
+        cluster.leader().await;
+        if index < 2 {
+            cluster.store(index).raise_cluster_version().await.expect_err("a member has 7.2");
+        }
+    }
+    until("the version is raised", async || cluster.store(0).raise_cluster_version().await.ok()).await;
+    until_version(&cluster, version(7, 3)).await;
     cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Administration of the store of a running cluster: members and snapshots.
+//! Administration of the store of a running cluster: members, the cluster version and snapshots.
 //!
 //! Paths below `/trireme/v1/`. RBAC allows them to `system:masters` only, unless a role names them
 //! (`nonResourceURLs`). The store decides which changes are safe; this module only translates to HTTP.
@@ -11,7 +11,7 @@ use futures::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize;
-use store::{Member, MembershipError};
+use store::{Member, MembershipError, VersionError};
 
 use crate::authz::AuthorizedRequest;
 use crate::peers::running_servers::running_servers;
@@ -96,6 +96,20 @@ pub(crate) async fn transfer_leadership(
     status_reply(store, permitted).await
 }
 
+/// Lowers the cluster version, so that the servers can go back to the previous release.
+pub(crate) async fn lower_version(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    tracing::info!(user = permitted.user.name, "lowering the cluster version");
+    store.lower_cluster_version().await.map_err(|e| version_error(&e))?;
+    status_reply(store, permitted).await
+}
+
+/// Raises the cluster version to the release of the servers.
+pub(crate) async fn raise_version(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    tracing::info!(user = permitted.user.name, "raising the cluster version");
+    store.raise_cluster_version().await.map_err(|e| version_error(&e))?;
+    status_reply(store, permitted).await
+}
+
 /// Streams a snapshot of all data, history included. `store::files::offline` can inspect and restore it.
 pub(crate) async fn snapshot(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "sending a snapshot of the store");
@@ -140,6 +154,16 @@ fn member_json(member: &Member, status: &store::Status) -> Value {
         "matched": member.matched, "behind": member.behind, "silentMs": member.silent_ms,
         "release": status.releases.get(&member.id), "passive": status.passive.contains(&member.id),
     })
+}
+
+fn version_error(error: &VersionError) -> Status {
+    let message = error.to_string();
+    match error {
+        VersionError::Read(_) | VersionError::Write(_) => Status::service_unavailable(message),
+        VersionError::NotRewritten { .. } | VersionError::MixedReleases { .. } => {
+            Status::failure(409, "Conflict", message)
+        }
+    }
 }
 
 fn membership_error(error: &MembershipError) -> Status {

@@ -90,6 +90,8 @@ async fn store_administration_requires_admin_permissions() {
         (Method::POST, MEMBERS),
         (Method::DELETE, "/trireme/v1/members/1"),
         (Method::POST, "/trireme/v1/members/1/lead"),
+        (Method::POST, "/trireme/v1/cluster-version/lower"),
+        (Method::POST, "/trireme/v1/cluster-version/raise"),
         (Method::GET, "/trireme/v1/snapshot"),
     ] {
         user.request(method, path, &[], "{}").await.expect(403);

@@ -24,8 +24,13 @@ const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(5);
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// Timeout for a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of [`Compaction::compact_up_to`], which must end before the request of the API that waits for it.
+pub(crate) const COMPACT_ALL_TIMEOUT: Duration = Duration::from_secs(45);
+/// Interval at which it asks for a snapshot again. Raft ignores the request while it builds an earlier one.
+const RETRIGGER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Makes a snapshot when the log is long or disk space is low, and purges the log after every snapshot.
+#[derive(Clone)]
 pub(crate) struct Compaction {
     pub raft: Raft,
     pub wal: Wal,
@@ -86,6 +91,31 @@ impl Compaction {
                 tokio::time::sleep(LOW_SPACE_INTERVAL).await;
             }
         }
+    }
+
+    /// Replaces the snapshot and the log up to this index by a new snapshot, so that no earlier state remains in the files that a
+    /// member reads at its start or sends to others. Returns whether that was done in time.
+    pub(crate) async fn compact_up_to(&self, index: u64) -> bool {
+        let compact = async {
+            self.published.applied().wait_for(|applied| *applied >= index).await.ok()?;
+            let mut metrics = self.raft.metrics();
+            loop {
+                self.raft.trigger().snapshot().await.ok()?;
+                let made =
+                    metrics.wait_until(move |now| now.snapshot.is_some_and(|last| last.index >= index));
+                if let Ok(made) = tokio::time::timeout(RETRIGGER_INTERVAL, made).await {
+                    made.ok()?;
+                    break;
+                }
+            }
+            self.purge(true).await.ok()?;
+            metrics
+                .wait_until(move |now| now.purged.is_some_and(|last| last.index >= index))
+                .await
+                .ok()
+                .map(drop)
+        };
+        matches!(tokio::time::timeout(COMPACT_ALL_TIMEOUT, compact).await, Ok(Some(())))
     }
 
     /// Makes a snapshot. If disk space is low, also purges the log entries that are retained for slower members.

@@ -20,8 +20,8 @@ mod quiescence;
 mod slow_disk;
 mod state_comparison;
 
-pub(crate) use self::cluster_version::ClusterVersionRaiser;
-pub(crate) use self::compaction::{Compaction, monitor_disk_space};
+pub(crate) use self::cluster_version::{ClusterVersionRaiser, lowest_release, set_version};
+pub(crate) use self::compaction::{COMPACT_ALL_TIMEOUT, Compaction, monitor_disk_space};
 pub(crate) use self::events::EventDispatcher;
 pub(crate) use self::expiry::Expiry;
 pub(crate) use self::faults::FaultMonitor;

@@ -90,12 +90,13 @@
 //! | `state_machine/`, `state/`, `raft.rs` | openraft's state machine and handle; the state and its changes; log entries |
 //! | `leadership/`, `membership/` | the leader, its health and quiescence; changes of the members |
 //! | `peer/`, `peer_server/` | connections to the other members; their requests |
-//! | `files/`, `disk/` | the log, snapshots and value files; the disk behind a trait |
+//! | `files/`, `compaction.rs`, `disk/` | the log, snapshots and value files; their compaction; the disk behind a trait |
 //! | `object/`, `error.rs`, `clock/`, `common/` | objects and transactions; errors; time; small shared parts |
 //! | `sabotage.rs` | fault injection for the simulator |
 
 mod clock;
 mod common;
+mod compaction;
 mod config;
 mod disk;
 mod error;

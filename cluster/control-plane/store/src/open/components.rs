@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 use crate::clock::Clock;
 use crate::clock::aligned_timer::AlignedTimer;
 use crate::common::metrics::Metrics;
+use crate::compaction::{Compaction, monitor_disk_space};
 use crate::config::{StoreConfig, Timings};
 use crate::disk::blocking::BlockingExecutor;
 use crate::disk::directory_lock::DirectoryLock;
@@ -26,9 +27,8 @@ use crate::leadership::quiescence::Quiescence;
 use crate::leadership::raft_timer::RaftTimer;
 use crate::membership::MembershipManager;
 use crate::open::tasks::{
-    ClusterVersionRaiser, Compaction, EventDispatcher, Expiry, FaultMonitor, IsolationMonitor,
-    KnownPeersWriter, LeadershipPublisher, LowDiskMonitor, QuiescenceMonitor, SlowDiskMonitor,
-    StateComparison, monitor_disk_space,
+    ClusterVersionRaiser, EventDispatcher, Expiry, FaultMonitor, IsolationMonitor, KnownPeersWriter,
+    LeadershipPublisher, LowDiskMonitor, QuiescenceMonitor, SlowDiskMonitor, StateComparison,
 };
 use crate::peer::Peers;
 use crate::peer::broadcast::Broadcasts;

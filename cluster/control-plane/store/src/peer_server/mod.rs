@@ -22,13 +22,13 @@ use self::snapshot_receiver::SnapshotTransfer;
 use crate::common::codec::{self, Raw};
 use crate::common::member::MemberId;
 use crate::common::metrics::Metrics;
+use crate::compaction::Compaction;
 use crate::files::wal::Wal;
 use crate::leadership::failover::Failover;
 use crate::leadership::leader_health::LeaderHealth;
 use crate::leadership::quiescence::Quiescence;
 use crate::leadership::raft_timer::RaftTimer;
 use crate::membership::MembershipManager;
-use crate::open::tasks::Compaction;
 use crate::peer::broadcast::Broadcasts;
 use crate::peer::frame::{self, Frame, Kind};
 use crate::peer::raft_messages::{

@@ -55,7 +55,7 @@ pub(crate) fn raft_config(cfg: &StoreConfig) -> Result<openraft::Config, OpenErr
         enable_leader_restore: Some(false),
         max_payload_entries: cfg.limits.append_entries,
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(cfg.limits.snapshot_entries),
-        // Never on its own: `tasks/compaction.rs` purges the log.
+        // Never on its own: `compaction.rs` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 64,
         install_snapshot_timeout: 120_000,

@@ -7,9 +7,10 @@ use futures::future::{BoxFuture, join_all};
 use super::Store;
 use crate::common::member::MemberId;
 use crate::common::version::{HOLD_KEY, Version};
+use crate::compaction::COMPACT_ALL_TIMEOUT;
 use crate::error::{ReadError, WriteError};
 use crate::object::{Op, Put};
-use crate::open::tasks::{COMPACT_ALL_TIMEOUT, lowest_release, set_version};
+use crate::open::tasks::{lowest_release, set_version};
 use crate::peer::{Kind, MembershipRequest};
 use crate::writes::validation::Priority;
 

@@ -1,14 +1,13 @@
 //! Background tasks of an open store; each runs until the store is cancelled.
 //!
 //! `leadership.rs` publishes leader and membership; `events.rs` dispatches events to watchers; `expiry.rs` deletes
-//! expired objects; `compaction.rs` makes snapshots and checks the disk space; `isolation.rs` ends watches on members
+//! expired objects; `isolation.rs` ends watches on members
 //! without a quorum; `faults.rs` stops a member whose log or Raft fails; `cluster_version.rs` raises the cluster version;
 //! `known_peers.rs` stores data directories and acknowledged log entries of the peers; `quiescence.rs` detects an idle cluster;
 //! `slow_disk.rs` transfers leadership if the disk hangs, `low_disk.rs` if it is nearly full;
 //! `state_comparison.rs` compares the objects of all members.
 
 mod cluster_version;
-mod compaction;
 mod events;
 mod expiry;
 mod faults;
@@ -21,7 +20,6 @@ mod slow_disk;
 mod state_comparison;
 
 pub(crate) use self::cluster_version::{ClusterVersionRaiser, lowest_release, set_version};
-pub(crate) use self::compaction::{COMPACT_ALL_TIMEOUT, Compaction, monitor_disk_space};
 pub(crate) use self::events::EventDispatcher;
 pub(crate) use self::expiry::Expiry;
 pub(crate) use self::faults::FaultMonitor;

@@ -48,7 +48,6 @@ pub(crate) fn desired_taints(
     let mut ours: Vec<(&str, &str)> = cause.into_iter().map(|key| (key, NO_SCHEDULE)).collect();
     ours.extend(cause.filter(|_| evict).map(|key| (key, NO_EXECUTE)));
     ours.extend(PRESSURES.iter().filter(|(kind, _)| node.is_true(kind)).map(|(_, key)| (*key, NO_SCHEDULE)));
-    // Unlike a taint with its own key, this one is also removed by the servers of earlier releases.
     if cause.is_none() && (is_agent_away || rules::nodes::is_stalled(node)) {
         ours.push((NOT_READY_TAINT, NO_SCHEDULE));
     }

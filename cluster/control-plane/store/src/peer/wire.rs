@@ -119,10 +119,13 @@ pub(crate) enum MembershipRequest {
     /// Returns the members without a change.
     List,
     /// Not a change: an [`Introduction`](crate::peer::introduction::Introduction), for which the recipient returns its
-    /// own. A request of this kind because the first release refuses it and keeps the connection; it would close the
-    /// connection on an unknown kind.
+    /// own.
     Introduce {
         report: Vec<u8>,
+    },
+    /// Not a change: the recipient compacts its files up to this log index, and returns whether it did. Unknown to release 0.5.
+    Compact {
+        index: u64,
     },
 }
 
@@ -157,7 +160,7 @@ pub(crate) struct HealthCheckRequest {
 pub(crate) enum HealthCheckResponse {
     /// The recipient leads and has contact with a quorum.
     Leader {
-        /// Disk space because of which the store must not grow.
+        /// Always `None`, here and in `QuiescentLeader`. It is part of the encoding.
         low_space: Option<DiskSpace>,
     },
     /// The recipient does not lead, or could not commit anything.

@@ -22,6 +22,7 @@ use self::snapshot_receiver::SnapshotTransfer;
 use crate::common::codec::{self, Raw};
 use crate::common::member::MemberId;
 use crate::common::metrics::Metrics;
+use crate::compaction::Compaction;
 use crate::files::wal::Wal;
 use crate::leadership::failover::Failover;
 use crate::leadership::leader_health::LeaderHealth;
@@ -52,6 +53,7 @@ pub(crate) struct PeerServer {
     pub peers: Arc<Peers>,
     pub batcher: Batcher,
     pub broadcasts: Broadcasts,
+    pub compaction: Compaction,
     pub read_index: LeaderReadIndex,
     pub membership: Arc<MembershipManager>,
     pub failover: Arc<Failover>,
@@ -349,6 +351,9 @@ impl PeerServer {
             Kind::LastVote => response(frame, &self.wal.vote()),
             Kind::Membership => match codec::decode(body).map_err(text)? {
                 MembershipRequest::Introduce { report } => response(frame, &self.introduce(from, &report)),
+                MembershipRequest::Compact { index } => {
+                    response(frame, &self.compaction.compact_up_to(index).await)
+                }
                 change => response(frame, &self.membership.change_as_leader(&change).await),
             },
             Kind::LeaderFailure => {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use volume_data::repository::{Files, Original, Repository};
 use file_tree::{Control, SETTLE_SECONDS};
+use volume_data::repository::{Files, Original, Repository};
 
 use crate::measure::{median, peak_resident};
 

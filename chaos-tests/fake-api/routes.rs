@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use api::Status;
 use api::json::{Value, int, items, set};
-use kinds::discovery;
 use api::selector::{FieldSelector, LabelSelector};
 use api::writes::delete::DeleteOptions;
 use api::writes::scale;
 use api::writes::steps::PatchKind;
-use api::Status;
-use kinds::ResourceSet;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use kinds::ResourceSet;
+use kinds::discovery;
 
 use crate::connection::Connection;
 use crate::store::{Object, Store, Target};

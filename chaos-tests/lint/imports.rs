@@ -146,7 +146,8 @@ fn crates_wait_for_no_slow_crate_that_they_do_not_use() {
     let dependencies = dependencies();
     assert!(needs(&dependencies, "volumes", "rustic_core"));
     assert!(!needs(&dependencies, "agent", "rustic_core"));
-    for reader in ["client", "rules", "network", "scheduler", "gateway", "gateway-controller", "pki", "host"] {
+    for reader in ["client", "rules", "network", "scheduler", "gateway", "gateway-controller", "pki", "host"]
+    {
         assert!(!needs(&dependencies, reader, "kinds"), "a changed validation rule rebuilds {reader}");
     }
 }

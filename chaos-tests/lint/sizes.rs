@@ -25,7 +25,10 @@ fn files_are_within_their_limit() {
         let text = std::fs::read_to_string(path).expect("readable source");
         is_too_long(path.strip_prefix(super::root()).unwrap(), &text)
     });
-    assert!(too_long.is_empty(), "a file may have {FILE_LINES_MAX} lines; split by responsibility: {too_long:#?}");
+    assert!(
+        too_long.is_empty(),
+        "a file may have {FILE_LINES_MAX} lines; split by responsibility: {too_long:#?}"
+    );
 }
 
 #[test]

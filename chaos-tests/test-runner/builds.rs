@@ -54,7 +54,11 @@ fn store_simulator(arguments: &[String]) -> Build {
 /// These use the store of the first build. With the optimised one, the API server would be compiled again.
 fn other_simulators(arguments: &[String]) -> Build {
     let mut command = cargo("test");
-    command.args(["--no-run", "--config=.ci/optimised.toml", "--config=profile.dev.package.store.opt-level=0"]);
+    command.args([
+        "--no-run",
+        "--config=.ci/optimised.toml",
+        "--config=profile.dev.package.store.opt-level=0",
+    ]);
     let packages = PACKAGES_OF_CI.iter().filter(|name| **name != STORE_SIMULATOR);
     command.args(packages.map(|name| format!("--package={name}")));
     Build { name: "the other simulators and the benchmarks", command, arguments: arguments.to_vec() }

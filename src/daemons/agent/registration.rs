@@ -2,9 +2,9 @@
 
 use agent::contact::credentials::has_joined;
 use anyhow::{Result, bail, ensure};
-use kinds::admission::node_restriction;
 use api::formats::names;
 use k8s_openapi::api::core::v1::Taint;
+use kinds::admission::node_restriction;
 
 use super::options::Settings;
 use crate::support::config;

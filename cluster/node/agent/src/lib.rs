@@ -75,6 +75,7 @@ pub use contact::neighbours::Neighbours;
 pub use contact::servers::{
     adapt_to_cluster_size, follow as follow_servers, follow_cluster_size, sort_servers,
 };
+pub use file_tree::{Treatment, copy_selected};
 pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, check_provider_config,
     gc::Policy as ImageGcPolicy,
@@ -93,7 +94,6 @@ pub use run::network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, re
 pub use run::run;
 pub use run::stop_pods::stop_pods;
 pub use server::handlers;
-pub use file_tree::{Treatment, copy_selected};
 pub use volumes::persistent::iscsi::IscsiHost;
 pub use volumes::{HostPathMap, HostPathMapError, MappedPath, PathOwner};
 pub use volumes::{Layout, VOLUME_RETENTION};

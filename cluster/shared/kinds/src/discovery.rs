@@ -1,8 +1,8 @@
 //! Discovery documents.
 
+use crate::resource_set::{Group, ResourceSet};
 use api::json::{Map, Value, json};
 use api::resource::{Resource, Subresource, api_version, version_order};
-use crate::resource_set::{Group, ResourceSet};
 
 /// `/api`: `APIVersions`.
 pub fn core_versions(server_address: &str) -> Value {

@@ -27,6 +27,7 @@ pub mod openapi;
 pub mod resource_set;
 
 pub use definitions::{
-    CronSchedule, CronTimes, api_objects, default_pod_template, qos_class, time_zones, validate_service_addresses,
+    CronSchedule, CronTimes, api_objects, default_pod_template, qos_class, time_zones,
+    validate_service_addresses,
 };
 pub use resource_set::ResourceSet;

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use api::json::{Value, text};
 use crate::definitions;
+use api::json::{Value, text};
 use api::resource::{Resource, VersionOrder, version_order};
 
 /// Built-in groups in discovery order, by Kubernetes' group priorities. Custom groups follow, by name.

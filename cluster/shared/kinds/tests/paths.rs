@@ -8,8 +8,8 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use kinds::ResourceSet;
 use api::schema::{Schema, Type};
+use kinds::ResourceSet;
 use regex::Regex;
 
 /// Calls of the functions in `api::json`, and of those that pass a path to them.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result, bail};
-use kinds::admission::pod_security;
-use kinds::admission::quota::LimitedResource;
 use api::json::Value;
 use apiserver::{AdmissionConfig, EventLimits, ImagePolicy, WebhookCredentials};
+use kinds::admission::pod_security;
+use kinds::admission::quota::LimitedResource;
 use serde::Deserialize;
 
 /// `apiserver.config.k8s.io/v1` AdmissionConfiguration.

@@ -183,7 +183,9 @@ async fn responses_get_headers_and_are_compressed() {
 #[tokio::test]
 async fn clients_that_do_not_read_leave_an_http2_backend_to_others() {
     static LARGE: [u8; 32 << 20] = [0; 32 << 20];
-    async fn respond(request: http::Request<hyper::body::Incoming>) -> Result<http::Response<Full<Bytes>>, Infallible> {
+    async fn respond(
+        request: http::Request<hyper::body::Incoming>,
+    ) -> Result<http::Response<Full<Bytes>>, Infallible> {
         let length = if request.uri().path() == "/large" { LARGE.len() } else { 1 << 20 };
         Ok(http::Response::new(Full::new(Bytes::from_static(&LARGE[..length]))))
     }

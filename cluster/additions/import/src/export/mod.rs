@@ -6,11 +6,11 @@ mod replacements;
 
 use std::collections::BTreeSet;
 
-use kinds::ResourceSet;
 use api::annotations::CRON_TIME_ZONE;
 use api::json::{Value, remove, set_default, text};
-use kinds::time_zones;
 use jiff::Timestamp;
+use kinds::ResourceSet;
+use kinds::time_zones;
 
 use crate::networks::Networks;
 use crate::report::Report;

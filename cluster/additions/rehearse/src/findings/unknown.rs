@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kinds::ResourceSet;
 use api::json::{Value, get, items, members, text};
 use api::meta;
+use kinds::ResourceSet;
 use rules::volumes::PROVISIONED_BY;
 
 use super::pods::awaits_other_scheduler;

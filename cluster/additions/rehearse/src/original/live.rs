@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kinds::ResourceSet;
 use api::json::{Value, items, items_mut, text, texts};
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
+use kinds::ResourceSet;
 
 use super::{Original, secrets};
 use crate::objects::{GroupKind, api_path};

@@ -4,8 +4,8 @@ use api::annotations::KEEP_DATA;
 use api::json::{Map, Value, flag, has, items, json, text, write_string};
 use api::status::qualified;
 use api::{json, meta};
-use kinds::ResourceSet;
 use jiff::Timestamp;
+use kinds::ResourceSet;
 
 use super::entries::{self, Entry};
 use super::selection;

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use kinds::ResourceSet;
 use api::json::{Value, text, texts};
 use api::meta::{ORPHAN, is_deleting};
+use kinds::ResourceSet;
 
 use super::rules::{KeyParts, claim_key, owners, reclaiming_claim};
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use agent::Layout;
 use agent::extension::{local, scratch, seals};
-use rules::volume_transfer::SourceRequest;
 use file_tree::{Control, Pass, Progress};
+use rules::volume_transfer::SourceRequest;
 
 use super::identities;
 use super::stream::DataStream;

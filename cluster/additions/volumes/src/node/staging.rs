@@ -11,9 +11,9 @@ use std::{fs, io};
 
 use agent::extension::{KeptVolumes, local};
 use agent::pod::workers::PodWorkers;
+use file_tree::{Control, Mirrored, Pass, Progress, mirror};
 use runtime::Runtime;
 use tokio::runtime::Handle;
-use file_tree::{Control, Mirrored, Pass, Progress, mirror};
 
 use super::hooks::{BackupHooks, PodSettings};
 use super::job::Job;

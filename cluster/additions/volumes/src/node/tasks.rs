@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use agent::Neighbours;
 use agent::extension::{KeptVolumes, local, mounts_below, quota, seals};
+use file_tree::{Control, Pass, Progress, receive};
 use tokio::runtime::Handle;
 use volume_data::repository::{Files, Original};
-use file_tree::{Control, Pass, Progress, receive};
 
 use super::identities;
 use super::job::{Job, bounded};

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use api::Status;
 use bytes::Bytes;
 use fake_api::Request;
+use file_tree::Control;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use rules::volume_transfer::{Place, SourceRequest};
 use serde_json::{Value, from_value, json};
 use tokio::runtime::Handle;
 use volume_data::repository::{Files, Repository};
-use file_tree::Control;
 
 use crate::backups::Relay;
 use crate::identity::Identity;

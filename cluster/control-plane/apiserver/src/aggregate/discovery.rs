@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use kinds::resource_set::Group;
-use kinds::discovery::{self, Place};
 use bytes::Bytes;
+use kinds::discovery::{self, Place};
+use kinds::resource_set::Group;
 use parking_lot::Mutex;
 
 use super::priorities::{CUSTOM_RESOURCE_PRIORITIES, OWN_GROUP, OWN_PRIORITIES, builtin};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::json::{Value, json};
-use kinds::openapi::{self, Foreign, Served};
 use bytes::Bytes;
+use kinds::openapi::{self, Foreign, Served};
 use parking_lot::Mutex;
 
 use super::table::Table;

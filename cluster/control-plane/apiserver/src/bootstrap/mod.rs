@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use api::json::{Value, text};
-use kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
 use api::{Status, User};
 use futures::future::try_join_all;
+use kinds::api_objects::flow_control::bootstrap::{mandatory, suggested};
 use store::AlignedTimer;
 
 use crate::authz::bootstrap_objects;

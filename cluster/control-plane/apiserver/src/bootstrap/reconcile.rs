@@ -4,9 +4,9 @@
 
 use api::Status;
 use api::json::Value;
-use kinds::api_objects::flow_control::maintain::revised;
 use api::writes::delete::DeleteOptions;
 use api::writes::steps::default;
+use kinds::api_objects::flow_control::maintain::revised;
 use registry::authorization::{PolicyRule, uncovered};
 use registry::pipeline::{Decoded, Writer};
 use registry::write::{Stored, Write};

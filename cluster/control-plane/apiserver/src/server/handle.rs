@@ -151,7 +151,12 @@ pub(super) async fn handle(
 }
 
 /// Returns the response for an error, and logs those of the server.
-fn error_reply(status: &Status, info: &RequestInfo, accept: Option<&http::HeaderValue>, pretty: bool) -> Reply {
+fn error_reply(
+    status: &Status,
+    info: &RequestInfo,
+    accept: Option<&http::HeaderValue>,
+    pretty: bool,
+) -> Reply {
     if status.code >= 500 {
         tracing::warn!(path = info.path, verb = info.verb, code = status.code, "{status}");
     }

@@ -5,9 +5,11 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
 };
-use kinds::{ResourceSet, admission::policy::expression_warnings, api_objects::custom_resource_definition::is_served};
 use client::{Api, ObjectKey};
 use k8s_openapi::api::admissionregistration::v1::{TypeChecking, ValidatingAdmissionPolicy};
+use kinds::{
+    ResourceSet, admission::policy::expression_warnings, api_objects::custom_resource_definition::is_served,
+};
 use kube::{
     Client,
     api::{DynamicObject, ListParams, PostParams},

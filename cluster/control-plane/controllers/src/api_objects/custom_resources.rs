@@ -13,10 +13,10 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     gc::Dependents,
 };
-use kinds::api_objects::custom_resource_definition::{FINALIZER, is_served};
 use client::{Api, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
+use kinds::api_objects::custom_resource_definition::{FINALIZER, is_served};
 use kube::{
     api::{ApiResource, DynamicObject, ListParams},
     core::GroupVersionKind,

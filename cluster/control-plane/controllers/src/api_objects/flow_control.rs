@@ -13,13 +13,13 @@ use crate::{
 };
 use api::json::Value;
 use api::writes::steps::default;
-use kinds::api_objects::flow_control::{
-        bootstrap::{mandatory, suggested},
-        maintain::{dangling_condition, revised, unwanted},
-    };
 use client::{Api, Cache, Cacheable, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
+use kinds::api_objects::flow_control::{
+    bootstrap::{mandatory, suggested},
+    maintain::{dangling_condition, revised, unwanted},
+};
 use kube::{Resource, api::PostParams};
 use serde::Serialize;
 use std::{collections::BTreeSet, time::Duration};

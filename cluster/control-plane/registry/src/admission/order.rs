@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use api::Status;
-use kinds::admission::pod_security;
-use kinds::admission::quota::LimitedResource;
 use api::json::Value;
 use futures::future::BoxFuture;
+use kinds::admission::pod_security;
+use kinds::admission::quota::LimitedResource;
 
 use super::attributes::Attributes;
 use super::checks::{

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use api::json::{Value, json};
 use api::{Ctx, FieldError, Resource, Status};
-use kinds::ResourceSet;
 use ipnet::IpNet;
+use kinds::ResourceSet;
 use store::Put;
 
 use crate::service_ranges::family;

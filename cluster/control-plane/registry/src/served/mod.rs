@@ -8,15 +8,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use api::json::Value;
-use kinds::api_objects::custom_resource_definition::is_served;
 use api::resource::Custom;
-use kinds::discovery;
-use kinds::openapi::{self, Foreign, Served};
 use api::{Resource, Status};
-use kinds::ResourceSet;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::StreamExt;
+use kinds::ResourceSet;
+use kinds::api_objects::custom_resource_definition::is_served;
+use kinds::discovery;
+use kinds::openapi::{self, Foreign, Served};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::Resource;
 use api::formats::settings::switch;
 use api::json::Value;
-use api::Resource;
 use kinds::ResourceSet;
 
 /// Keys of the built-in resource metrics. Only these keys affect them: in Kubernetes another server provides them.

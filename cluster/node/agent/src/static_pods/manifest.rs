@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use api::accessors::Annotated;
-use kinds::admission::node_restriction;
 use api::json::{Value, json};
 use api::well_known::{CONFIG_SOURCE_ANNOTATION, MIRROR_ANNOTATION};
 use api::writes::codec::FieldValidation;
 use api::writes::steps;
 use api::{Ctx, Status, User};
-use kinds::ResourceSet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
+use kinds::ResourceSet;
+use kinds::admission::node_restriction;
 use sha2::{Digest, Sha256};
 
 /// Annotation with the hash of the manifest. It changes with the file.

@@ -11,13 +11,13 @@ use std::path::Path;
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::fixture::Fixture;
-use test_support::trees::{paths, wait_for_tick};
 use crate::content::BLOCK_BYTES;
 use crate::source::{Entry, Source};
 use crate::stage::TREE;
 use crate::stamp::SETTLE_SECONDS;
 use crate::wire::{Message, VERSION, Wire};
 use crate::{Attributes, Control, Kind, Pass, receive, send};
+use test_support::trees::{paths, wait_for_tick};
 
 const BIG: u64 = 1 << 20;
 

@@ -13,10 +13,10 @@ use rand::{RngExt, SeedableRng};
 use rustix::fs::{CWD, FallocateFlags, FileType, Mode, XattrFlags};
 
 use super::fixture::Fixture;
-use test_support::trees::{assert_same, paths};
 use crate::inode::remove;
 use crate::stage::INDEX;
 use crate::{Control, Pass, Treatment, copy_selected};
+use test_support::trees::{assert_same, paths};
 
 const SEEDS: u64 = 60;
 

@@ -41,7 +41,7 @@ pub use check::{Scope, check};
 pub use device_selector::{DeviceSelector, DeviceVariable};
 pub use eval::{Outcome, evaluate, evaluate_here};
 pub use expression::Expression;
-pub use names::{is_reserved};
+pub use names::is_reserved;
 pub(crate) use names::{escape, field_key};
 pub use parse::{Depth, Program};
 pub use types::{Fields, ObjectType, Type};

@@ -16,7 +16,7 @@ use crate::selector::FieldSelector;
 use crate::status::Status;
 use columns::Column;
 
-pub use self::custom::{Member};
+pub use self::custom::Member;
 pub use self::custom::{Custom, Family};
 pub use self::strategy::{Plain, Strategy};
 pub use self::version::api_version;

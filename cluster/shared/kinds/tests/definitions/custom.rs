@@ -1,8 +1,8 @@
 //! CustomResourceDefinitions and their custom resources.
 
-use kinds::ResourceSet;
 use api::json::{Value, json};
 use api::responses::table::IncludeObject;
+use kinds::ResourceSet;
 
 use super::{create, create_in, refusal, resource, update, update_in, yaml};
 

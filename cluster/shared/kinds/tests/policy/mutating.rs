@@ -1,6 +1,6 @@
+use api::json::{Value, json};
 use kinds::ResourceSet;
 use kinds::admission::policy::MutatingPolicy;
-use api::json::{Value, json};
 
 use super::support::Case;
 

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
-use kinds::admission::policy::{Decisions, Input};
 use api::cel::{Activation, Check, Decision, EvalError, Program, ResourceCheck, Val, evaluate, to_json};
 use api::json::{Value, json};
+use kinds::admission::policy::{Decisions, Input};
 
 /// Variables with JSON values, by name.
 pub struct Data(pub Value);

@@ -1,7 +1,7 @@
-use kinds::ResourceSet;
-use kinds::admission::policy::expression_warnings;
 use api::cel::admission::{Environment, Returns};
 use api::json::{Value, json};
+use kinds::ResourceSet;
+use kinds::admission::policy::expression_warnings;
 
 fn compiled(source: &str, returns: Returns) -> Result<String, String> {
     let environment = Environment::new(true, true);

@@ -1,6 +1,6 @@
-use kinds::admission::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
 use api::cel::{Check, Decision};
 use api::json::{Value, json};
+use kinds::admission::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
 
 use super::support::Case;
 

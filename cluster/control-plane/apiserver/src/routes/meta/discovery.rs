@@ -3,10 +3,10 @@
 
 use api::Status;
 use api::json::Value;
-use kinds::discovery;
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
+use kinds::discovery;
 use registry::served::ServedCell;
 use registry::storage::Store;
 

@@ -115,7 +115,10 @@ fn convert(mut object: Value, wanted: &str) -> Value {
     object
 }
 
-async fn respond(request: http::Request<hyper::body::Incoming>, mode: &'static str) -> hyper::Result<http::Response<Full<Bytes>>> {
+async fn respond(
+    request: http::Request<hyper::body::Incoming>,
+    mode: &'static str,
+) -> hyper::Result<http::Response<Full<Bytes>>> {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap();
     let code = if mode == "away" { 503 } else { 200 };

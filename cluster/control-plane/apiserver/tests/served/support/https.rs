@@ -39,7 +39,9 @@ impl HttpsServer {
                 let (acceptor, (requests, handler)) = (acceptor.clone(), shared.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let service = service_fn(|request| respond(request, handler.lock().unwrap().clone(), requests.clone()));
+                    let service = service_fn(|request| {
+                        respond(request, handler.lock().unwrap().clone(), requests.clone())
+                    });
                     // Returns an error when the client disconnects.
                     _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), service)
@@ -86,7 +88,11 @@ pub fn tls(pki: &Pki) -> ServerConfig {
         .unwrap()
 }
 
-async fn respond(request: http::Request<hyper::body::Incoming>, handler: Arc<Handler>, requests: Arc<Mutex<Vec<(String, Value)>>>) -> hyper::Result<http::Response<Full<Bytes>>> {
+async fn respond(
+    request: http::Request<hyper::body::Incoming>,
+    handler: Arc<Handler>,
+    requests: Arc<Mutex<Vec<(String, Value)>>>,
+) -> hyper::Result<http::Response<Full<Bytes>>> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await?.to_bytes();
     let body = serde_json::from_slice(&body).unwrap_or(Value::Null);

@@ -6,9 +6,9 @@ use crate::{
     context::ControllerContext,
     controller::Keys,
 };
-use kinds::admission::quota::GroupResource;
 use client::{Api, Cache, Change, ObjectKey};
 use futures::{StreamExt, stream};
+use kinds::admission::quota::GroupResource;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use std::{

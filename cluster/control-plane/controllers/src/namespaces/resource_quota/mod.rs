@@ -13,12 +13,15 @@ use crate::{
     controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, run_controller},
 };
 use api::json::{Value, json};
-use api::{formats::amounts::{Amounts, amounts, written}, pods::extended_resources::claim_status};
-use kinds::admission::quota::{GroupResource, counts, extended, total, usage};
+use api::{
+    formats::amounts::{Amounts, amounts, written},
+    pods::extended_resources::claim_status,
+};
 use client::{Api, Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota, ResourceRequirements};
+use kinds::admission::quota::{GroupResource, counts, extended, total, usage};
 use metadata_caches::MetadataCaches;
 use pod_usage::PodUsage;
 use serde::Serialize;

@@ -3,15 +3,18 @@
 
 use super::value;
 use api::json::Value;
-use api::{formats::{
+use api::{
+    formats::{
         amounts::{Amounts, amounts},
         quantity::Quantity,
-    }, json::{int, text}};
-use kinds::admission::quota::{GroupResource, counts, usage};
+    },
+    json::{int, text},
+};
 use client::{Cache, Changes, ObjectKey};
 use futures::{FutureExt, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use kinds::admission::quota::{GroupResource, counts, usage};
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},

@@ -6,10 +6,10 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
 };
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
-use kinds::time_zones;
 use api::well_known::SYSTEM_NAMESPACE;
 use client::{Api, ObjectKey};
 use k8s_openapi::api::core::v1::Namespace;
+use kinds::time_zones;
 use kube::{ResourceExt, api::PostParams};
 use std::time::Duration;
 

@@ -2,10 +2,10 @@
 
 use crate::common::objects::creation_time;
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
-use kinds::{CronSchedule, CronTimes, time_zones};
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;
+use kinds::{CronSchedule, CronTimes, time_zones};
 use std::{str::FromStr, time::Duration};
 
 /// Number of missed times above which a warning is due, and above which they are not examined individually.

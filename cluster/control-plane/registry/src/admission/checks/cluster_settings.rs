@@ -5,9 +5,9 @@
 
 use api::annotations::{CRON_TIME_ZONE, LOCAL_TIME_ZONE};
 use api::json::Value;
-use kinds::time_zones;
 use api::well_known::SYSTEM_NAMESPACE;
 use api::{FieldError, Status};
+use kinds::time_zones;
 
 use crate::admission::Attributes;
 

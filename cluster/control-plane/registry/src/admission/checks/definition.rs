@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use kinds::ResourceSet;
 use api::json::{Value, json};
+use kinds::ResourceSet;
 
 use crate::served::DEFINITIONS;
 use crate::storage::View;

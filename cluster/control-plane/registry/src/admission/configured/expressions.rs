@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kinds::admission::policy::{Ask, Decisions, Input, RequestParts, request};
 use api::cel::{Check, Decision, Principal, ResourceCheck};
 use api::json::Value;
 use api::{Resource, Status};
+use kinds::admission::policy::{Ask, Decisions, Input, RequestParts, request};
 
 use crate::admission::Attributes;
 use crate::admission::attributes::{Kind, kind_of};

@@ -3,9 +3,9 @@
 
 use crate::storage::View;
 use api::Status;
-use kinds::admission::node_restriction as decide;
 use api::json::Value;
 use api::pods::references;
+use kinds::admission::node_restriction as decide;
 
 use super::certificates::subject_of;
 use crate::admission::Attributes;

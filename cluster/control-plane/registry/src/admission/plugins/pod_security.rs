@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::json::Value;
 use kinds::admission::pod_security::{
     Configuration, LevelVersion, NamespaceReview, Outcome, Pod, changes_security, review_namespace,
     review_pod, review_pods, template_of,
 };
-use api::json::Value;
 
 use crate::admission::Attributes;
 

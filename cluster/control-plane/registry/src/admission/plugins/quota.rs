@@ -2,11 +2,11 @@
 //! same transaction, so that two servers cannot both use the last of a quota.
 
 use api::Status;
-use kinds::admission::quota::{GroupResource, LimitedResource, charge_with, extended, uncovered};
 use api::formats::amounts::{Amounts, written};
 use api::json::Value;
 use api::pods::extended_resources::claim_prefix;
 use api::writes::steps::track_update;
+use kinds::admission::quota::{GroupResource, LimitedResource, charge_with, extended, uncovered};
 use store::Op;
 
 use crate::admission::Attributes;

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use file_tree::Walk;
 use prometheus::{IntGauge, Registry};
 use rules::volume_usage::format_bytes;
 use runtime::{is_disk_full, remove_tree};
 use serde::Serialize;
 use tokio::sync::{Mutex, Notify};
-use file_tree::Walk;
 
 use super::kept_age::Ages;
 use super::kept_entry::{self, Directory, Entry, Location, State};

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use runtime::{remove_tree, tree_usage};
 use file_tree::{Control, Mirrored, Pass, mirror};
+use runtime::{remove_tree, tree_usage};
 
 use super::kept::{KeptVolumes, now_ms};
 use super::kept_entry::{Entry, Location};

@@ -12,8 +12,8 @@ use rustic_core::{BackupOptions, ReadSource, ReadSourceEntry, RusticResult};
 use super::lab::Lab;
 use crate::repository::writer::store_file;
 use crate::repository::{Files, node};
-use test_support::trees::assert_same;
 use file_tree::{Control, Inode, Progress};
+use test_support::trees::assert_same;
 
 #[test]
 fn an_interrupted_backup_has_no_snapshot_and_resumes() {

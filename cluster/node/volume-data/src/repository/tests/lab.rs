@@ -10,8 +10,8 @@ use std::{fs, io};
 use parking_lot::Mutex;
 
 use crate::repository::{Checked, Files, Repository, Saved, Share};
-use test_support::trees::assert_same;
 use file_tree::{Control, Original};
+use test_support::trees::assert_same;
 
 pub(super) const PASSWORD: &str = "0123456789abcdef0123456789abcdef";
 
@@ -104,11 +104,7 @@ impl Lab {
 
     /// Backs up the volume with versions, so that unchanged files are skipped.
     pub fn back_up_changes(&self) -> io::Result<Saved> {
-        self.repository.back_up(
-            &self.volume,
-            Some(settle_at_once(&self.volume)?),
-            Control::UNLIMITED,
-        )
+        self.repository.back_up(&self.volume, Some(settle_at_once(&self.volume)?), Control::UNLIMITED)
     }
 
     pub fn check(&self) -> Checked {

@@ -5,8 +5,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 
 use super::lab::Lab;
 use crate::repository::Files;
-use test_support::trees::assert_same;
 use file_tree::{Control, MAX_DEPTH};
+use test_support::trees::assert_same;
 
 #[test]
 fn holes_of_any_shape_are_restored_by_restic_too() {

@@ -8,8 +8,8 @@ use rustix::io::Errno;
 
 use super::lab::{Lab, PASSWORD};
 use crate::repository::{Original, Repository, node};
-use test_support::trees::assert_same;
 use file_tree::{Control, Inode, Kind};
+use test_support::trees::assert_same;
 
 const VARIED: &str = r#"mkdir -p top/a/empty; cd top; cp ../data a/file; ln a/file link; ln -s /missing dangling; mkfifo fifo
     touch a.b "$(printf 'odd\377\n"\\\001')"; truncate -s 2200000 sparse; echo end >> sparse

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::resource_set::ResourceSet;
 use api::cel::admission::{Composed, Environment, Returns};
 use api::json::{Value, get, has, items, json, text, texts};
 use api::resource::Resource;
-use crate::resource_set::ResourceSet;
 use api::schema;
 
 /// Maximum kinds that a rule is checked against.

@@ -2,14 +2,14 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, flag, get, has, int, items, json, set_default, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::formats::{byte_string, names};
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::formats::{byte_string, names};
 use api::meta::NameRule;
 use api::resource::columns::{age_cell, name_cell};
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use base64::Engine;
 use sha2::{Digest, Sha256};
 
-use api::json::{Value, flag, get, has, int, items, text, texts};
 use crate::definitions::builtin::GET_PATCH_UPDATE;
+use api::json::{Value, flag, get, has, int, items, text, texts};
 use api::meta::NameRule;
 use api::resource::columns::Column;
 use api::resource::{

@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::builtin::{Builtin, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, items, text};
-use crate::definitions::builtin::{Builtin, GET_PATCH_UPDATE};
-use crate::definitions::checks::Errors;
 use api::resource::columns::name_cell;
 use api::resource::{Resource, Strategy};
 

@@ -2,14 +2,14 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::{Errors, is_invalid_selector};
 use api::field::FieldError;
 use api::json::{Value, get, items, items_mut, set_text, text};
-use crate::definitions::checks::{Errors, is_invalid_selector};
 use api::resource::{Resource, Strategy};
 use api::well_known::RBAC_GROUP;
 
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col};
+use api::formats::names;
 use api::meta::NameRule;
 use api::resource::columns::{age_cell, default_row, name_cell};
 

@@ -1,9 +1,9 @@
 //! Reviews, which are answered on create but never stored: TokenReview, SubjectAccessReview and others.
 
-use api::field::FieldError;
-use api::json::{Value, get, has, items, text};
 use crate::definitions::builtin::Builtin;
 use crate::definitions::checks::Errors;
+use api::field::FieldError;
+use api::json::{Value, get, has, items, text};
 use api::resource::{Resource, Strategy};
 
 pub const SELF_SUBJECT_REVIEW: Builtin =

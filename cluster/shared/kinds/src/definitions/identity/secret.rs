@@ -2,17 +2,17 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, ensure, get, members, remove, set_text, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use api::formats::{byte_string, names};
 use crate::definitions::builtin::{Builtin, Col};
 use crate::definitions::config_map::{MAX_SIZE, decoded_size, immutable_data};
+use api::formats::{byte_string, names};
 use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const SECRET: Builtin = Builtin::new("", "v1", "Secret", "secrets", "S6u1pOWzb84=")

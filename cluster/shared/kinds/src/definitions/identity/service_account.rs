@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 
-use api::context::Ctx;
-use api::json::{Value, get, items_mut};
 use crate::definitions::builtin::{Builtin, Col};
 use crate::definitions::warn;
+use api::context::Ctx;
+use api::json::{Value, get, items_mut};
 use api::resource::columns::{age_cell, name_cell};
 use api::resource::{Resource, Strategy};
 

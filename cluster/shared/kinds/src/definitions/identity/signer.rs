@@ -1,9 +1,9 @@
 //! Rules about signers, which certificate requests, trust bundles and projected volumes share.
 
+use crate::definitions::checks::{Errors, NameCheck};
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, members};
-use crate::definitions::checks::{Errors, NameCheck};
 use api::meta::NameRule;
 
 const MAX_NAME_BYTES: usize = 571;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::signer;
+use crate::definitions::builtin::Builtin;
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::pem;
 use api::json::{Value, text};
-use crate::definitions::builtin::Builtin;
-use crate::definitions::checks::Errors;
 use api::meta::NameRule;
 use api::resource::columns::{name_cell, or_none};
 use api::resource::{Resource, Strategy};

@@ -4,16 +4,16 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, get, int, items, items_mut, remove, same, set_default, text, texts};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use super::endpoints::{endpoint_ip, listed};
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col};
 use crate::definitions::warn;
+use api::formats::names;
 use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const ENDPOINT_SLICE: Builtin =

@@ -4,14 +4,14 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, int, items, items_mut, set_text, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col};
 use crate::definitions::warn;
+use api::formats::names;
 use api::resource::columns::{age_cell, name_cell};
 
 pub const ENDPOINTS: Builtin = Builtin::new("", "v1", "Endpoints", "endpoints", "fWeeMqaN/OA=")

@@ -2,13 +2,13 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, items, text, texts};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::formats::names;
 use api::meta::{IMMUTABLE, NameRule};
 use api::resource::columns::{age_cell, name_cell};
 

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, has, int, items, items_mut, set, set_default, text, texts};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use crate::definitions::builtin::{Builtin, Col};

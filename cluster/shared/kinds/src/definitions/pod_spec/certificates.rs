@@ -1,8 +1,8 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
-use api::json::{Value, get, has, int, text};
 use crate::definitions::checks::Errors;
 use crate::definitions::identity::signer;
+use api::json::{Value, get, has, int, text};
 
 const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
 

@@ -6,10 +6,10 @@ use super::probes::lifecycle_and_probes;
 use super::security::container_security_context;
 use super::volumes::Volumes;
 use super::{environment, mounts};
-use api::formats::names;
-use api::json::{Value, get, has, int, items, members, text};
 use crate::definitions::checks::Errors;
 use crate::definitions::resources::{self, Claims};
+use api::formats::names;
+use api::json::{Value, get, has, int, items, members, text};
 
 const RULES_NEED_POLICY: &str = "must specify restartPolicy when restart rules are used";
 

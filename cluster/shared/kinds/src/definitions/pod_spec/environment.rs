@@ -1,10 +1,10 @@
 //! Validation of a container's environment variables.
 
 use super::references::{ENV_FIELDS, field_reference, resource_reference};
-use api::formats::names;
-use api::json::{Value, get, has, items, text};
 use crate::definitions::checks::Errors;
 use crate::definitions::volume_source::no_backsteps;
+use api::formats::names;
+use api::json::{Value, get, has, items, text};
 use api::meta::NameRule;
 
 const ONLY_ONE: &str = "may not have more than one field specified at a time";

@@ -3,9 +3,9 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{PREFERRED, REQUIRED};
+use crate::definitions::checks::Errors;
 use api::formats::names;
 use api::json::{Value, get, get_mut, has, items, items_mut, json, members, set, text, texts};
-use crate::definitions::checks::Errors;
 
 const FIELDS: [(&str, &str); 2] = [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")];
 

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use super::paths::descending_path;
 use super::volumes::Volumes;
-use api::json::{Value, flag, get, has, items, text};
 use crate::definitions::checks::Errors;
+use api::json::{Value, flag, get, has, items, text};
 
 /// Validates `volumeMounts` and `volumeDevices`.
 pub fn validate(container: &Value, path: &str, volumes: &Volumes<'_>, errors: &mut Errors) {

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use super::{PREFERRED, REQUIRED, label_keys};
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text, texts};
-use crate::definitions::checks::Errors;
 
 /// Taint effects.
 pub const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];

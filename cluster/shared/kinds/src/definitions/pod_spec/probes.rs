@@ -1,8 +1,8 @@
 //! Validation of lifecycle hooks and probes.
 
+use crate::definitions::checks::Errors;
 use api::formats::names;
 use api::json::{Value, get, int, items, text};
-use crate::definitions::checks::Errors;
 
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
 

@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use super::container_list::{CONTAINER_LISTS, with_paths};
 use super::paths::descending_path;
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, has, items_mut, json, members, set, text};
-use crate::definitions::checks::Errors;
 
 pub const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 pub const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";

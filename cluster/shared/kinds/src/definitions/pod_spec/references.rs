@@ -1,8 +1,8 @@
 //! Validation of references to fields and resources of a pod, in environment variables and downward API files.
 
+use crate::definitions::checks::Errors;
 use api::formats::names;
 use api::json::{Value, text};
-use crate::definitions::checks::Errors;
 
 /// Pod fields that an environment variable can refer to.
 pub const ENV_FIELDS: [&str; 9] = [

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use super::{container_list, profiles, windows};
+use crate::definitions::checks::Errors;
 use api::formats::names;
 use api::json::{Value, flag, get, items, text, texts};
-use crate::definitions::checks::Errors;
 
 /// Maximum user and group ID.
 const MAX_ID: i64 = i32::MAX as i64;

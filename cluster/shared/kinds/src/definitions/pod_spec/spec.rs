@@ -6,11 +6,11 @@ use super::container_list::with_paths;
 use super::containers::{self, PodFacts};
 use super::security::pod_security_context;
 use super::{Holder, placement, profiles, volumes, windows};
+use crate::definitions::checks::{Errors, NameCheck};
+use crate::definitions::resources::{self, Claims};
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, flag, get, has, int, items, text, texts};
-use crate::definitions::checks::{Errors, NameCheck};
-use crate::definitions::resources::{self, Claims};
 use api::well_known::MIRROR_ANNOTATION;
 
 /// Validates the pod template at `path` (`spec.template`).

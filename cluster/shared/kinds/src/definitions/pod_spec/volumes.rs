@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, HashSet};
 use super::paths::descending_path;
 use super::references::{field_reference, resource_reference};
 use super::{Holder, certificates};
+use crate::definitions::checks::Errors;
+use crate::definitions::volume_source::{self, Owner};
 use api::field::{FieldError, count};
 use api::formats::names;
 use api::formats::quantity::Quantity;
 use api::json::{Value, get, has, int, items, text, texts};
-use crate::definitions::checks::Errors;
-use crate::definitions::volume_source::{self, Owner};
 
 /// Volumes of a pod by name, which its containers can mount.
 pub type Volumes<'a> = BTreeMap<&'a str, &'a Value>;

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::container_list::with_paths;
+use crate::definitions::checks::Errors;
 use api::formats::names;
 use api::json::{Value, flag, get, has, text};
-use crate::definitions::checks::Errors;
 
 const OPTIONS: &str = "securityContext.windowsOptions";
 

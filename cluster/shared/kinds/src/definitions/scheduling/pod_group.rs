@@ -4,11 +4,11 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text};
-use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::definitions::checks::Errors;
 use api::resource::columns::{age_cell, name_cell, or_none};
 use api::resource::{Resource, Strategy};
 

@@ -2,13 +2,13 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, flag, int, set_default};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::context::Ctx;
 use crate::definitions::builtin::{Builtin, Col};
+use api::context::Ctx;
 use api::meta;
 use api::resource::columns::{age_cell, int_cell, name_cell, text_cell};
 

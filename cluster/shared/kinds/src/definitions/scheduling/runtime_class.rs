@@ -4,14 +4,14 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, items, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col};
 use crate::definitions::{pod_spec, resources, warn};
+use api::formats::names;
 use api::resource::columns::{age_cell, name_cell, text_cell};
 
 pub const RUNTIME_CLASS: Builtin =

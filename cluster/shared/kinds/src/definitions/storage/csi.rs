@@ -4,14 +4,14 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, flag, get, has, int, items, json, remove, same, set, set_default, text, texts};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::context::Ctx;
 use crate::definitions::builtin::{Builtin, Col};
 use crate::definitions::warn;
+use api::context::Ctx;
 use api::meta::IMMUTABLE;
 use api::resource::columns::{age_cell, default_row, name_cell};
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, flag, items, members, set_default, text, texts};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use crate::definitions::builtin::{Builtin, Col};

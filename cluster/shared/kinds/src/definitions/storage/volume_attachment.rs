@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, flag, get, has, json, members, set, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use super::volume_spec;

@@ -2,19 +2,19 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{
     Value, copy, get, has, items, json, members, remove, same, set, set_default, set_text, text, texts,
 };
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use super::{volume_spec, volume_transfer};
-use api::formats::names;
-use api::formats::quantity::Quantity;
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::definitions::{pod_spec, warn};
+use api::formats::names;
+use api::formats::quantity::Quantity;
 use api::meta;
 use api::resource::columns::{age_cell, name_cell, text_cell};
 

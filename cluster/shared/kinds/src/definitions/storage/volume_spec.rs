@@ -1,11 +1,11 @@
 //! Validation of a PersistentVolume's spec, which may also be inline in a VolumeAttachment.
 
-use api::field::FieldError;
-use api::formats::names;
-use api::json::{Value, get, has, items, members, remove, same, text};
 use crate::definitions::checks::Errors;
 use crate::definitions::pod_spec;
 use crate::definitions::volume_source::{self, Owner};
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, items, members, remove, same, text};
 use api::meta::IMMUTABLE;
 
 /// Sources of a PersistentVolume. If several are set, the first one applies.

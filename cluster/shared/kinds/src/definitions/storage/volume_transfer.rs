@@ -3,8 +3,8 @@
 //! Invariant: only the commit of a transfer changes a volume's path and node affinity, and an earlier version of the object,
 //! as an undo or an old manifest writes it, cannot take back a phase.
 
-use api::json::{Value, copy, get, text};
 use crate::definitions::checks::Errors;
+use api::json::{Value, copy, get, text};
 use api::meta;
 use api::well_known::TRANSFER_ANNOTATION;
 

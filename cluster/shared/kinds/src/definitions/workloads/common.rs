@@ -1,8 +1,8 @@
 //! Validation that the kinds with a pod template share.
 
-use api::json::{Value, get, has, int, items, members, text};
 use crate::definitions::checks::{Errors, is_invalid_selector};
 use crate::definitions::pod_spec;
+use api::json::{Value, get, has, int, items, members, text};
 use api::selector::LabelSelector;
 
 const SELECTOR: &str = "spec.selector";

@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::{Errors, is_zero};
+use crate::definitions::pod_spec;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, ensure, get, has, json, same, set, set_default, set_text, text};
-use crate::definitions::checks::{Errors, is_zero};
-use crate::definitions::pod_spec;
 use api::resource::{Resource, Strategy};
 use api::well_known::TEMPLATE_GENERATION_ANNOTATION;
 

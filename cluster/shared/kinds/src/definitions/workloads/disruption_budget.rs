@@ -2,10 +2,10 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, get, items, json, set};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};

@@ -2,11 +2,11 @@
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, get, has, json, members, set, set_default};
-use crate::definitions::checks::Errors;
-use crate::definitions::pod_spec;
 use api::resource::{Resource, Strategy};
 
 use super::common;

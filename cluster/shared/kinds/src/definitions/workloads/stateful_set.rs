@@ -4,18 +4,18 @@ use std::collections::HashSet;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::{Errors, is_zero};
+use crate::definitions::{pod_spec, warn};
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{
     Value, copy, get, get_mut, int, items, items_mut, json, remove, same, set, set_default, set_text, text,
 };
-use crate::definitions::checks::{Errors, is_zero};
-use crate::definitions::{pod_spec, warn};
 use api::resource::{Resource, Strategy};
 
 use super::common;
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::formats::names;
 use api::meta::NameRule;
 use api::resource::columns::{age_cell, name_cell, template_cells};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use kinds::admission::policy::{MutatingPolicy, ValidatingPolicy};
 use api::json::Value;
+use kinds::admission::policy::{MutatingPolicy, ValidatingPolicy};
 
 use super::super::expressions::names_controller_manager;
 use super::super::matching::Criteria;

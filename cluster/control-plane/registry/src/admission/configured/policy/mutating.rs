@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use kinds::admission::policy::{Input, Matched, MutatingPolicy};
 use api::json::Value;
 use api::schema::{Schema, builtin};
 use api::status::Cause;
 use api::writes::steps::FieldValidation;
 use api::{Resource, Status};
+use kinds::admission::policy::{Input, Matched, MutatingPolicy};
 
 use super::super::expressions::{EvaluationInput, Expressions, shown_name};
 use super::super::webhooks::{Rounds, completed};

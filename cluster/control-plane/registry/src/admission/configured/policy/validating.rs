@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::Status;
-use kinds::admission::policy::{Annotated, Input, Validated, ValidatingPolicy, Verdict};
 use api::json::{Value, json};
 use api::status::Cause;
+use kinds::admission::policy::{Annotated, Input, Validated, ValidatingPolicy, Verdict};
 
 use super::super::expressions::{EvaluationInput, Expressions, shown_name};
 use super::index::{Binding, Bound};

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use api::Status;
-use kinds::admission::policy::Matched as Met;
 use api::json::Value;
+use kinds::admission::policy::Matched as Met;
 
 use super::super::expressions::{EvaluationInput, Expressions};
 use super::select::Matched;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kinds::admission::policy::Conditions;
 use api::json::Value;
+use kinds::admission::policy::Conditions;
 
 use super::super::expressions::names_controller_manager;
 use super::super::matching::Criteria;

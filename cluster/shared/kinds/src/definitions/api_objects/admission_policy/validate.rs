@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
+use crate::definitions::api_objects::webhook::{match_conditions, rule_with_operations};
+use crate::definitions::checks::Errors;
 use api::cel::admission::{Composed, Environment, Returns};
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, items, json, same, text, texts};
-use crate::definitions::api_objects::webhook::{match_conditions, rule_with_operations};
-use crate::definitions::checks::Errors;
 use api::meta;
 
 const MAX_ANNOTATIONS: usize = 20;

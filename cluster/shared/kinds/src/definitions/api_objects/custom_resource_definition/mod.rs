@@ -7,14 +7,14 @@ mod versions;
 use std::collections::HashSet;
 
 use super::webhook::{client_config, review_versions};
+use crate::definitions::builtin::{Builtin, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{
     Value, flag, get, get_mut, has, items, items_mut, json, remove, set, set_default, set_text, text, texts,
 };
-use crate::definitions::builtin::{Builtin, GET_PATCH_UPDATE};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 /// Finalizer that keeps a definition until its custom resources are deleted.

@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, flag, get, has, items, same, text};
-use crate::definitions::checks::Errors;
 use api::schema;
 
 const VERSIONS: &str = "spec.versions";

@@ -6,9 +6,9 @@ mod validate;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, has, int, items, set, set_default, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};

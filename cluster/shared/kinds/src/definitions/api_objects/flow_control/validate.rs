@@ -1,10 +1,10 @@
 //! Validation of FlowSchema and PriorityLevelConfiguration.
 
 use super::bootstrap::fixed_spec;
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, flag, get, has, int, items, same, text, texts};
-use crate::definitions::checks::Errors;
 use api::meta;
 
 const MAX_PRECEDENCE: i64 = 10_000;

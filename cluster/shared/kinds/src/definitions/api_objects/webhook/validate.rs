@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
+use crate::definitions::checks::Errors;
 use api::cel::admission::{Environment, Returns};
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text, texts};
-use crate::definitions::checks::Errors;
 
 const ACCEPTED: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];

@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
+use crate::definitions::checks::Errors;
+use crate::definitions::identity::signer;
 use api::field::FieldError;
 use api::formats::pem;
 use api::json::{Value, get, int, items, same, text, texts};
-use crate::definitions::checks::Errors;
-use crate::definitions::identity::signer;
 
 const USAGES: [&str; 23] = [
     "any",

@@ -12,11 +12,11 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::signer;
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::{byte_string, names};
 use api::json::{Value, get, int, items, members, set_default, text};
-use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::definitions::checks::Errors;
 use api::resource::columns::{name_cell, or_none, text_cell};
 use api::resource::{Resource, Strategy};
 

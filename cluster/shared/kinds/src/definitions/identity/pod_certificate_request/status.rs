@@ -5,11 +5,11 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use super::{LIFETIME, decision, requested_key, stub};
+use crate::definitions::checks::Errors;
+use crate::definitions::identity::signer::MIN_LIFETIME;
 use api::field::FieldError;
 use api::formats::pem;
 use api::json::{Value, get, has, int, items, same, text};
-use crate::definitions::checks::Errors;
-use crate::definitions::identity::signer::MIN_LIFETIME;
 
 const DECISIONS: [&str; 3] = ["Issued", "Denied", "Failed"];
 const CHAIN: &str = "status.certificateChain";

@@ -4,9 +4,9 @@ mod validate;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, has, items, set_default, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 use api::well_known::INGRESS_CLASS_ANNOTATION;
 

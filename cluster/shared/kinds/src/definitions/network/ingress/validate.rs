@@ -1,9 +1,9 @@
 //! Validation of Ingress and IngressClass.
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text, texts};
-use crate::definitions::checks::Errors;
 
 const LONGEST_CONTROLLER: usize = 250;
 

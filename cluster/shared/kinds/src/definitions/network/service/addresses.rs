@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use super::{is_headless, needs_cluster_ip};
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, json, text, texts};
-use crate::definitions::checks::Errors;
 
 const PATH: &str = "spec.clusterIPs";
 

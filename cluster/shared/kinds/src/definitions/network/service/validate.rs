@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use super::{addresses, is_external, is_headless, needs_health_check_port};
-use api::field::FieldError;
-use api::formats::names;
-use api::json::{Value, get, has, int, items, json, text, texts};
 use crate::definitions::checks::Errors;
 use crate::definitions::network::endpoints::endpoint_ip;
 use crate::definitions::warn;
+use api::field::FieldError;
+use api::formats::names;
+use api::json::{Value, get, has, int, items, json, text, texts};
 
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const HINTS: &str = "service.kubernetes.io/topology-aware-hints";

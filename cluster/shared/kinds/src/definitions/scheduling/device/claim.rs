@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
+use crate::definitions::checks::Errors;
+use crate::definitions::resources;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text};
-use crate::definitions::checks::Errors;
-use crate::definitions::resources;
 
 const MAX_REQUESTS: usize = 32;
 const MAX_CONSTRAINTS: usize = 32;

@@ -6,11 +6,11 @@ use super::claim::{
     MAX_CONFIGS, any_object, bounded, configuration, distinct, pool_name, reference, references,
 };
 use super::slice::binding;
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec::node_selector;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, get_mut, has, items, remove, same, text};
-use crate::definitions::checks::Errors;
-use crate::definitions::pod_spec::node_selector;
 use api::meta::IMMUTABLE;
 
 const MAX_RESULTS: usize = 32;

@@ -10,13 +10,13 @@ pub use taint_rule::DEVICE_TAINT_RULE;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, get_mut, has, int, items, items_mut, set, set_default, set_text, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::context::Ctx;
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::context::Ctx;
 use api::meta;
 use api::resource::columns::{age_cell, name_cell, or_none, text_cell};
 

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use super::claim::bounded;
+use crate::definitions::checks::Errors;
 use api::formats::quantity::Quantity;
 use api::json::{Value, get, has, items};
-use crate::definitions::checks::Errors;
 
 const MAX_VALUES: usize = 10;
 

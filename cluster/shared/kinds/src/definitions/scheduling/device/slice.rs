@@ -7,11 +7,11 @@ use regex::Regex;
 
 use super::claim::{bounded, pool_name, qualified};
 use super::taint_rule::validate_taint;
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec::node_selector;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, flag, get, has, int, items, members, text, texts};
-use crate::definitions::checks::Errors;
-use crate::definitions::pod_spec::node_selector;
 
 const MAX_DEVICES: usize = 128;
 /// Maximum devices in a slice whose devices have taints, counters or lists.

@@ -3,12 +3,12 @@
 use jiff::Timestamp;
 
 use super::claim::{effect, pool_name};
+use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, items, set, set_default, text};
-use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use crate::definitions::checks::Errors;
 use api::meta;
 use api::resource::columns::{age_cell, name_cell, since, text_cell};
 use api::resource::{Resource, Strategy};

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, ensure, get, items_mut, members, set, set_text, text, texts};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
-use api::formats::quantity::Quantity;
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
+use api::formats::quantity::Quantity;
 use api::meta::IMMUTABLE;
 use api::resource::columns::{age_cell, name_cell};
 

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use crate::definitions::checks::Errors;
+use crate::definitions::resources::{self, is_for_quota};
 use api::field::FieldError;
 use api::formats::names;
 use api::formats::quantity::Quantity;
 use api::json::{Value, get, has, items, members, text, texts};
-use crate::definitions::checks::Errors;
-use crate::definitions::resources::{self, is_for_quota};
 
 const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 

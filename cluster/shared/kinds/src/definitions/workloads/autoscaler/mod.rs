@@ -5,10 +5,10 @@ mod validate;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::context::Ctx;
 use api::field::FieldError;
 use api::json::{Value, get, get_mut, int, items, json, set, set_default, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};

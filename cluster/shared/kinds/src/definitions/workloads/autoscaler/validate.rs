@@ -1,10 +1,10 @@
 //! Validation of a HorizontalPodAutoscaler's spec.
 
+use crate::definitions::checks::Errors;
+use crate::definitions::resources;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text};
-use crate::definitions::checks::Errors;
-use crate::definitions::resources;
 
 /// Maximum period of a scaling policy, and maximum stabilization window, in seconds.
 const MAX_PERIOD: i64 = 1800;

@@ -7,9 +7,9 @@ pub use schedule::{CronSchedule, CronTimes};
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::json::{Value, get, has, items, set_default, set_text, text};
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use super::job;

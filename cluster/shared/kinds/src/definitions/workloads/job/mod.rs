@@ -8,6 +8,7 @@ pub use spec::validate_spec;
 
 use jiff::Timestamp;
 
+use crate::definitions::checks::Errors;
 use api::accessors::Conditions;
 use api::context::Ctx;
 use api::field::FieldError;
@@ -15,13 +16,12 @@ use api::json::{
     Value, copy, ensure, flag, get, has, int, items, items_mut, remove_empty, set, set_default, set_text,
     text,
 };
-use crate::definitions::checks::Errors;
 use api::resource::{Resource, Strategy};
 
 use super::common;
-use api::formats::names;
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::definitions::pod_spec;
+use api::formats::names;
 use api::meta;
 use api::resource::columns::{age_cell, human_duration, name_cell, template_cells};
 use api::selector::{self, LabelSelector};

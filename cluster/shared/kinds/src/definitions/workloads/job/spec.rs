@@ -3,11 +3,11 @@
 use std::collections::HashSet;
 
 use super::indexes;
+use crate::definitions::checks::Errors;
+use crate::definitions::pod_spec;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, get, has, int, items, text};
-use crate::definitions::checks::Errors;
-use crate::definitions::pod_spec;
 
 /// Maximum of parallel pods and of failed indexes of an indexed job. Above this many completions, stricter limits keep
 /// the lists of indexes in the status small.

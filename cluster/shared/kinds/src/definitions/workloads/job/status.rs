@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use super::indexes;
+use crate::definitions::checks::Errors;
 use api::accessors::Conditions;
 use api::field::FieldError;
 use api::json::{Value, flag, get, has, int, text, texts};
-use crate::definitions::checks::Errors;
 use api::meta;
 
 const START: &str = "status.startTime";

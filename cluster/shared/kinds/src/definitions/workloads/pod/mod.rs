@@ -7,12 +7,12 @@ mod update;
 
 use jiff::Timestamp;
 
-use api::context::Ctx;
-use api::field::FieldError;
-use api::json::{Value, get, int, items, json, remove, set, text};
 use crate::definitions::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::definitions::checks::Errors;
 use crate::definitions::{pod_spec, warn};
+use api::context::Ctx;
+use api::field::FieldError;
+use api::json::{Value, get, int, items, json, remove, set, text};
 use api::meta;
 use api::resource::{Resource, Strategy};
 

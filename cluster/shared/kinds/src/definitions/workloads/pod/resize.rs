@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use api::json::{Value, copy, get, has, items, items_mut, members, same, text};
 use crate::definitions::checks::Errors;
 use crate::definitions::pod_spec::qos_class;
+use api::json::{Value, copy, get, has, items, items_mut, members, same, text};
 use api::well_known::MIRROR_ANNOTATION;
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];

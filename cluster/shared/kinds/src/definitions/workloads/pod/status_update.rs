@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crate::definitions::checks::Errors;
 use api::field::FieldError;
 use api::formats::names;
 use api::json::{Value, copy, get, has, int, items, items_mut, json, set, set_text, text};
-use crate::definitions::checks::Errors;
 use api::meta::IMMUTABLE;
 
 /// Lists of container statuses, with those of their containers.

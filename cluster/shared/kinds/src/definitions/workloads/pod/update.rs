@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use api::formats::names;
-use api::json::{Value, copy, get, has, int, items, items_mut, members, remove_empty, same, text};
 use crate::definitions::checks::Errors;
 use crate::definitions::pod_spec::{APP_ARMOR_OF_CONTAINER, REQUIRED};
+use api::formats::names;
+use api::json::{Value, copy, get, has, int, items, items_mut, members, remove_empty, same, text};
 use api::well_known::MIRROR_ANNOTATION;
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";

@@ -57,6 +57,24 @@ pub(super) struct Role {
     pub rules: &'static [Rule],
 }
 
+impl Role {
+    pub(super) const fn new(name: &'static str, rules: &'static [Rule]) -> Self {
+        Self { namespace: "", name, aggregate_to: "", aggregates: "", rules }
+    }
+
+    pub(super) const fn in_namespace(self, namespace: &'static str) -> Self {
+        Self { namespace, ..self }
+    }
+
+    pub(super) const fn aggregated_to(self, aggregate_to: &'static str) -> Self {
+        Self { aggregate_to, ..self }
+    }
+
+    pub(super) const fn aggregating(self, aggregates: &'static str) -> Self {
+        Self { aggregates, ..self }
+    }
+}
+
 /// A RoleBinding or, without a namespace, a ClusterRoleBinding.
 pub(super) struct Binding {
     pub namespace: &'static str,
@@ -64,4 +82,20 @@ pub(super) struct Binding {
     pub role_kind: &'static str,
     pub role: &'static str,
     pub subjects: &'static str,
+}
+
+impl Binding {
+    /// Binds the ClusterRole of the same name.
+    pub(super) const fn new(name: &'static str, subjects: &'static str) -> Self {
+        Self { namespace: "", name, role_kind: "ClusterRole", role: name, subjects }
+    }
+
+    /// Binds a Role of this namespace instead.
+    pub(super) const fn in_namespace(self, namespace: &'static str) -> Self {
+        Self { namespace, role_kind: "Role", ..self }
+    }
+
+    pub(super) const fn of_role(self, role: &'static str) -> Self {
+        Self { role, ..self }
+    }
 }

@@ -89,6 +89,8 @@ struct AuthInfo {
     #[serde(rename = "tokenFile")]
     token_file: Option<String>,
     username: Option<String>,
+    #[serde(rename = "as")]
+    impersonate: String,
     exec: Option<serde::de::IgnoredAny>,
     auth_provider: Option<serde::de::IgnoredAny>,
 }
@@ -212,6 +214,7 @@ fn unsupported(cluster: &Cluster, user: &AuthInfo) -> Vec<&'static str> {
         (user.exec.is_some(), "exec"),
         (user.auth_provider.is_some(), "auth-provider"),
         (user.username.is_some(), "username"),
+        (!user.impersonate.is_empty(), "as"),
     ];
     fields.into_iter().filter(|(used, _)| *used).map(|(_, field)| field).collect()
 }
@@ -255,9 +258,9 @@ mod tests {
 
     #[test]
     fn unsupported_fields_are_listed() {
-        let text = file("server: 'https://hook', insecure-skip-tls-verify: true", "exec: {command: x}");
+        let text = file("server: 'https://hook', insecure-skip-tls-verify: true", "exec: {command: x}, as: ada");
         let access = Access::parse(Path::new("/x/hook.kubeconfig"), &text).unwrap();
-        assert_eq!(access.unsupported, ["insecure-skip-tls-verify", "exec"]);
+        assert_eq!(access.unsupported, ["insecure-skip-tls-verify", "exec", "as"]);
     }
 
     #[test]

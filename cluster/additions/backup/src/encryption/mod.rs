@@ -8,7 +8,8 @@
 mod keys;
 
 use std::io::{self, Write};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 
 use age::stream::StreamWriter;
 use futures::{StreamExt, TryStreamExt};
@@ -22,6 +23,8 @@ pub use keys::{InvalidKey, PrivateKey, PublicKey};
 pub const MAGIC: &str = "age-encryption.org/v1\n";
 /// Size of the chunks that age encrypts.
 const CHUNK_BYTES: usize = 64 << 10;
+/// Limit of a header. It suffices for thousands of recipients.
+const HEADER_BYTES: usize = 1 << 20;
 
 /// Reason why a backup cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,11 +87,27 @@ struct Unreadable(io::Error);
 
 /// Returns the decrypted content. Errors, also those of the stream, are the storage's, or contain a [`DecryptError`].
 pub async fn decrypt(content: Content, keys: &[PrivateKey]) -> io::Result<Content> {
-    let file = content.map_err(|error| io::Error::other(Unreadable(error))).into_async_read();
+    let is_in_header = Arc::new(AtomicBool::new(true));
+    let file = limit_header(content, is_in_header.clone()).into_async_read();
     let decryptor = age::Decryptor::new_async_buffered(file).await.map_err(header_error)?;
+    is_in_header.store(false, Ordering::Relaxed);
     let identities = keys.iter().map(|key| &key.0 as &dyn age::Identity);
     let plain = decryptor.decrypt_async(identities).map_err(header_error)?;
     Ok(ReaderStream::with_capacity(plain.compat(), CHUNK_BYTES).map_err(content_error).boxed())
+}
+
+/// Fails if the header exceeds its limit: the crate would keep one of any size in memory.
+fn limit_header(content: Content, is_in_header: Arc<AtomicBool>) -> Content {
+    let mut read_bytes = 0;
+    let parts = content.map(move |part| {
+        let part = part.map_err(|error| io::Error::other(Unreadable(error)))?;
+        if read_bytes > HEADER_BYTES && is_in_header.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        read_bytes += part.len();
+        Ok(part)
+    });
+    parts.boxed()
 }
 
 fn header_error(error: age::DecryptError) -> io::Error {
@@ -175,6 +194,14 @@ mod tests {
             open(&file, &PrivateKey::from_file_text(KEY).unwrap()[0]).await.unwrap(),
             b"written by 0.4"
         );
+    }
+
+    #[tokio::test]
+    async fn an_endless_header_is_refused() {
+        let line = futures::stream::repeat_with(|| Ok(vec![b'a'; CHUNK_BYTES].into()));
+        let file = futures::stream::iter([Ok(format!("{MAGIC}-> ").into())]).chain(line);
+        let error = decrypt(file.boxed(), &[]).await.err().unwrap();
+        assert_eq!(error.downcast::<DecryptError>().unwrap(), DecryptError::Damaged);
     }
 
     #[test]

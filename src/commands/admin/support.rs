@@ -233,7 +233,7 @@ async fn output(command: &[String]) -> Result<String> {
 
 /// Returns the options in a configuration file. Maps are left out, because users choose their keys.
 fn configuration(path: &Path, keys: &[Key]) -> Result<String> {
-    let file: Value = base::config_file::read(&std::fs::read(path).and_then(base::config_file::decode)?)?;
+    let file: Value = base::config_file::read(&std::fs::read(path).map(base::config_file::to_text)?)?;
     let option = |key: &Key| {
         let value = Some(api::json::get(&file, &key.path())).filter(|value| !value.is_null())?;
         let has_map = value.is_object() || value.as_array().into_iter().flatten().any(Value::is_object);

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use base::config_file::decode;
+use base::config_file::to_text;
 use client::Api;
 use gateway_controller::check::{Effect, Missing, Objects, Report};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
@@ -91,10 +91,8 @@ fn read_path(path: &Path, namespace: &str, objects: &mut Objects) -> Result<()> 
     if path.is_dir() {
         for file in files::list(path)?.keys().map(|name| path.join(name)) {
             // A directory of manifests also has other files, such as kustomization.yaml.
-            let has_ingress = || {
-                std::fs::read(&file)
-                    .map_or(true, |bytes| decode(bytes).is_ok_and(|text| text.contains("Ingress")))
-            };
+            let has_ingress =
+                || std::fs::read(&file).map_or(true, |bytes| to_text(bytes).contains("Ingress"));
             read_path(&file, namespace, objects)
                 .or_else(|error| if has_ingress() { Err(error) } else { Ok(()) })?;
         }
@@ -106,7 +104,7 @@ fn read_path(path: &Path, namespace: &str, objects: &mut Objects) -> Result<()> 
             true => _ = std::io::stdin().read_to_end(&mut bytes)?,
             false => bytes = std::fs::read(path)?,
         }
-        let mut all = files::parse(&decode(bytes)?)?.into_iter();
+        let mut all = files::parse(&to_text(bytes))?.into_iter();
         all.try_for_each(|object| objects.add(object.into(), namespace)).map_err(|error| anyhow!(error))
     };
     read().with_context(|| path.display().to_string())

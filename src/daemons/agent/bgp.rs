@@ -49,7 +49,7 @@ impl BgpOptions {
         let hold_seconds = u16::try_from(seconds).ok().filter(|seconds| *seconds >= 3);
         let password = self.bgp_password_file.as_ref().map(|path| {
             let context = || format!("--bgp-password-file {}", path.display());
-            let text = std::fs::read(path).and_then(base::config_file::decode).with_context(context)?;
+            let text = std::fs::read(path).map(base::config_file::to_text).with_context(context)?;
             BgpPassword::new(text.trim_end_matches(['\n', '\r'])).with_context(|| {
                 format!("{}: the password must have 1 to {} bytes", context(), BgpPassword::MAX_LEN)
             })

@@ -179,18 +179,14 @@ async fn serve(
     )?;
     let backups = Backups::new(settings, &pki, &registry)?;
     let api = start_api(settings, &service_cidrs, &pki, &registry, &store, &backups, nodes).await?;
-    let id = member.id;
-    let pki = &pki;
-    let registry = &registry;
-    let store = &store;
     let serving = Serving {
         settings,
         leaders,
         service_cidrs,
-        id,
-        pki,
-        registry,
-        store,
+        id: member.id,
+        pki: &pki,
+        registry: &registry,
+        store: &store,
         api,
         backups,
         ready,
@@ -200,7 +196,7 @@ async fn serve(
     let Some(holder) = &mut virtual_ip else { return serve_api(serving).await };
     let result = tokio::select! {
         result = serve_api(serving) => result,
-        () = holder.follow(store, stop) => unreachable!("it never returns"),
+        () = holder.follow(&store, stop) => unreachable!("it never returns"),
     };
     holder.release().await;
     result

@@ -17,9 +17,8 @@ pub use options_file::parse;
 /// Reads a YAML configuration file. Without a path it returns the defaults; unknown fields are errors.
 pub fn read<T: clap::Args + DeserializeOwned + Default>(path: Option<&Path>) -> Result<T> {
     let Some(path) = path else { return Ok(T::default()) };
-    let text = std::fs::read(path)
-        .and_then(config_file::decode)
-        .with_context(|| format!("read {}", path.display()))?;
+    let text =
+        std::fs::read(path).map(config_file::to_text).with_context(|| format!("read {}", path.display()))?;
     parse(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 
@@ -51,7 +50,7 @@ pub fn check_join(urls: &[String], token: Option<&Secret>, role: &str) -> Result
 pub fn token(given: Option<Secret>, file: Option<&Path>) -> Result<Option<Secret>> {
     match (given, file) {
         (Some(_), Some(_)) => bail!("--token and --token-file are mutually exclusive"),
-        (None, Some(file)) => match std::fs::read(file).and_then(config_file::decode) {
+        (None, Some(file)) => match std::fs::read(file).map(config_file::to_text) {
             Ok(text) => Ok(Some(text.trim().into())),
             // Only joining needs the token, so its file may be deleted afterwards.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {

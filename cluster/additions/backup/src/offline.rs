@@ -33,7 +33,7 @@ pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
 /// Returns all private keys in a file.
 pub fn read_key_file(path: &Path) -> Result<Vec<PrivateKey>> {
     let text = std::fs::read(path)
-        .and_then(base::config_file::decode)
+        .map(base::config_file::to_text)
         .with_context(|| format!("read {}", path.display()))?;
     PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())
 }

@@ -63,7 +63,7 @@ impl OldKeys {
     /// The file cannot be read or is not an `EncryptionConfiguration`.
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read(path)
-            .and_then(base::config_file::decode)
+            .map(base::config_file::to_text)
             .with_context(|| format!("read {}", path.display()))?;
         let configuration: Configuration =
             base::config_file::read(&text).with_context(|| format!("{} is invalid", path.display()))?;

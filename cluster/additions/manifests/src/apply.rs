@@ -97,7 +97,7 @@ async fn apply_file(
     stamp: Stamp,
     server: &str,
 ) -> Result<String> {
-    let text = tokio::fs::read(&path).await.and_then(base::config_file::decode).context("read the file")?;
+    let text = tokio::fs::read(&path).await.map(base::config_file::to_text).context("read the file")?;
     let objects = crate::files::parse(&text)?;
     // A shell empties the file before a slow program writes it. As a version, that would run its Jobs again.
     if objects.is_empty() {

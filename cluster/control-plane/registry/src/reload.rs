@@ -80,7 +80,7 @@ impl ReloadStatus {
 
     /// Returns the file's text if it has changed.
     pub fn changed(&self, count: &IntCounterVec) -> Option<String> {
-        match std::fs::read(&self.path).and_then(base::config_file::decode) {
+        match std::fs::read(&self.path).map(base::config_file::to_text) {
             Ok(text) => Some(text).filter(|text| *text != self.seen),
             Err(error) => {
                 let what = self.what;

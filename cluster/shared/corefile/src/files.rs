@@ -12,7 +12,7 @@ pub type Files = BTreeMap<String, String>;
 
 /// Returns the files of one ConfigMap. kubectl stores UTF-16 in `binaryData`.
 pub fn files_of<'k>(directory: &str, keys: impl Iterator<Item = (&'k String, Vec<u8>)>) -> Files {
-    keys.map(|(key, bytes)| (format!("{directory}{key}"), base::config_file::to_text(&bytes))).collect()
+    keys.map(|(key, bytes)| (format!("{directory}{key}"), base::config_file::to_text(bytes))).collect()
 }
 
 /// Returns the key of a path in a Corefile.

@@ -12,7 +12,7 @@ pub(crate) fn nonempty(field: &Option<String>) -> Option<&str> {
 }
 
 pub(crate) fn read_text(path: impl AsRef<Path>) -> std::io::Result<String> {
-    std::fs::read(path).and_then(config_file::decode)
+    std::fs::read(path).map(config_file::to_text)
 }
 
 /// Returns the PEM text in the field `NAME-data`, or in the file that the field `NAME` names.
@@ -20,7 +20,7 @@ pub(crate) fn read_pem(name: &str, data: Option<&str>, file: Option<&str>) -> Re
     ensure!(data.is_none() || file.is_none(), "{name} and {name}-data are both set: remove one");
     if let Some(data) = data {
         let bytes = byte_string::decode(data.trim()).with_context(|| format!("{name}-data"))?;
-        return config_file::decode(bytes).map(Some).with_context(|| format!("{name}-data"));
+        return Ok(Some(config_file::to_text(bytes)));
     }
     file.map(|file| read_text(file).with_context(|| format!("{name} {file}"))).transpose()
 }

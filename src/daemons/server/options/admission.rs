@@ -142,7 +142,7 @@ fn without_kind(mut value: Value, kinds: &[(&str, &str)]) -> Result<Value> {
 
 fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     let text = std::fs::read(path)
-        .and_then(base::config_file::decode)
+        .map(base::config_file::to_text)
         .with_context(|| format!("read {}", path.display()))?;
     base::config_file::read(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }

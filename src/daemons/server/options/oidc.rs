@@ -23,7 +23,7 @@ pub(super) fn configuration(options: &Options) -> Result<Option<String>> {
     let mut issuer = json!({"url": url, "audiences": [client]});
     if let Some(path) = &options.oidc_ca_file {
         let pem = std::fs::read(path)
-            .and_then(base::config_file::decode)
+            .map(base::config_file::to_text)
             .with_context(|| format!("--oidc-ca-file {path}"))?;
         issuer["certificateAuthority"] = pem.into();
     }

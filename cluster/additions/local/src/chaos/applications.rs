@@ -31,12 +31,12 @@ fn read_path(path: &Path) -> Result<Vec<Value>> {
     if path == Path::new("-") {
         let mut bytes = Vec::new();
         std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes)?;
-        files::parse(&base::config_file::to_text(&bytes))
+        files::parse(&base::config_file::to_text(bytes))
     } else if path.is_dir() {
         let read_file = |name: String| read_path(&path.join(&name)).context(name);
         Ok(files::list(path)?.into_keys().map(read_file).collect::<Result<Vec<_>>>()?.concat())
     } else {
-        files::parse(&std::fs::read(path).and_then(base::config_file::decode)?)
+        files::parse(&std::fs::read(path).map(base::config_file::to_text)?)
     }
 }
 

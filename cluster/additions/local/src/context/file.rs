@@ -22,7 +22,7 @@ const LINKS_MAX: usize = 40;
 
 /// Returns the content as an object, with all unknown fields. A missing file counts as an empty one.
 pub fn read(path: &Path) -> Result<Value> {
-    let text = match fs::read(path).and_then(config_file::decode) {
+    let text = match fs::read(path).map(config_file::to_text) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         text => text.with_context(|| format!("read {}", path.display()))?,
     };

@@ -127,8 +127,8 @@ fn name_nodes(cluster: &mut Cluster, existing: u8) -> Result<()> {
     Ok(())
 }
 
-fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
-    let default = || Cluster {
+fn new_cluster(options: &Options) -> Cluster {
+    Cluster {
         id: hex::encode(rand::random::<[u8; 3]>()),
         servers: 3,
         nodes: 2,
@@ -148,8 +148,11 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         has_node_files: true,
         kept_mounts: vec![],
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
-    };
-    let mut cluster = previous.cloned().unwrap_or_else(default);
+    }
+}
+
+fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
+    let mut cluster = previous.cloned().unwrap_or_else(|| new_cluster(options));
     cluster.servers = options.servers.unwrap_or(cluster.servers);
     cluster.nodes = options.nodes.unwrap_or(cluster.nodes);
     if let Some(Cluster { servers, nodes, .. }) = previous {

@@ -134,8 +134,7 @@ impl Audit {
     pub(crate) fn open(config: &AuditConfig, registry: &Registry) -> Result<Self, AuditError> {
         let path = &config.policy_file;
         let invalid = |why: String| AuditError::Policy { path: path.clone(), why };
-        let text =
-            std::fs::read(path).and_then(base::config_file::decode).map_err(|e| invalid(e.to_string()))?;
+        let text = std::fs::read(path).map(base::config_file::to_text).map_err(|e| invalid(e.to_string()))?;
         let policy = Policy::parse(&text).map_err(|e| invalid(e.to_string()))?;
         let unknown = policy.unknown_fields();
         if !unknown.is_empty() {

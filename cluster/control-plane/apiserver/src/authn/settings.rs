@@ -190,7 +190,7 @@ fn read_tokens(path: &Path) -> Result<StaticTokens, AuthenticationError> {
 
 fn read(path: &Path) -> Result<String, AuthenticationError> {
     let wrong = |source| AuthenticationError::File { path: path.display().to_string(), source };
-    std::fs::read(path).and_then(base::config_file::decode).map_err(wrong)
+    std::fs::read(path).map(base::config_file::to_text).map_err(wrong)
 }
 
 fn load_configuration(text: &str, settings: &Settings) -> Result<(Configuration, Issuers), String> {

@@ -146,7 +146,7 @@ fn default_authorizers() -> Vec<AuthorizerConfig> {
 fn read_file(path: &Path) -> Result<(String, Vec<AuthorizerConfig>), AuthorizationError> {
     let shown_path = || path.display().to_string();
     let text = std::fs::read(path)
-        .and_then(base::config_file::decode)
+        .map(base::config_file::to_text)
         .map_err(|source| AuthorizationError::File { path: shown_path(), source })?;
     match config::read(&text, &BTreeSet::new()) {
         Ok(configs) => Ok((text, configs)),

@@ -35,10 +35,8 @@ mod tests {
             let tried = Mutex::new(0);
             let result = slow_start_batch(number, |index| {
                 *tried.lock() += 1;
-                async move {
-                    let refused = kube::Error::Api(Box::default());
-                    if index == failing { Err(refused) } else { Ok(()) }
-                }
+                let refused = kube::Error::Api(Box::default());
+                std::future::ready(if index == failing { Err(refused) } else { Ok(()) })
             });
             assert_eq!(result.await.is_err(), failing < number, "{number} {failing}");
             assert_eq!(*tried.lock(), expected, "{number} {failing}");

@@ -63,7 +63,7 @@ impl Default for Config {
 impl Config {
     /// Reads a file. A running scheduler reads it again when it changes.
     pub fn read(path: &Path) -> Result<Config, ConfigError> {
-        let text = std::fs::read(path).and_then(base::config_file::decode)?;
+        let text = std::fs::read(path).map(base::config_file::to_text)?;
         Ok(Config { source: Some((path.to_owned(), text.clone())), ..Config::parse(&text)? })
     }
 

@@ -19,7 +19,7 @@ pub(crate) async fn follow(config: watch::Sender<Arc<Config>>, is_valid: IntGaug
     let mut previous = Some(text);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let read = tokio::fs::read(&path).await.and_then(base::config_file::decode);
+        let read = tokio::fs::read(&path).await.map(base::config_file::to_text);
         let text = read.as_ref().ok().cloned();
         // A file that is being written can be valid and incomplete: it has to be the same twice.
         if std::mem::replace(&mut previous, text.clone()) != text || applied == text {

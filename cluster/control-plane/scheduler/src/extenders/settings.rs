@@ -109,7 +109,7 @@ fn pem(field: &str, file: &Option<PathBuf>, data: &Option<ByteString>) -> Result
     match (data, file) {
         (Some(data), _) => Ok(data.0.clone()),
         (None, Some(path)) => std::fs::read(path)
-            .and_then(base::config_file::decode)
+            .map(base::config_file::to_text)
             .map(String::into_bytes)
             .map_err(|error| format!("tlsConfig.{field}: {}: {error}", path.display())),
         (None, None) => Ok(Vec::new()),

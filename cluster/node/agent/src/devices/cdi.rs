@@ -115,7 +115,7 @@ pub fn resolve(dirs: &[PathBuf], mut names: BTreeSet<String>) -> Result<Vec<Edit
 }
 
 fn read(path: &Path) -> Result<Value, String> {
-    let text = std::fs::read(path).and_then(base::config_file::decode).map_err(|error| error.to_string())?;
+    let text = std::fs::read(path).map(base::config_file::to_text).map_err(|error| error.to_string())?;
     let parsed = api::json::parse(text.as_bytes())
         .or_else(|_| api::schema::parse_yaml(&text).map(|parsed| parsed.value));
     let mut specification = parsed.map_err(|error| error.to_string())?;

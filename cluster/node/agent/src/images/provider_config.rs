@@ -155,7 +155,7 @@ pub fn read(path: &Path) -> Result<Vec<Provider>, ConfigError> {
     }
     let mut providers: Vec<Provider> = Vec::new();
     for file in files {
-        let text = std::fs::read(&file).and_then(base::config_file::decode).map_err(io_error(&file))?;
+        let text = std::fs::read(&file).map(base::config_file::to_text).map_err(io_error(&file))?;
         let found = parse(&text).map_err(|reason| ConfigError::Format { path: file, reason })?;
         for provider in found {
             let is_duplicate = providers.iter().any(|known| known.name == provider.name);

@@ -4,6 +4,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::{fs, io};
 
+use rustix::time::{ClockId, clock_gettime};
 use test_support::trees::{assert_same, wait_for_tick};
 
 use crate::local::mirror_source;

@@ -114,7 +114,7 @@ impl UserSettings {
 
     /// Returns the text of a file; `None` if it is missing, or if the user cannot read it.
     pub fn read_file(&self, path: &Path) -> Option<String> {
-        let read = || Ok(std::fs::read(path).and_then(base::config_file::decode));
+        let read = || Ok(std::fs::read(path).map(base::config_file::to_text));
         match caller::with_rights(self.user, read).ok()? {
             Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
                 tracing::warn!(path = %path.display(), %error, "file of the user not read");

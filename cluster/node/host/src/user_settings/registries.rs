@@ -67,7 +67,7 @@ pub struct Registries {
 /// Reads `given`, or the default file if it exists.
 pub fn read(given: Option<&Path>) -> Result<Registries> {
     let path = given.unwrap_or(Path::new(DEFAULT_FILE));
-    let text = match std::fs::read(path).and_then(base::config_file::decode) {
+    let text = match std::fs::read(path).map(base::config_file::to_text) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && given.is_none() => {
             return Ok(Registries::default());
         }

@@ -53,7 +53,7 @@ impl Network {
     pub fn load(dir: &Path) -> Result<Network, CniError> {
         let path = first_file(dir).ok_or_else(|| CniError::NoConfiguration(dir.to_owned()))?;
         let parsed = std::fs::read(&path)
-            .and_then(base::config_file::decode)
+            .map(base::config_file::to_text)
             .map_err(|e| e.to_string())
             .and_then(|text| Network::parse(text.as_bytes()));
         parsed.map_err(|reason| CniError::Configuration { path, reason })

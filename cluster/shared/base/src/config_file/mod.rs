@@ -15,7 +15,7 @@ mod tree;
 mod typed;
 
 pub use lenient::to_strict_yaml;
-pub use text::{decode, documents, has_manifest_ending, no_break_space, normalize, to_text};
+pub use text::{documents, has_manifest_ending, no_break_space, normalize, to_text};
 pub use tree::{Content, Entry, Node, parse};
 pub use typed::{closest, is_same_key};
 

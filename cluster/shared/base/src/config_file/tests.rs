@@ -49,7 +49,7 @@ fn invalid_bytes_are_replaced() {
 fn utf16_without_a_byte_order_mark_is_an_error() {
     for unit in [u16::to_le_bytes, u16::to_be_bytes] {
         let bytes = Vec::from_iter(CLEAN.encode_utf16().flat_map(unit));
-        read::<Sample>(&to_text(&bytes)).unwrap_err();
+        read::<Sample>(&to_text(bytes)).unwrap_err();
     }
 }
 

@@ -1,19 +1,12 @@
 //! Encodings, line endings and documents.
 
-use std::io;
-
 use super::Unusable;
 
 /// Returns the text of a file, with the line endings of [`normalize`]. It is UTF-8, unless a byte order mark says UTF-16.
 /// As in kubectl, U+FFFD replaces invalid bytes.
-pub fn to_text(bytes: &[u8]) -> String {
-    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+pub fn to_text(bytes: impl AsRef<[u8]>) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes.as_ref());
     normalize(&text)
-}
-
-/// Calls [`to_text`] in the chain `fs::read(path).and_then(decode)`. It never fails.
-pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    Ok(to_text(&bytes))
 }
 
 /// Returns the error for the first no-break space outside of a comment. Text from web pages has such spaces, and parsers

@@ -187,7 +187,7 @@ fn read_signers(dir: &Path, names: &[&str]) -> Result<String, PkiError> {
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
     std::fs::read(path)
-        .and_then(base::config_file::decode)
+        .map(base::config_file::to_text)
         .map(String::into_bytes)
         .map_err(|source| PkiError::File { path: path.to_owned(), source })
 }

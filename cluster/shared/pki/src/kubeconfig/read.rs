@@ -221,7 +221,7 @@ fn unsupported(cluster: &Cluster, user: &AuthInfo) -> Vec<&'static str> {
 
 fn read(path: &Path) -> Result<String, KubeconfigError> {
     std::fs::read(path)
-        .and_then(base::config_file::decode)
+        .map(base::config_file::to_text)
         .map_err(|source| KubeconfigError::File { path: path.to_owned(), source })
 }
 
@@ -258,7 +258,8 @@ mod tests {
 
     #[test]
     fn unsupported_fields_are_listed() {
-        let text = file("server: 'https://hook', insecure-skip-tls-verify: true", "exec: {command: x}, as: ada");
+        let text =
+            file("server: 'https://hook', insecure-skip-tls-verify: true", "exec: {command: x}, as: ada");
         let access = Access::parse(Path::new("/x/hook.kubeconfig"), &text).unwrap();
         assert_eq!(access.unsupported, ["insecure-skip-tls-verify", "exec", "as"]);
     }

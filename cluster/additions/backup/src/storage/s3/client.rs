@@ -36,7 +36,7 @@ pub(super) fn connect(bucket: &str, settings: Settings, retries: usize) -> Resul
         |setting: &str, problem: String| StorageError::Setting { setting: setting.to_owned(), problem };
     let read = |path: &std::path::PathBuf| {
         std::fs::read(path)
-            .and_then(base::config_file::decode)
+            .map(base::config_file::to_text)
             .map(String::into_bytes)
             .map_err(|error| format!("{}: {error}", path.display()))
     };

@@ -159,7 +159,7 @@ fn refusal(setting: &str, problem: &str) -> StorageError {
 
 /// Returns the keys of the first of these sections that the file has. A missing file has none.
 fn read(path: &std::path::Path, sections: &[&str]) -> Result<HashMap<String, String>, StorageError> {
-    let text = match std::fs::read(path).and_then(base::config_file::decode) {
+    let text = match std::fs::read(path).map(base::config_file::to_text) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(HashMap::new()),
         text => {
             text.map_err(|source| StorageError::File { action: "read", path: path.to_owned(), source })?

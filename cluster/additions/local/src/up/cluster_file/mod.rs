@@ -65,7 +65,7 @@ struct NodeEntry {
 /// Reads and checks a file; `-` is the standard input.
 pub fn read(path: &Path) -> Result<ClusterFile> {
     let source = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
-    let text = std::fs::read(source).and_then(config_file::decode);
+    let text = std::fs::read(source).map(config_file::to_text);
     let text = text.with_context(|| format!("read {}", path.display()))?;
     let base = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
     parse(&text, &base).with_context(|| format!("invalid cluster file {}", path.display()))
@@ -189,7 +189,7 @@ fn checked_manifests(text: &str, base: &Path) -> Result<std::path::PathBuf> {
         ensure!(has_ending, "only files that end with .yaml, .yml or .json are applied");
         let is_kustomization = file.file_stem().is_some_and(|name| name == "kustomization");
         ensure!(!is_kustomization, "Kustomize is not run: name the output of `kubectl kustomize` instead");
-        let check = || manifests::files::parse(&std::fs::read(&file).and_then(config_file::decode)?);
+        let check = || manifests::files::parse(&std::fs::read(&file).map(config_file::to_text)?);
         check().with_context(|| file.display().to_string())?;
     }
     Ok(path)

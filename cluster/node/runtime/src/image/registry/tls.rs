@@ -87,7 +87,7 @@ pub fn ca_files(path: &Path) -> Vec<PathBuf> {
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok(base::config_file::to_text(&bytes).into_bytes())
+    Ok(base::config_file::to_text(bytes).into_bytes())
 }
 
 #[cfg(test)]

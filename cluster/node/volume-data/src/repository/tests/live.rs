@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::lab::Lab;
 use crate::repository::content::{Content, Reading};
 use crate::repository::holes::Layout;
-use file_tree::{Control, Inode, Original};
+use file_tree::{Control, Inode};
 
 #[test]
 fn only_a_live_file_may_change_its_size() {

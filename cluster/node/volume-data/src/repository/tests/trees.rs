@@ -7,7 +7,7 @@ use rustix::fs::{XattrFlags, setxattr};
 use rustix::io::Errno;
 
 use super::lab::{Lab, PASSWORD};
-use crate::repository::{Original, Repository, node};
+use crate::repository::{Repository, node};
 use file_tree::{Control, Inode, Kind};
 use test_support::trees::assert_same;
 

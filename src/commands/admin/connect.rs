@@ -131,7 +131,8 @@ impl Target {
         omitted: &str,
     ) -> Result<Option<&'a str>> {
         let namespace = if wants_all { None } else { self.named_namespace(flag)? };
-        if let Some(name) = namespace.filter(|_| namespace != flag) {
+        let is_of_context = namespace != flag;
+        if is_of_context && let Some(name) = namespace {
             eprintln!("Showing only the namespace {name} of the kubeconfig's context. Add -A for {omitted}.");
         }
         Ok(namespace)
@@ -227,8 +228,11 @@ fn kubeconfig_of_user() -> PathBuf {
 /// Returns whether the local cluster in `dir` is stopped. The processes of root's cluster, or of one in a container, cannot be
 /// found, so its port must be closed, too.
 fn is_stopped(dir: &Path, url: &str) -> bool {
-    let address =
-        url.trim_start_matches("https://").parse::<SocketAddr>().ok().filter(|own| own.ip().is_loopback());
+    let address = url
+        .trim_start_matches("https://")
+        .parse::<SocketAddr>()
+        .ok()
+        .filter(|address| address.ip().is_loopback());
     let is_closed = |address| {
         TcpStream::connect_timeout(&address, Duration::from_secs(1))
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
@@ -246,15 +250,16 @@ fn implied_kubeconfig(of_user: &Path) -> Option<PathBuf> {
         Some(_) if caller::sudo_user().is_none() => return Some(of_user.to_owned()),
         // Root does not use the caller's file, which can name programs to run.
         Some(dir) => {
-            if let Some(own) = data_dir::clusters().into_values().find(|own| data_dir::is_same(own, &dir)) {
-                return Some(own.join(KUBECONFIG_FILE));
+            let mut clusters = data_dir::clusters().into_values();
+            if let Some(cluster) = clusters.find(|cluster| data_dir::is_same(cluster, &dir)) {
+                return Some(cluster.join(KUBECONFIG_FILE));
             }
         }
         None => {}
     }
     default_kubeconfig(&Defaults::default()).or_else(|| {
         let is_unset = Merged::read(vec![of_user.to_owned()], None).is_ok_and(|merged| !merged.has_context());
-        context::selection::current().filter(|_| is_unset).map(|dir| dir.join(KUBECONFIG_FILE))
+        if is_unset { Some(context::selection::current()?.join(KUBECONFIG_FILE)) } else { None }
     })
 }
 

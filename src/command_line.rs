@@ -175,7 +175,7 @@ fn with_tips(error: clap::Error, words: &[OsString]) -> clap::Error {
             command = inner;
         }
     }
-    tips::correct(error, &names.join(" "))
+    tips::correct(error, &names.join(" "), command)
 }
 
 fn with_valid_paths(matches: clap::ArgMatches) -> Result<clap::ArgMatches, clap::Error> {
@@ -339,6 +339,13 @@ mod tests {
             ("t reset --name=dev", "`trireme local reset`"),
             ("t reset --yes --no-wait", "`trireme local reset`"),
             ("t local up --severs 3", "--servers"),
+            ("t admin member rm x", "write `delete`"),
+            ("t image remove x", "write `delete`"),
+            ("t admin token ls", "write `list`"),
+            ("t admin member lead x", "write `transfer-leadership`"),
+            ("t admin secrets status", "write `encryption`"),
+            ("t node shell node-1", "`trireme local shell`"),
+            ("t admin certs rotate --no-wait", "`--wait=false`"),
         ] {
             assert!(error_of(line).contains(expected), "{line}: {}", error_of(line));
         }

@@ -28,6 +28,19 @@ const TIPS: [(&str, &str); 11] = [
     ("save clone states", "`trireme local --help` lists the commands for local clusters"),
 ];
 
+/// Returns our name for an unknown subcommand of `parent`, if it is a synonym.
+fn synonym(parent: &clap::Command, typed: &str) -> Option<&'static str> {
+    let has = |name: &&str| parent.find_subcommand(name).is_some();
+    match typed {
+        "shell" if parent.get_name() == "node" => Some("trireme local shell"),
+        "ls" => Some("list").filter(has),
+        "rm" | "remove" => Some("delete").filter(has),
+        "lead" => Some("transfer-leadership").filter(has),
+        "secrets" => Some("encryption").filter(has),
+        _ => None,
+    }
+}
+
 /// Returns the tip for an unexpected argument of a command, such as `local up`.
 fn for_argument(command: &str, argument: &str) -> Option<String> {
     let of_local_reset = ["--name", "--data-dir", "--timeout", "--no-wait"].contains(&argument);
@@ -37,6 +50,7 @@ fn for_argument(command: &str, argument: &str) -> Option<String> {
         _ if command == "reset" && (of_local_reset || !is_option) => {
             "`trireme local reset` returns a local cluster to a saved state; `trireme reset` wipes this machine".into()
         }
+        ("admin certs rotate", "--no-wait") => "write `--wait=false`".into(),
         _ if is_option => return None,
         ("list", _) => "`trireme local list` lists the local clusters without further words; kubectl lists their objects".into(),
         ("up" | "down" | "status" | "states" | "chaos", "cluster" | "clusters") => {
@@ -60,8 +74,9 @@ pub fn unknown_argument(error: &clap::Error) -> Option<String> {
     error.get(ContextKind::InvalidArg).map(ToString::to_string)
 }
 
-/// Replaces the suggestions of an error. `command` has the names of the valid subcommands, such as `local up`.
-pub fn correct(mut error: clap::Error, command: &str) -> clap::Error {
+/// Replaces the suggestions of an error. `command` has the names of the valid subcommands, such as `local up`, and
+/// `parent` is the last of them.
+pub fn correct(mut error: clap::Error, command: &str, parent: &clap::Command) -> clap::Error {
     if let Some(tip) = unknown_argument(&error).and_then(|argument| for_argument(command, &argument)) {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);
@@ -70,7 +85,9 @@ pub fn correct(mut error: clap::Error, command: &str) -> clap::Error {
     let has = |words: &str, word: &str| words.split(' ').any(|listed| listed == word);
     let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
     let applies = error.kind() == ErrorKind::InvalidSubcommand && matches!(command, "" | "local");
-    if let Some((_, tip)) = TIPS.into_iter().find(|(words, _)| applies && has(words, &typed)) {
+    let listed =
+        TIPS.into_iter().find(|(words, _)| applies && has(words, &typed)).map(|(_, tip)| tip.to_owned());
+    if let Some(tip) = listed.or_else(|| synonym(parent, &typed).map(|name| format!("write `{name}`"))) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }

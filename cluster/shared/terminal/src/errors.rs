@@ -2,7 +2,15 @@
 
 /// Formats an error with its causes. Causes that an error's text already ends with are not repeated.
 pub fn with_causes(error: &anyhow::Error) -> String {
-    error.chain().map(ToString::to_string).fold(String::new(), |text, cause| match text.ends_with(&cause) {
+    // `kube` puts the name of its variant before these causes, and the structure of a `Status` behind it.
+    let is_wrapper = |cause: &(dyn std::error::Error + 'static)| {
+        matches!(
+            cause.downcast_ref(),
+            Some(kube::Error::Api(_) | kube::Error::Service(_) | kube::Error::HyperError(_))
+        )
+    };
+    let causes = error.chain().filter(|cause| !is_wrapper(*cause));
+    causes.map(ToString::to_string).fold(String::new(), |text, cause| match text.ends_with(&cause) {
         true => text,
         false if text.is_empty() => cause,
         false => format!("{text}: {cause}"),
@@ -25,6 +33,13 @@ pub fn api_error(error: kube::Error) -> anyhow::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_of_the_client_show_only_their_messages() {
+        let forbidden = kube::Error::Api(kube::core::Status::failure("no access", "Forbidden").boxed());
+        assert_eq!(with_causes(&anyhow::anyhow!(forbidden).context("list")), "list: no access: Forbidden");
+        assert_eq!(with_causes(&kube::Error::Service("timeout".into()).into()), "timeout");
+    }
 
     #[test]
     fn a_cause_is_not_repeated() {

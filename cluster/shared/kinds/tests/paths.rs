@@ -62,7 +62,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("undo/src/restore/prepare.rs", &["status.boundVolumeSnapshotContentName"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),
-    ("volumes/src/records.rs", &["status.json"]),
+    ("volumes/src/migration.rs", &["status.json"]),
 ];
 
 /// Parts of the paths of the files that read or write the history and the state of kept data.

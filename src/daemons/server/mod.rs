@@ -60,10 +60,10 @@ const DISK_RETRY: Duration = Duration::from_secs(5);
 /// Timeout for background tasks when the runtime shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the process does after its server has stopped.
+/// Action of the process after the shutdown of its server.
 pub enum AfterStop {
     Exit,
-    /// It executes its program again.
+    /// Executes the program again.
     Restart,
 }
 

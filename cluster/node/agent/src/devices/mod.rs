@@ -11,6 +11,7 @@
 //! | `health.rs`, `dra_health.rs` | health of devices in the status of pods; health reports of DRA drivers |
 //! | `node_annotation.rs` | resources of device plugins in the Node |
 //! | `cdi.rs` | changes to a container that a device requires |
+//! | `nvidia.rs` | GPUs that `NVIDIA_VISIBLE_DEVICES` names |
 //! | `pod_resources.rs` | pod resources API |
 //! | `checkpoint.rs`, `messages.rs` | devices of all pods on disk; gRPC messages |
 
@@ -23,6 +24,7 @@ mod dra_health;
 mod health;
 mod messages;
 mod node_annotation;
+mod nvidia;
 mod plugins;
 mod pod_resources;
 
@@ -41,6 +43,7 @@ use self::checkpoint::Checkpoint;
 use self::claims::ClaimManager;
 use self::health::HealthSnapshot;
 use self::messages::ContainerAllocateResponse;
+use self::nvidia::{GpuRequest, IgnoredVariable};
 use self::plugins::DevicePlugins;
 pub use self::plugins::Resources;
 use self::pod_resources::PodResourcesLister;
@@ -213,14 +216,22 @@ impl DeviceManager {
         self.claims.prepare(pod).await.map_err(SandboxFailure::NoDynamicResources)
     }
 
-    /// Adds its devices to the configuration of a container that is about to start.
+    /// Returns the GPUs that a container requests by its environment.
+    pub fn gpu_request(&self, pod: &Pod, spec: &ContainerSpec, image_env: &[String]) -> Option<GpuRequest> {
+        let runtime_class = spec::spec(pod).runtime_class_name.as_deref();
+        GpuRequest::from_container(spec, image_env, runtime_class, &self.data_dir)
+    }
+
+    /// Adds its devices to the configuration of a container that is about to start. Allocated GPUs override `gpu_request`.
+    /// Returns a warning if that request has no effect on a node with NVIDIA's driver.
     pub async fn configure(
         &self,
         uid: &str,
         pod_dir: &Path,
         container: &Container,
+        mut gpu_request: Option<GpuRequest>,
         spec: &mut ContainerSpec,
-    ) -> Result<(), String> {
+    ) -> Result<Option<IgnoredVariable>, String> {
         let state = self.checkpoint.state();
         let mut names = BTreeSet::new();
         for allocation in state.allocations_of(uid, &container.name) {
@@ -231,17 +242,30 @@ impl DeviceManager {
         for (_, device) in state.claims_of(uid).flat_map(|held| held.devices_of(container)) {
             names.extend(device.cdi_device_ids.iter().cloned());
         }
-        if names.is_empty() {
-            return Ok(());
+        if names.iter().any(|name| nvidia::is_gpu(name)) {
+            gpu_request = None;
+        }
+        if names.is_empty() && gpu_request.is_none() {
+            return Ok(None);
         }
         let dirs = self.cdi_dirs.clone();
         let nodes = pod_dir.join("devices");
         let edits = blocking::run(move || {
-            let mut all = cdi::resolve(&dirs, names).map_err(io::Error::other)?;
+            let allocated = cdi::resolve(&dirs, names.clone());
+            let mut all = allocated.map_err(|error| io::Error::other(nvidia::with_remedy(error, &names)))?;
+            let mut warning = None;
+            // The container starts without these: its image may also be meant for nodes without GPUs.
+            match gpu_request.map(|request| request.resolve(&dirs)) {
+                Some(Ok(edits)) => all.extend(edits),
+                Some(Err(reason)) if nvidia::has_driver() => warning = Some(reason),
+                Some(Err(_)) | None => {}
+            }
             all.iter_mut().try_for_each(|edits| edits.create_nodes(&nodes))?;
-            Ok(all)
+            Ok((all, warning))
         });
-        edits.await?.into_iter().try_for_each(|edits| edits.apply(spec))
+        let (edits, warning) = edits.await?;
+        edits.into_iter().try_for_each(|edits| edits.apply(spec))?;
+        Ok(warning)
     }
 
     /// Frees the devices of a pod whose containers have ended.
@@ -283,10 +307,7 @@ fn cdi_devices(response: &ContainerAllocateResponse) -> Vec<String> {
     let names: Vec<String> =
         response.cdi_devices.iter().map(|device| device.name.clone()).chain(annotated).collect();
     // By default, NVIDIA's plugin only sets this variable, for NVIDIA's own container runtime.
-    match response.envs.get("NVIDIA_VISIBLE_DEVICES").filter(|ids| names.is_empty() && *ids != "void") {
-        Some(ids) => ids.split(',').map(|id| format!("nvidia.com/gpu={id}")).collect(),
-        None => names,
-    }
+    if names.is_empty() { nvidia::allocated_devices(response) } else { names }
 }
 
 #[cfg(test)]
@@ -296,13 +317,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugins_name_cdi_devices_in_three_ways() {
+    fn plugins_name_cdi_devices_in_four_ways() {
+        let dir = "/var/run/nvidia-container-devices";
+        let mounts = ["GPU-a", "imex/0"].map(|name| json!({ "container_path": format!("{dir}/{name}"), "host_path": "/dev/null", "read_only": false }));
         let nvidia = json!({ "NVIDIA_VISIBLE_DEVICES": "0,1" });
         for (response, expected) in [
             (json!({ "envs": { "A": "1" }, "annotations": { "a": "b" } }), vec![]),
             (json!({ "cdi_devices": [{ "name": "a/b=c" }], "envs": nvidia }), vec!["a/b=c"]),
             (json!({ "annotations": { "cdi.k8s.io/x": "a/b=c,a/b=d" } }), vec!["a/b=c", "a/b=d"]),
             (json!({ "envs": nvidia }), vec!["nvidia.com/gpu=0", "nvidia.com/gpu=1"]),
+            (
+                json!({ "envs": { "NVIDIA_VISIBLE_DEVICES": dir }, "mounts": mounts }),
+                vec!["nvidia.com/gpu=GPU-a"],
+            ),
         ] {
             assert_eq!(cdi_devices(&serde_json::from_value(response).unwrap()), expected);
         }

@@ -9,6 +9,9 @@ use runtime::{BUILT_IN_HANDLERS, Handler};
 
 use crate::pod::spec;
 
+/// Usual name of the RuntimeClass, and of the handler, of NVIDIA's container runtime.
+pub const NVIDIA: &str = "nvidia";
+
 /// Time limit for reading a RuntimeClass.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,10 +46,12 @@ pub async fn select(
     }
 }
 
-/// Returns the handler with this name; `None` for the built-in runtime.
+/// Returns the handler with this name; `None` for the built-in runtime. That also replaces NVIDIA's, which only adds GPUs to runc.
 pub fn find(handlers: &[Handler], name: &str) -> Result<Option<Handler>, ClassError> {
     match handlers.iter().find(|handler| handler.name == name) {
-        None if !BUILT_IN_HANDLERS.contains(&name) => Err(ClassError::NoHandler(name.to_owned())),
+        None if !BUILT_IN_HANDLERS.contains(&name) && name != NVIDIA => {
+            Err(ClassError::NoHandler(name.to_owned()))
+        }
         found => Ok(found.cloned()),
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::Cache;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
-use runtime::{LogLimits, Mount, Propagation, Runtime, RuntimeError};
+use runtime::{ContainerSpec, LogLimits, Mount, Propagation, Runtime, RuntimeError};
 
 use super::context::PodContext;
 use super::stop::ContainerStopper;
@@ -141,10 +141,7 @@ impl ContainerManager {
             security: &self.security,
         });
         let mut spec = spec.map_err(|e| config_error(e.to_string()))?;
-        self.devices
-            .configure(state.uid(), &self.layout.pod(state.uid()), &c.spec, &mut spec)
-            .await
-            .map_err(create_error)?;
+        self.add_devices(state, i, &image.config.env, &mut spec).await?;
         self.check_propagation(state, i, &spec.mounts).await.map_err(|e| create_error(e.to_string()))?;
         spec.log_limits = self.log_limits;
         spec.target_container = debug_target(state, i).map_err(|failure| *failure)?;
@@ -166,6 +163,27 @@ impl ContainerManager {
             .map_err(|e| config_error(e.to_string()))?;
         let created = self.runtime.create_container(state.uid(), spec);
         self.metrics.operation("create_container", created).await.map_err(|e| create_error(e.to_string()))
+    }
+
+    async fn add_devices(
+        &self,
+        state: &PodState,
+        i: usize,
+        image_env: &[String],
+        spec: &mut ContainerSpec,
+    ) -> Result<(), StartFailure> {
+        let container = &state.containers[i].spec;
+        // An external handler, such as NVIDIA's runtime, interprets the environment itself.
+        let gpu_request = match self.runtime.sandbox(state.uid()).and_then(|sandbox| sandbox.handler) {
+            Some(_) => None,
+            None => self.devices.gpu_request(&state.pod, spec, image_env),
+        };
+        let pod_dir = self.layout.pod(state.uid());
+        let configured = self.devices.configure(state.uid(), &pod_dir, container, gpu_request, spec);
+        if let Some(warning) = configured.await.map_err(create_error)? {
+            self.events.pod(&state.pod, Some(container), true, "VisibleDevicesIgnored", warning.to_string());
+        }
+        Ok(())
     }
 
     /// Refuses `Bidirectional` without effect, because other pods would write beneath the volumes that container `i`

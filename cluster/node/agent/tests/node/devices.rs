@@ -336,3 +336,29 @@ async fn a_claim_provides_extended_resources_to_the_containers_that_request_them
     delete(&node, &path).await;
     assert_eq!(unprepared.load(Ordering::SeqCst), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nvidias_variable_gives_gpus_to_a_device_plugin_but_not_to_other_pods() {
+    let node = Node::start("nvidia").await;
+    let edits = json!({"deviceNodes": [{"path": "/dev/nvidia0", "hostPath": "/dev/zero"}]});
+    let spec = json!({"kind": "nvidia.com/gpu", "devices": [{"name": "all", "containerEdits": edits}]});
+    std::fs::create_dir_all(node.dir.join("cdi")).unwrap();
+    std::fs::write(node.dir.join("cdi/nvidia.json"), spec.to_string()).unwrap();
+    let class = json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "nvidia"},
+        "handler": "nvidia"});
+    node.api.put("/apis/node.k8s.io/v1/runtimeclasses/nvidia", class);
+    for (name, mounted, ids, has_gpu) in [
+        ("plugin", "agent/device-plugins", "all", true),
+        ("undefined", "agent/device-plugins", "7", false),
+        ("tenant", "media", "all", false),
+    ] {
+        let mut container = shell("main", "sleep 1000");
+        container["env"] = json!([{"name": "NVIDIA_VISIBLE_DEVICES", "value": ids}]);
+        container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        let volumes = json!([{"name": "v", "hostPath": {"path": node.dir.join(mounted)}}]);
+        let spec = json!({"runtimeClassName": "nvidia", "containers": [container], "volumes": volumes});
+        let pod = node.ready(&node.bind(name, spec)).await;
+        let output = node.exec(&pod, "[ -c /dev/nvidia0 ] && echo true || echo false").await;
+        assert_eq!(output.trim(), has_gpu.to_string(), "{name}");
+    }
+}

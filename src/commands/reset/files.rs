@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::daemons::agent::Directories;
 use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
+use crate::daemons::agent::{Directories, owns_machine};
 use host::data_dir::{AGENT_SOCKET, Defaults, KUBECONFIG_FILE, MEMBER_FILE};
 use host::mounts;
 use host::services::Unit;
@@ -80,6 +80,9 @@ pub fn remove_agent(dir: &Path, agent: &Directories, purge: bool) -> Result<Vec<
     let links = agent.log_links_dir.as_deref().map(entries).transpose()?.unwrap_or_default();
     kubelet_dir::unlink(Path::new(KUBELET_DIR), &agent.data_dir)
         .with_context(|| format!("remove {KUBELET_DIR}"))?;
+    if owns_machine(&agent.data_dir) {
+        ::agent::remove_cri_socket(Path::new(::agent::CRI_SOCKET_DIR)).context("remove the CRI socket")?;
+    }
     ::agent::remove_cni_files(dir).context("remove the CNI plugin")?;
     for link in links.into_iter().filter(|link| link.is_symlink() && !link.exists()) {
         std::fs::remove_file(&link).with_context(|| format!("remove {}", link.display()))?;

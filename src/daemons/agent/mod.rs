@@ -341,6 +341,7 @@ fn agent_config(
     let (log_dir, log_links_dir) = log_dirs(&settings.data_dir);
     let mut config = agent::AgentConfig {
         cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
+        cri_socket_dir: owns_machine(&settings.data_dir).then(|| agent::CRI_SOCKET_DIR.into()),
         extensions: vec![volumes::NODE_EXTENSION],
         release: RELEASE.to_owned(),
         node_name: settings.name.clone(),

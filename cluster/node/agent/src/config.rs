@@ -94,6 +94,8 @@ pub struct AgentConfig {
     pub eviction: Eviction,
     /// Directories of CDI specifications; later ones override earlier ones.
     pub cdi_dirs: Vec<PathBuf>,
+    /// Directory of a second CRI socket, outside of the data directory.
+    pub cri_socket_dir: Option<PathBuf>,
     /// Problems of the machine, as reasons and messages of the Node's events.
     pub warnings: Vec<(&'static str, String)>,
     /// `None` disables the trials of containers and of the pod network.

@@ -93,6 +93,7 @@ pub use run::directories::cleanup;
 pub use run::network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_cni_files};
 pub use run::run;
 pub use run::stop_pods::stop_pods;
+pub use server::cri::{CRI_SOCKET_DIR, remove_cri_socket};
 pub use server::handlers;
 pub use volumes::persistent::iscsi::IscsiHost;
 pub use volumes::{HostPathMap, HostPathMapError, MappedPath, PathOwner};

@@ -22,7 +22,7 @@ fn containers_run_in_their_cgroups() {
         assert!(members().contains(&f.runtime().container(&id).expect("known").pid.to_string()));
         let seen = f.exec(&id, "cat /proc/self/cgroup").await.out;
         assert!(seen.ends_with("0::/\n"), "it sees only its own cgroup: {seen}");
-        let shims = std::fs::read_to_string(parent.join("shims/cgroup.procs")).expect("shims");
+        let shims = std::fs::read_to_string(parent.join("shims.scope/cgroup.procs")).expect("shims");
         assert!(shims.lines().any(|pid| pid == f.runtime().sandboxes()[0].pid.to_string()), "{shims}");
         f.runtime()
             .stop_container(&id, libc::SIGKILL, std::time::Duration::from_secs(60))

@@ -311,6 +311,7 @@ impl Agent {
             workers,
             disk_usage: self.disk_usage.clone(),
             data_dir: self.cfg.data_dir.clone(),
+            shared_dir: self.cfg.cri_socket_dir.clone(),
         }
     }
 

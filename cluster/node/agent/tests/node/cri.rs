@@ -138,7 +138,7 @@ async fn security_agents_see_privileges_mounts_users_and_limits() {
     let pod = node.ready(&node.bind("p", spec)).await;
     let id =
         pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap().replace("containerd://", "");
-    let client = Client::new(&node.dir.join("agent/cri/cri.sock"));
+    let client = Client::new(&node.dir.join("crio/crio.sock"));
     let request = StatusRequest { id, verbose: true };
     let response: StatusResponse =
         client.call("/runtime.v1.RuntimeService/ContainerStatus", request, TIMEOUT).await.unwrap();

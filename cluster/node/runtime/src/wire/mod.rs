@@ -30,8 +30,8 @@ pub const GUARD_PREFIX: &str = "guard/";
 pub const PAUSE_PREFIX: &str = "pause";
 /// File name of the state in a sandbox's directory.
 pub const STATE: &str = "state.json";
-/// Name of the cgroup of all shims, below the cgroup of all pods.
-pub const SHIMS: &str = "shims";
+/// Name of the cgroup of all shims, below the cgroup of all pods. Without a suffix of systemd, Falco takes it for a container.
+pub const SHIMS: &str = "shims.scope";
 /// File name of the specification in a sandbox's directory.
 pub const SPEC: &str = "sandbox.json";
 

@@ -1,15 +1,18 @@
 //! A read-only socket of the Container Runtime Interface, for `crictl` and for monitoring and security agents.
 //!
 //! - this file: the methods; `objects`: sandboxes, containers and images; `usage`: their statistics; `messages`
+//! - `shared_socket`: the same service at a well-known path
 
 mod messages;
 mod objects;
+mod shared_socket;
 mod usage;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
 use grpc::{Code, Responses, RpcError, decode, respond};
 use network::PodNetwork;
@@ -21,6 +24,7 @@ use crate::pod::workers::PodWorkers;
 use crate::server::CpuRates;
 use messages as m;
 use objects::{Objects, has_labels};
+pub use shared_socket::{CRI_SOCKET_DIR, remove_cri_socket};
 use usage::Usage;
 
 /// Path in the data directory. It has a directory of its own, because agents mount that of the socket.
@@ -32,10 +36,12 @@ pub struct CriServer {
     pub workers: PodWorkers,
     pub disk_usage: Arc<DiskUsageProvider>,
     pub data_dir: PathBuf,
+    /// Directory of the second socket.
+    pub shared_dir: Option<PathBuf>,
 }
 
 impl CriServer {
-    /// Serves the socket. Never returns.
+    /// Serves the sockets. Never returns.
     pub async fn run(self) {
         let socket = self.data_dir.join(SOCKET);
         let objects = Objects { runtime: self.runtime, workers: self.workers };
@@ -46,13 +52,20 @@ impl CriServer {
             data_dir: self.data_dir,
         };
         let methods = Methods { objects, usage: Arc::new(usage), network: self.network };
+        let handler: grpc::Handler = Arc::new(move |method, request| methods.call(method, request));
+        let mut listeners = Vec::new();
         match grpc::listen(&socket) {
-            Ok(listener) => {
-                match grpc::serve(listener, Arc::new(move |method, request| methods.call(method, request)))
-                    .await {}
-            }
+            Ok(listener) => listeners.push(listener),
             Err(error) => tracing::error!(%error, socket = %socket.display(), "CRI socket not served"),
         }
+        if let Some(dir) = self.shared_dir {
+            match shared_socket::listen(&dir) {
+                Ok(Some(listener)) => listeners.push(listener),
+                Ok(None) => tracing::info!(dir = %dir.display(), "second CRI socket not served: path in use"),
+                Err(error) => tracing::warn!(%error, dir = %dir.display(), "second CRI socket not served"),
+            }
+        }
+        join_all(listeners.into_iter().map(|listener| grpc::serve(listener, handler.clone()))).await;
         std::future::pending().await
     }
 }

@@ -215,6 +215,7 @@ impl Node {
             systemd: Default::default(),
             iscsi: Default::default(),
             cdi_dirs: vec![self.dir.join("cdi")],
+            cri_socket_dir: Some(self.dir.join("crio")),
             static_pod_dir: Some(self.dir.join("manifests")),
             start_pods_offline: false,
             neighbours: self.neighbours.clone(),

@@ -342,6 +342,7 @@ fn agent_config(
     let mut config = agent::AgentConfig {
         cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
         cri_socket_dir: owns_machine(&settings.data_dir).then(|| agent::CRI_SOCKET_DIR.into()),
+        uses_cni: settings.add_ons.uses_cni,
         extensions: vec![volumes::NODE_EXTENSION],
         release: RELEASE.to_owned(),
         node_name: settings.name.clone(),

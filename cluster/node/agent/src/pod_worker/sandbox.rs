@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use network::{HostPort, NetworkError, PodNetwork, PodRef, Protocol};
 use runtime::{Handler, Runtime, Sandbox};
 
@@ -22,6 +23,8 @@ use crate::volumes::Layout;
 
 /// File in a pod's directory with the creation time and the addresses of a sandbox that has its own network stack.
 const ADDRESSES: &str = "addresses.json";
+/// Annotations with which a pod requests networks from Multus.
+const NETWORK_ANNOTATIONS: [&str; 2] = ["k8s.v1.cni.cncf.io/networks", "v1.multus-cni.io/default-network"];
 
 /// Creates the sandboxes of a node's pods.
 pub struct SandboxManager {
@@ -41,6 +44,8 @@ pub struct SandboxManager {
     pub resolv_conf: crate::config::ResolvConf,
     /// External OCI runtimes of the node.
     pub handlers: Vec<Handler>,
+    /// Whether CNI plugins connect the pods.
+    pub uses_cni: bool,
 }
 
 impl SandboxManager {
@@ -76,6 +81,9 @@ impl SandboxManager {
                 self.events.pod(pod, None, false, reason, message);
             }
         }
+        if current.is_none() && !in_host && !self.uses_cni {
+            self.warn_of_requested_networks(pod);
+        }
         let ips = if in_host {
             self.node_ips.clone()
         } else if created.handler.as_ref().is_some_and(Handler::has_own_network_stack) {
@@ -86,6 +94,18 @@ impl SandboxManager {
         self.runtime.start_handler(uid).await.map_err(|e| format!("rpc error: {e}"))?;
         self.write_files(pod, &ips, names).await?;
         Ok(ips)
+    }
+
+    fn warn_of_requested_networks(&self, pod: &Pod) {
+        for key in NETWORK_ANNOTATIONS {
+            if pod.annotations().get(key).is_some_and(|networks| !networks.is_empty()) {
+                let message = format!(
+                    "The annotation {key} has no effect: the built-in pod network runs no CNI plugins. Multus needs \
+                     `podNetwork: cni` in agent.yaml"
+                );
+                self.events.pod(pod, None, true, "NetworksIgnored", message);
+            }
+        }
     }
 
     /// Prepares a new sandbox: removes the `previous` one, and returns the runtime handler. Fails if this node lacks

@@ -573,6 +573,7 @@ impl Agent {
                 log_dir: self.cfg.log_dir.clone(),
                 resolv_conf: self.cfg.resolv_conf.clone(),
                 handlers: self.cfg.runtime_handlers.clone(),
+                uses_cni: self.cfg.uses_cni,
             },
             images: self.images.clone(),
             offline: self.offline.clone(),

@@ -285,3 +285,16 @@ async fn sidecar_pre_stop_hooks_run_at_once_and_sidecars_stop_last() {
     let ends: Vec<&str> = log.lines().filter(|line| line.ends_with("ends")).collect();
     assert_eq!(ends, ["main ends", "s2 ends", "s1 ends"], "{log}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_for_a_second_network_is_not_ignored_in_silence() {
+    let node = Node::start("networks").await;
+    let annotations = json!({"k8s.v1.cni.cncf.io/networks": "lan"});
+    let pod = json!({"kind": "Pod", "apiVersion": "v1", "status": {"phase": "Pending"},
+        "metadata": {"name": "p", "uid": "uid-p", "generation": 1, "annotations": annotations},
+        "spec": {"nodeName": "n1", "containers": [shell("main", "sleep 1000")]}});
+    node.api.put("/api/v1/namespaces/ns/pods/p", pod);
+    node.ready("/api/v1/namespaces/ns/pods/p").await;
+    let events = || node.api.list("/api/v1/namespaces/ns/events");
+    eventually("a warning", || events().iter().any(|event| event["reason"] == "NetworksIgnored")).await;
+}

@@ -216,6 +216,7 @@ impl Node {
             iscsi: Default::default(),
             cdi_dirs: vec![self.dir.join("cdi")],
             cri_socket_dir: Some(self.dir.join("crio")),
+            uses_cni: false,
             static_pod_dir: Some(self.dir.join("manifests")),
             start_pods_offline: false,
             neighbours: self.neighbours.clone(),

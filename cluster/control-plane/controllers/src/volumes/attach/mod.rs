@@ -26,6 +26,7 @@ use plan::{
     Consumer, Plan, Snapshot, is_out_of_service, is_ready, plan, update_volumes_attached, volumes_attached,
     volumes_in_use,
 };
+use rules::fencing::conditions::requested;
 use rules::volumes::{attachment_name, claim_ref, claims_of, driver_volume, volume_name};
 use std::{
     collections::{BTreeMap, HashMap},
@@ -68,13 +69,14 @@ fn disk_key(volume: &PersistentVolume) -> Option<ObjectKey> {
     Some(ObjectKey::new("", disk_of_volume(volume)?.as_str()))
 }
 
-/// Returns the volumes of a pod that is assigned to a node, terminates or is deleted. They are found through their
-/// claim references, as the claim may be deleted before the deletion of the pod is received.
+/// Returns the volumes of a pod that is assigned to a node, asks for fencing, terminates or is deleted. They are found through
+/// their claim references, as the claim may be deleted before the deletion of the pod is received.
 fn on_pods(context: &ControllerContext) -> Keys {
     let volumes = context.caches.volumes.clone();
     pod_keys(&context.caches.pods, move |change| {
-        let state =
-            |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| (node_name(pod).is_some(), is_terminal(pod)));
+        let state = |pod: &Option<Arc<Pod>>| {
+            pod.as_ref().map(|pod| (node_name(pod).is_some(), is_terminal(pod), requested(pod).is_some()))
+        };
         if state(&change.old) == state(&change.new) {
             return Vec::new();
         }

@@ -3,16 +3,20 @@
 //! A node's `volumesAttached` and `volumesInUse` are fields of one object: pods mount only volumes in both lists,
 //! and a volume is removed from the first only while it is not in the second. It is therefore never detached while
 //! a pod uses it, except by force from a failed node.
+//!
+//! Fencing ends the processes of a pod, but not the writes that they have left in the kernel. So it shortens the wait for a
+//! failed node only if the storage itself keeps those writes away from the next node ([`excludes_old_node`]).
 
 use crate::common::{
     objects::{name, uid},
-    pods::{is_terminal, node_name},
+    pods::{is_deleting, is_terminal, node_name},
 };
 use api::well_known::OUT_OF_SERVICE_TAINT;
 use k8s_openapi::api::{
     core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::VolumeAttachment,
 };
+use rules::fencing::conditions::requested;
 pub(super) use rules::nodes::is_ready;
 use rules::volumes::{attachment_name, driver_volume};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -80,7 +84,10 @@ pub(super) fn plan(snapshot: &Snapshot<'_>) -> Plan {
         }
         held.push(node);
         let is_deleting = attachment.metadata.deletion_timestamp.is_some();
-        if snapshot
+        if is_deleting && is_listed_on_failed_node(snapshot, node) {
+            // Another program has deleted the attachment, as Longhorn can. The node must not rely on it when it returns.
+            plan.detach.push(Detach { node: node.to_owned(), forced: true });
+        } else if snapshot
             .consumers
             .iter()
             .any(|Consumer { pod, .. }| node_name(pod) == Some(node) && !is_terminal(pod))
@@ -103,7 +110,9 @@ pub(super) fn plan(snapshot: &Snapshot<'_>) -> Plan {
     }
     for Consumer { pod, volume } in snapshot.consumers.iter().filter(|one| !is_terminal(&one.pod)) {
         let Some(node) = node_name(pod) else { continue };
-        if held.contains(&node) || !snapshot.nodes.contains_key(node) {
+        // A deleted pod on a failed node does not start again, and must not take the volume back from its replacement.
+        let may_start = snapshot.nodes.get(node).is_some_and(|node| is_ready(node) || !is_deleting(pod));
+        if held.contains(&node) || !may_start {
             continue;
         }
         if !can_attach_to_several_nodes(volume) && !held.is_empty() {
@@ -126,12 +135,34 @@ fn plan_detach(snapshot: &Snapshot<'_>, node: &str, plan: &mut Plan) {
     let mounted = known.is_none_or(|node| volumes_in_use(node).contains(&id));
     let left = MAX_WAIT_FOR_UNMOUNT.checked_sub(snapshot.now - since).filter(|left| !left.is_zero());
     let is_unreachable = !known.is_some_and(|node| is_ready(node));
-    let forced = known.is_some_and(|node| is_out_of_service(node)) || (is_unreachable && left.is_none());
+    let is_due = left.is_none() || (excludes_old_node(snapshot.source) && has_fenced_successor(snapshot));
+    let forced = known.is_some_and(|node| is_out_of_service(node)) || (is_unreachable && is_due);
     if forced || !mounted {
         plan.detach.push(Detach { node: node.to_owned(), forced });
     } else if is_unreachable {
         plan.again_after = plan.again_after.into_iter().chain(left).min();
     }
+}
+
+/// Returns whether no write of the previous node reaches the volume once it is attached to another one. CSI has no capability
+/// for that. Longhorn's first data engine restarts the remaining replicas for each attachment, and an engine never reconnects.
+fn excludes_old_node(source: &CSIPersistentVolumeSource) -> bool {
+    let engine = source.volume_attributes.as_ref().and_then(|all| all.get("dataEngine"));
+    source.driver == "driver.longhorn.io" && engine.is_none_or(|engine| engine == "v1")
+}
+
+/// Returns whether a pod that asks for fencing waits for the volume. Its predecessor is gone only if its processes are.
+fn has_fenced_successor(snapshot: &Snapshot<'_>) -> bool {
+    snapshot.consumers.iter().any(|Consumer { pod, volume }| {
+        let waits = node_name(pod).is_some() && !is_terminal(pod) && !can_attach_to_several_nodes(volume);
+        waits && requested(pod).is_some()
+    })
+}
+
+fn is_listed_on_failed_node(snapshot: &Snapshot<'_>, node: &str) -> bool {
+    let id = driver_volume(&snapshot.source.driver, &snapshot.source.volume_handle);
+    let is_listed = |node: &Node| volumes_attached(node).iter().any(|volume| volume.name == id);
+    snapshot.nodes.get(node).is_some_and(|node| !is_ready(node) && is_listed(node))
 }
 
 /// Returns the volumes that the node has mounted, or is about to mount.
@@ -177,7 +208,7 @@ fn can_attach_to_several_nodes(volume: &PersistentVolume) -> bool {
 mod tests {
     use super::*;
     use crate::testing::{object, pod};
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     const ID: &str = "kubernetes.io/csi/d^h";
 
@@ -203,13 +234,19 @@ mod tests {
         pod(node, json!({ "node": node, "phase": phase }))
     }
 
-    /// Returns the plan as text.
     fn planned(case: &Case) -> String {
+        planned_for(case, json!({ "driver": "d" }), json!(null))
+    }
+
+    /// Returns the plan as text. `deleted_at` is that of the attachments.
+    fn planned_for(case: &Case, mut source: Value, deleted_at: Value) -> String {
         let volume: PersistentVolume =
             object(json!({ "metadata": { "name": "v" }, "spec": { "accessModes": case.modes } }));
-        let source: CSIPersistentVolumeSource = object(json!({ "driver": "d", "volumeHandle": "h" }));
+        source["volumeHandle"] = "h".into();
+        let source: CSIPersistentVolumeSource = object(source);
         let attachment = |node: &&str| -> Arc<VolumeAttachment> {
-            Arc::new(object(json!({ "metadata": { "name": attachment_name("d", "h", node) },
+            Arc::new(object(json!({
+                "metadata": { "name": attachment_name(&source.driver, "h", node), "deletionTimestamp": deleted_at },
                 "spec": { "attacher": "d", "nodeName": node, "source": {} }, "status": { "attached": true } })))
         };
         let attachments: Vec<_> = case.attached.iter().map(attachment).collect();
@@ -313,6 +350,62 @@ mod tests {
             let nodes = known.into_iter().map(|node| ("n1", node)).collect();
             let case = Case { modes: &["ReadWriteOnce"], pods: vec![], attached: &["n1"], nodes, idle_s };
             assert_eq!(planned(&case), expected, "{idle_s}");
+        }
+    }
+
+    #[test]
+    fn fencing_shortens_the_wait_only_if_the_storage_excludes_the_old_node() {
+        let longhorn =
+            |engine| json!({ "driver": "driver.longhorn.io", "volumeAttributes": { "dataEngine": engine } });
+        let limits = json!(fencing::Limits { stop_after_seconds: 7, kill_after_seconds: 9 }).to_string();
+        let fenced: Arc<Pod> = Arc::new(object(
+            json!({ "metadata": { "uid": "new" }, "spec": { "nodeName": "n2" },
+            "status": { "conditions": [{ "type": rules::fencing::conditions::REQUESTED, "status": "True", "message": limits }] } }),
+        ));
+        let (new, old) = (|| fenced.clone(), on("n1", "Running"));
+        for (source, ready, pods, expected) in [
+            (longhorn("v1"), "Unknown", vec![new()], "force n1, block new"),
+            (json!({ "driver": "driver.longhorn.io" }), "Unknown", vec![new()], "force n1, block new"),
+            (longhorn("v2"), "Unknown", vec![new()], "block new, again 360"),
+            (json!({ "driver": "d" }), "Unknown", vec![new()], "block new, again 360"),
+            (longhorn("v1"), "True", vec![new()], "block new"),
+            (longhorn("v1"), "Unknown", vec![on("n2", "Pending")], "block n2-uid, again 360"),
+            (longhorn("v1"), "Unknown", vec![], "again 360"),
+            (longhorn("v1"), "Unknown", vec![old, new()], "attached n1, block new"),
+        ] {
+            let id = driver_volume(source["driver"].as_str().unwrap(), "h");
+            let status =
+                json!({ "volumesInUse": [id], "conditions": [{ "type": "Ready", "status": ready }] });
+            let nodes =
+                vec![("n1", Arc::new(object(json!({ "status": status })))), ("n2", node(true, false, ""))];
+            let case = Case { modes: &["ReadWriteOnce"], pods, attached: &["n1"], nodes, idle_s: 0 };
+            assert_eq!(planned_for(&case, source.clone(), json!(null)), expected, "{source} {ready}");
+        }
+    }
+
+    #[test]
+    fn a_driver_can_take_its_volume_from_a_deleted_pod_on_a_failed_node() {
+        let time = json!("2027-01-01T00:00:00Z");
+        let old: Arc<Pod> = Arc::new(object(
+            json!({ "metadata": { "deletionTimestamp": time }, "spec": { "nodeName": "n1" } }),
+        ));
+        for (ready, attached, expected) in [
+            ("Unknown", &["n1"][..], "force n1, block n2-uid"),
+            ("Unknown", &[], "attach n2"),
+            ("True", &["n1"], "block n2-uid"),
+            ("True", &[], "attach n1, block n2-uid"),
+        ] {
+            let status = json!({ "volumesInUse": [ID], "volumesAttached": [{ "name": ID, "devicePath": "" }],
+                "conditions": [{ "type": "Ready", "status": ready }] });
+            let nodes =
+                vec![("n1", Arc::new(object(json!({ "status": status })))), ("n2", node(true, false, ""))];
+            let pods = vec![old.clone(), on("n2", "Pending")];
+            let case = Case { modes: &["ReadWriteOnce"], pods, attached, nodes, idle_s: 0 };
+            assert_eq!(
+                planned_for(&case, json!({ "driver": "d" }), time.clone()),
+                expected,
+                "{ready} {attached:?}"
+            );
         }
     }
 

@@ -23,6 +23,7 @@ const CORE: &str = "api/v1";
 const APPS: &str = "apis/apps/v1";
 const NETWORKING: &str = "apis/networking.k8s.io/v1";
 const GATEWAYS: &str = "apis/gateway.networking.k8s.io/v1";
+const CILIUM: &str = "apis/cilium.io/v2";
 const ADMISSION: &str = "apis/admissionregistration.k8s.io/v1";
 
 pub const POD: Kind = namespaced(CORE, "pod", "pods");
@@ -47,6 +48,10 @@ pub const AUTOSCALER: Kind = namespaced("apis/autoscaling/v2", "hpa", "horizonta
 pub const BUDGET: Kind = namespaced("apis/policy/v1", "pdb", "poddisruptionbudgets");
 pub const ENDPOINT_SLICE: Kind = namespaced("apis/discovery.k8s.io/v1", "endpointslice", "endpointslices");
 pub const NETWORK_POLICY: Kind = namespaced(NETWORKING, "networkpolicy", "networkpolicies");
+pub const CILIUM_POLICIES: [Kind; 2] = [
+    namespaced(CILIUM, "ciliumnetworkpolicy", "ciliumnetworkpolicies"),
+    cluster_scoped(CILIUM, "ciliumclusterwidenetworkpolicy", "ciliumclusterwidenetworkpolicies"),
+];
 pub const INGRESS: Kind = namespaced(NETWORKING, "ingress", "ingresses");
 pub const INGRESS_CLASS: Kind = cluster_scoped(NETWORKING, "ingressclass", "ingressclasses");
 pub const GATEWAY_CLASS: Kind = cluster_scoped(GATEWAYS, "gatewayclass", "gatewayclasses");

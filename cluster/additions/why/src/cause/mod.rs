@@ -4,9 +4,10 @@
 //! `service`, `cron_job` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
 //! `next_pod` and `configuration` check what a template will need; `claim` leads to `local_volume` and `volume_size`.
 //! `failover` has the answers about fencing, `rollout` those about unfinished rollouts, `deletion` those about finalizers,
-//! `labels` those about selectors that match nothing.
+//! `labels` those about selectors that match nothing, `cilium` those about policies that are not evaluated.
 
 mod autoscaler;
+mod cilium;
 mod claim;
 pub mod configuration;
 mod container;

@@ -6,7 +6,7 @@ use api::json::Value;
 use network::Protocol;
 use network::trace::{Objects, Ruling, addresses, dns_ruling, trace};
 
-use super::labels;
+use super::{cilium, labels};
 use crate::answer::{Answer, Check};
 use crate::kinds::{CRON_JOB, NAMESPACE, NETWORK_POLICY, POD};
 use crate::object::{Name, Object, containers, items, selects};
@@ -50,6 +50,9 @@ pub fn of_service(snapshot: &Snapshot, service: &Object, pods: &[&Object]) -> Ch
                 .any(|rule| covers(rule, pod, port))
     };
     let Some(&pod) = pods.first() else { return Ok(None) };
+    if let Some(answer) = cilium::policy_for(snapshot, pod, "ingress")? {
+        return Ok(Some(answer.via(service)));
+    }
     let ports = Vec::from_iter(items(&service["spec"]["ports"]));
     let closed = Vec::from_iter(ports.iter().filter(|port| !pods.iter().any(|pod| is_open(port, pod))));
     let applied = isolating(pod);
@@ -88,6 +91,9 @@ pub fn of_service(snapshot: &Snapshot, service: &Object, pods: &[&Object]) -> Ch
 
 /// Checks that the destinations which the policies of a pod name exist, and that it can resolve their names.
 pub fn of_client(snapshot: &Snapshot, workload: &Object, pod: &Object) -> Check {
+    if let Some(answer) = cilium::policy_for(snapshot, pod, "egress")? {
+        return Ok(Some(answer.via(workload)));
+    }
     let mut policies = snapshot.list(NETWORK_POLICY, pod.namespace())?;
     policies.retain(|policy| {
         items(&policy["spec"]["policyTypes"]).any(|kind| kind == "Egress")
@@ -223,6 +229,11 @@ pub fn of_connection(
     (service, port): (&Object, &Value),
     pod: &Object,
 ) -> Check {
+    if let Some(answer) =
+        cilium::policy_for(snapshot, client, "egress")?.or(cilium::policy_for(snapshot, pod, "ingress")?)
+    {
+        return Ok(Some(answer));
+    }
     let objects = if protocol(port) == "TCP" { typed(snapshot, &[client, pod])? } else { None };
     let Some(Ruling::Isolated(policies)) =
         objects.and_then(|objects| denial(&objects, target_port(pod, port)))

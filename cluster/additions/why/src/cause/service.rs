@@ -230,7 +230,7 @@ fn without_selector(snapshot: &Snapshot, service: &Object) -> Read<Answer> {
         0 if is_dns => Answer::unknown(
             service,
             "has no endpoints, and no agent serves it",
-            "Add a node: kubectl get nodes",
+            "It needs a ready node: kubectl get nodes",
         ),
         0 => {
             let help =

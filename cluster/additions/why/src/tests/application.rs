@@ -220,6 +220,52 @@ fn a_spoiled_field_on_the_way_of_a_request_is_named() {
 }
 
 #[test]
+fn the_policies_of_cilium_make_the_pods_that_they_select_unknown() {
+    let near = "/apis/cilium.io/v2/namespaces/shop/ciliumnetworkpolicies/p";
+    let wide = "/apis/cilium.io/v2/ciliumclusterwidenetworkpolicies/p";
+    let rule = |field: &str, labels: Value| json!({"endpointSelector": {"matchLabels": labels}, field: [{}]});
+    let namespace = "k8s:io.kubernetes.pod.namespace";
+    let with_cilium = |path: &str, policy: Value| {
+        let mut cluster = Cluster::new();
+        let is_up = json!({"type": "NetworkUnavailable", "status": "False", "reason": "CiliumIsUp"});
+        cluster.set("nodes/n1", "/status/conditions", json!([{"type": "Ready", "status": "True"}, is_up]));
+        cluster.add(path, policy);
+        cluster
+    };
+    for (path, policy, verdict, text) in [
+        (
+            near,
+            json!({"spec": rule("ingress", json!({"app": "web"}))}),
+            Unknown,
+            "has ingress rules for pod/web-0",
+        ),
+        (
+            near,
+            json!({"specs": [rule("egressDeny", json!({"any:app": "web"}))]}),
+            Unknown,
+            "has egress rules",
+        ),
+        (near, json!({"spec": rule("ingress", json!({"app": "other"}))}), Healthy, ""),
+        (wide, json!({"spec": rule("ingressDeny", json!({namespace: "shop"}))}), Unknown, "clusterwide"),
+        (wide, json!({"spec": rule("ingress", json!({namespace: "other"}))}), Healthy, ""),
+        (
+            wide,
+            json!({"spec": rule("ingress", json!({"io.cilium.k8s.namespace.labels.a": "b"}))}),
+            Unknown,
+            "",
+        ),
+        (wide, json!({"spec": rule("ingress", json!({"reserved:health": ""}))}), Healthy, ""),
+        (wide, json!({"spec": {"nodeSelector": {}, "ingress": [{}]}}), Healthy, ""),
+    ] {
+        with_cilium(path, policy).expect(verdict, text);
+    }
+    // It may allow what the NetworkPolicy denies.
+    let mut cluster = with_cilium(near, json!({"spec": rule("ingress", json!({}))}));
+    cluster.set("networkpolicies/open", "/spec/ingress", json!([]));
+    cluster.expect(Unknown, "ciliumnetworkpolicy/p");
+}
+
+#[test]
 fn a_spoiled_field_that_the_next_pod_needs_is_named() {
     let not_ready = |time: Value| json!({"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "", "timeAdded": time}]});
     let changed = json!([{"time": "2020-01-03T00:00:00Z", "fieldsV1": {"f:data": {}}}]);

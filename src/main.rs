@@ -28,6 +28,9 @@ fn main() -> ExitCode {
     if arguments.nth(1).is_some_and(|first| first == "shim") {
         runtime::shim::main(arguments.collect());
     }
+    if daemons::agent::kubelet_process::is_called() {
+        return daemons::agent::kubelet_process::run();
+    }
     if daemons::agent::cni_plugin::is_called() {
         return daemons::agent::cni_plugin::run();
     }

@@ -129,5 +129,9 @@ pub fn tests() -> Vec<Trial> {
     tests.extend(observability::tests());
     tests.extend(kubelet::tests());
     tests.push(steps::test("files::are_read_as_people_write_them", commands::files::all));
+    tests.push(steps::test(
+        "files::a_process_names_the_directory_of_the_node",
+        commands::kubelet_process::all,
+    ));
     tests
 }

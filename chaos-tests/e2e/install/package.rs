@@ -122,6 +122,7 @@ fn check_tools(workstation: &Machine, machines: &[Machine]) {
          echo input | trireme node exec -i {pod} -- sh -c 'cat - /etc/hello/greeting; exit 7' || echo status $?"
     ));
     assert!(output.ends_with("status 7") && output.contains("input\nRowed by three."), "{output}");
+    machine.sh("pgrep -xf '[^ ]*/kubelet --root-dir=/var/lib/kubelet'");
     machine.refuses("trireme node logs other", "no container of this machine matches");
 
     let bundle = machines[1].sh("trireme admin support bundle.tar.gz && tar -xOzf bundle.tar.gz");

@@ -48,6 +48,11 @@ fn leads_to(link: &Path, data_dir: &Path) -> bool {
     matches!((link.canonicalize(), data_dir.canonicalize()), (Ok(reached), Ok(wanted)) if reached == wanted)
 }
 
+/// Returns the path by which CSI drivers find the data directory.
+pub fn for_drivers(data_dir: &Path) -> PathBuf {
+    if leads_to(Path::new(KUBELET_DIR), data_dir) { KUBELET_DIR.into() } else { data_dir.into() }
+}
+
 /// Checks that the link can be made. Changes nothing.
 pub fn check(link: &Path, data_dir: &Path) -> Result<(), NotLinked> {
     let Ok(existing) = fs::symlink_metadata(link) else { return Ok(()) };

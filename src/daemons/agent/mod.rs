@@ -5,7 +5,8 @@
 //! - `join`: credentials of the node; `member`: its connection, with `request_metrics`;
 //!   `registration`: checks that it can register; `dns`: the process of the cluster DNS
 //! - `prerequisites`: cgroups and file system of a new node; `resolvers`: the upstream name servers
-//! - `kubelet_dir`: the link from the kubelet's directory; `cni_plugin`: the plugin for the pods of a kubelet
+//! - `kubelet_dir`: the link from the kubelet's directory; `kubelet_process`: the process that names it;
+//!   `cni_plugin`: the plugin for the pods of a kubelet
 
 mod add_ons;
 mod bgp;
@@ -14,6 +15,7 @@ pub mod dns;
 mod images;
 mod join;
 pub mod kubelet_dir;
+pub mod kubelet_process;
 mod logs;
 mod machine;
 mod member;
@@ -156,6 +158,11 @@ async fn run_node(
     let linked = owns_machine(&settings.data_dir)
         .then(|| kubelet_dir::link(Path::new(KUBELET_DIR), &settings.data_dir));
     let warning = linked.and_then(Result::err).inspect(|error| tracing::warn!("{error}"));
+    // The nodes of a local cluster share their processes, but not their directory.
+    if settings.host_path_map.find(Path::new(KUBELET_DIR)).is_none() {
+        let run = kubelet_process::keep_running(kubelet_dir::for_drivers(&settings.data_dir));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(run));
+    }
     let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);

@@ -6,6 +6,7 @@ pub(crate) mod files;
 pub(crate) mod foreground;
 pub(crate) mod interruption;
 pub(crate) mod kind_file;
+pub(crate) mod kubelet_process;
 pub(crate) mod names;
 pub(crate) mod own_images;
 pub(crate) mod rootless;

@@ -25,6 +25,21 @@ scenarios:
       - {patch: endpoints/db, with: {subsets: [{addresses: [{ip: 198.51.100.2}], ports: [{port: 80}]}]}}
       - {expect: endpointslices, with: {endpoints: [{addresses: [198.51.100.2]}]}}
 
+  - name: dns-pods
+    controllers: [dns-pods]
+    steps:
+      - {create: services/kube-system/kube-dns, with: {spec: {selector: null}}}
+      - {create: nodes/n1, with: &asks {metadata: {labels: {trireme.io/dns-pod: "true"}}}}
+      - {expect: daemonsets/kube-system/trireme-dns}
+      - {expect: services/kube-system/kube-dns, with: &selects {spec: {selector: {k8s-app: kube-dns}}}}
+      - {delete: daemonsets/kube-system/trireme-dns, wait: 1}
+      - {expect: daemonsets/kube-system/trireme-dns}
+      - {patch: nodes/n1, with: {metadata: {labels: {trireme.io/dns-pod: null}}}}
+      - {expect: daemonsets/kube-system/trireme-dns, count: 0}
+      - {expect: services/kube-system/kube-dns, with: *selects, count: 0}
+      - {create: nodes/n2, with: *asks}
+      - {expect: services/kube-system/kube-dns, with: *selects}
+
   - name: load-balancer
     controllers: [load-balancer]
     always: [{of: services, unique: status.loadBalancer.ingress}]

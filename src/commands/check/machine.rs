@@ -7,7 +7,7 @@ use runtime::requirements::{self, MIN_KERNEL};
 
 use super::finding::{Finding, Status};
 use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
-use crate::daemons::agent::owns_machine;
+use crate::daemons::agent::{Settings, owns_machine};
 use crate::daemons::installation::Installation;
 
 /// Free space below which a server soon refuses writes, and a node cannot pull images.
@@ -29,6 +29,7 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     findings
         .extend(ptrace(&std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default()));
     findings.push(overlayfs());
+    findings.extend(cni_plugins(agent).await);
     match try_kernel(POD_LINKS.into(), agent.stacks.iter().map(|stack| stack.cluster_cidr).collect()).await {
         Ok(trials) => {
             findings.extend(trials.into_iter().map(|trial| network_feature(trial, Status::Error)));
@@ -42,6 +43,31 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
         )),
     }
     findings
+}
+
+/// A missing plugin is no error: add-ons install theirs when the node has joined.
+async fn cni_plugins(agent: &Settings) -> Option<Finding> {
+    const CHECK: &str = "CNI plugins";
+    let add_ons = &agent.add_ons;
+    if add_ons.uses_cni {
+        return Some(match network::check_cni_plugins(&add_ons.cni).await {
+            Ok(network) => Finding::ok(CHECK, format!("the network {} is installed", network.name)),
+            Err(error) => Finding::warning(
+                CHECK,
+                error.to_string(),
+                "The node is not Ready until a network add-on, such as Cilium, has installed its plugin",
+            ),
+        });
+    }
+    let file = network::first_cni_file(&add_ons.cni.conf_dir)?;
+    let is_for_pods = !["podman", "nerdctl"].iter().any(|engine| file.to_string_lossy().contains(engine));
+    (is_for_pods && !add_ons.is_network_only).then(|| {
+        Finding::warning(
+            CHECK,
+            format!("{} has no effect: pods get the built-in network", file.display()),
+            "To use it, set `podNetwork: cni`. Otherwise remove its add-on, and the file",
+        )
+    })
 }
 
 /// `scope` is that of Yama, or empty without that module.

@@ -81,6 +81,11 @@ pub struct AddOns {
 }
 
 impl AddOns {
+    /// Returns whether the cluster DNS needs a pod on this node. A kubelet lacks its image.
+    pub fn has_dns_pod(&self) -> bool {
+        self.uses_cni && self.cluster_dns.is_none() && !self.is_network_only
+    }
+
     /// Creates the CNI directories that are mapped into the data directory: add-ons expect them to exist.
     pub fn create_own_dirs(&self, data_dir: &Path) -> Result<()> {
         let dirs = self.cni.bin_dirs.iter().chain([&self.cni.conf_dir]);

@@ -311,6 +311,7 @@ fn network_config(
         has_service_proxy: settings.add_ons.has_service_proxy,
         has_firewall_rules: settings.add_ons.has_firewall_rules,
         uses_cni: settings.add_ons.uses_cni,
+        has_dns_pod: settings.add_ons.has_dns_pod(),
         cni: settings.add_ons.cni.clone(),
         encryption: settings.add_ons.encryption,
         bgp: settings.bgp.clone(),
@@ -396,6 +397,9 @@ fn agent_config(
         timings: agent::Timings::default(),
         registry,
     };
+    if settings.add_ons.has_dns_pod() {
+        config.labels.insert(rules::nodes::DNS_POD_LABEL.to_owned(), "true".to_owned());
+    }
     settings.machine.apply(&mut config, &settings.data_dir)?;
     settings.logs.apply(&mut config)?;
     Ok(config)

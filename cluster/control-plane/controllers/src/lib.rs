@@ -12,7 +12,7 @@
 //!
 //! Controllers:
 //! - `workloads`: Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs, CronJobs, autoscalers and disruption budgets
-//! - `services`: endpoints, ServiceCIDRs and load balancers; `node`: health of nodes, evictions, pod CIDRs and fencing
+//! - `services`: endpoints, ServiceCIDRs, load balancers and DNS pods; `node`: health of nodes, evictions, pod CIDRs and fencing
 //! - `volumes`: storage; `resource_claims`: devices; `namespaces`: their deletion and quotas; `gc`: owner references
 //! - `identity`: certificates, service accounts, tokens and roles; `api_objects`: definitions, policies, flow control and migrations
 //!
@@ -157,6 +157,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("load-balancer", |context, inputs| {
         Box::pin(services::load_balancer::run(context, inputs.options.load_balancer_addresses.clone()))
     }),
+    ("dns-pods", |context, _| Box::pin(services::dns_pods::run(context))),
     ("namespace", |context, _| Box::pin(namespaces::deletion::run(context))),
     ("garbage-collector", |context, inputs| Box::pin(gc::run(context, inputs.dependents.clone()))),
     ("service-account", |context, _| Box::pin(identity::service_account::run_accounts(context))),

@@ -53,6 +53,7 @@ const NAMES: &[(&str, &str, &str)] = &[
     // Not in kube-controller-manager.
     ("certificate-authority-rotation", "", "certificate-authorities"),
     ("default-storage-class", "local-path", "local-volumes"),
+    ("dns-pods", "", "dns-pods"),
     ("gateway", "", ""),
     ("roll-on-change", "", ""),
     ("scheduler", "kube-scheduler", ""),

@@ -23,10 +23,8 @@ use crate::pod_network::files::remove_path;
 use crate::pods::{self, AttachedPods, Lease, Leases, NamespaceRef, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
 use crate::probe::{self, Endpoint, Prober};
-use crate::proxy::{
-    Backend, Change, Frontend, Masquerade, Owner, Proxy, ServiceRules, Target, host_port_rules,
-};
-use crate::services::node_services;
+use crate::proxy::{Change, Owner, Proxy, host_port_rules, local_pod_rules};
+use crate::services::node_services::{self, RunningPods, apply_rules};
 use crate::{
     DnsSettings, Encryption, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
     host_firewall, overlay,
@@ -47,9 +45,9 @@ pub async fn start(
     let overlay_drift = monitor.watch("overlay", |table| table == overlay::TABLE);
     let overlay = Overlay::open(kernel.clone(), Arc::new(config)).await.map_err(NetworkError::Node)?;
     let leases = Leases::open(&cfg.state_dir)?;
-    let host_ports = leases.all().map(host_port_change).collect();
+    let running = RunningPods { rules: leases.all().map(host_port_change).collect(), ..Default::default() };
     let services =
-        node_services::start(cfg, (caches, &kernel, &monitor), overlay::INTERFACE, host_ports, &shutdown)
+        node_services::start(cfg, (caches, &kernel, &monitor), overlay::INTERFACE, running, &shutdown)
             .await?;
 
     let leases = Arc::new(Mutex::new(leases));
@@ -91,7 +89,7 @@ pub async fn start(
         node_ips: cfg.stacks.iter().map(|stack| stack.node_ip).collect(),
         mtu,
         dns: services.dns,
-        prober: Prober::new(cfg, caches.nodes.clone()),
+        prober: Prober::new(cfg, caches),
         endpoint: tokio::sync::Mutex::default(),
         shutdown,
     };
@@ -116,28 +114,8 @@ fn host_port_change(lease: &Lease) -> Change {
 
 /// Returns the rules of the Service that leads to the probe endpoint. Real Services take precedence.
 fn probe_change(service: SocketAddr, endpoint: SocketAddr) -> Change {
-    let frontend = Frontend { address: service.ip(), protocol: Protocol::Tcp, port: service.port() };
-    let backend = Backend {
-        endpoints: vec![endpoint],
-        affinity_seconds: None,
-        masquerade: Masquerade::Never,
-        sources: Vec::new(),
-    };
-    let rules = ServiceRules {
-        inside: [(frontend, Target::Balance(backend))].into(),
-        local_endpoints: [endpoint.ip()].into(),
-        ..ServiceRules::default()
-    };
+    let rules = local_pod_rules(service, &[Protocol::Tcp], endpoint);
     (Owner::Pod(pods::PROBE_UID.to_owned()), Some(rules))
-}
-
-/// Applies changes on a blocking thread, because the kernel may take milliseconds.
-async fn apply_rules(proxy: &Arc<Proxy>, changes: Vec<Change>) -> Result<(), NetworkError> {
-    let proxy = proxy.clone();
-    match tokio::task::spawn_blocking(move || proxy.apply(changes)).await {
-        Ok(result) => Ok(result?),
-        Err(_) => Err(NetworkError::ShuttingDown),
-    }
 }
 
 struct BuiltInNetwork {
@@ -260,7 +238,7 @@ impl PodNetwork for BuiltInNetwork {
         while let problem @ Err(_) = self.ready() {
             self.ready_changed(&problem).await;
         }
-        self.prober.run(&endpoint).await.unwrap_or_else(|error| skip_network(&error.to_string()))
+        self.prober.run(&endpoint.namespace).await.unwrap_or_else(|error| skip_network(&error.to_string()))
     }
 
     fn dns(&self) -> DnsSettings {

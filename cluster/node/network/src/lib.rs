@@ -57,6 +57,7 @@ test_support::sandbox!(
 pub use addresses::family::Stack;
 pub use addresses::ports::{HEALTHZ_PORT, HostPort, PROBE_PORT, Protocol};
 pub use caches::Caches;
+pub use cni::check_plugins as check_cni_plugins;
 pub use dns::run_process as run_dns_process;
 pub use kernel::netlink::RequestError;
 pub use kernel::netns::unpin as unpin_namespace;
@@ -64,7 +65,7 @@ pub use kernel::{KernelError, NODE_LINK_PREFIX as POD_LINK_PREFIX};
 pub use load_balancers::announce::{Candidacy, Candidate, VirtualIp, VirtualIpError};
 pub use node::{cleanup, start};
 pub use pod_network::bgp_config::{BgpConfig, BgpPassword, BgpPeer};
-pub use pod_network::cni_config::{CniConfig, CniError};
+pub use pod_network::cni_config::{CniConfig, CniError, first_file as first_cni_file};
 pub use pod_network::identity::{NamedPort, PodAttributes};
 pub use pod_network::{
     DnsCommand, DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,

@@ -8,8 +8,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
 use crate::cni::{Attachments, CniNetwork};
+use crate::kernel::Kernel;
 use crate::kernel::drift::Monitor;
-use crate::kernel::{Kernel, link_name};
 use crate::metrics::register_repairs;
 use crate::pod_network::cni_config;
 use crate::services::node_services;
@@ -40,7 +40,7 @@ async fn start_all(
         return start_with_cni(&cfg, &caches, (&kernel, &monitor), &shutdown).await;
     }
     let attachments = Attachments::new(&cfg.state_dir);
-    refuse_pods_of("cni", attachments.count_pinned()?)?;
+    refuse_pods_of("cni", attachments.pinned()?.len())?;
     attachments.remove_all()?;
     if let Some(path) = cni_config::first_file(&cfg.cni.conf_dir) {
         tracing::info!(path = %path.display(), "a CNI configuration is present, but unused without --pod-network=cni");
@@ -57,11 +57,7 @@ async fn start_with_cni(
     refuse_pods_of("builtin", pods::all_links(kernel).await.map_err(NetworkError::Node)?.len())?;
     built_in::remove(kernel, &cfg.state_dir).await?;
     tracing::info!("CNI plugins connect the pods: the agent does not enforce NetworkPolicies");
-    let link = kernel.link_with_address(cfg.stacks[0].node_ip).await.map_err(NetworkError::Node)?;
-    let link = link_name(&link).unwrap_or_default();
-    let services = node_services::start(cfg, (caches, kernel, monitor), link, Vec::new(), shutdown).await?;
-    let sources = (caches.nodes.clone(), services.proxy.synced());
-    Ok(CniNetwork::start(cfg.cni.clone(), cfg, sources, services.dns, shutdown)?)
+    Ok(CniNetwork::start(cfg, (caches, kernel, monitor), shutdown).await?)
 }
 
 /// Running pods cannot move to another pod network.

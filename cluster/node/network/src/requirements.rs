@@ -48,7 +48,13 @@ pub async fn try_kernel(links: Vec<Link>, cluster_cidrs: Vec<IpNet>) -> io::Resu
         }
         let tables = cluster_cidrs.iter().try_for_each(|&cluster_cidr| {
             let dns = Some(SocketAddr::new(cluster_cidr.addr(), 53));
-            proxy::try_table(&RulesetConfig { cluster_cidr, dns, has_services: true, has_pods: true })
+            proxy::try_table(&RulesetConfig {
+                cluster_cidr,
+                dns,
+                has_services: true,
+                has_pods: true,
+                has_dns_pod: false,
+            })
         });
         trials.push(Trial { feature: "nftables", result: tables.map_err(Into::into) });
         Ok(trials)

@@ -9,6 +9,10 @@ use std::{
 
 /// Label of the nodes with a kubelet. A controller sets it.
 pub const KUBELET_LABEL: &str = "trireme.io/kubelet";
+/// Label of the nodes whose cluster DNS needs a pod, which their agents set, and of these pods in `kube-system`.
+pub const DNS_POD_LABEL: &str = "trireme.io/dns-pod";
+/// Name of the DaemonSet of these pods.
+pub const DNS_DAEMON_SET: &str = "trireme-dns";
 /// Port of an agent whose Node names none.
 const AGENT_PORT: u16 = 10250;
 /// Number of nodes from which agents send fewer pings, and standby schedulers keep their state current.

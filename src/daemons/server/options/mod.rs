@@ -89,7 +89,8 @@ pub struct Options {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) disable_gateway_controller: bool,
     /// Controllers to run: `*` for all, NAME, or -NAME to disable one. The names are those of kube-controller-manager, and
-    /// scheduler, gateway, default-storage-class, service-lb, roll-on-change and certificate-authority-rotation [default: *].
+    /// scheduler, gateway, default-storage-class, service-lb, dns-pods, roll-on-change and certificate-authority-rotation
+    /// [default: *].
     #[arg(long, value_name = "NAME", value_delimiter = ',', allow_hyphen_values = true)]
     pub(super) controllers: Option<Vec<String>>,
     /// Built-in APIs to enable or disable: GROUP/VERSION, GROUP/VERSION/RESOURCE, api/all, api/ga, api/beta or api/alpha

@@ -5,7 +5,7 @@ use api::json::{Value, members, text, texts};
 
 type Condition = fn(&Value) -> bool;
 
-const BY_CONTENT: [(Condition, &str); 9] = [
+const BY_CONTENT: [(Condition, &str); 10] = [
     (
         |object| text(object, "kind") == "Service" && text(object, "spec.type") == "LoadBalancer",
         "the type LoadBalancer needs a controller, such as MetalLB",
@@ -21,6 +21,10 @@ const BY_CONTENT: [(Condition, &str); 9] = [
         },
         "these proxies run only on Trireme's nodes. Delete them, install a controller such as Envoy Gateway or Traefik, and \
          give Ingresses and Gateways its class",
+    ),
+    (
+        |object| text(object, "kind") == "DaemonSet" && text(object, "metadata.name") == "trireme-dns",
+        "its pods run only on Trireme's nodes. Delete it when CoreDNS runs",
     ),
     (
         |object| text(object, "provisioner") == "trireme.io/local-path",

@@ -597,8 +597,12 @@ pub(super) const ROLES: &[Role] = &[
             // The binding is created before the role.
             Rule::named("bind", "rbac.authorization.k8s.io", "roles", "kubeadm:bootstrap-signer-clusterinfo"),
         ]).in_namespace("kube-public"),
-    // The state of the rotation of certificate authorities.
-    Role::new("trireme:kube-controller-manager", &[Rule::of("create delete get list update watch", "core", "configmaps")]).in_namespace("kube-system"),
+    // The state of the rotation of certificate authorities, and the pods of the cluster DNS.
+    Role::new("trireme:kube-controller-manager", &[
+            Rule::of("create delete get list update watch", "core", "configmaps"),
+            Rule::of("create delete", "apps", "daemonsets"),
+            Rule::named("patch", "core", "services", "kube-dns"),
+        ]).in_namespace("kube-system"),
     // Serves Ingresses and Gateways. Their proxies have no permissions.
     Role::new("trireme:gateway-controller", &[
             Rule::of("create delete get patch", "core", "secrets services"),

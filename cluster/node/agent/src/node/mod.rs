@@ -27,7 +27,7 @@ use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::api::{Patch, PatchParams, PostParams};
-use rules::nodes::status_interval;
+use rules::nodes::{DNS_POD_LABEL, status_interval};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -265,7 +265,10 @@ impl NodeReporter {
         if !self.object.cloud.is_external {
             annotations[cloud::PROVIDED_NODE_IP] = json!(null);
         }
-        let patch = json!({"metadata": {"labels": new.metadata.labels, "annotations": annotations}});
+        let mut labels = json!(new.metadata.labels);
+        // A null removes the label.
+        labels[DNS_POD_LABEL] = json!(self.object.labels.get(DNS_POD_LABEL));
+        let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
         let node = api.patch(&self.object.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
         self.set_provider_id(api, node).await
     }

@@ -28,6 +28,8 @@ pub struct Attachment {
     pub capabilities: Map<String, Value>,
     /// `None` until all plugins have succeeded.
     pub result: Option<Value>,
+    #[serde(default)]
+    pub is_dns_pod: bool,
 }
 
 impl Attachment {
@@ -83,13 +85,11 @@ impl Attachments {
         }
     }
 
-    /// Returns the number of pods whose network namespace exists.
-    pub fn count_pinned(&self) -> Result<usize, CniError> {
-        let pinned = self
-            .uids()?
-            .into_iter()
-            .map(|uid| Ok(usize::from(self.get(&uid)?.is_some_and(|a| a.is_pinned()))));
-        pinned.sum()
+    /// Returns the records of the pods whose network namespace exists.
+    pub fn pinned(&self) -> Result<Vec<Attachment>, CniError> {
+        let pinned =
+            |uid: String| self.get(&uid).map(|found| found.filter(Attachment::is_pinned)).transpose();
+        self.uids()?.into_iter().filter_map(pinned).collect()
     }
 
     /// Writes a record. It is synced, because the reservations of plugins survive a crash of the machine, too.

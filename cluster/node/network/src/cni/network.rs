@@ -9,19 +9,36 @@ use std::time::Duration;
 use async_trait::async_trait;
 use client::Cache;
 use k8s_openapi::api::core::v1::Node;
+use rules::trials::{Trial, skip_network};
 use serde_json::{Map, Value, json};
 use tokio::sync::{RwLock, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::attachments::{Attachment, Attachments};
+use super::dns_pod::{DnsPods, is_dns_pod};
 use super::plugins::{Plugins, addresses};
-use crate::kernel::{Kernel, netns};
+use crate::caches::Caches;
+use crate::kernel::drift::Monitor;
+use crate::kernel::{Kernel, link_name, netns};
 use crate::pod_network::cni_config::{CniConfig, CniError, Network};
 use crate::pods::check_uid;
+use crate::probe::Prober;
+use crate::proxy::Proxy;
+use crate::services::node_services;
 use crate::{DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
 
 /// Interval at which the configuration is checked until it is usable.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns the current network, if its plugins can connect pods.
+///
+/// # Errors
+/// The configuration or a plugin is missing or does not work.
+pub async fn check_plugins(config: &CniConfig) -> Result<Network, CniError> {
+    let network = Network::load(&config.conf_dir)?;
+    Plugins(config.bin_dirs.clone()).status(&network).await?;
+    Ok(network)
+}
 
 /// Connects pods with the plugins of the current configuration.
 pub struct CniNetwork {
@@ -33,7 +50,10 @@ pub struct CniNetwork {
     /// Stays `Ok` once the plugins have worked: the pods of a node that is not ready are evicted, although a restart of
     /// a plugin does not affect them.
     usable: watch::Sender<Result<(), String>>,
-    proxy_synced: watch::Receiver<bool>,
+    proxy: Arc<Proxy>,
+    has_dns_pod: bool,
+    dns_pods: DnsPods,
+    prober: Prober,
     nodes: Cache<Node>,
     node_name: String,
     node_ip: IpAddr,
@@ -41,18 +61,21 @@ pub struct CniNetwork {
 }
 
 impl CniNetwork {
-    pub fn start(
-        config: CniConfig,
+    /// Starts the pod network, with Services and the cluster DNS.
+    pub async fn start(
         node: &NetworkConfig,
-        (nodes, proxy_synced): (Cache<Node>, watch::Receiver<bool>),
-        dns: DnsSettings,
+        (caches, kernel, monitor): (&Caches, &Kernel, &Monitor),
         shutdown: &CancellationToken,
     ) -> Result<Arc<Self>, NetworkError> {
         let attachments = Attachments::new(&node.state_dir);
-        let has_pods = attachments.count_pinned()? > 0;
+        let has_pods = !attachments.pinned()?.is_empty();
+        let (dns_pods, running) = DnsPods::open(node, &attachments)?;
+        let link = kernel.link_with_address(node.stacks[0].node_ip).await.map_err(NetworkError::Node)?;
+        let link = link_name(&link).unwrap_or_default();
+        let services = node_services::start(node, (caches, kernel, monitor), link, running, shutdown).await?;
         let network = Arc::new(Self {
-            plugins: Plugins(config.bin_dirs.clone()),
-            config,
+            plugins: Plugins(node.cni.bin_dirs.clone()),
+            config: node.cni.clone(),
             attachments,
             operations: RwLock::default(),
             usable: watch::Sender::new(if has_pods {
@@ -60,11 +83,14 @@ impl CniNetwork {
             } else {
                 Err("the CNI plugins are being checked".into())
             }),
-            proxy_synced,
-            nodes,
+            proxy: services.proxy,
+            has_dns_pod: node.has_dns_pod,
+            dns_pods,
+            prober: Prober::new(node, caches),
+            nodes: caches.nodes.clone(),
             node_name: node.node_name.clone(),
             node_ip: node.stacks[0].node_ip,
-            dns,
+            dns: services.dns,
         });
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(network.clone().wait_until_usable()));
         Ok(network)
@@ -72,17 +98,10 @@ impl CniNetwork {
 
     async fn wait_until_usable(self: Arc<Self>) {
         while self.usable.borrow().is_err() {
-            let status = self.network().await.map(drop).map_err(|error| error.to_string());
+            let status = check_plugins(&self.config).await.map(drop).map_err(|error| error.to_string());
             self.usable.send_if_modified(|old| std::mem::replace(old, status) != *old);
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns the current network, if its plugins can connect pods.
-    async fn network(&self) -> Result<Network, CniError> {
-        let network = Network::load(&self.config.conf_dir)?;
-        self.plugins.status(&network).await?;
-        Ok(network)
     }
 
     fn capabilities(&self, ports: &[HostPort]) -> Map<String, Value> {
@@ -118,21 +137,23 @@ impl CniNetwork {
         }
         attachment.result = Some(result);
         self.attachments.put(attachment).await?;
+        self.dns_pods.set(&self.proxy, &attachment.uid, Some(attachment)).await?;
         Ok(PodAddress { ips })
     }
 
     /// A pod that was never connected can be deleted although its plugins keep failing.
-    async fn delete(&self, attachment: &Attachment) -> Result<(), CniError> {
+    async fn delete(&self, attachment: &Attachment) -> Result<(), NetworkError> {
+        self.dns_pods.set(&self.proxy, &attachment.uid, None).await?;
         match self.plugins.delete(attachment).await {
             Err(error) if attachment.result.is_some() && !matches!(error, CniError::NoPlugin { .. }) => {
-                return Err(error);
+                return Err(error.into());
             }
             Err(error) => {
                 tracing::warn!(uid = attachment.uid, %error, "resources of a pod may not be released")
             }
             Ok(()) => {}
         }
-        self.attachments.remove(attachment)
+        Ok(self.attachments.remove(attachment)?)
     }
 }
 
@@ -162,9 +183,10 @@ impl PodNetwork for CniNetwork {
             namespace: pod.namespace.clone(),
             name: pod.name.clone(),
             netns: self.config.netns_dir.join(format!("cni-{}", pod.uid)),
-            network: self.network().await?,
+            network: check_plugins(&self.config).await?,
             capabilities: self.capabilities(ports),
             result: None,
+            is_dns_pod: self.has_dns_pod && is_dns_pod(pod),
         };
         let added = self.add(&mut attachment, &namespace).await;
         if added.is_err() {
@@ -177,7 +199,7 @@ impl PodNetwork for CniNetwork {
         check_uid(uid)?;
         let _shared = self.operations.read().await;
         match self.attachments.get(uid)? {
-            Some(attachment) => Ok(self.delete(&attachment).await?),
+            Some(attachment) => self.delete(&attachment).await,
             None => Ok(()),
         }
     }
@@ -195,18 +217,34 @@ impl PodNetwork for CniNetwork {
         outcome
     }
 
+    /// Plugins connect only real pods, so the trials run in the DNS pod.
+    async fn probe(&self) -> Vec<Trial> {
+        if !self.has_dns_pod {
+            return skip_network("other programs connect the pods and serve their DNS");
+        }
+        let Some(pod) = self.dns_pods.current().await else {
+            return skip_network("the DNS pod of this node does not run. See `trireme why -n kube-system`");
+        };
+        let run = async { self.prober.run_in_dns_pod(&netns::open(&pod.netns)?, pod.address).await };
+        run.await.unwrap_or_else(|error| skip_network(&error.to_string()))
+    }
+
     fn dns(&self) -> DnsSettings {
         self.dns.clone()
     }
 
     fn ready(&self) -> Result<(), String> {
         self.usable.borrow().clone()?;
-        if *self.proxy_synced.borrow() { Ok(()) } else { Err("the service proxy has not synced yet".into()) }
+        if *self.proxy.synced().borrow() {
+            Ok(())
+        } else {
+            Err("the service proxy has not synced yet".into())
+        }
     }
 
     async fn ready_changed(&self, known: &Result<(), String>) {
         let mut usable = self.usable.subscribe();
-        let mut synced = self.proxy_synced.clone();
+        let mut synced = self.proxy.synced();
         while self.ready() == *known {
             tokio::select! {
                 _ = usable.changed() => {}

@@ -4,6 +4,8 @@
 //! and the Corefile, and starts another one if it fails. Each new agent takes over the sockets, and replaces the process
 //! as soon as it has all Services. The sockets stay open throughout.
 //!
+//! With CNI plugins, the process also listens in the network namespace of the node's DNS pod (`cni/dns_pod.rs`).
+//!
 //! Specification: Kubernetes DNS-Based Service Discovery 1.1.0; where it is silent, the answers of CoreDNS.
 //!
 //! In the agent:

@@ -1,9 +1,10 @@
 //! The DNS process. It answers from its own memory, and continues with its last data while no agent runs.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,9 +17,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::protocol::{
     ADDRESS_FILE, CorefileData, HANDOVER_SOCKET, RunningProcess, Settings, Sockets, Update,
@@ -28,6 +29,9 @@ use super::remote_metrics;
 use super::routes::{NodeDns, Routes};
 use super::server::{DnsServer, DnsServerConfig};
 use super::zone::Zone;
+use crate::addresses::family::Address;
+use crate::addresses::ports::DNS_PORT;
+use crate::kernel::netns;
 use crate::metrics::DnsMetrics;
 
 /// Interval at which a process without an agent checks that it is still needed, and delay after an error.
@@ -50,7 +54,7 @@ pub async fn run_process() -> io::Result<()> {
         if let Err(error) = state.follow(&mut agent).await {
             tracing::debug!(%error, "cluster DNS: connection to the agent lost");
         }
-        if state.serving.is_some() {
+        if state.is_serving {
             tracing::info!("cluster DNS: the agent has ended, answering from its last data");
             // The file is deleted when the node is removed.
             while std::path::Path::new(ADDRESS_FILE).exists() && !state.is_unreachable.load(Ordering::Relaxed)
@@ -66,10 +70,9 @@ pub async fn run_process() -> io::Result<()> {
     // An agent starts the next process at once.
     let _is_closed = agent.get_mut().shutdown().await;
     state.stop.cancel();
-    match state.serving {
-        Some(serving) => Ok(serving.await?),
-        None => Ok(()),
-    }
+    state.servers.close();
+    state.servers.wait().await;
+    Ok(())
 }
 
 struct State {
@@ -79,7 +82,10 @@ struct State {
     zone: Arc<RwLock<Zone>>,
     loaded: watch::Sender<bool>,
     routes: watch::Sender<Arc<Routes>>,
-    serving: Option<JoinHandle<()>>,
+    is_serving: bool,
+    servers: TaskTracker,
+    /// Stops the servers in DNS pods.
+    stop_in_pods: CancellationToken,
     /// The handover socket cannot be created, as on a full disk. The next agent could then neither get nor bind the sockets.
     is_unreachable: Arc<AtomicBool>,
     stop: CancellationToken,
@@ -99,7 +105,9 @@ impl State {
             corefile: settings.corefile,
             zone: Arc::new(RwLock::new(Zone::new(settings.zone))),
             loaded: watch::Sender::new(false),
-            serving: None,
+            is_serving: false,
+            servers: TaskTracker::new(),
+            stop_in_pods: CancellationToken::new(),
             is_unreachable: Arc::default(),
             stop: CancellationToken::new(),
         })
@@ -118,6 +126,7 @@ impl State {
                     self.routes.send_replace(routes(&self.corefile, &self.node)?);
                 }
                 Update::Service { namespace, name, entry } => self.zone.write().set(&namespace, &name, entry),
+                Update::Pods(namespaces) => self.serve_in_pods(&namespaces).await,
                 Update::Loaded => drop(self.loaded.send_replace(true)),
                 Update::Serve => self.serve()?,
                 Update::Ping => agent.get_mut().write_all(&[0]).await?,
@@ -127,14 +136,37 @@ impl State {
     }
 
     fn serve(&mut self) -> io::Result<()> {
+        self.start_server(&self.sockets, &self.stop)?;
+        self.is_serving = true;
+        tokio::spawn(hand_over(self.sockets.clone(), self.is_unreachable.clone()));
+        Ok(())
+    }
+
+    /// Replaces all servers in pods: a new sandbox of a pod has the path of the old one.
+    async fn serve_in_pods(&mut self, namespaces: &[PathBuf]) {
+        let previous = std::mem::replace(&mut self.stop_in_pods, self.stop.child_token());
+        for path in namespaces {
+            if let Err(error) = self.serve_in_pod(path).await {
+                tracing::warn!(path = %path.display(), %error, "cluster DNS: cannot listen in a DNS pod");
+            }
+        }
+        previous.cancel();
+    }
+
+    async fn serve_in_pod(&self, namespace: &Path) -> io::Result<()> {
+        let address = SocketAddr::new(self.node.own_ip.family().unspecified(), DNS_PORT);
+        let bind = move || async move { Sockets::bind_shared(address) };
+        self.start_server(&netns::run(&netns::open(namespace)?, bind).await??, &self.stop_in_pods)
+    }
+
+    fn start_server(&self, sockets: &Sockets, stop: &CancellationToken) -> io::Result<()> {
         let config = DnsServerConfig {
             zone: self.zone.clone(),
             loaded: self.loaded.subscribe(),
             routes: self.routes.subscribe(),
             metrics: self.node.metrics.clone(),
         };
-        self.serving = Some(tokio::spawn(DnsServer::new(&self.sockets, config)?.run(self.stop.clone())));
-        tokio::spawn(hand_over(self.sockets.clone(), self.is_unreachable.clone()));
+        self.servers.spawn(DnsServer::new(sockets, config)?.run(stop.clone()));
         Ok(())
     }
 }

@@ -9,11 +9,11 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags,
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sockopt,
 };
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,7 @@ pub const HANDOVER_SOCKET: &str = "dns.sock";
 /// File in the state directory with the address of the cluster DNS. A process without an agent runs while it exists.
 pub const ADDRESS_FILE: &str = "dns-address";
 const MAX_DESCRIPTORS: usize = 3;
+const LISTEN_BACKLOG: i32 = 1024;
 
 /// Data of the ConfigMap with the Corefile.
 pub type CorefileData = BTreeMap<String, String>;
@@ -54,6 +55,8 @@ pub enum Update {
         name: String,
         entry: Option<Entry>,
     },
+    /// Network namespaces of all DNS pods of the node.
+    Pods(Vec<PathBuf>),
     /// All Services were sent.
     Loaded,
     /// Starts to answer queries, and stops the previous process.
@@ -72,6 +75,21 @@ impl Sockets {
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let udp = tokio::net::UdpSocket::bind(address).await?.into_std()?;
         Ok(Self { udp, tcp: tokio::net::TcpListener::bind(address).await?.into_std()? })
+    }
+
+    /// Binds beside the sockets of the previous process. The newest UDP socket gets all queries.
+    pub fn bind_shared(address: SocketAddr) -> io::Result<Self> {
+        let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+        let bind = |kind| {
+            let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+            let socket = rustix::net::socket_with(family, kind, flags, None)?;
+            sockopt::set_socket_reuseaddr(&socket, true)?;
+            sockopt::set_socket_reuseport(&socket, kind == SocketType::STREAM)?;
+            rustix::net::bind(&socket, &address).map(|()| socket)
+        };
+        let tcp = bind(SocketType::STREAM)?;
+        rustix::net::listen(&tcp, LISTEN_BACKLOG)?;
+        Ok(Self { udp: bind(SocketType::DGRAM)?.into(), tcp: tcp.into() })
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::protocol::{ADDRESS_FILE, HANDOVER_SOCKET, RunningProcess, Sockets};
@@ -19,10 +20,11 @@ use crate::metrics::register_reload_failures;
 use crate::pod_network::files::remove_path;
 use crate::{NetworkConfig, NetworkError};
 
-/// Starts the cluster DNS. Returns the socket address on which it listens.
+/// Starts the cluster DNS. Returns the socket address on which it listens. `pods`: network namespaces of the DNS pods.
 pub async fn start(
     cfg: &NetworkConfig,
     (caches, kernel, monitor): (&Caches, &Kernel, &Monitor),
+    pods: watch::Receiver<Vec<PathBuf>>,
     shutdown: &CancellationToken,
 ) -> Result<SocketAddr, NetworkError> {
     let dns_ip = cfg.dns_ip;
@@ -64,6 +66,7 @@ pub async fn start(
             register_reload_failures(&cfg.registry)?,
             shutdown,
         ),
+        pods,
         caches: caches.clone(),
         metrics,
     };

@@ -41,6 +41,8 @@ pub struct Supervisor {
     pub zone: ZoneConfig,
     pub upstream: watch::Receiver<Vec<SocketAddr>>,
     pub corefile: watch::Receiver<CorefileData>,
+    /// Network namespaces of the DNS pods.
+    pub pods: watch::Receiver<Vec<PathBuf>>,
     pub caches: Caches,
     pub metrics: RemoteMetrics,
 }
@@ -104,6 +106,9 @@ impl Supervisor {
         if is_loaded {
             self.send_all(&mut process).await?;
         }
+        let mut pods = self.pods.clone();
+        let namespaces = pods.borrow_and_update().clone();
+        process.send(&Update::Pods(namespaces)).await?;
         process.send(&Update::Serve).await?;
         process.ping().await?;
         process.patience_s = RESPONSE_SECONDS;
@@ -129,6 +134,10 @@ impl Supervisor {
                 Ok(()) = servers.changed() => {
                     let upstream = servers.borrow_and_update().clone();
                     process.send(&Update::Upstream(upstream)).await?;
+                }
+                Ok(()) = pods.changed() => {
+                    let namespaces = pods.borrow_and_update().clone();
+                    process.send(&Update::Pods(namespaces)).await?;
                 }
                 _ = pings.tick() => process.ping().await?,
                 // It sends nothing without a ping.

@@ -95,6 +95,8 @@ pub struct NetworkConfig {
     pub has_firewall_rules: bool,
     /// CNI plugins connect the pods, in place of the built-in pod network.
     pub uses_cni: bool,
+    /// The cluster DNS also answers in a pod of this node. Only with `uses_cni`.
+    pub has_dns_pod: bool,
     pub cni: CniConfig,
     /// Applies to the built-in pod network.
     pub encryption: Encryption,
@@ -175,7 +177,7 @@ pub trait PodNetwork: Send + Sync {
     /// Tries the cluster DNS, a Service and other nodes as a pod would, after the network has become ready. From the first
     /// call on, the node also responds to the trials of other nodes.
     async fn probe(&self) -> Vec<Trial> {
-        skip_network("another program connects the pods")
+        skip_network("this pod network has no trials")
     }
 
     /// Returns the DNS configuration of pods.

@@ -11,7 +11,6 @@ use ipnet::IpNet;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use super::packets;
 use crate::addresses::family::Address;
 use crate::addresses::ports::PROBE_PORT;
 use crate::kernel::{Kernel, KernelError, netns};
@@ -36,7 +35,7 @@ pub fn lease(pod_cidr: IpNet) -> Lease {
 /// When it is dropped, the kernel removes the namespace with its link.
 pub struct Endpoint {
     pub address: SocketAddr,
-    namespace: File,
+    pub namespace: File,
     listener: JoinHandle<()>,
 }
 
@@ -60,19 +59,6 @@ impl Endpoint {
         let path = format!("/proc/self/fd/{}", namespace.as_raw_fd());
         attached.insert(link, Some(NamespaceRef::new(Path::new(&path), &namespace)?));
         Ok(Endpoint { address, namespace, listener: tokio::spawn(close_connections(listener)) })
-    }
-
-    /// Returns the index of the first destination that accepts a connection. The outer error is a failure to try.
-    pub async fn connect(&self, destinations: Vec<SocketAddr>) -> io::Result<io::Result<usize>> {
-        if destinations.is_empty() {
-            return Ok(Err(io::ErrorKind::NotFound.into()));
-        }
-        netns::run(&self.namespace, move || packets::connect_any(destinations)).await
-    }
-
-    /// Waits for a response of a name server. The outer error is a failure to try.
-    pub async fn query(&self, server: SocketAddr) -> io::Result<io::Result<()>> {
-        netns::run(&self.namespace, move || packets::query(server)).await
     }
 }
 

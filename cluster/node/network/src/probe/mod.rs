@@ -3,6 +3,8 @@
 //! The namespace has the last address of the node's pod CIDR, which no lease gets, and ends with the agent. It has no lease, so
 //! no NetworkPolicy selects it. Its Service has the first address of the Service range, and leads back to the namespace itself.
 //!
+//! With CNI plugins, the trials run in the node's DNS pod instead, and lead to the Service `kube-dns` and to other DNS pods.
+//!
 //! Invariant: a trial needs no API server, and another node counts as unreachable only while its agent responds.
 //!
 //! - `endpoint.rs` the namespace and its listener; `packets.rs` connections and queries
@@ -10,19 +12,21 @@
 mod endpoint;
 mod packets;
 
+use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
 
 use client::Cache;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 use rand::seq::SliceRandom;
-use rules::trials::{DNS, ONE_NODE, OTHER_NODES, SERVICES, Trial};
+use rules::trials::{DNS, ONE_NODE, OTHER_NODES, Outcome, SERVICES, Trial, skip_network};
 
 use crate::addresses::family::{Family, Stack};
 use crate::addresses::ports::{DNS_PORT, PROBE_PORT};
+use crate::caches::{Caches, SLICES_BY_SERVICE};
 use crate::overlay::{self, VXLAN_PORT, WIREGUARD_PORT};
 use crate::pod_network::node_network::NodeNetwork;
 use crate::pod_network::{Encryption, NetworkConfig};
@@ -30,15 +34,20 @@ pub use endpoint::{Endpoint, lease};
 
 /// Number of other nodes that one trial contacts. It passes if it reaches any, so a broken node does not discredit the others.
 const PEERS: usize = 3;
+/// Remedy for all failures with CNI plugins.
+const PLUGIN_REMEDY: &str = "Check the pods of the network add-on, and open its ports between the nodes. Policies must let the pods \
+    `k8s-app: kube-dns` reach each other on port 53. A bridge needs `hairpinMode` and the module br_netfilter";
 
 /// Destinations of the trials of one node.
 pub struct Prober {
     node_name: String,
     nodes: Cache<Node>,
+    /// With CNI plugins: the slices that list the DNS pods.
+    slices: Option<Cache<EndpointSlice>>,
     stack: Stack,
     /// `None` without the built-in cluster DNS.
     dns: Option<SocketAddr>,
-    /// `None` without the built-in service proxy.
+    /// `None` if another program implements the Services of the built-in pod network.
     pub service: Option<SocketAddr>,
     overlay_ports: String,
 }
@@ -51,27 +60,29 @@ struct Peer {
 }
 
 impl Peer {
+    fn new(node: &Node, endpoint: SocketAddr) -> Option<Peer> {
+        let agent = rules::nodes::agent_address(node)?;
+        rules::nodes::has_agent(node).then(|| Peer { name: node.name_any(), endpoint, agent })
+    }
+
     fn from_node(node: &Node, family: Family) -> Option<Peer> {
-        let port = NodeNetwork::from_node(node)?.probe_port.filter(|_| rules::nodes::has_agent(node))?;
-        Some(Peer {
-            name: node.name_any(),
-            endpoint: SocketAddr::new(lease(overlay::pod_cidr(node, family)?).address, port),
-            agent: rules::nodes::agent_address(node)?,
-        })
+        let port = NodeNetwork::from_node(node)?.probe_port?;
+        Peer::new(node, SocketAddr::new(lease(overlay::pod_cidr(node, family)?).address, port))
     }
 }
 
 impl Prober {
-    pub fn new(cfg: &NetworkConfig, nodes: Cache<Node>) -> Prober {
+    pub fn new(cfg: &NetworkConfig, caches: &Caches) -> Prober {
         let stack = cfg.stacks[0];
+        let dns = SocketAddr::new(cfg.dns_ip, DNS_PORT);
+        let probe_service = SocketAddr::new(stack.service_cidr.network(), PROBE_PORT);
         Prober {
             node_name: cfg.node_name.clone(),
-            nodes,
+            nodes: caches.nodes.clone(),
+            slices: cfg.uses_cni.then(|| caches.slices.clone()),
             stack,
-            dns: cfg.external_dns.is_none().then_some(SocketAddr::new(cfg.dns_ip, DNS_PORT)),
-            service: cfg
-                .has_service_proxy
-                .then_some(SocketAddr::new(stack.service_cidr.network(), PROBE_PORT)),
+            dns: cfg.external_dns.is_none().then_some(dns),
+            service: if cfg.uses_cni { Some(dns) } else { cfg.has_service_proxy.then_some(probe_service) },
             overlay_ports: match cfg.encryption {
                 Encryption::Off => VXLAN_PORT.to_string(),
                 Encryption::Preferred | Encryption::Required => format!("{VXLAN_PORT},{WIREGUARD_PORT}"),
@@ -80,17 +91,50 @@ impl Prober {
     }
 
     /// Runs all trials. Fails if no thread can enter the namespace.
-    pub async fn run(&self, from: &Endpoint) -> io::Result<Vec<Trial>> {
+    pub async fn run(&self, from: &File) -> io::Result<Vec<Trial>> {
         let (dns, service, peers) =
             tokio::join!(self.try_dns(from), self.try_service(from), self.try_peers(from));
         Ok(vec![dns?, service?, peers?])
     }
 
-    async fn try_dns(&self, from: &Endpoint) -> io::Result<Trial> {
+    /// Like [`Self::run`], in the DNS pod with this address.
+    pub async fn run_in_dns_pod(&self, from: &File, address: IpAddr) -> io::Result<Vec<Trial>> {
+        // Until then, other service proxies may have no endpoint.
+        if !self.dns_pods().iter().any(|pod| pod.endpoint.ip() == address) {
+            return Ok(skip_network("the DNS pod of this node is no endpoint of the Service kube-dns yet"));
+        }
+        let mut trials = self.run(from).await?;
+        let range = self.stack.cluster_cidr;
+        if !range.contains(&address) {
+            let message = format!(
+                "{address} is outside of clusterCidr {range}: `externalIPs` of Services can take the addresses of pods"
+            );
+            let remedy = "Let the network add-on take its addresses from that range";
+            trials
+                .push(Trial { outcome: Outcome::Limited, ..Trial::failed("pod addresses", message, remedy) });
+        }
+        Ok(trials)
+    }
+
+    /// Returns the ready DNS pods.
+    fn dns_pods(&self) -> Vec<Peer> {
+        let slices =
+            self.slices.iter().flat_map(|all| all.by_index(SLICES_BY_SERVICE, "kube-system/kube-dns"));
+        let slices = Vec::from_iter(slices);
+        let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+        let ready =
+            endpoints.filter(|pod| pod.conditions.as_ref().and_then(|state| state.ready) != Some(false));
+        Vec::from_iter(ready.filter_map(|pod| {
+            let address = self.stack.family().parse(pod.addresses.first()?)?;
+            Peer::new(&*self.nodes.get("", pod.node_name.as_ref()?)?, SocketAddr::new(address, DNS_PORT))
+        }))
+    }
+
+    async fn try_dns(&self, from: &File) -> io::Result<Trial> {
         let Some(server) = self.dns else {
             return Ok(Trial::skipped(DNS, "another program is the cluster DNS"));
         };
-        Ok(match from.query(server).await? {
+        Ok(match packets::query(from, server).await? {
             Ok(()) => Trial::passed(DNS, format!("{server} responds")),
             Err(error) => Trial::failed(
                 DNS,
@@ -103,11 +147,11 @@ impl Prober {
         })
     }
 
-    async fn try_service(&self, from: &Endpoint) -> io::Result<Trial> {
+    async fn try_service(&self, from: &File) -> io::Result<Trial> {
         let Some(service) = self.service else {
             return Ok(Trial::skipped(SERVICES, "another program implements Services"));
         };
-        Ok(match from.connect(vec![service]).await? {
+        Ok(match packets::connect(from, vec![service]).await? {
             Ok(_) => Trial::passed(SERVICES, format!("{service} is translated and forwarded")),
             Err(error) => Trial::failed(
                 SERVICES,
@@ -120,15 +164,15 @@ impl Prober {
         })
     }
 
-    async fn try_peers(&self, from: &Endpoint) -> io::Result<Trial> {
+    async fn try_peers(&self, from: &File) -> io::Result<Trial> {
         let mut peers = self.choose_peers();
-        let mut result = from.connect(endpoints(&peers)).await?;
+        let mut result = packets::connect(from, endpoints(&peers)).await?;
         if result.is_err() {
             let responses = join_all(peers.iter().map(|peer| packets::is_served(peer.agent))).await;
             peers =
                 peers.into_iter().zip(responses).filter_map(|(peer, runs)| runs.then_some(peer)).collect();
             // An agent may have started since the first attempt.
-            result = from.connect(endpoints(&peers)).await?;
+            result = packets::connect(from, endpoints(&peers)).await?;
         }
         let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
         let ports = &self.overlay_ports;
@@ -151,18 +195,28 @@ impl Prober {
     }
 
     fn choose_peers(&self) -> Vec<Peer> {
-        let mut nodes: Vec<Arc<Node>> = self.nodes.list();
-        nodes.shuffle(&mut rand::rng());
-        let all = nodes.iter().filter_map(|node| Peer::from_node(node, self.stack.family()));
-        all.filter(|peer| peer.name != self.node_name).take(PEERS).collect()
+        let is_other = |peer: &Peer| peer.name != self.node_name;
+        if self.slices.is_some() {
+            return shuffled(self.dns_pods()).filter(is_other).take(PEERS).collect();
+        }
+        let all = shuffled(self.nodes.list()).filter_map(|node| Peer::from_node(&node, self.stack.family()));
+        all.filter(is_other).take(PEERS).collect()
     }
 
     fn remedy(&self, advice: &str, rule: &str) -> String {
+        if self.slices.is_some() {
+            return PLUGIN_REMEDY.to_owned();
+        }
         let program = if self.stack.family() == Family::V4 { "iptables" } else { "ip6tables" };
         format!(
             "{advice}: `{program} -I {rule} -j ACCEPT`, or see `trireme check` and `nft list ruleset` for other firewalls"
         )
     }
+}
+
+fn shuffled<T>(mut all: Vec<T>) -> impl Iterator<Item = T> {
+    all.shuffle(&mut rand::rng());
+    all.into_iter()
 }
 
 fn endpoints(peers: &[Peer]) -> Vec<SocketAddr> {

@@ -1,5 +1,6 @@
-//! Connections and queries in the current network namespace. Each has a new socket, because firewalls accept known flows.
+//! Connections and queries. Each has a new socket, because firewalls accept known flows.
 
+use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 use crate::addresses::family::Address;
+use crate::kernel::netns;
 
 /// Starts of overlapping attempts. The routes between new nodes appear sooner than TCP repeats a lost packet.
 const ATTEMPTS_MS: [u64; 5] = [0, 100, 250, 500, 1000];
@@ -21,16 +23,24 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// nor counts it.
 const QUERY: [u8; 12] = [0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
 
-/// Returns the index of the first destination that accepts a connection. There must be a destination.
-pub async fn connect_any(destinations: Vec<SocketAddr>) -> io::Result<usize> {
+/// Returns the index of the first destination that accepts a connection from a namespace. The outer error is a failure to try.
+pub async fn connect(from: &File, destinations: Vec<SocketAddr>) -> io::Result<io::Result<usize>> {
+    if destinations.is_empty() {
+        return Ok(Err(io::ErrorKind::NotFound.into()));
+    }
+    netns::run(from, move || connect_any(destinations)).await
+}
+
+async fn connect_any(destinations: Vec<SocketAddr>) -> io::Result<usize> {
     let connect = |(index, to): (usize, SocketAddr)| {
         Box::pin(repeat(CONNECT_TIMEOUT, move || async move { TcpStream::connect(to).await.map(|_| index) }))
     };
     Ok(select_ok(destinations.into_iter().enumerate().map(connect)).await?.0)
 }
 
-pub async fn query(server: SocketAddr) -> io::Result<()> {
-    repeat(QUERY_TIMEOUT, move || query_once(server)).await
+/// Waits for the response of a name server to a query from a namespace. The outer error is a failure to try.
+pub async fn query(from: &File, server: SocketAddr) -> io::Result<io::Result<()>> {
+    netns::run(from, move || repeat(QUERY_TIMEOUT, move || query_once(server))).await
 }
 
 async fn query_once(server: SocketAddr) -> io::Result<()> {

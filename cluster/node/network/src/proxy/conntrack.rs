@@ -108,11 +108,15 @@ impl StaleFlowFilter<'_> {
         if flow.original.protocol != libc::IPPROTO_UDP as u8 {
             return false;
         }
-        if let Some(dns) = self.dns.filter(|dns| dns.ip() == flow.original.destination.ip()) {
-            return flow.original.destination.port() == DNS_PORT && flow.reply.source != dns;
-        }
         let address = flow.original.destination.ip();
         let port = flow.original.destination.port();
+        // With a DNS pod, the address of the cluster DNS is a frontend like any other.
+        let is_frontend = || {
+            self.state.target(Scope::Inside, Frontend { address, protocol: Protocol::Udp, port }).is_some()
+        };
+        if let Some(dns) = self.dns.filter(|dns| dns.ip() == address && !is_frontend()) {
+            return port == DNS_PORT && flow.reply.source != dns;
+        }
         let endpoint = flow.reply.source;
         let is_translated = endpoint != flow.original.destination;
         let is_node_address =

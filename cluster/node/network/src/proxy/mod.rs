@@ -24,8 +24,10 @@ mod state;
 mod sync;
 
 pub use ruleset::{RulesetConfig, TABLE};
-pub use service::{Backend, Masquerade, PROXY_NAME_LABEL, Target};
-pub use service::{Frontend, NodeContext, Reserved, ServiceRules, host_port_rules, service_rules};
+pub use service::{
+    Frontend, NodeContext, Reserved, ServiceRules, host_port_rules, local_pod_rules, service_rules,
+};
+pub use service::{Masquerade, PROXY_NAME_LABEL, Target};
 pub use state::Owner;
 pub use sync::{Change, Proxy, ProxyStatus, SyncError, remove_table, try_conntrack, try_table};
 

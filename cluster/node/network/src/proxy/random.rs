@@ -54,7 +54,7 @@ mod tests {
 
     use super::super::state::State;
     use super::super::{
-        Backend, Frontend, Masquerade, Owner, RulesetConfig, ServiceRules, TABLE, Target, ruleset,
+        Frontend, Masquerade, Owner, RulesetConfig, ServiceRules, TABLE, Target, ruleset, service::Backend,
     };
     use super::*;
     use crate::addresses::family::Family;
@@ -84,7 +84,13 @@ mod tests {
         let mut batch = Batch::new(Family::V4, TABLE);
         ruleset::reset_table(
             &mut batch,
-            &RulesetConfig { cluster_cidr, dns: None, has_services: true, has_pods: true },
+            &RulesetConfig {
+                cluster_cidr,
+                dns: None,
+                has_services: true,
+                has_pods: true,
+                has_dns_pod: false,
+            },
         );
         let socket = Socket::open().unwrap();
         batch.commit(&socket).unwrap();

@@ -3,7 +3,7 @@
 //! ```text
 //! nat prerouting, output -> services, and once more if the packet is not translated:
 //!   to the cluster DNS                                          -> accept, before any port of the node;
-//!                                                                  dnat if it listens on another port than 53
+//!                                                                  dnat to the DNS pod, or to another port than 53
 //!   (daddr . protocol . dport) in @restricted, with saddr not in @allowed-sources -> drop
 //!   from outside the cluster CIDR, not from this node           -> outside: the same with @outside-services
 //!   (daddr . protocol . dport) in @services: its class, which @classes leads to balance-N...
@@ -69,6 +69,8 @@ pub struct RulesetConfig {
     pub has_services: bool,
     /// False: CNI plugins connect the pods, and decide about their source NAT.
     pub has_pods: bool,
+    /// Queries go to a DNS pod while there is one, so that the policies of CNI plugins can allow them.
+    pub has_dns_pod: bool,
 }
 
 /// Replaces the whole table by fixed chains and empty maps.
@@ -110,9 +112,13 @@ pub fn set_service_ranges(batch: &mut Batch, ranges: &[IpNet]) {
     batch.add_intervals(SERVICE_RANGES, own.iter());
 }
 
-fn dns_rules(batch: &mut Batch, dns: SocketAddr) {
+/// `to_pod`: the expressions that lead to the DNS pod.
+fn dns_rules(batch: &mut Batch, dns: SocketAddr, to_pod: Option<Vec<E>>) {
     let r = Register(0);
     let to_dns = [E::Payload { field: Field::DestinationAddress, into: r }, E::equal(r, dns.ip().bytes())];
+    if let Some(to_pod) = to_pod {
+        batch.add_rule("services", &join([&to_dns, &to_pod]));
+    }
     for protocol in [Protocol::Udp, Protocol::Tcp].into_iter().filter(|_| dns.port() != DNS_PORT) {
         let redirect = [
             E::L4Protocol { into: r },
@@ -146,7 +152,7 @@ fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
 
     if let Some(dns) = config.dns {
-        dns_rules(batch, dns);
+        dns_rules(batch, dns, config.has_dns_pod.then(|| join([&key, &inside])));
     }
     if family == Family::V6 {
         // Unlike 127.0.0.1, this address cannot be routed to a pod: clients are refused, and try the other one.
@@ -204,7 +210,10 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
     batch.add_rule(name, &join([&marked, &unmark, &[E::Masquerade]]));
     let mut to_cluster_ip =
         vec![E::OriginalDestination { into: r }, E::Contains { set: SERVICE_RANGES.into(), key: r }];
-    to_cluster_ip.extend(config.dns.map(|dns| E::not_equal(r, dns.ip().bytes())));
+    if let Some(dns) = config.dns {
+        let translated = E::Payload { field: Field::DestinationAddress, into: r };
+        to_cluster_ip.extend([translated, E::not_equal(r, dns.ip().bytes())]);
+    }
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
     batch.add_rule(name, &join([&to_cluster_ip, &from_outside, &[E::Masquerade]]));
     let addresses = [
@@ -264,8 +273,10 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
     let chains = [("raw-prerouting", hook::PREROUTING), ("raw-output", hook::OUTPUT)];
     for (name, number) in chains {
         batch.add_chain(name, Some(Hook { kind: "filter", number, priority: -300 }));
-        // A translated port needs connection tracking.
-        let Some(dns) = config.dns.filter(|dns| dns.port() == DNS_PORT) else { continue };
+        // A translated address or port needs connection tracking.
+        let Some(dns) = config.dns.filter(|dns| dns.port() == DNS_PORT && !config.has_dns_pod) else {
+            continue;
+        };
         let sides =
             [(Field::DestinationAddress, Field::DestinationPort), (Field::SourceAddress, Field::SourcePort)];
         // kube-proxy rejects new connections to the Service of the cluster DNS, which has no endpoints, but not untracked ones.

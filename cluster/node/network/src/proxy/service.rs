@@ -385,6 +385,24 @@ pub fn host_port_rules(addresses: impl IntoIterator<Item = IpAddr>, ports: &[Hos
     rules
 }
 
+/// Computes rules that lead `service` to one endpoint on this node.
+pub fn local_pod_rules(service: SocketAddr, protocols: &[Protocol], endpoint: SocketAddr) -> ServiceRules {
+    let backend = Backend {
+        endpoints: vec![endpoint],
+        affinity_seconds: None,
+        masquerade: Masquerade::Never,
+        sources: Vec::new(),
+    };
+    let rule = |&protocol| {
+        (Frontend { address: service.ip(), protocol, port: service.port() }, Target::Balance(backend.clone()))
+    };
+    ServiceRules {
+        inside: protocols.iter().map(rule).collect(),
+        local_endpoints: [endpoint.ip()].into(),
+        ..ServiceRules::default()
+    }
+}
+
 /// Returns the cluster IPs of a family; none for a headless Service.
 fn cluster_ips(spec: &ServiceSpec, family: Family) -> Vec<IpAddr> {
     let one = spec.cluster_ip.iter();

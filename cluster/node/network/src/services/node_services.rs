@@ -2,7 +2,7 @@
 //! the announcements of load balancers.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -30,17 +30,27 @@ pub struct NodeServices {
     pub dns_socket: Option<SocketAddr>,
 }
 
-/// `link`: name of the link for the routes to Services. `host_ports`: rules of the running pods.
+/// Pods that run at the start.
+#[derive(Default)]
+pub struct RunningPods {
+    pub rules: Vec<Change>,
+    /// Network namespaces of the DNS pods, now and later.
+    pub dns_namespaces: watch::Sender<Vec<PathBuf>>,
+}
+
+/// `link`: name of the link for the routes to Services.
 pub async fn start(
     cfg: &NetworkConfig,
     (caches, kernel, monitor): (&Caches, &Kernel, &Monitor),
     link: &str,
-    host_ports: Vec<Change>,
+    pods: RunningPods,
     shutdown: &CancellationToken,
 ) -> Result<NodeServices, NetworkError> {
     let node_ips: Vec<IpAddr> = cfg.stacks.iter().map(|stack| stack.node_ip).collect();
     let dns = match cfg.external_dns {
-        None => Some(dns::start(cfg, (caches, kernel, monitor), shutdown).await?),
+        None => {
+            Some(dns::start(cfg, (caches, kernel, monitor), pods.dns_namespaces.subscribe(), shutdown).await?)
+        }
         Some(_) => dns::remove(kernel, &cfg.state_dir).await.map(|()| None)?,
     };
 
@@ -52,7 +62,7 @@ pub async fn start(
     );
     let proxy = Arc::new(proxy.map_err(|e| NetworkError::Netfilter(e.into()))?);
     // Only recorded: they reach the kernel with the Services.
-    proxy.apply(host_ports)?;
+    proxy.apply(pods.rules)?;
 
     start_announcements(cfg, (caches, kernel), &proxy, shutdown)?;
 
@@ -98,6 +108,15 @@ pub async fn start(
     Ok(NodeServices { proxy, dns: settings, dns_socket: dns })
 }
 
+/// Applies changes on a blocking thread, because the kernel may take milliseconds.
+pub async fn apply_rules(proxy: &Arc<Proxy>, changes: Vec<Change>) -> Result<(), NetworkError> {
+    let proxy = proxy.clone();
+    match tokio::task::spawn_blocking(move || proxy.apply(changes)).await {
+        Ok(result) => Ok(result?),
+        Err(_) => Err(NetworkError::ShuttingDown),
+    }
+}
+
 fn start_announcements(
     cfg: &NetworkConfig,
     (caches, kernel): (&Caches, &Kernel),
@@ -135,6 +154,7 @@ fn rulesets(cfg: &NetworkConfig, dns: Option<SocketAddr>) -> Vec<RulesetConfig> 
         dns: dns.filter(|dns| dns.ip().family() == stack.family()),
         has_services: cfg.has_service_proxy,
         has_pods: !cfg.uses_cni,
+        has_dns_pod: cfg.has_dns_pod,
     };
     cfg.stacks.iter().map(ruleset).collect()
 }

@@ -1,5 +1,7 @@
 //! CNI plugins, and other programs in place of the service proxy and the cluster DNS.
 
+mod dns_pod;
+
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
@@ -24,6 +26,11 @@ fn write_configuration(node: &Node, version: &str, plugins: Value) {
     std::fs::write(dir.join("10-test.conflist"), network.to_string()).unwrap();
 }
 
+fn install_reference_plugins(node: &Node) {
+    let ptp = test_support::debian::file("/usr/lib/cni/ptp", "containernetworking-plugins");
+    symlink(ptp.parent().unwrap(), node.state.path().join("reference-plugins")).unwrap();
+}
+
 fn switch_to_cni(lab: &mut Lab) -> Result<(), NetworkError> {
     lab.nodes[0].stop();
     lab.nodes[0].configure = |config| config.uses_cni = true;
@@ -33,9 +40,7 @@ fn switch_to_cni(lab: &mut Lab) -> Result<(), NetworkError> {
 #[test]
 fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
     let mut lab = Lab::new(1);
-    let ptp = test_support::debian::file("/usr/lib/cni/ptp", "containernetworking-plugins");
-    std::os::unix::fs::symlink(ptp.parent().unwrap(), lab.nodes[0].state.path().join("reference-plugins"))
-        .unwrap();
+    install_reference_plugins(&lab.nodes[0]);
     test_support::debian::program("iptables", "iptables");
     let api = lab.api.clone();
     let leases = lab.nodes[0].state.path().join("ipam");

@@ -384,6 +384,7 @@ impl Node {
             has_service_proxy: true,
             has_firewall_rules: true,
             uses_cni: false,
+            has_dns_pod: false,
             cni: CniConfig {
                 conf_dir: dir("net.d"),
                 bin_dirs: vec![dir("bin"), dir("reference-plugins")],

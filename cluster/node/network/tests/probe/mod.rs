@@ -10,7 +10,7 @@ use test_support::wait;
 use crate::lab::{Lab, Node, eventually};
 
 /// Waits for the outcomes for DNS, Services and other nodes.
-fn expect(node: &Node, outcomes: [Outcome; 3]) -> Vec<Trial> {
+pub fn expect<const N: usize>(node: &Node, outcomes: [Outcome; N]) -> Vec<Trial> {
     eventually(&format!("the trials of {} are {outcomes:?}", node.name), || {
         let network = node.network();
         let trials = node.block_on(async move { network.probe().await });
@@ -37,7 +37,7 @@ fn pair() -> Lab {
     lab
 }
 
-fn block(node: &Node, hook: &str, rules: &str) {
+pub fn block(node: &Node, hook: &str, rules: &str) {
     node.namespace
         .nft(&format!("table inet test {{ chain c {{ type filter hook {hook} priority 0; {rules}; }}; }}"));
 }

@@ -1,6 +1,6 @@
 //! The controller of Ingresses and Gateways: after each relevant change it plans everything, and writes what differs.
 //!
-//! - `watches`: the caches and their changes; `lookup`: reads them for a plan
+//! - `watches`: the caches and their changes; `lookup`: reads them for a plan; `pod_networks`: those of network add-ons
 //! - `workloads` and `secrets`: write the objects of proxies; `reports`: writes statuses and events
 //! - before the first plan: `upgrade`
 //! - beside the plans: `endpoints` sends changed endpoints; `acme/` gets certificates
@@ -8,6 +8,7 @@
 mod acme;
 mod endpoints;
 mod lookup;
+mod pod_networks;
 mod reports;
 mod secrets;
 mod upgrade;
@@ -135,11 +136,11 @@ impl Controller {
         if self.owners.is_none() {
             let (snapshot, lookup) = self.watches.snapshot().await;
             let owners = self.adopt_tables().await;
-            let snapshot = plan::Snapshot { owners, cluster: self.cluster.clone(), ..snapshot };
+            let snapshot = plan::Snapshot { owners, cluster: self.cluster(), ..snapshot };
             self.owners = Some(upgrade::run(&self.client, &self.watches, snapshot, lookup).await);
         }
         let (mut snapshot, lookup) = self.watches.snapshot().await;
-        (snapshot.failures, snapshot.cluster) = (self.failures.clone(), self.cluster.clone());
+        (snapshot.failures, snapshot.cluster) = (self.failures.clone(), self.cluster());
         snapshot.owners = self.owners.clone().unwrap_or_default();
         let started = Instant::now();
         let work = move || (base::panics::catch(|| with_tables(plan::plan(&snapshot, &lookup))).ok(), lookup);
@@ -150,6 +151,12 @@ impl Controller {
         }
         self.watches.follow(lookup);
         (planned, started.elapsed())
+    }
+
+    fn cluster(&self) -> Cluster {
+        let SharedCaches { slices, slices_by_service, .. } = &self.watches.shared;
+        let of_dns = slices.by_index(slices_by_service, pod_networks::DNS_SERVICE);
+        pod_networks::with_dns_pods(self.cluster.clone(), &of_dns)
     }
 
     /// Reads the stored tables of IngressClasses, and follows their endpoints: the first plan may take a while.

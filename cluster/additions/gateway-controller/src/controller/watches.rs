@@ -2,6 +2,7 @@
 //! ConfigMaps while there is something to serve.
 
 use super::lookup::{CacheLookup, Certificates, Dependency, SharedCaches};
+use super::pod_networks::DNS_SERVICE;
 use crate::plan::{self, GROUP, Kind, Snapshot, trim_config_map, workload};
 use client::{Api, Cache, Cacheable, Change};
 use futures::{
@@ -60,6 +61,7 @@ impl Watches {
             triggers(&shared.nodes, |change| {
                 only_if(change.old.as_deref().and_then(release) != change.new.as_deref().and_then(release))
             }),
+            triggers(&shared.slices, |change| only_if(change.key.to_string().starts_with(DNS_SERVICE))),
             triggers(&shared.namespaces, if_read),
             triggers(&shared.services, if_read),
             triggers(&shared.deployments, if_read),

@@ -78,6 +78,7 @@ pub(crate) fn plan(
         edits.extend(distribute(service, &group, endpoints, matching));
     }
     edits.extend(free.into_iter().filter(|s| s.metadata.deletion_timestamp.is_none()).map(Edit::Delete));
+    edits = reuse_obsolete_slices(service, edits);
     if service.metadata.deletion_timestamp.is_some() {
         edits = without_creations(edits);
     }
@@ -86,24 +87,38 @@ pub(crate) fn plan(
     edits
 }
 
-/// Returns the edits for an owner that is being deleted. A new slice would delay its foreground deletion, so it can only take
-/// the place of an obsolete one.
-pub(super) fn without_creations(edits: Vec<Edit>) -> Vec<Edit> {
+/// Turns a creation and a deletion into an update, as Kubernetes does. Cilium relies on that: when a slice is deleted, it removes
+/// its endpoints even if another slice has them. A slice of an earlier Service is left to the garbage collector.
+fn reuse_obsolete_slices(service: &Service, edits: Vec<Edit>) -> Vec<Edit> {
     let (creations, mut others): (Vec<_>, Vec<_>) =
         edits.into_iter().partition(|edit| matches!(edit, Edit::Create(_)));
     for creation in creations {
         let Edit::Create(new) = creation else { continue };
-        for edit in &mut others {
-            if let Edit::Delete(old) = edit
-                && old.address_type == new.address_type
-            {
-                let metadata = old.metadata.clone();
-                *edit = Edit::Update(EndpointSlice { metadata, ..new });
-                break;
+        let obsolete = others.iter().enumerate().find_map(|(at, edit)| match edit {
+            Edit::Delete(old) if old.address_type == new.address_type && is_owned(old, service) => {
+                Some((at, old.metadata.clone()))
             }
+            _ => None,
+        });
+        match obsolete {
+            Some((at, old)) => {
+                let metadata = ObjectMeta { labels: new.metadata.labels, ..old };
+                others[at] = Edit::Update(EndpointSlice { metadata, ..new });
+            }
+            None => others.push(Edit::Create(new)),
         }
     }
     others
+}
+
+fn is_owned(slice: &EndpointSlice, service: &Service) -> bool {
+    slice.metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid(&service.metadata))
+}
+
+/// Returns the edits for an owner that is being deleted. A new slice would delay its foreground deletion.
+pub(super) fn without_creations(mut edits: Vec<Edit>) -> Vec<Edit> {
+    edits.retain(|edit| !matches!(edit, Edit::Create(_)));
+    edits
 }
 
 fn adds_ready_endpoint(edit: &Edit, slices: &[Arc<EndpointSlice>]) -> bool {
@@ -194,9 +209,7 @@ fn with_endpoints(
     let mut slice = slice;
     slice.address_type.clone_from(family);
     slice.metadata.labels = Some(slice_labels(service));
-    if service.metadata.deletion_timestamp.is_none()
-        && !slice.metadata.owner_references.iter().flatten().any(|o| o.uid == uid(&service.metadata))
-    {
+    if service.metadata.deletion_timestamp.is_none() && !is_owned(&slice, service) {
         slice.metadata.owner_references = Some(vec![owner_reference(service)]);
     }
     let had = slice.endpoints.take();

@@ -128,9 +128,9 @@ fn a_service_without_endpoints_has_an_empty_slice() {
     empty.endpoints = None;
     empty.ports = None;
     assert_eq!(decide(&headless, &[], &[Arc::new(empty.clone())]), []);
-    // The slice of the first pod replaces the empty one.
+    // The first pod gets that slice.
     let edits = decide(&headless, &[backend("a", "10.244.0.1", 80, json!({}))], &[Arc::new(empty)]);
-    assert!(matches!(edits.as_slice(), [Edit::Create(_), Edit::Delete(_)]), "{edits:?}");
+    assert!(matches!(edits.as_slice(), [Edit::Update(_)]), "{edits:?}");
 }
 
 #[test]
@@ -224,4 +224,20 @@ fn a_service_that_is_being_deleted_reuses_its_slices_and_gets_no_new_ones() {
     let edits = decide(&service, &pods, &[empty]);
     let [Edit::Update(slice)] = edits.as_slice() else { panic!("{edits:?}") };
     assert_eq!((name(&slice.metadata), slice.endpoints.iter().flatten().count()), ("web-1", 1));
+}
+
+#[test]
+fn a_change_of_ports_updates_the_slice_in_place() {
+    let pods = [backend("a", "10.244.0.1", 8080, json!({}))];
+    let old = stored(&decide(&service(json!({})), &pods, &[])[0], "web-1");
+    let ports = json!([{ "name": "http", "port": 80, "targetPort": "http" }, { "name": "more", "port": 81, "targetPort": 81 }]);
+    let mut changed = service(json!({ "ports": ports }));
+    let edits = decide(&changed, &pods, std::slice::from_ref(&old));
+    let [Edit::Update(new)] = edits.as_slice() else { panic!("{edits:?}") };
+    assert_eq!((&new.metadata, new.ports.as_ref().map(Vec::len)), (&old.metadata, Some(2)));
+    assert_eq!(decide(&changed, &pods, &[Arc::new(new.clone())]), [], "up to date");
+
+    changed.metadata.uid = Some("successor".into());
+    let edits = decide(&changed, &pods, &[old]);
+    assert!(matches!(edits.as_slice(), [Edit::Create(_), Edit::Delete(_)]), "{edits:?}");
 }

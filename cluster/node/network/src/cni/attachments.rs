@@ -19,6 +19,8 @@ use crate::pod_network::cni_config::{CniError, Network};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Attachment {
     pub uid: String,
+    /// ID of the sandbox. Records of release 0.5 have none, and use the uid.
+    pub sandbox_id: Option<String>,
     pub namespace: String,
     pub name: String,
     /// Path of the pin.
@@ -33,6 +35,12 @@ pub struct Attachment {
 }
 
 impl Attachment {
+    /// Returns the ID by which plugins know it. It differs for each sandbox of a pod: host-local refuses an ID whose address was
+    /// not released.
+    pub fn container_id(&self) -> &str {
+        self.sandbox_id.as_ref().unwrap_or(&self.uid)
+    }
+
     /// Returns whether the pin is a network namespace.
     pub fn is_pinned(&self) -> bool {
         let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
@@ -85,11 +93,13 @@ impl Attachments {
         }
     }
 
+    pub fn all(&self) -> Result<Vec<Attachment>, CniError> {
+        self.uids()?.iter().filter_map(|uid| self.get(uid).transpose()).collect()
+    }
+
     /// Returns the records of the pods whose network namespace exists.
     pub fn pinned(&self) -> Result<Vec<Attachment>, CniError> {
-        let pinned =
-            |uid: String| self.get(&uid).map(|found| found.filter(Attachment::is_pinned)).transpose();
-        self.uids()?.into_iter().filter_map(pinned).collect()
+        Ok(self.all()?.into_iter().filter(Attachment::is_pinned).collect())
     }
 
     /// Writes a record. It is synced, because the reservations of plugins survive a crash of the machine, too.

@@ -22,7 +22,7 @@ use crate::kernel::drift::Monitor;
 use crate::kernel::{Kernel, link_name, netns};
 use crate::pod_network::cni_config::{CniConfig, CniError, Network};
 use crate::pods::check_uid;
-use crate::probe::Prober;
+use crate::probe::{Prober, without_dns_pod};
 use crate::proxy::Proxy;
 use crate::services::node_services;
 use crate::{DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
@@ -180,6 +180,7 @@ impl PodNetwork for CniNetwork {
         }
         let mut attachment = Attachment {
             uid: pod.uid.clone(),
+            sandbox_id: Some(format!("{}-{:08x}", pod.uid, rand::random::<u32>())),
             namespace: pod.namespace.clone(),
             name: pod.name.clone(),
             netns: self.config.netns_dir.join(format!("cni-{}", pod.uid)),
@@ -212,7 +213,7 @@ impl PodNetwork for CniNetwork {
         // Without a configuration there is nothing to collect.
         if let Ok(network) = Network::load(&self.config.conf_dir) {
             let _exclusive = self.operations.write().await;
-            self.plugins.collect_garbage(&network, &self.attachments.uids()?).await?;
+            self.plugins.collect_garbage(&network, &self.attachments.all()?).await?;
         }
         outcome
     }
@@ -223,7 +224,7 @@ impl PodNetwork for CniNetwork {
             return skip_network("other programs connect the pods and serve their DNS");
         }
         let Some(pod) = self.dns_pods.current().await else {
-            return skip_network("the DNS pod of this node does not run. See `trireme why -n kube-system`");
+            return without_dns_pod("does not run");
         };
         let run = async { self.prober.run_in_dns_pod(&netns::open(&pod.netns)?, pod.address).await };
         run.await.unwrap_or_else(|error| skip_network(&error.to_string()))

@@ -1,6 +1,7 @@
 //! Runs the plugins of a network: parameters in the environment, the configuration on standard input.
 
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -18,8 +19,8 @@ const INTERFACE: &str = "eth0";
 /// Time limit of a plugin that changes the network, and of one that only inspects it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a plugin's output in an error, in characters.
-const MAX_REASON: usize = 500;
+/// Maximum length of a plugin's output in an error, in characters. Multus writes 500 before the cause.
+const MAX_REASON: usize = 2000;
 
 /// Directories of the plugins.
 pub struct Plugins(pub Vec<PathBuf>);
@@ -60,7 +61,14 @@ impl Plugins {
     /// Checks that the plugins exist and can connect pods.
     pub async fn status(&self, network: &Network) -> Result<(), CniError> {
         for plugin in &network.plugins {
-            self.find(plugin)?;
+            let path = self.find(plugin)?;
+            if !path.metadata().is_ok_and(|file| file.len() > 0 && file.mode() & 0o111 != 0) {
+                return Err(failure(
+                    plugin,
+                    "STATUS",
+                    format!("{} is empty or not executable", path.display()),
+                ));
+            }
             if network.has_version("1.1.0") {
                 self.run("STATUS", request(network, plugin), &[]).await?;
             }
@@ -68,9 +76,10 @@ impl Plugins {
         Ok(())
     }
 
-    /// Lets the plugins release the resources of all pods except those with these uids.
-    pub async fn collect_garbage(&self, network: &Network, uids: &[String]) -> Result<(), CniError> {
-        let valid: Value = uids.iter().map(|uid| json!({"containerID": uid, "ifname": INTERFACE})).collect();
+    /// Lets the plugins release the resources of all pods except these.
+    pub async fn collect_garbage(&self, network: &Network, pods: &[Attachment]) -> Result<(), CniError> {
+        let valid: Value =
+            pods.iter().map(|pod| json!({"containerID": pod.container_id(), "ifname": INTERFACE})).collect();
         let mut outcome = Ok(());
         for plugin in network.plugins.iter().filter(|_| network.has_version("1.1.0") && !network.disable_gc) {
             let mut request = request(network, plugin);
@@ -98,13 +107,14 @@ impl Plugins {
             request["prevResult"] = previous.clone();
         }
         let Attachment { uid, namespace, name, .. } = pod;
+        let id = pod.container_id();
         let arguments = format!(
-            "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}"
+            "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_INFRA_CONTAINER_ID={id};K8S_POD_UID={uid}"
         );
         // The namespace is gone after a reboot.
         let netns = if pod.is_pinned() { pod.netns.to_string_lossy() } else { "".into() };
         let environment = [
-            ("CNI_CONTAINERID", uid.as_str()),
+            ("CNI_CONTAINERID", id),
             ("CNI_NETNS", &netns),
             ("CNI_IFNAME", INTERFACE),
             ("CNI_ARGS", &arguments),

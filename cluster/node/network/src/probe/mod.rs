@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 use rand::seq::SliceRandom;
-use rules::trials::{DNS, ONE_NODE, OTHER_NODES, Outcome, SERVICES, Trial, skip_network};
+use rules::trials::{DNS, ONE_NODE, OTHER_NODES, Outcome, SERVICES, Trial};
 
 use crate::addresses::family::{Family, Stack};
 use crate::addresses::ports::{DNS_PORT, PROBE_PORT};
@@ -101,7 +101,7 @@ impl Prober {
     pub async fn run_in_dns_pod(&self, from: &File, address: IpAddr) -> io::Result<Vec<Trial>> {
         // Until then, other service proxies may have no endpoint.
         if !self.dns_pods().iter().any(|pod| pod.endpoint.ip() == address) {
-            return Ok(skip_network("the DNS pod of this node is no endpoint of the Service kube-dns yet"));
+            return Ok(without_dns_pod("is no ready endpoint of the Service kube-dns"));
         }
         let mut trials = self.run(from).await?;
         let range = self.stack.cluster_cidr;
@@ -109,9 +109,9 @@ impl Prober {
             let message = format!(
                 "{address} is outside of clusterCidr {range}: `externalIPs` of Services can take the addresses of pods"
             );
-            let remedy = "Let the network add-on take its addresses from that range";
-            trials
-                .push(Trial { outcome: Outcome::Limited, ..Trial::failed("pod addresses", message, remedy) });
+            let remedy =
+                "Let the network add-on take its addresses from that range. For Cilium: ipam.mode=kubernetes";
+            trials.push(warning("pod addresses", message, remedy));
         }
         Ok(trials)
     }
@@ -212,6 +212,21 @@ impl Prober {
             "{advice}: `{program} -I {rule} -j ACCEPT`, or see `trireme check` and `nft list ruleset` for other firewalls"
         )
     }
+}
+
+/// Returns the results while the DNS pod is in this state. That is no failure: it is normal at each start.
+pub fn without_dns_pod(state: &str) -> Vec<Trial> {
+    let remedy = "If this lasts, run `trireme why -n kube-system daemonset/trireme-dns`";
+    let dns = warning(DNS, format!("the DNS pod of this node {state}"), remedy);
+    vec![
+        dns,
+        Trial::skipped(SERVICES, "it needs the DNS pod"),
+        Trial::skipped(OTHER_NODES, "it needs the DNS pod"),
+    ]
+}
+
+fn warning(name: &str, message: String, remedy: &str) -> Trial {
+    Trial { outcome: Outcome::Limited, ..Trial::failed(name, message, remedy) }
 }
 
 fn shuffled<T>(mut all: Vec<T>) -> impl Iterator<Item = T> {

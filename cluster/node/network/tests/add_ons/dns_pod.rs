@@ -82,9 +82,9 @@ fn queries_reach_a_pod_so_that_add_ons_can_balance_and_allow_them() {
 fn the_trials_run_in_the_dns_pod() {
     let lab = start(2);
     let (node, other) = (&lab.nodes[0], &lab.nodes[1]);
-    expect(node, [Skipped; 3]);
+    expect(node, [Limited, Skipped, Skipped]);
     let pods = [node, other].map(|node| labelled_pod(node, "kube-system"));
-    expect(node, [Skipped; 3]);
+    expect(node, [Limited, Skipped, Skipped]);
 
     let agent = other.namespace.run(|| TcpListener::bind("0.0.0.0:10250").unwrap());
     std::thread::spawn(move || agent.incoming().for_each(drop));

@@ -113,6 +113,8 @@ fn a_failing_plugin_affects_only_new_pods() {
     reports(&lab, "no CNI configuration");
     write_configuration(&lab.nodes[0], "1.1.0", json!([{"type": "missing"}]));
     reports(&lab, "--cni-bin-dir");
+    std::fs::write(bin.join("missing"), "").unwrap();
+    reports(&lab, "is empty or not executable");
     symlink("calls", bin.join("broken")).unwrap();
     write_configuration(&lab.nodes[0], "1.1.0", json!([{"type": "recorder"}]));
     reports(&lab, "the daemon is down");
@@ -120,7 +122,7 @@ fn a_failing_plugin_affects_only_new_pods() {
     eventually("the node is ready", || lab.nodes[0].network().ready());
     let mut pod = lab.nodes[0].pod("a", &[]);
     lab.nodes[0].retain(&["uid-a"]);
-    assert!(calls().lines().any(|call| call.starts_with("GC") && call.contains(r#""containerID":"uid-a""#)));
+    assert!(calls().lines().any(|call| call.starts_with("GC") && call.contains(r#""containerID":"uid-a-"#)));
 
     symlink("calls", bin.join("broken")).unwrap();
     lab.nodes[0].restart(&lab.api);
@@ -137,9 +139,13 @@ fn a_failing_plugin_affects_only_new_pods() {
     lab.nodes[0].attach(&pod, &[]);
     lab.nodes[0].detach(&pod);
     let calls = calls();
-    let commands: Vec<&str> =
-        calls.lines().filter_map(|call| Some(call.split_once(" uid-a netns ")?.0)).collect();
+    let (commands, ids): (Vec<&str>, Vec<&str>) =
+        calls.lines().filter_map(|call| call.split_once(" netns ")?.0.split_once(" uid-a")).unzip();
     assert_eq!(commands, ["ADD", "CHECK", "DEL", "ADD", "DEL"]);
+    assert!(
+        ids == [ids[0], ids[0], ids[0], ids[3], ids[3]] && ids[0] != ids[3],
+        "one ID for each sandbox: {ids:?}"
+    );
 }
 
 #[test]

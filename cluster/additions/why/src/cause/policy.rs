@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 
-use api::json::Value;
+use api::json::{Value, members};
 use network::Protocol;
 use network::trace::{Objects, Ruling, addresses, dns_ruling, trace};
 
 use super::{cilium, labels};
 use crate::answer::{Answer, Check};
 use crate::kinds::{CRON_JOB, NAMESPACE, NETWORK_POLICY, POD};
-use crate::object::{Name, Object, containers, items, selects};
+use crate::object::{Name, Object, containers, items, selects, text};
 use crate::snapshot::{Filter, Read, Snapshot, Unread};
 
 /// Returns the protocol of the port of a Service, container or policy.
@@ -149,7 +149,7 @@ fn covers(rule: &Value, pod: &Object, port: &Value) -> bool {
 enum Peer<'s> {
     /// One of the pods with its labels.
     Pod(&'s Object),
-    /// Addresses, whole namespaces, or the pods of a CronJob.
+    /// Addresses, whole namespaces, or the pods of a CronJob or an operator.
     Other,
     /// A misspelled label locks out the real pods.
     Missing(Box<Answer>),
@@ -181,10 +181,28 @@ fn peer_of<'s>(snapshot: &'s Snapshot, policy: &Object, peer: &Value) -> Read<Pe
         if snapshot.list(CRON_JOB, scope)?.into_iter().filter(is_near).any(is_peer) {
             return Ok(Peer::Other);
         }
+        if peer["namespaceSelector"].is_null() && has_label_of_operator(snapshot, selector)? {
+            return Ok(Peer::Other);
+        }
     }
     let help = format!("Correct the labels, or remove that peer: {}", policy.kubectl("edit", ""));
     let answer = Answer::unknown(policy, format!("has a peer that matches no pod: {peer}"), help);
     Ok(Peer::Missing(labels::with_nearest(answer, snapshot, policy, &selector["matchLabels"]).into()))
+}
+
+/// Returns whether a selector has a label in the domain of an installed API, such as `longhorn.io/component`. Operators create such
+/// pods on demand.
+fn has_label_of_operator(snapshot: &Snapshot, selector: &Value) -> Read<bool> {
+    let in_expressions = items(&selector["matchExpressions"]).map(|term| text(&term["key"]));
+    let keys = members(selector, "matchLabels").map(|(key, _)| key.as_str()).chain(in_expressions);
+    let is_built_in =
+        |domain: &str| ["kubernetes.io", "k8s.io", "trireme.io"].iter().any(|end| domain.ends_with(end));
+    for (domain, _) in keys.filter_map(|key| key.split_once('/')) {
+        if !is_built_in(domain) && snapshot.document(format!("/apis/{domain}"))?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns pods with their namespaces and policies; `None` if there is no policy.

@@ -180,7 +180,7 @@ impl Question<'_> {
         let verdict = match add_on {
             Some(node) => {
                 reasons.push(format!(
-                    "these rules are in force only if the network add-on of {node} enforces them"
+                    "these rules are in force only if the network add-on of {node} enforces them; its own kinds of policies were not checked"
                 ));
                 Verdict::Unknown
             }

@@ -220,6 +220,22 @@ fn a_spoiled_field_on_the_way_of_a_request_is_named() {
 }
 
 #[test]
+fn a_policy_may_name_pods_that_an_operator_creates_on_demand() {
+    let exists = json!({"matchExpressions": [{"key": "longhorn.io/job-task", "operator": "Exists"}]});
+    for (selector, verdict) in [
+        (json!({"matchLabels": {"longhorn.io/component": "share-manager"}}), Healthy),
+        (exists, Healthy),
+        (json!({"matchLabels": {"app.kubernetes.io/name": "share-manager"}}), Unknown),
+        (json!({"matchLabels": {"app": "share-manager"}}), Unknown),
+    ] {
+        let mut cluster = Cluster::new();
+        let peers = json!([{"namespaceSelector": {}}, {"podSelector": selector}]);
+        cluster.set("networkpolicies/open", "/spec/ingress/0/from", peers);
+        cluster.expect(verdict, "");
+    }
+}
+
+#[test]
 fn the_policies_of_cilium_make_the_pods_that_they_select_unknown() {
     let near = "/apis/cilium.io/v2/namespaces/shop/ciliumnetworkpolicies/p";
     let wide = "/apis/cilium.io/v2/ciliumclusterwidenetworkpolicies/p";

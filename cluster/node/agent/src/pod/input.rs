@@ -20,7 +20,7 @@ pub enum Input {
     VolumesReady(Result<(), String>),
     SandboxReady(Result<Vec<IpAddr>, SandboxFailure>),
     SandboxLost,
-    /// A ConfigMap or Secret of the pod changed.
+    /// A ConfigMap or Secret of the pod changed, or something else that its volumes may wait for.
     SourcesChanged,
     /// Images were loaded into the local cluster.
     ImagesLoaded,

@@ -143,6 +143,7 @@ impl Worker {
         let mut changes = self.context.sources.changes();
         let mut signing_key = self.shared.volumes.signing_key.clone();
         let mut certificates = self.context.volumes.certificates.changes();
+        let mut attachments = self.shared.volumes.csi.attachment_changes();
         let mut clock_steps = ClockSteps::from_now();
         let mut refresh = std::pin::pin!(tokio::time::sleep(NEVER));
         let (refreshed_tx, mut refreshed) = mpsc::unbounded_channel::<Option<Timestamp>>();
@@ -183,6 +184,9 @@ impl Worker {
                 Ok(()) = certificates.changed(), if !matches!(self.state.volumes, SetupStep::Busy { .. }) => {
                     self.step(Input::SourcesChanged);
                     self.refresh_volumes(refreshed_tx.clone());
+                }
+                Ok(()) = attachments.changed(), if matches!(self.state.volumes, SetupStep::Failed { .. }) => {
+                    self.step(Input::SourcesChanged);
                 }
                 Ok(()) = signing_key.changed() => self.refresh_volumes(refreshed_tx.clone()),
                 () = clock_steps.wait() => self.refresh_volumes(refreshed_tx.clone()),

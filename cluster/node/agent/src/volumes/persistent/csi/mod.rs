@@ -2,11 +2,12 @@
 //! longer needed.
 //!
 //! - `registry`: registered drivers; `node_service`: calls to drivers; `messages`: their messages
-//! - `journal`: record of the mounted volumes
+//! - `journal`: record of the mounted volumes; `attachments`: changes of the attached ones
 //! - `driver_call`: parameters of a driver's calls for one pod
 //!
 //! SELinux contexts are not passed as mount options: a driver's `seLinuxMount` has no effect.
 
+mod attachments;
 mod driver_call;
 mod journal;
 mod messages;
@@ -41,6 +42,7 @@ use crate::pod::spec;
 use crate::volumes::layout::{Layout, is_mount_point};
 use crate::volumes::ownership;
 use crate::volumes::projected::token::Tokens;
+use attachments::AttachmentChanges;
 use driver_call::DriverCall;
 pub use driver_call::inline;
 use journal::JournalEntry;
@@ -215,13 +217,15 @@ impl Csi {
         Ok(target)
     }
 
+    pub fn attachment_changes(&self) -> AttachmentChanges {
+        AttachmentChanges::new(self.node.clone())
+    }
+
     /// Waits until the Node lists the volume as in use, and then as attached.
     async fn wait_until_attached(&self, volume: &CsiVolume, version: u64) -> Result<(), CsiError> {
         let id = driver_volume(&volume.source.driver, &volume.source.volume_handle);
-        let is_attached = |node: &Option<Arc<Node>>| {
-            let attached = node.iter().filter_map(|node| node.status.as_ref()?.volumes_attached.as_ref());
-            attached.flatten().any(|attached| attached.name == id)
-        };
+        let is_attached =
+            |node: &Option<Arc<Node>>| attachments::attached(node).iter().any(|one| one.name == id);
         let mut node = self.node.clone();
         let attached = async {
             self.in_use.wait_until_reported(version).await;

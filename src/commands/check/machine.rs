@@ -51,7 +51,9 @@ async fn cni_plugins(agent: &Settings) -> Option<Finding> {
     let add_ons = &agent.add_ons;
     if add_ons.uses_cni {
         return Some(match network::check_cni_plugins(&add_ons.cni).await {
-            Ok(network) => Finding::ok(CHECK, format!("the network {} is installed", network.name)),
+            Ok(network) => {
+                Finding::ok(CHECK, format!("the network {} has its configuration and programs", network.name))
+            }
             Err(error) => Finding::warning(
                 CHECK,
                 error.to_string(),

@@ -71,6 +71,9 @@ fn help_for(pod: &Object, message: &str) -> String {
             "Create or complete it, and the pod starts: {}",
             pod.kubectl_nearby(&format!("get {kind}s"))
         ),
+        None if lower.contains("not attached to this node") => {
+            "Check that the CSI driver's attacher runs, and that no other node has the volume: kubectl get volumeattachments".into()
+        }
         None => format!("Details: {}", pod.kubectl("describe", "")),
     }
 }

@@ -67,6 +67,9 @@ pub fn of_service(snapshot: &Snapshot, service: &Object, pods: &[&Object]) -> Ch
         let answer = with_idle_policies(answer, snapshot, service.namespace());
         return Ok(Some(answer.unless_transient(closed.len() < ports.len()).via(service)));
     }
+    if let Some(answer) = with_closed_dns(service, &applied) {
+        return Ok(Some(answer.via(service)));
+    }
     let mut checks = Vec::new();
     for (policy, rule) in applied
         .into_iter()
@@ -87,6 +90,22 @@ pub fn of_service(snapshot: &Snapshot, service: &Object, pods: &[&Object]) -> Ch
         service,
         checks.into_iter().map(|check: Check| Ok(check?.map(|answer| answer.via(service)))),
     ))
+}
+
+/// Every pod is a client of the cluster DNS, so one of the policies that isolate it must admit all namespaces.
+fn with_closed_dns(service: &Object, applied: &[&Object]) -> Option<Answer> {
+    let is_any = |selector: &Value| selector.as_object().is_none_or(|fields| fields.is_empty());
+    let has_all_pods = |peer: &Value| {
+        let namespaces = &peer["namespaceSelector"];
+        !namespaces.is_null() && is_any(namespaces) && is_any(&peer["podSelector"])
+    };
+    let mut rules = applied.iter().flat_map(|policy| items(&policy["spec"]["ingress"]));
+    let is_open =
+        rules.any(|rule| items(&rule["from"]).next().is_none() || items(&rule["from"]).any(has_all_pods));
+    let is_dns = (service.namespace(), service.name()) == (api::well_known::SYSTEM_NAMESPACE, "kube-dns");
+    let policy = *applied.first()?;
+    let help = format!("Admit port 53 from `namespaceSelector: {{}}`: {}", policy.kubectl("edit", ""));
+    (is_dns && !is_open).then(|| Answer::unknown(policy, "admits only some clients to the cluster DNS", help))
 }
 
 /// Checks that the destinations which the policies of a pod name exist, and that it can resolve their names.

@@ -433,6 +433,32 @@ fn a_warning_of_an_ingress_counts_until_it_ends() {
     assert_eq!(report("1", "RequestsRefused", "closed"), Broken);
     assert_eq!(report("2", "WarningEnded", "No longer applies: closed"), Healthy);
     assert_eq!(report("3", "RequestsRefused", "closed"), Broken);
+    assert_eq!(report("4", "WarningEnded", "No longer applies: closed"), Healthy);
+    assert_eq!(report("5", "BackendNotFound", "Service a: it leads to another namespace"), Broken);
+}
+
+#[test]
+fn a_policy_must_admit_all_namespaces_to_the_cluster_dns() {
+    for (from, is_closed) in [
+        (json!([{"podSelector": {}}]), true),
+        (json!([{"namespaceSelector": {"matchLabels": {"team": "system"}}}]), true),
+        (json!([{"namespaceSelector": {}}]), false),
+        (Value::Null, false),
+    ] {
+        let mut cluster = Cluster::new();
+        let service = cluster.objects[&cluster.path("services/proxy")].clone();
+        cluster.add("/api/v1/namespaces/kube-system/services/kube-dns", service);
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": from}]});
+        cluster.add(
+            "/apis/networking.k8s.io/v1/namespaces/kube-system/networkpolicies/p",
+            json!({"spec": spec}),
+        );
+        let scope = Scope::Namespace("kube-system".into());
+        let report = super::block_on(async {
+            crate::verdict(&super::api(move |request| cluster.respond(request)), &scope).await.to_string()
+        });
+        assert_eq!(report.contains("only some clients to the cluster DNS"), is_closed, "{from}: {report}");
+    }
 }
 
 #[test]

@@ -135,6 +135,9 @@ impl Prober {
             return Ok(Trial::skipped(DNS, "another program is the cluster DNS"));
         };
         Ok(match packets::query(from, server).await? {
+            Ok(()) if self.slices.is_some() => {
+                Trial::passed(DNS, format!("{server} responds to the DNS pod. Policies may deny other pods"))
+            }
             Ok(()) => Trial::passed(DNS, format!("{server} responds")),
             Err(error) => Trial::failed(
                 DNS,
@@ -216,7 +219,7 @@ impl Prober {
 
 /// Returns the results while the DNS pod is in this state. That is no failure: it is normal at each start.
 pub fn without_dns_pod(state: &str) -> Vec<Trial> {
-    let remedy = "If this lasts, run `trireme why -n kube-system daemonset/trireme-dns`";
+    let remedy = "If this lasts, run `trireme why -n kube-system service/kube-dns`. A server creates that Service when it starts";
     let dns = warning(DNS, format!("the DNS pod of this node {state}"), remedy);
     vec![
         dns,

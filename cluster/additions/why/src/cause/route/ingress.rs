@@ -14,6 +14,9 @@ use crate::snapshot::{Filter, Read, Snapshot, revision};
 /// Reasons of the warnings with which the built-in controller refuses requests.
 const REFUSALS: [&str; 5] =
     ["RequestsRefused", "HostReserved", "HostClosed", "PathIgnored", "RevocationListExpired"];
+/// Parts of its messages about an ExternalName that it refuses.
+const REFUSED_TARGETS: [&str; 3] =
+    ["leads to another namespace", "address of a pod or Service", "or metadata address"];
 /// The controller repeats a warning every 20 minutes while it applies.
 const WARNING_SECONDS: i64 = 25 * 60;
 /// Time in which a controller is expected to publish an address.
@@ -125,6 +128,12 @@ fn certificates(snapshot: &Snapshot, ingress: &Object) -> Check {
     Ok(Answer::worst(ingress, found.into_iter().map(|answer| Ok(Some(answer)))))
 }
 
+/// Missing Services and ports have checks of their own, but only the controller judges the target of an ExternalName.
+fn is_refusal(event: &Object) -> bool {
+    let is_about_target = REFUSED_TARGETS.iter().any(|part| text(&event["message"]).contains(part));
+    REFUSALS.contains(&text(&event["reason"])) || (event["reason"] == "BackendNotFound" && is_about_target)
+}
+
 /// An Ingress has no conditions, so its controller reports the start and the end of a warning as events.
 fn refusal(snapshot: &Snapshot, ingress: &Object) -> Check {
     let mut events =
@@ -137,7 +146,7 @@ fn refusal(snapshot: &Snapshot, ingress: &Object) -> Check {
         events.iter().copied().filter(is_end).any(|event| revision(event) > revision(warning))
     };
     let current = events.iter().find(|event| {
-        REFUSALS.contains(&text(&event["reason"]))
+        is_refusal(event)
             && snapshot.is_recent(time(&event["lastTimestamp"]), WARNING_SECONDS)
             && !has_ended(event)
     });

@@ -96,7 +96,7 @@ pub struct AgentConfig {
     pub cdi_dirs: Vec<PathBuf>,
     /// Directory of a second CRI socket, outside of the data directory.
     pub cri_socket_dir: Option<PathBuf>,
-    /// Whether CNI plugins connect the pods, in place of the built-in pod network.
+    /// Set by `--pod-network=cni`.
     pub uses_cni: bool,
     /// Problems of the machine, as reasons and messages of the Node's events.
     pub warnings: Vec<(&'static str, String)>,

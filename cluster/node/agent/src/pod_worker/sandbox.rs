@@ -44,7 +44,7 @@ pub struct SandboxManager {
     pub resolv_conf: crate::config::ResolvConf,
     /// External OCI runtimes of the node.
     pub handlers: Vec<Handler>,
-    /// Whether CNI plugins connect the pods.
+    /// Set by `--pod-network=cni`.
     pub uses_cni: bool,
 }
 

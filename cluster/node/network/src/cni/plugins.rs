@@ -63,11 +63,8 @@ impl Plugins {
         for plugin in &network.plugins {
             let path = self.find(plugin)?;
             if !path.metadata().is_ok_and(|file| file.len() > 0 && file.mode() & 0o111 != 0) {
-                return Err(failure(
-                    plugin,
-                    "STATUS",
-                    format!("{} is empty or not executable", path.display()),
-                ));
+                let reason = format!("{} is empty or not executable: install it again", path.display());
+                return Err(failure(plugin, "STATUS", reason));
             }
             if network.has_version("1.1.0") {
                 self.run("STATUS", request(network, plugin), &[]).await?;

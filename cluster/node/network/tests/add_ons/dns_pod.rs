@@ -116,3 +116,19 @@ fn the_trials_run_in_the_dns_pod() {
     block(node, "forward", "udp dport 53 drop");
     expect(node, [Failed, Passed, Passed, Limited]);
 }
+
+#[test]
+fn a_remaining_dns_pod_takes_no_queries_from_another_cluster_dns() {
+    let mut lab = start(1);
+    let api = lab.api.clone();
+    let node = &mut lab.nodes[0];
+    let _remaining = labelled_pod(node, "kube-system");
+    let (client, server) = (node.pod("client", &[]), node.pod("server", &[]));
+    server.namespace.serve("other", 8080);
+    api.service("dns", json!({"clusterIP": "10.96.0.10", "ports": [{"name": "tcp", "port": 53}]}));
+    api.endpoints("dns", &[(server.ip, "n1")]);
+    node.configure = |config| (config.uses_cni, config.external_dns) = (true, Some(config.dns_ip));
+    node.restart(&api);
+    let response = eventually("the other DNS answers", || client.namespace.tcp("10.96.0.10:53").ok());
+    assert!(response.starts_with("other "), "{response}");
+}

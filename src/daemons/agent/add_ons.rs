@@ -23,6 +23,10 @@ pub struct AddOnOptions {
     /// not at all (required) [default: off].
     #[arg(long, value_name = "MODE")]
     wireguard: Option<WireGuard>,
+    /// Send the traffic of pods across NAT without encryption if WireGuard is not available: as VXLAN, to the external
+    /// addresses of nodes. Everyone on the way can read and forge it.
+    #[arg(long)]
+    allow_unencrypted_external_traffic: bool,
     /// Add rules for pods to the machine's firewall if it drops packets by default [default: auto].
     #[arg(long, value_name = "MODE")]
     firewall_rules: Option<FirewallRules>,
@@ -73,6 +77,7 @@ enum FirewallRules {
 pub struct AddOns {
     pub is_network_only: bool,
     pub encryption: Encryption,
+    pub allows_unencrypted_external: bool,
     pub uses_cni: bool,
     pub cni: network::CniConfig,
     pub has_service_proxy: bool,
@@ -114,9 +119,14 @@ impl AddOnOptions {
             !uses_cni || encryption == Encryption::Off,
             "--wireguard needs the built-in pod network: with --pod-network=cni, enable encryption in the CNI plugin"
         );
+        ensure!(
+            !self.allow_unencrypted_external_traffic || !(uses_cni || encryption == Encryption::Required),
+            "--allow-unencrypted-external-traffic conflicts with --wireguard=required and with --pod-network=cni"
+        );
         Ok(AddOns {
             is_network_only: self.network_only,
             encryption,
+            allows_unencrypted_external: self.allow_unencrypted_external_traffic,
             uses_cni,
             cni: network::CniConfig {
                 conf_dir: mapped(&conf_dir).unwrap_or(conf_dir),

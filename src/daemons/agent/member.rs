@@ -13,15 +13,13 @@ use super::options::Settings;
 use super::request_metrics::measured;
 use host::process::record::ProcessRecord;
 
-/// Name that only API servers' certificates contain. It is verified instead of the address, so a server can have any
-/// address.
-const SERVER_NAME: &str = "kubernetes.default.svc";
-
 /// A node that has joined.
 pub struct Member {
     pub client: kube::Client,
     pub servers: client::Servers,
     pub neighbours: Arc<agent::Neighbours>,
+    /// Not running yet.
+    pub tunnels: agent::Tunnels,
     pub caches: network::Caches,
     pub tls: watch::Receiver<Option<agent::ServingIdentity>>,
     pub registry: prometheus::Registry,
@@ -47,7 +45,7 @@ impl Member {
         });
         tokio::spawn(keep_record(settings.data_dir.clone(), settings.name.clone(), endpoints.subscribe()));
         let neighbours = Arc::new(agent::Neighbours::new(endpoints.subscribe()));
-        let route = client::Route { server_name: Some(SERVER_NAME), detour: Some(neighbours.clone()) };
+        let route = client::Route { server_name: Some(agent::SERVER_NAME), detour: Some(neighbours.clone()) };
         let (client, servers) = client::connect_live(follow, route)?;
         let registry = prometheus::Registry::new();
         let requests = apiserver::ClientMetrics::new(&registry)?;
@@ -62,6 +60,12 @@ impl Member {
         tokio::spawn(stop.clone().run_until_cancelled_owned(published));
         let size = agent::follow_cluster_size(settings.name.clone(), caches.nodes.clone(), endpoints.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(size));
+        let tunnels = agent::Tunnels {
+            node_name: settings.name.clone(),
+            client: client.clone(),
+            endpoints: endpoints.subscribe(),
+            nodes: caches.nodes.clone(),
+        };
         let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
         let renewer = CertificateManager {
             node_name: settings.name.clone(),
@@ -73,7 +77,7 @@ impl Member {
             credentials,
             metrics: credentials::CertificateMetrics::register(&registry)?,
         };
-        Ok(Member { client, servers, neighbours, caches, tls, registry, renewer })
+        Ok(Member { client, servers, neighbours, tunnels, caches, tls, registry, renewer })
     }
 }
 

@@ -147,7 +147,7 @@ async fn run_node(
     let is_new = !settings.data_dir.join("pods").exists();
     let containers = open_runtime(&settings).await?;
     let has_running_pods = containers.sandboxes().iter().any(|sandbox| sandbox.ready);
-    let Member { client, servers, neighbours, caches, tls, registry, renewer } =
+    let Member { client, servers, neighbours, tunnels, caches, tls, registry, renewer } =
         Member::connect(&settings, has_running_pods, &stop).await?;
     let node_name = settings.name.clone();
     let address = settings.stacks[0].node_ip;
@@ -165,7 +165,7 @@ async fn run_node(
     }
     let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
-    config.servers = Some(servers);
+    (config.servers, config.tunnels) = (Some(servers), Some(tunnels));
     config.trials = Some(trial_config(&settings, is_new)?);
     config.warnings.extend(warning.map(|error| ("KubeletDirectoryNotLinked", error.to_string())));
     for stack in
@@ -205,7 +205,7 @@ async fn run_network(
     );
     runtime::shim::create_cgroup(Path::new(&settings.cgroup_parent))
         .context("create the cgroup of the DNS process")?;
-    let Member { client, caches, tls, registry, renewer, .. } =
+    let Member { client, tunnels, caches, tls, registry, renewer, .. } =
         Member::connect(settings, false, &stop).await?;
     tokio::spawn(upload::keep_current(client.clone(), configuration));
     let nodes = caches.nodes.clone();
@@ -216,6 +216,7 @@ async fn run_network(
         listen: SocketAddr::new(settings.stacks[0].node_ip, settings.port),
         volume_retention: settings.volume_retention,
         cni: (!settings.add_ons.uses_cni).then(|| settings.add_ons.cni.clone()),
+        tunnels,
         tls,
         registry,
         client,
@@ -314,6 +315,7 @@ fn network_config(
         has_dns_pod: settings.add_ons.has_dns_pod(),
         cni: settings.add_ons.cni.clone(),
         encryption: settings.add_ons.encryption,
+        allows_unencrypted_external: settings.add_ons.allows_unencrypted_external,
         bgp: settings.bgp.clone(),
         upstream_dns: resolvers::follow(settings)?,
         healthz_address: settings.healthz_address,
@@ -355,6 +357,7 @@ fn agent_config(
         release: RELEASE.to_owned(),
         node_name: settings.name.clone(),
         node_ip: settings.stacks[0].node_ip,
+        external_ips: settings.external_ips.clone(),
         second_node_ip: settings.stacks.get(1).map(|stack| stack.node_ip),
         data_dir: settings.data_dir.clone(),
         host_path_map: settings.host_path_map.clone(),
@@ -387,6 +390,7 @@ fn agent_config(
         start_pods_offline: settings.start_pods_offline,
         neighbours,
         servers: None,
+        tunnels: None,
         resolv_conf: match settings.resolv_conf.clone() {
             Some(path) => agent::ResolvConf::File(path),
             None => agent::ResolvConf::Detected(host::name_servers::resolv_conf),
@@ -401,6 +405,10 @@ fn agent_config(
         config.labels.insert(rules::nodes::DNS_POD_LABEL.to_owned(), "true".to_owned());
     }
     settings.machine.apply(&mut config, &settings.data_dir)?;
+    anyhow::ensure!(
+        config.external_ips.is_empty() || !config.cloud.is_external,
+        "--node-external-ip conflicts with --cloud-provider: the cloud controller manager sets the addresses of the node"
+    );
     settings.logs.apply(&mut config)?;
     Ok(config)
 }

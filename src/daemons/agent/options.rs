@@ -47,6 +47,10 @@ pub struct Options {
     /// default route].
     #[arg(long, value_name = "IP[,IP]")]
     node_ip: Option<PerFamily<IpAddr>>,
+    /// Public address of this node, at which nodes behind NAT reach its pods; with dual stack one of each family
+    /// [default: none].
+    #[arg(long, value_name = "IP[,IP]")]
+    node_external_ip: Option<PerFamily<IpAddr>>,
     /// Port of the node's kubelet API [default: 10250; with --network-only, 10251].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
@@ -159,6 +163,7 @@ pub struct Settings {
     pub stacks: Vec<network::Stack>,
     /// The addresses in `stacks` that the options do not set.
     pub detected_addresses: Vec<DetectedAddress>,
+    pub external_ips: Vec<IpAddr>,
     pub port: u16,
     pub cgroup_parent: String,
     pub image_proxy: Option<Secret>,
@@ -261,6 +266,12 @@ impl Options {
         let healthz_address = self.healthz_bind_address.unwrap_or(default_healthz_address(has_ipv6));
         let host_path_map = agent::HostPathMap::parse(&self.host_path_map).context("hostPathMap")?;
         let add_ons = self.network.resolve(&host_path_map)?;
+        let external_ips = self.node_external_ip.map_or_else(Vec::new, |all| all.0);
+        external_ips.iter().try_for_each(|address| check_external_ip(*address, &stacks))?;
+        anyhow::ensure!(
+            external_ips.is_empty() || !add_ons.is_network_only,
+            "--node-external-ip conflicts with --network-only: the kubelet sets the addresses of the node"
+        );
         let name = self.name.or_else(|| joined_name(&data_dir));
         Ok(Settings {
             name: name.map_or_else(config::host_name, Ok)?,
@@ -269,6 +280,7 @@ impl Options {
             bgp: self.bgp.resolve(&stacks)?,
             stacks,
             detected_addresses,
+            external_ips,
             port: self.port.unwrap_or(if add_ons.is_network_only { 10251 } else { 10250 }),
             cgroup_parent,
             image_proxy: self.image_proxy,
@@ -319,6 +331,17 @@ impl Options {
     }
 }
 
+fn check_external_ip(address: IpAddr, stacks: &[network::Stack]) -> Result<()> {
+    let problem = match stacks.iter().find(|stack| stack.node_ip.is_ipv4() == address.is_ipv4()) {
+        None => "the cluster does not have this address family",
+        Some(stack) if stack.cluster_cidr.contains(&address) => "it is in the range of pods",
+        Some(stack) if stack.service_cidr.contains(&address) => "it is in the range of Services",
+        Some(_) if !https::is_remote(address) => "other machines cannot reach this address",
+        Some(_) => return Ok(()),
+    };
+    anyhow::bail!("invalid --node-external-ip {address}: {problem}")
+}
+
 /// Returns the listen address of kube-proxy's `/healthz`, which load balancers of clouds check.
 fn default_healthz_address(has_ipv6: bool) -> SocketAddr {
     let ip = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
@@ -344,6 +367,23 @@ mod tests {
         ] {
             let error = config::parse::<Options>(text).unwrap_err().to_string();
             assert!(error.contains(key) && error.contains(equivalent), "{error}");
+        }
+    }
+
+    #[test]
+    fn external_addresses_that_cannot_work_are_refused() {
+        let (cluster_cidr, service_cidr) =
+            ("10.244.0.0/16".parse().unwrap(), "10.96.0.0/16".parse().unwrap());
+        let stacks = [network::Stack { node_ip: [10, 0, 0, 1].into(), cluster_cidr, service_cidr }];
+        check_external_ip([203, 0, 113, 1].into(), &stacks).unwrap();
+        for (address, reason) in [
+            ("10.244.0.5", "pods"),
+            ("10.96.0.1", "Services"),
+            ("127.0.0.1", "cannot reach"),
+            ("2001:db8::5", "family"),
+        ] {
+            let error = check_external_ip(address.parse().unwrap(), &stacks).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
         }
     }
 

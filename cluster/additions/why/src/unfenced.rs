@@ -16,7 +16,7 @@ const WITHDRAWALS: [(Unfenced, &str, &str); 4] = [
     (
         Unfenced::WitnessesUnreachable,
         "no other node responds as a witness",
-        "Open port 10250 between the nodes: kubectl get nodes -o wide",
+        "Open port 10250 between the nodes. A node behind NAT must reach the internal address of another one: kubectl get nodes -o wide",
     ),
     (
         Unfenced::GuardFailed,

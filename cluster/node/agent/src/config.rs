@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::contact::credentials::ServingIdentity;
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
+use crate::contact::tunnels::Tunnels;
 use crate::extension::Extension;
 use crate::images::{ImageSettings, ImagesError};
 use crate::node::trial::TrialConfig;
@@ -51,6 +52,8 @@ pub struct AgentConfig {
     pub node_ip: IpAddr,
     /// Its address of the other family, in a cluster with both.
     pub second_node_ip: Option<IpAddr>,
+    /// The node's `ExternalIP` of each family that has one.
+    pub external_ips: Vec<IpAddr>,
     /// The agent's data directory: pod volumes, hosts files, tokens.
     pub data_dir: PathBuf,
     /// Places of hostPath and local volumes on the host, for a node of a local cluster.
@@ -111,6 +114,8 @@ pub struct AgentConfig {
     /// API servers for the connection of heartbeats, and for those that this node relays. `None` disables the relay, and
     /// heartbeats use the agent's client.
     pub servers: Option<client::Servers>,
+    /// `None`: the servers must reach `listen`.
+    pub tunnels: Option<Tunnels>,
     /// Termination time for pods when the machine shuts down. Zero disables graceful node shutdown.
     pub shutdown_grace: ShutdownGrace,
     pub systemd: Systemd,

@@ -75,6 +75,7 @@ pub use contact::neighbours::Neighbours;
 pub use contact::servers::{
     adapt_to_cluster_size, follow as follow_servers, follow_cluster_size, sort_servers,
 };
+pub use contact::tunnels::{SERVER_NAME, Tunnels};
 pub use file_tree::{Treatment, copy_selected};
 pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, check_provider_config,

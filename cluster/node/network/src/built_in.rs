@@ -66,7 +66,13 @@ pub async fn start(
     let ((pod_cidrs, pod_cidr_updates), mtu) = (watch::channel(Vec::new()), overlay.mtu);
     let families = cfg.stacks.iter().map(Stack::family).collect();
     let controller = OverlayController {
-        local: LocalNode { name: node_name, families, encryption: cfg.encryption, key: public_key },
+        local: LocalNode {
+            name: node_name,
+            families,
+            encryption: cfg.encryption,
+            allows_unencrypted_external: cfg.allows_unencrypted_external,
+            key: public_key,
+        },
         nodes: caches.nodes.clone(),
         api: client::Api::all(caches.client.clone()),
         pod_cidrs,

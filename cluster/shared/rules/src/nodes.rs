@@ -13,6 +13,10 @@ pub const KUBELET_LABEL: &str = "trireme.io/kubelet";
 pub const DNS_POD_LABEL: &str = "trireme.io/dns-pod";
 /// Name of the DaemonSet of these pods.
 pub const DNS_DAEMON_SET: &str = "trireme-dns";
+/// Label of the nodes that a server reaches only through their tunnels. Their agents set it.
+pub const TUNNELED_LABEL: &str = "trireme.io/tunneled";
+/// Label of those among them whose connections arrive from another address than their own.
+pub const BEHIND_NAT_LABEL: &str = "trireme.io/behind-nat";
 /// Port of an agent whose Node names none.
 const AGENT_PORT: u16 = 10250;
 /// Number of nodes from which agents send fewer pings, and standby schedulers keep their state current.
@@ -38,6 +42,36 @@ pub fn is_stalled(node: &Node) -> bool {
 pub fn has_agent(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| info.container_runtime_version.starts_with("trireme://"))
+}
+
+/// See [`TUNNELED_LABEL`].
+pub fn is_tunneled(node: &Node) -> bool {
+    has_label(node, TUNNELED_LABEL)
+}
+
+/// See [`BEHIND_NAT_LABEL`].
+pub fn is_behind_nat(node: &Node) -> bool {
+    has_label(node, BEHIND_NAT_LABEL)
+}
+
+fn has_label(node: &Node, key: &str) -> bool {
+    node.metadata.labels.as_ref().and_then(|labels| labels.get(key)).is_some_and(|value| value == "true")
+}
+
+/// Returns whether probes can show within seconds that the node's machine is gone. All other nodes get Kubernetes' times.
+pub fn can_be_probed(node: &Node) -> bool {
+    has_agent(node) && !is_tunneled(node)
+}
+
+/// Returns whether an address belongs to a range that the internet does not route: that of a LAN, or of a VPN.
+pub fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => {
+            let is_shared = matches!(v4.octets(), [100, 64..=127, ..]);
+            v4.is_private() || is_shared || v4.is_loopback() || v4.is_link_local()
+        }
+        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_loopback() || v6.is_unicast_link_local(),
+    }
 }
 
 /// Returns whether the node has reported another runtime than that of the agent.

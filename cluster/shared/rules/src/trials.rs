@@ -17,8 +17,16 @@ pub const ROOTLESS: &str = "Rootless";
 pub const DNS: &str = "pod DNS";
 pub const SERVICES: &str = "pod to Service";
 pub const OTHER_NODES: &str = "pod to pod";
-/// Replaces [`OTHER_NODES`] in a failure with only one other node, which may be the broken one.
+/// Replaces [`OTHER_NODES`] in a failure with only one other node, which may be the broken one. A node that tries each of its
+/// peers and reaches some appends the names of the others.
 pub const ONE_NODE: &str = "pod to peer";
+/// Tried only behind NAT.
+pub const API: &str = "pod to API";
+
+/// Returns whether the failure of a trial may be the fault of another machine.
+pub fn blames_others(name: &str) -> bool {
+    name.starts_with(ONE_NODE) || name == API
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {

@@ -622,6 +622,8 @@ pub(super) const ROLES: &[Role] = &[
     Role::new("trireme:kubeadm-join", &[Rule::of("get", "core", "nodes")]),
     // Deleted pods wait until nodes have confirmed their endpoints.
     Role::new("trireme:proxy-wait", &[Rule::urls("post", "/trireme/v1/proxies/confirm /trireme/v1/proxies/wait")]),
+    // Nodes keep tunnels to the servers, and reach other agents through them.
+    Role::new("trireme:tunnel", &[Rule::urls("get", "/trireme/v1/tunnel /trireme/v1/tunnel/*")]),
     // Nodes enforce NetworkPolicies.
     Role::new("trireme:network-policy-reader", &[
             Rule::of("list watch", "core", "namespaces"),
@@ -733,6 +735,7 @@ pub(super) const BINDINGS: &[Binding] = &[
     Binding::new("trireme:corefile-reader", "group:system:nodes").in_namespace("kube-system"),
     Binding::new("trireme:network-policy-reader", "group:system:nodes"),
     Binding::new("trireme:proxy-wait", "group:system:nodes"),
+    Binding::new("trireme:tunnel", "group:system:nodes"),
     // The API servers' identity when they connect to agents. Same binding as kubeadm.
     Binding::new("kubeadm:cluster-admins", "group:kubeadm:cluster-admins").of_role("cluster-admin"),
     // Their identity when they connect to kubelets without verifying them.

@@ -1,14 +1,14 @@
 //! Access to agents of nodes (logs, exec, attach, port-forward), and to HTTP servers of pods, services and nodes
 //! (proxy).
 
+mod exchange;
 pub(crate) mod join;
 mod links;
 mod options;
 pub(crate) mod proxy;
-mod tunnel;
 
+pub(crate) use exchange::Exchanges;
 pub(crate) use proxy::proxy;
-pub(crate) use tunnel::Tunnels;
 
 use std::fmt::Write as _;
 
@@ -27,20 +27,20 @@ use crate::verbs::Call;
 const MAX_ERROR_BYTES: usize = 50_000;
 
 /// `pods/NAME/log`: streams the agent's response.
-pub(crate) async fn log(call: &Call, tunnels: &Tunnels) -> Result<Reply, Status> {
+pub(crate) async fn log(call: &Call, exchanges: &Exchanges) -> Result<Reply, Status> {
     let pod = pod(call).await?;
     let container = container(call, &pod, call.request.query.get("container"))?;
     let target = agent_of_pod(&call.store().local_view().await?, &pod)?;
     let mut path = format!("/containerLogs/{}/{}/{}", call.namespace(), call.name(), encode(&container));
     append_query(&mut path, call.request.query.pairs().iter().filter(|(k, _)| k != "container"));
-    let reply = tunnel::forward(call, tunnels, &target, &path, tunnel::Forwarded::Nothing).await?;
+    let reply = exchange::forward(call, exchanges, &target, &path, exchange::Forwarded::Nothing).await?;
     if !reply.status().is_success() {
         return Err(agent_error(reply).await);
     }
     if socket::is_websocket_request(&call.request) {
-        let open = tunnels.metrics.long_running(&call.request.info);
+        let open = exchanges.metrics.long_running(&call.request.info);
         let reply = reply.map(|body| body.keep(open));
-        socket::upgrade_to_websocket(&call.request, Content::Log, reply, tunnels.stop.clone())
+        socket::upgrade_to_websocket(&call.request, Content::Log, reply, exchanges.stop.clone())
     } else {
         Ok(reply)
     }
@@ -64,7 +64,7 @@ async fn agent_error(reply: Reply) -> Status {
 }
 
 /// `pods/NAME/exec`, `attach`, `portforward`: forwards the upgraded connection.
-pub(crate) async fn session(call: &Call, tunnels: &Tunnels) -> Result<Reply, Status> {
+pub(crate) async fn session(call: &Call, exchanges: &Exchanges) -> Result<Reply, Status> {
     if !call.request.wants_upgrade() {
         return Err(Status::bad_request("Upgrade request required"));
     }
@@ -85,7 +85,7 @@ pub(crate) async fn session(call: &Call, tunnels: &Tunnels) -> Result<Reply, Sta
     };
     append_query(&mut path, query.iter());
     let target = agent_of_pod(&call.store().local_view().await?, &pod)?;
-    tunnel::forward(call, tunnels, &target, &path, tunnel::Forwarded::Upgrade).await
+    exchange::forward(call, exchanges, &target, &path, exchange::Forwarded::Upgrade).await
 }
 
 async fn pod(call: &Call) -> Result<Value, Status> {

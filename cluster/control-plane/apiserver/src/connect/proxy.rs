@@ -5,9 +5,9 @@ use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION};
 use http::{Method, StatusCode};
 use registry::authorization::{Attributes, Target};
 
+use super::exchange::{Exchanges, Forwarded, forward};
 use super::links::Proxied;
 use super::options;
-use super::tunnel::{Forwarded, Tunnels, forward};
 use crate::authz::Authorizers;
 use crate::nodes::{ProxyName, node_target, pod_target, service_target};
 use crate::reply::{ApiBody, Reply};
@@ -18,7 +18,7 @@ const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-moda
 
 pub(crate) async fn proxy(
     call: &Call,
-    tunnels: &Tunnels,
+    exchanges: &Exchanges,
     authorizers: &Authorizers,
     has_console: bool,
 ) -> Result<Reply, Status> {
@@ -56,7 +56,7 @@ pub(crate) async fn proxy(
     if target.agent_node.is_some() && info.verb == "get" && !is_read_only(&path) {
         require_create_permission(call, authorizers).await?;
     }
-    let mut reply = forward(call, tunnels, &target, &path, Forwarded::Everything).await?;
+    let mut reply = forward(call, exchanges, &target, &path, Forwarded::Everything).await?;
     if has_console && !is_from_kubectl_proxy(call) {
         // In addition to the pod's own policies: browsers enforce all of them.
         reply.headers_mut().append(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));

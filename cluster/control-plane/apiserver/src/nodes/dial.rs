@@ -1,7 +1,8 @@
 //! Connections to agents and to workloads in pods.
 //!
 //! Servers are not part of the pod network. Addresses in it are reached through the agent of the pod's node
-//! ([`routes`](super::routes)); all others directly.
+//! ([`routes`](super::routes)); all others directly. A node that accepts no connections is reached through its
+//! [tunnel](super::tunnels), with the same TLS inside.
 
 use std::io;
 use std::net::IpAddr;
@@ -9,13 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::header::{CONNECTION, HOST, UPGRADE};
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -23,19 +18,21 @@ use tokio_rustls::client::TlsStream;
 
 use super::endpoint::Endpoint;
 use super::routes::Routes;
+use super::tunnels::Tunnels;
 use https::{Stream, authority};
 use pki::{Pki, PkiError, user_of_certificate};
 use registry::storage::Store;
 use registry::webhook::Dialer;
+use tunnel::reverse::Reach;
 
 /// Time limit for connecting; after it the node is reported as unreachable.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit of the TLS handshake, for which the process on a busy node must be scheduled.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size in bytes of an agent's error message.
-const MAX_ERROR_BYTES: usize = 4096;
-/// Header in which an agent sends the `errno` of a failed connection, so that the same error is returned here.
-const ERRNO: &str = "trireme-errno";
+/// Time for which a direct connection is tried alone.
+const HEAD_START: Duration = Duration::from_millis(500);
+/// Time limit for connecting to a node that has only its tunnel. It replaces one that a NAT has forgotten within this time.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// Connects to agents and pods.
 pub struct Agents {
@@ -45,7 +42,8 @@ pub struct Agents {
     pki: Pki,
     /// For HTTPS servers in pods, whose certificates cannot be verified.
     tls_unverified: TlsConnector,
-    routes: Routes,
+    pub(super) routes: Routes,
+    pub(crate) tunnels: Tunnels,
 }
 
 impl Agents {
@@ -57,6 +55,7 @@ impl Agents {
             pki: pki.clone(),
             tls_unverified: connector(https::config_without_verification().with_no_client_auth()),
             routes: Routes::default(),
+            tunnels: Tunnels::default(),
         })
     }
 
@@ -65,18 +64,71 @@ impl Agents {
         self.routes.follow(store).await;
     }
 
-    /// Connects to an agent, which must present the certificate of its node: the address comes from the Node's own
-    /// status, and could point to another server of the cluster, which would then accept requests meant for agents.
-    /// A kubelet may have a certificate of another CA, as in Kubernetes, but not another one of the cluster's.
+    /// Returns whether this server depends on the tunnel of a node. The label stands in until it has checked that itself.
+    fn is_tunneled(&self, node: &str) -> bool {
+        let reach = self.tunnels.newest(node).and_then(|tunnel| *tunnel.reach.lock());
+        reach.map_or_else(|| self.routes.is_tunneled(node), |reach| reach != Reach::Direct)
+    }
+
+    /// Connects to the agent or kubelet of a node, directly or through its tunnel.
     pub(crate) async fn connect_agent(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
-        let lenient = self.tls_of_kubelets.as_ref().filter(|_| target.is_kubelet);
-        let host = match lenient {
+        let node = target.agent_node.as_deref().unwrap_or_default();
+        let direct = Box::pin(self.connect_directly(target));
+        if self.is_tunneled(node) {
+            let through_tunnel = Box::pin(self.connect_through_tunnel(target, TUNNEL_TIMEOUT));
+            // The address of a kubelet may lead to another machine here, and no certificate would show that.
+            if target.is_kubelet || self.tunnels.newest(node).is_some() {
+                return through_tunnel.await;
+            }
+            return tunnel::with_fallback(through_tunnel, HEAD_START, direct)
+                .await
+                .map_err(|(error, _)| error);
+        }
+        let Some(tunnel) = self.tunnels.newest(node) else { return direct.await };
+        let through_tunnel = Box::pin(async {
+            tunnel.doubt.notify_one();
+            self.connect_through_tunnel(target, CONNECT_TIMEOUT).await
+        });
+        tunnel::with_fallback(direct, HEAD_START, through_tunnel).await.map_err(|(error, _)| error)
+    }
+
+    pub(super) async fn connect_directly(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
+        let host = match target.is_kubelet && self.tls_of_kubelets.is_some() {
             // No certificate shows that the address is a node's.
-            Some(_) => super::address::resolve(&target.host, target.port).await?.to_string(),
-            None => target.host.clone(),
+            true => super::address::resolve(&target.host, target.port).await?.to_string(),
+            false => target.host.clone(),
         };
         let tcp = with_timeout(target, CONNECT_TIMEOUT, connect_tcp(&host, target.port)).await?;
-        let stream = connect_tls(target, lenient.unwrap_or(&self.tls), Box::new(tcp)).await?;
+        self.secure(target, Box::new(tcp)).await
+    }
+
+    /// A kubelet is reached through the agent beside it.
+    async fn connect_through_tunnel(
+        &self,
+        target: &Endpoint,
+        limit: Duration,
+    ) -> Result<Box<dyn Stream>, Status> {
+        let node = target.agent_node.as_deref().unwrap_or_default();
+        let mut stream: Box<dyn Stream> = Box::new(self.tunnels.connect(node, limit).await?);
+        if target.is_kubelet {
+            let agent =
+                self.routes.agent(node).ok_or_else(|| unreachable(target, &"it has no agent beside it"))?;
+            let dialed = dial_through(self.secure(&agent, stream).await?, &agent, &target.host, target.port);
+            stream = with_timeout(target, HANDSHAKE_TIMEOUT, dialed).await?;
+        }
+        self.secure(target, stream).await
+    }
+
+    /// Starts TLS with an agent, which must present the certificate of its node: the address comes from the Node's own
+    /// status, and could point to another server of the cluster, which would then accept requests meant for agents.
+    /// A kubelet may have a certificate of another CA, as in Kubernetes, but not another one of the cluster's.
+    pub(super) async fn secure(
+        &self,
+        target: &Endpoint,
+        stream: Box<dyn Stream>,
+    ) -> Result<Box<dyn Stream>, Status> {
+        let lenient = self.tls_of_kubelets.as_ref().filter(|_| target.is_kubelet);
+        let stream = connect_tls(target, lenient.unwrap_or(&self.tls), stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         if lenient.is_none() || self.pki.names_cluster_ca(chain) {
             let user = chain.first().and_then(user_of_certificate).map(|user| user.name).unwrap_or_default();
@@ -91,7 +143,9 @@ impl Agents {
     /// Connects to a server in a pod.
     pub(crate) async fn connect_pod(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
         let dialed = self.dial(&target.host, target.port, target.pod_node.as_deref());
-        let stream = with_timeout(target, CONNECT_TIMEOUT, dialed).await?;
+        let is_tunneled = target.pod_node.as_ref().is_some_and(|node| self.is_tunneled(node));
+        let limit = if is_tunneled { TUNNEL_TIMEOUT + CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        let stream = with_timeout(target, limit, dialed).await?;
         if target.tls {
             Ok(Box::new(connect_tls(target, &self.tls_unverified, stream).await?))
         } else {
@@ -106,38 +160,14 @@ impl Agents {
         port: u16,
         node: Option<&str>,
     ) -> io::Result<Box<dyn Stream>> {
-        match host.parse::<IpAddr>().ok().and_then(|address| self.routes.agent_for(address, node)) {
-            Some(agent) => self.dial_through_agent(&agent, host, port).await,
-            None => Ok(Box::new(connect_tcp(host, port).await?)),
-        }
-    }
-
-    /// Tunnels a connection through the agent of the pod's node.
-    async fn dial_through_agent(
-        &self,
-        agent: &Endpoint,
-        host: &str,
-        port: u16,
-    ) -> io::Result<Box<dyn Stream>> {
-        let stream = self.connect_agent(agent).await.map_err(|status| io::Error::other(status.message))?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "connection to a pod through its agent");
-            }
-        });
-        let request = Request::get(format!("/dial/{host}/{port}"))
-            .header(HOST, authority(&agent.host, agent.port))
-            .header(CONNECTION, "Upgrade")
-            .header(UPGRADE, "tcp")
-            .body(Empty::<Bytes>::new())
-            .map_err(io::Error::other)?;
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Err(agent_error(agent, response).await);
-        }
-        Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
+        // The address of a tunneled node may lead to another machine here.
+        let of_tunneled = node.filter(|node| self.is_tunneled(node)).and_then(|node| self.routes.agent(node));
+        let Some(agent) = of_tunneled.or_else(|| self.routes.agent_for(host.parse::<IpAddr>().ok()?, node))
+        else {
+            return Ok(Box::new(connect_tcp(host, port).await?));
+        };
+        let stream = self.connect_agent(&agent).await.map_err(|status| io::Error::other(status.message))?;
+        dial_through(stream, &agent, host, port).await
     }
 }
 
@@ -152,18 +182,15 @@ impl Dialer for Agents {
     }
 }
 
-/// Converts an agent's error response to the original connection error.
-async fn agent_error(agent: &Endpoint, response: Response<Incoming>) -> io::Error {
-    let errno = response.headers().get(ERRNO).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
-    if let Some(errno) = errno {
-        return io::Error::from_raw_os_error(errno);
-    }
-    let code = response.status();
-    let why = match Limited::new(response.into_body(), MAX_ERROR_BYTES).collect().await {
-        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    io::Error::other(format!("{} returned {code}: {why}", agent.what))
+/// Has an agent connect to a port of its node, or of a pod there.
+async fn dial_through(
+    stream: Box<dyn Stream>,
+    agent: &Endpoint,
+    host: &str,
+    port: u16,
+) -> io::Result<Box<dyn Stream>> {
+    let path = format!("/dial/{host}/{port}");
+    Ok(Box::new(tunnel::upgrade::open(stream, &authority(&agent.host, agent.port), &path).await?))
 }
 
 async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {

@@ -12,6 +12,13 @@ pub struct Endpoint {
     pub agent_node: Option<String>,
     /// The node's agent is a kubelet.
     pub is_kubelet: bool,
-    /// Node of the pod, if the target is one.
+    /// Node on which the target runs, if it is no agent.
     pub pod_node: Option<String>,
+}
+
+impl Endpoint {
+    pub(super) fn of_agent(node: &str, host: String, port: u16) -> Endpoint {
+        let what = format!("the agent of node {node}");
+        Endpoint { host, port, tls: true, what, agent_node: Some(node.to_owned()), ..Endpoint::default() }
+    }
 }

@@ -5,11 +5,9 @@ use std::time::Duration;
 use api::Status;
 use api::json::Value;
 use bytes::Bytes;
-use http::header::HOST;
 use http::{Method, Response};
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 
 use super::dial::Agents;
 use super::endpoint::Endpoint;
@@ -25,15 +23,8 @@ impl Agents {
     async fn send(&self, method: Method, agent: &Endpoint, path: &str) -> Result<Response<Incoming>, Status> {
         let stream = self.connect_agent(agent).await?;
         let host = https::authority(&agent.host, agent.port);
-        let request = http::Request::builder().method(method).uri(path).header(HOST, host);
-        let request = request.body(Empty::<Bytes>::new()).map_err(|error| failure(agent, error))?;
-        let response = async {
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-            // It ends when the response is dropped. Its errors reach the response, too.
-            tokio::spawn(connection);
-            sender.send_request(request).await
-        };
+        let response =
+            tunnel::upgrade::send(stream, &host, http::Request::builder().method(method).uri(path));
         response.await.map_err(|error| failure(agent, error))
     }
 

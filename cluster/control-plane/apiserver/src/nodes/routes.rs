@@ -22,6 +22,8 @@ struct Route {
     networks: Vec<IpNet>,
     addresses: Vec<IpAddr>,
     agent: Endpoint,
+    /// The Node has the label.
+    is_tunneled: bool,
 }
 
 /// Routes by node name.
@@ -40,6 +42,19 @@ impl Routes {
             }
         };
         found.map(|route| route.agent.clone())
+    }
+
+    /// Returns Trireme's agent on a node.
+    pub(super) fn agent(&self, node: &str) -> Option<Endpoint> {
+        Some(self.0.load().get(node)?.agent.clone())
+    }
+
+    pub(super) fn is_tunneled(&self, node: &str) -> bool {
+        self.0.load().get(node).is_some_and(|route| route.is_tunneled)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.load().len()
     }
 
     /// Updates the route of a node, or removes it if the node was deleted.
@@ -62,8 +77,9 @@ fn route(name: &str, node: &Value) -> Option<Route> {
     let networks: Vec<IpNet> = list.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect();
     let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
     let addresses = addresses.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect();
+    let is_tunneled = node["metadata"]["labels"][rules::nodes::TUNNELED_LABEL] == "true";
     // A node without an address or an agent is added by the event that sets them.
-    Some(Route { networks, addresses, agent: own_agent(name, node).ok()? })
+    Some(Route { networks, addresses, agent: own_agent(name, node).ok()?, is_tunneled })
 }
 
 impl Routes {

@@ -63,15 +63,11 @@ pub(crate) fn agent_endpoint(name: &str, node: &Value) -> Result<Endpoint, Statu
     let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(DEFAULT_AGENT_PORT);
     let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default();
     let is_kubelet = !runtime.is_empty() && !runtime.starts_with("trireme://");
-    let what = format!("the {} of node {name}", if is_kubelet { "kubelet" } else { "agent" });
-    Ok(Endpoint {
-        host,
-        port,
-        tls: true,
-        what,
-        agent_node: Some(name.to_owned()),
-        is_kubelet,
-        pod_node: None,
+    let agent = Endpoint::of_agent(name, host, port);
+    Ok(if is_kubelet {
+        Endpoint { what: format!("the kubelet of node {name}"), is_kubelet, ..agent }
+    } else {
+        agent
     })
 }
 
@@ -82,9 +78,7 @@ pub(crate) fn own_agent(name: &str, node: &Value) -> Result<Endpoint, Status> {
         node["metadata"]["annotations"][NETWORK_AGENT_PORT].as_str().and_then(|port| port.parse().ok());
     match port {
         _ if !agent.is_kubelet => Ok(agent),
-        Some(port) => {
-            Ok(Endpoint { port, what: format!("the agent of node {name}"), is_kubelet: false, ..agent })
-        }
+        Some(port) => Ok(Endpoint::of_agent(name, agent.host, port)),
         None => Err(Status::failure(
             502,
             "",
@@ -104,7 +98,8 @@ pub(crate) async fn node_target(view: &View, name: &ProxyName<'_>, path: &str) -
     }
     let port = name.port.parse().map_err(|_| Status::bad_request(format!("invalid port {:?}", name.port)))?;
     let host = address::resolve(&agent.host, port).await?;
-    target(host, port.into(), name.https, format!("node {}", name.name))
+    let pod_node = agent.agent_node.filter(|_| agent.host.parse() == Ok(host));
+    Ok(Endpoint { pod_node, ..target(host, port.into(), name.https, format!("node {}", name.name))? })
 }
 
 /// `[scheme:]name[:port]`, the object name of the proxy subresources.
@@ -150,8 +145,7 @@ pub(crate) fn pod_target(view: &View, namespace: &str, name: &ProxyName<'_>) -> 
                 .ok_or_else(|| Status::bad_request(format!("pod {} has no port {text:?}", name.name)))?,
         },
     };
-    let pod_node =
-        pod["spec"]["nodeName"].as_str().filter(|_| pod["spec"]["hostNetwork"] != true).map(str::to_owned);
+    let pod_node = pod["spec"]["nodeName"].as_str().map(str::to_owned);
     Ok(Endpoint { pod_node, ..target(host, port, name.https, format!("pod {}", name.name))? })
 }
 

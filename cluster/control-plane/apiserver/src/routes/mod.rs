@@ -3,10 +3,13 @@
 //! - `resource`: verbs and subresources; `non_resource`: all other paths; `extensions`: those of additions
 //! - `subresources`: bindings, evictions, tokens and reviews; `views`: views of objects that Kubernetes does not have
 //! - `meta`: discovery, OpenAPI, metrics and the files of the console; `admin`: joining servers, members and encryption at rest
+//! - `node_tunnels`: the tunnels of nodes; `node_metrics`: their metrics
 
 mod admin;
 mod extensions;
 pub(crate) mod meta;
+mod node_metrics;
+mod node_tunnels;
 mod non_resource;
 mod resource;
 pub(crate) mod subresources;
@@ -94,6 +97,9 @@ pub(crate) async fn dispatch(routes: &Routes, permitted: AuthorizedRequest) -> R
         let view = writer.store.fresh_view().await?;
         let served = writer.served.get();
         return Box::pin(resource_metrics::serve(&routes.resource_metrics, &served, view, request)).await;
+    }
+    if node_metrics::is_requested(info) {
+        return Box::pin(node_metrics::serve(&writer.store, &routes.non_resource.agents, info)).await;
     }
     if permitted.request.info.is_resource {
         let mut call = Call::new(writer, permitted).await?;

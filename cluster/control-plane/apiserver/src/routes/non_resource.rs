@@ -20,17 +20,19 @@ use crate::config::Config;
 use crate::fairness::{self, Fairness};
 use crate::health::Health;
 use crate::metrics::Metrics;
+use crate::nodes::Agents;
 use crate::peers::server_heartbeats::ServerHeartbeats;
 use crate::proxy_wait::ProxyWaits;
 use crate::reply::Reply;
 use crate::routes::admin::{encryption, join, members};
-use crate::routes::meta;
+use crate::routes::{meta, node_tunnels};
 
 /// The handles that the table below passes on. Each handler receives only its own.
 pub(crate) struct NonResourceRoutes {
     pub cfg: Arc<Config>,
     pub started: Timestamp,
     pub writer: Arc<Writer>,
+    pub agents: Arc<Agents>,
     pub aggregation: Arc<Aggregation>,
     pub heartbeats: Arc<ServerHeartbeats>,
     pub health: Health,
@@ -101,6 +103,8 @@ const ROUTES: &[(&str, &str, Handler)] = &[
     }),
     ("post", "/trireme/v1/proxies/confirm", |r, p| Box::pin(r.proxy_waits.confirm(p))),
     ("post", "/trireme/v1/proxies/wait", |r, p| Box::pin(r.proxy_waits.wait(p, &r.stop))),
+    ("get", tunnel::PATH, |r, p| done(node_tunnels::accept(&r.agents, p, &r.stop))),
+    ("get", "/trireme/v1/tunnel/{node}", |r, p| Box::pin(node_tunnels::lead_to(&r.agents, p, &r.stop))),
     ("get", "/trireme/v1/snapshot", |r, p| Box::pin(members::snapshot(&r.writer.store, p))),
     ("get", "/trireme/v1/tasks", |_, _| {
         done(Ok(crate::reply::text(http::StatusCode::OK, base::tasks::report())))

@@ -58,7 +58,7 @@ pub(crate) struct ResourceRoutes {
     pub encodings: verbs::EncodingCache,
     pub watches: verbs::Watches,
     pub patches: verbs::Patches,
-    pub tunnels: connect::Tunnels,
+    pub exchanges: connect::Exchanges,
     pub token_issuer: subresources::TokenIssuer,
     pub authn: Arc<Authn>,
     pub authorizers: Arc<Authorizers>,
@@ -148,10 +148,10 @@ async fn route_subresource(call: &Call, routes: &ResourceRoutes) -> Result<Reply
         (Subresource::Binding, _) => subresources::bind_pod(call).await,
         (Subresource::Eviction, _) => subresources::evict(call, routes.extensions.evictions.as_deref()).await,
         (Subresource::Token, _) => subresources::request_token(call, &routes.token_issuer).await,
-        (Subresource::Log, _) => connect::log(call, &routes.tunnels).await,
-        (Subresource::Session, _) => connect::session(call, &routes.tunnels).await,
+        (Subresource::Log, _) => connect::log(call, &routes.exchanges).await,
+        (Subresource::Session, _) => connect::session(call, &routes.exchanges).await,
         (Subresource::Proxy, _) => {
-            connect::proxy(call, &routes.tunnels, &routes.authorizers, routes.has_console).await
+            connect::proxy(call, &routes.exchanges, &routes.authorizers, routes.has_console).await
         }
     }
 }

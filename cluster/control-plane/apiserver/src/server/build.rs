@@ -24,7 +24,7 @@ use crate::audit::{Audit, AuditConfig};
 use crate::authn::{Authn, Settings};
 use crate::authz::Authorizers;
 use crate::config::Config;
-use crate::connect::Tunnels;
+use crate::connect::Exchanges;
 use crate::fairness::Fairness;
 use crate::health::{Health, Startup, Step};
 use crate::metrics::Metrics;
@@ -230,7 +230,11 @@ impl Builder<'_> {
             watches: self.watches(&encodings, fairness, &proxy_waits, &metrics)?,
             encodings,
             patches: self.patches(writer.store.clone(), authorizers),
-            tunnels: Tunnels { agents: agents.clone(), metrics: metrics.clone(), stop: self.stop.clone() },
+            exchanges: Exchanges {
+                agents: agents.clone(),
+                metrics: metrics.clone(),
+                stop: self.stop.clone(),
+            },
             token_issuer: TokenIssuer::new(cfg),
             authn: authn.clone(),
             authorizers: authorizers.clone(),
@@ -241,6 +245,7 @@ impl Builder<'_> {
             cfg: cfg.clone(),
             started: self.started,
             writer: writer.clone(),
+            agents: agents.clone(),
             aggregation: aggregation.clone(),
             heartbeats: Arc::new(ServerHeartbeats::new(writer.store.clone())),
             health: self.health(writer, &metrics),

@@ -82,6 +82,11 @@ impl Handshakes {
         let peer =
             peer_of(&cfg.pki, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
         let is_node = peer.user.as_ref().is_some_and(|user| user.node().is_some());
+        let (tcp, tls) = stream.get_mut();
+        // Agents use HTTP/1.1 only for tunnels.
+        if is_node && has_node_hint && tls.alpn_protocol() == Some(b"http/1.1") {
+            tunnel::reverse::keep_queues_short(tcp, tls)?;
+        }
         let Some(runtimes) = cfg.node_runtimes.as_ref().filter(|_| is_node) else {
             return Ok(Opened { stream, peer, runtime: Handle::current() });
         };

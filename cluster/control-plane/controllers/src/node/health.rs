@@ -2,13 +2,14 @@
 
 use super::{
     options::{KUBERNETES_GRACE, NodeMonitoring, SILENT_GRACE},
-    taints::desired_taints,
+    taints::{desired_taints, is_about_readiness},
     zones::Eviction,
 };
 use crate::common::objects::time;
 use api::accessors::Conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use rules::nodes::{has_agent, is_tunneled};
 use rules::placement::taints;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub(super) struct Observed {
     /// Time for which its machine has answered nobody, while other machines do.
     pub silent_for: Option<Duration>,
     pub eviction: Eviction,
+    /// Their release needs a taint, even on a tunneled node.
+    pub has_fenced_pods: bool,
 }
 
 /// Planned changes for one node.
@@ -42,7 +45,7 @@ pub(super) struct Plan {
 
 /// Plans the changes for one node.
 pub(super) fn plan(node: &Node, observed: Observed, options: &NodeMonitoring, now: Timestamp) -> Plan {
-    let Observed { since_heartbeat, since_any_heartbeat, silent_for, eviction } = observed;
+    let Observed { since_heartbeat, since_any_heartbeat, silent_for, eviction, has_fenced_pods } = observed;
     let mut plan = Plan::default();
     let posted = node.condition_status("Ready");
     let grace = if posted.is_some() { options.longest_grace() } else { options.startup_grace_period };
@@ -68,7 +71,9 @@ pub(super) fn plan(node: &Node, observed: Observed, options: &NodeMonitoring, no
     }
     // A node without a first status keeps the taint that it was created with.
     if !ready.is_empty() {
-        let is_agent_away = rules::nodes::has_agent(node) && since_heartbeat >= SILENT_GRACE;
+        // After a release, the taint keeps the replacement away.
+        let is_early = !is_tunneled(node) || has_fenced_pods || taints(node).iter().any(is_about_readiness);
+        let is_agent_away = has_agent(node) && is_early && since_heartbeat >= SILENT_GRACE;
         let desired = desired_taints(node, ready, is_agent_away, eviction, now);
         plan.taints = (desired != taints(node)).then_some(desired);
     }
@@ -112,6 +117,7 @@ mod tests {
     fn after(seconds: u64, node: &Node, eviction: Eviction) -> Plan {
         let since_heartbeat = Duration::from_secs(seconds);
         let observed = Observed {
+            has_fenced_pods: false,
             since_heartbeat,
             since_any_heartbeat: since_heartbeat.min(Duration::from_secs(1)),
             silent_for: node
@@ -144,6 +150,7 @@ mod tests {
                 runtime.into();
             let since_heartbeat = Duration::from_secs(seconds);
             let observed = Observed {
+                has_fenced_pods: false,
                 since_heartbeat,
                 since_any_heartbeat: Duration::ZERO,
                 silent_for: None,
@@ -155,6 +162,34 @@ mod tests {
                 Vec::from_iter(is_tainted.then_some("node.kubernetes.io/not-ready:NoSchedule"))
             );
             assert!(plan.conditions.is_empty() && !plan.unready_pods, "{runtime} {seconds}");
+        }
+    }
+
+    #[test]
+    fn a_tunneled_node_is_tainted_early_only_for_fenced_pods() {
+        let taint = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
+        for (seconds, has_fenced_pods, before, expected) in [
+            (49, false, vec![], None),
+            (5, true, vec![], Some(1)),
+            (20, false, vec![&taint], None),
+            (0, false, vec![&taint], Some(0)),
+        ] {
+            let mut node = node(Some("True"), json!({"taints": before}));
+            node.metadata.labels =
+                Some([(rules::nodes::TUNNELED_LABEL.to_owned(), "true".to_owned())].into());
+            node.status.get_or_insert_default().node_info.get_or_insert_default().container_runtime_version =
+                "trireme://0".into();
+            let since_heartbeat = Duration::from_secs(seconds);
+            let observed = Observed {
+                since_heartbeat,
+                since_any_heartbeat: Duration::ZERO,
+                silent_for: None,
+                eviction: Allowed,
+                has_fenced_pods,
+            };
+            let plan = plan(&node, observed, &NodeMonitoring::default(), at(0));
+            assert_eq!(plan.taints.map(|all| all.len()), expected, "{seconds}");
+            assert!(plan.conditions.is_empty() && !plan.unready_pods);
         }
     }
 
@@ -201,6 +236,7 @@ mod tests {
         ] {
             let seconds = Duration::from_secs;
             let observed = Observed {
+                has_fenced_pods: false,
                 since_heartbeat: seconds(since_heartbeat),
                 since_any_heartbeat: seconds(since_any),
                 silent_for: silent_for.map(seconds),

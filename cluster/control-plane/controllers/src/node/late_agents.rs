@@ -96,6 +96,7 @@ mod tests {
             let since_heartbeat = Duration::from_secs(seconds);
             let options = NodeMonitoring::default();
             let observed = Observed {
+                has_fenced_pods: false,
                 since_heartbeat,
                 since_any_heartbeat: Duration::ZERO,
                 silent_for: machine.silent_for,

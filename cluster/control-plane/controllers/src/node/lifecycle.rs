@@ -32,7 +32,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
-use rules::nodes::has_agent;
+use rules::nodes::{can_be_probed, is_tunneled};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -142,12 +142,16 @@ impl Controller for NodeLifecycleController {
         let now = Instant::now();
         let since_heartbeat = self.heartbeats.time_since_heartbeat(&key.name, now);
         let next_probe = self.prober.probe_if_due(&node, since_heartbeat, now);
+        // No probe wakes the controller for a tunneled node, whose fenced pods need a taint in time.
+        let next_probe = next_probe.or((is_tunneled(&node) && is_node_ready(&node)).then_some(SCAN_INTERVAL));
         let machine = self.prober.machine(&key.name, since_heartbeat, now);
         let observed = Observed {
             since_heartbeat,
             since_any_heartbeat: self.heartbeats.time_since_any_heartbeat(now),
             silent_for: machine.silent_for,
             eviction: self.zones.lock().eviction(&key.name),
+            has_fenced_pods: is_tunneled(&node)
+                && time_until_release(&self.context, &self.heartbeats, &key.name).is_some(),
         };
         let plan = plan(&node, observed, &self.options, Timestamp::now());
         if may_postpone(&node, &plan, since_heartbeat, machine)
@@ -186,7 +190,7 @@ impl NodeLifecycleController {
         let now = Instant::now();
         let member = |node: &Arc<Node>| {
             let since_heartbeat = self.heartbeats.time_since_heartbeat(name(&node.metadata), now);
-            let grace = if has_agent(node) { options.silent_grace() } else { options.longest_grace() };
+            let grace = if can_be_probed(node) { options.silent_grace() } else { options.longest_grace() };
             let machine = self.prober.machine(name(&node.metadata), since_heartbeat, now);
             Member {
                 name: name(&node.metadata).to_owned(),

@@ -16,7 +16,7 @@ use futures::{
 };
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
-use rules::nodes::{agent_address, has_agent};
+use rules::nodes::{agent_address, can_be_probed, has_agent, is_ready, is_tunneled};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -124,11 +124,11 @@ impl Prober {
         self.histories.lock().remove(node);
     }
 
-    /// Starts a probe if one is due. Returns the time until the next one, unless one is running or the node has no
-    /// agent.
+    /// Starts a probe if one is due. Returns the time until the next one, unless one is running or the node cannot
+    /// be probed.
     pub fn probe_if_due(&self, node: &Node, since_heartbeat: Duration, now: Instant) -> Option<Duration> {
         let node_name = name(&node.metadata).to_owned();
-        let address = agent_address(node).filter(|_| has_agent(node));
+        let address = agent_address(node).filter(|_| can_be_probed(node));
         let Some(address) = address.filter(|_| since_heartbeat >= OVERDUE) else {
             self.forget(&node_name);
             return address.map(|_| OVERDUE - since_heartbeat);
@@ -168,8 +168,7 @@ impl Prober {
         let mut probes: FuturesUnordered<BoxFuture<'_, Probed>> = FuturesUnordered::new();
         probes.extend(early.is_err().then(|| own.map(proves(Probed::Answers)).boxed()));
         let are_few = MAX_PROBES - self.permits.available_permits() <= MAX_INDIRECT_PROBES;
-        let others = self.heartbeats.latest_except(node);
-        for other in others.iter().filter_map(|other| self.context.caches.nodes.get("", other)) {
+        for other in self.references(node) {
             let Some(address) = agent_address(&other) else { continue };
             probes.push((self.machine_answers)(address).map(proves(Probed::Silent)).boxed());
             if are_few && has_agent(&other) {
@@ -183,6 +182,22 @@ impl Prober {
             result = result.max(probed);
         }
         result
+    }
+
+    /// Returns the other nodes with the latest heartbeats. Tunneled ones answer no probe, so any ready node takes their place.
+    fn references(&self, node: &str) -> Vec<Arc<Node>> {
+        let nodes = &self.context.caches.nodes;
+        let latest = self.heartbeats.latest_except(node);
+        let mut others = Vec::from_iter(latest.iter().filter_map(|other| nodes.get("", other)));
+        let wanted = others.len();
+        others.retain(|other| !is_tunneled(other));
+        if others.len() < wanted {
+            let is_new = |other: &str| other != node && !latest.iter().any(|known| known == other);
+            let is_suitable =
+                |other: &Arc<Node>| is_ready(other) && !is_tunneled(other) && is_new(name(&other.metadata));
+            others.extend(nodes.list().into_iter().filter(is_suitable).take(wanted - others.len()));
+        }
+        others
     }
 
     /// Returns whether the machine of `node` answers the agent of `other`.

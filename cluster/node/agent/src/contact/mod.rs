@@ -4,6 +4,7 @@
 //! copies on disk.
 //!
 //! - `servers`: list of API servers; `record`: acknowledged heartbeats
+//! - `tunnels`: connections to all servers, through which they reach this agent
 //! - `neighbours`: agents of other nodes, and the relay through them; `transport`: requests to them
 //! - `credentials`: certificates and their renewal; `service_account_token`: tokens of pods
 //! - `caches`: pods and Services; `offline`: copies on disk, for the start of pods without a server
@@ -16,6 +17,7 @@ mod record;
 pub mod servers;
 pub(crate) mod service_account_token;
 mod transport;
+pub(crate) mod tunnels;
 
 pub use record::{ContactRecord, Report};
 pub use transport::NeighbourTransport;

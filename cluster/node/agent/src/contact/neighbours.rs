@@ -1,6 +1,6 @@
 //! Agents of other nodes: their connectivity to the API servers, and connections to these relayed through them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
+use rules::nodes::{agent_address, has_agent, is_behind_nat, is_tunneled};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -43,6 +44,9 @@ struct Neighbour {
     address: SocketAddr,
     is_reachable: bool,
     shares_zone: bool,
+    is_tunneled: bool,
+    /// A node at another site has the same address, so a response from there may come from either.
+    is_ambiguous: bool,
 }
 
 /// Another node that could be a witness.
@@ -54,6 +58,8 @@ pub struct Candidate {
     pub shares_zone: bool,
     /// The servers have not marked it as unreachable.
     pub is_reachable: bool,
+    /// Its uplink may fail without notice.
+    pub is_tunneled: bool,
 }
 
 /// Result of one query to the neighbours.
@@ -92,9 +98,19 @@ impl Neighbours {
     pub fn update(&self, own_name: &str, nodes: &[Arc<Node>]) {
         let own = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own_name));
         let own_zone = own.and_then(|node| zone(node));
+        let translated = nodes.iter().filter(|node| is_behind_nat(node));
+        let behind_nat = BTreeSet::from_iter(translated.filter_map(|node| agent_address(node)));
+        let mut counts = BTreeMap::<SocketAddr, usize>::new();
+        for address in
+            nodes.iter().filter_map(|node| agent_address(node)).filter(|at| behind_nat.contains(at))
+        {
+            *counts.entry(address).or_default() += 1;
+        }
         let others = nodes.iter().filter_map(|node| {
             let name = node.metadata.name.clone().filter(|name| name != own_name)?;
-            Some((name, neighbour(node, own_zone)?))
+            let neighbour = neighbour(node, own_zone)?;
+            let is_ambiguous = counts.get(&neighbour.address).is_some_and(|count| *count > 1);
+            Some((name, Neighbour { is_ambiguous, ..neighbour }))
         });
         *self.known.lock() = Some(others.collect());
     }
@@ -117,6 +133,7 @@ impl Neighbours {
             is_server: servers.contains(&neighbour.address.ip()),
             shares_zone: neighbour.shares_zone,
             is_reachable: neighbour.is_reachable,
+            is_tunneled: neighbour.is_tunneled,
         };
         Some(self.known.lock().as_ref()?.iter().map(candidate).collect())
     }
@@ -129,10 +146,15 @@ impl Neighbours {
     ) -> io::Result<http::Response<hyper::body::Incoming>> {
         let unknown = || io::Error::other(format!("no agent of node {node} is known"));
         let (direct, address) = self.direct.as_ref().zip(self.address(node)).ok_or_else(unknown)?;
-        direct.send(tokio::net::TcpStream::connect(address).await?, request).await
+        tunnel::upgrade::send(direct.connect(node, address).await?, &address.to_string(), request).await
     }
 
+    /// Fails for an address that nodes at different sites share: the servers would ask the one that has promised nothing.
     pub async fn ask_for_promise(&self, witness: SocketAddr) -> io::Result<()> {
+        let is_shared = |other: &Neighbour| other.is_ambiguous && other.address == witness;
+        if self.known.lock().iter().flat_map(BTreeMap::values).any(is_shared) {
+            return Err(io::Error::other("nodes at different sites have this address"));
+        }
         self.transport.promise(witness).await
     }
 
@@ -185,10 +207,16 @@ impl client::Detour for Neighbours {
 
 /// Returns `None` for a kubelet, and for a node without an internal address.
 fn neighbour(node: &Node, own_zone: Option<&String>) -> Option<Neighbour> {
-    let address = rules::nodes::agent_address(node).filter(|_| rules::nodes::has_agent(node))?;
+    let address = agent_address(node).filter(|_| has_agent(node))?;
     let is_reachable =
         !rules::placement::taints(node).iter().any(|taint| taint.key == api::well_known::UNREACHABLE_TAINT);
-    Some(Neighbour { address, is_reachable, shares_zone: zone(node) == own_zone })
+    Some(Neighbour {
+        address,
+        is_reachable,
+        shares_zone: zone(node) == own_zone,
+        is_tunneled: is_tunneled(node),
+        is_ambiguous: false,
+    })
 }
 
 fn zone(node: &Node) -> Option<&String> {
@@ -232,8 +260,31 @@ mod tests {
                 address: address.parse().unwrap(),
                 is_reachable,
                 shares_zone: true,
+                is_tunneled: false,
+                is_ambiguous: false,
             });
             assert_eq!(neighbour(&node, None), expected, "{addresses} {port}");
+        }
+    }
+
+    #[tokio::test]
+    async fn no_promise_is_taken_from_an_address_that_several_sites_have() {
+        // The Node of a replaced machine, which is not behind NAT, may still have the address of its successor.
+        for (names, is_behind_nat, is_refused) in
+            [(["a", "b"], true, true), (["a", "own"], true, true), (["a", "b"], false, false)]
+        {
+            let node = |name| {
+                let labels = json!({rules::nodes::BEHIND_NAT_LABEL: is_behind_nat.to_string()});
+                let status = json!({"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
+                    "daemonEndpoints": {"kubeletEndpoint": {"Port": 1}},
+                    "nodeInfo": {"containerRuntimeVersion": "trireme://0.6.0"}});
+                let node = json!({"metadata": {"name": name, "labels": labels}, "status": status});
+                Arc::new(serde_json::from_value(node).unwrap())
+            };
+            let neighbours = Neighbours::new(watch::channel(Endpoints::default()).1);
+            neighbours.update("own", &names.map(node));
+            let error = neighbours.ask_for_promise("127.0.0.1:1".parse().unwrap()).await.unwrap_err();
+            assert_eq!(error.to_string().contains("different sites"), is_refused, "{names:?}: {error}");
         }
     }
 

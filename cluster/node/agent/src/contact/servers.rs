@@ -71,6 +71,11 @@ pub fn sort_servers(urls: &mut [String], node_name: &str) {
     });
 }
 
+/// Returns the address in the URL of a server; `None` if it has a name.
+pub(super) fn server_ip(url: &str) -> Option<IpAddr> {
+    url::Url::parse(url).ok()?.host_str()?.trim_matches(['[', ']']).parse().ok()
+}
+
 /// URLs of the endpoints in the node's order, then those of `join`; `None` if the slice has no ready endpoints.
 fn urls(node_name: &str, slice: &EndpointSlice, join: &[String]) -> Option<Vec<String>> {
     let port =

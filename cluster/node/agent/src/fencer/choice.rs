@@ -14,7 +14,7 @@ pub fn rank(node_name: &str, candidates: &mut [Candidate]) {
     candidates.sort_by_cached_key(|candidate| {
         let mut hasher = DefaultHasher::new();
         (node_name, &candidate.witness.node).hash(&mut hasher);
-        (candidate.is_server, candidate.shares_zone, hasher.finish())
+        (candidate.is_server, candidate.is_tunneled, candidate.shares_zone, hasher.finish())
     });
 }
 
@@ -55,6 +55,7 @@ mod tests {
             is_server: name.is_uppercase(),
             shares_zone: name == 'z',
             is_reachable: true,
+            is_tunneled: false,
         };
         names.chars().map(candidate).collect()
     }

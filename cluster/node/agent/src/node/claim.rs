@@ -118,7 +118,9 @@ impl NameClaim {
         // Kubelets do not annotate the Lease.
         let registered = || rules::nodes::agent_address(node.as_ref()?).map(|agent| agent.ip());
         let other = lease.as_ref().and_then(holder).or_else(registered);
-        if let Some(address) = other.filter(|other| *other != self.address) {
+        // Behind another NAT, another machine can have the same address.
+        let may_share_address = is_new && node.as_ref().is_some_and(rules::nodes::is_behind_nat);
+        if let Some(address) = other.filter(|other| *other != self.address || may_share_address) {
             if let Some(lease) = &mut lease
                 && self.is_renewed(lease).await?
             {

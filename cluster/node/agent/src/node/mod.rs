@@ -27,7 +27,7 @@ use client::{Api, Cache};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::api::{Patch, PatchParams, PostParams};
-use rules::nodes::{DNS_POD_LABEL, status_interval};
+use rules::nodes::{BEHIND_NAT_LABEL, DNS_POD_LABEL, TUNNELED_LABEL, status_interval};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,6 +35,7 @@ use tokio::time::Instant;
 use crate::common::events::EventRecorder;
 use crate::contact::ContactRecord;
 use crate::contact::neighbours::Neighbours;
+use crate::contact::tunnels::Tunnels;
 pub use claim::{NameClaim, NameConflict};
 pub use cloud::CloudProvider;
 pub use heartbeat::{Heartbeat, HeartbeatError, WriteSchedule};
@@ -55,6 +56,7 @@ const RESTORE_GAP: u64 = 10_000_000;
 pub struct NodeReporter {
     pub client: kube::Client,
     pub object: NodeObject,
+    pub tunnels: Option<Tunnels>,
     /// Receives the Node object as last read or written.
     pub node: watch::Sender<Option<Arc<Node>>>,
     /// Set while the Node is deleted.
@@ -256,7 +258,15 @@ impl NodeReporter {
 
     async fn try_register(&self, api: &Api<Node>) -> kube::Result<Node> {
         let new = self.object.registration();
-        match api.create(&PostParams::default(), &new).await {
+        let mut first = new.clone();
+        // Until a server has checked it, so that no traffic of pods leaves unencrypted meanwhile.
+        if let Some(tunnels) = &self.tunnels
+            && tunnels.may_cross_nat(self.object.ips[0]).await
+        {
+            let labels = [TUNNELED_LABEL, BEHIND_NAT_LABEL].map(|key| (key.to_owned(), "true".to_owned()));
+            first.metadata.labels.get_or_insert_default().extend(labels);
+        }
+        match api.create(&PostParams::default(), &first).await {
             Ok(node) => return Ok(node),
             Err(kube::Error::Api(e)) if e.code == 409 => {}
             Err(error) => return Err(error),
@@ -293,9 +303,8 @@ impl NodeReporter {
 
     async fn write(&self, api: &Api<Node>, status: &NodeStatus) -> kube::Result<Node> {
         let mut status = json!(status);
-        // Addresses are merged by their type, which is the same for both families.
-        let addresses = status.get_mut("addresses").and_then(|list| list.as_array_mut());
-        if let Some(list) = addresses.filter(|list| list.len() > 2) {
+        // Otherwise addresses are merged by their type: both families would collide, and a removed one would stay.
+        if let Some(list) = status.get_mut("addresses").and_then(|list| list.as_array_mut()) {
             list.push(json!({"$patch": "replace"}));
         }
         let patch = Patch::Strategic(json!({"status": status}));

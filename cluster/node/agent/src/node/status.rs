@@ -37,6 +37,7 @@ pub struct NodeObject {
     pub name: String,
     /// One for each address family; not empty.
     pub ips: Vec<IpAddr>,
+    pub external_ips: Vec<IpAddr>,
     /// Port of the agent's HTTPS server.
     pub port: u16,
     /// Labels besides the well-known ones.
@@ -127,7 +128,8 @@ impl NodeObject {
         NodeStatus {
             addresses: (!self.cloud.owns_addresses(known)).then(|| {
                 let internal = self.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
-                internal.chain([address("Hostname", self.name.clone())]).collect()
+                let external = self.external_ips.iter().map(|ip| address("ExternalIP", ip.to_string()));
+                internal.chain(external).chain([address("Hostname", self.name.clone())]).collect()
             }),
             capacity: Some(capacity),
             allocatable: Some(allocatable),

@@ -222,8 +222,13 @@ impl Agent {
         let cfg = &self.cfg;
         let shutdown = &self.shutdown;
         let Started { routes, work: extensions } = self.start_extensions();
-        let serving =
-            server::start(self.server(routes), cfg.listen, cfg.tls.clone(), shutdown.clone()).await?;
+        let serving = server::start(
+            self.server(routes),
+            (cfg.listen, cfg.tunnels.clone()),
+            cfg.tls.clone(),
+            shutdown.clone(),
+        )
+        .await?;
         let (deleted_tx, is_deleted) = watch::channel(false);
         let (static_pods_tx, static_pods) = watch::channel(None);
         let static_pod_dir = cfg.static_pod_dir.clone();
@@ -353,6 +358,7 @@ impl Agent {
             },
             metrics: self.metrics.clone(),
             registry: self.cfg.registry.clone(),
+            node_ips: self.cfg.node_ips(),
             kept_volumes: self.kept_volumes.clone(),
             added_routes,
             log_dir: self.cfg.log_dir.clone(),
@@ -376,6 +382,7 @@ impl Agent {
         let object = NodeObject {
             name: self.cfg.node_name.clone(),
             ips: self.cfg.node_ips(),
+            external_ips: self.cfg.external_ips.clone(),
             port: self.cfg.listen.port(),
             labels: self.cfg.labels.clone(),
             annotations: self.cfg.annotations.clone(),
@@ -397,6 +404,7 @@ impl Agent {
         NodeReporter {
             client: self.client.clone(),
             object,
+            tunnels: self.cfg.tunnels.clone(),
             node: self.node.clone(),
             is_deleted,
             events: self.events.clone(),

@@ -7,14 +7,16 @@ use std::time::Duration;
 use axum::Router;
 use futures::future::Either;
 use http::{Method, Request, Response, Uri};
+use https::Stream;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prometheus::IntCounterVec;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::watch;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt;
 
 use super::auth::{self, Auth, Caller};
@@ -23,6 +25,7 @@ use super::response::{self, Body};
 use super::tls::{ClientCertificate, Tls};
 use crate::config::AgentError;
 use crate::contact::credentials::ServingIdentity;
+use crate::contact::tunnels::Tunnels;
 
 /// First segments of the paths, as labels of metrics.
 const PATHS: [&str; 19] = [
@@ -68,19 +71,22 @@ pub struct Gate {
     pub requests: IntCounterVec,
 }
 
-/// Binds the port. The returned future serves requests until `shutdown`. `identity`: the serving certificate, updated
+/// Binds the port. The returned future serves it and the tunnels until `shutdown`. `identity`: the serving certificate, updated
 /// on renewal.
 pub async fn start(
     gate: Gate,
     router: Router,
-    addr: SocketAddr,
+    (addr, tunnels): (SocketAddr, Option<Tunnels>),
     mut identity: watch::Receiver<Option<ServingIdentity>>,
     shutdown: CancellationToken,
 ) -> Result<impl Future<Output = ()>, AgentError> {
     let server = Arc::new(gate);
     let tls = watch::Sender::new(read_identity(&mut identity)?);
     let listener = listen(addr).map_err(|source| AgentError::Listen { addr, source })?;
+    let (sender, mut from_tunnels) = mpsc::unbounded_channel();
+    let tunnels = tunnels.map(|tunnels| AbortOnDropHandle::new(tokio::spawn(tunnels.run(addr, sender))));
     Ok(async move {
+        let _tunnels = tunnels;
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -93,15 +99,20 @@ pub async fn start(
                     }
                     continue;
                 }
-                accepted = listener.accept() => accepted,
+                Some(accepted) = from_tunnels.recv() => Ok(accepted),
+                accepted = listener.accept() => accepted.map(|(tcp, from)| {
+                    // Avoids delays of small terminal frames. A connection without the option still works.
+                    let _ = tcp.set_nodelay(true);
+                    (Box::new(tcp) as Box<dyn Stream>, from)
+                }),
             };
             match accepted {
-                Ok((tcp, from)) => match server.limits.connection(from.ip().to_canonical()) {
+                Ok((stream, from)) => match server.limits.connection(from.ip().to_canonical()) {
                     Some(slot) => {
                         let connection = server.clone().serve_connection(
                             router.clone(),
                             tls.subscribe(),
-                            tcp,
+                            (stream, from),
                             slot,
                             shutdown.clone(),
                         );
@@ -134,19 +145,16 @@ impl Gate {
         self: Arc<Self>,
         router: Router,
         tls: watch::Receiver<Option<Tls>>,
-        tcp: TcpStream,
+        (stream, peer): (Box<dyn Stream>, SocketAddr),
         mut slot: ConnectionSlot,
         shutdown: CancellationToken,
     ) {
         let Some(acceptor) = tls.borrow().as_ref().map(|tls| tls.acceptor.clone()) else {
             return tracing::debug!("connection closed: no serving certificate yet");
         };
-        // Avoids delays of small terminal frames. A connection without the option still works.
-        let _ = tcp.set_nodelay(true);
-        let Ok(peer) = tcp.peer_addr() else { return };
         let replaced = slot.replaced.clone();
         let handshake =
-            replaced.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)));
+            replaced.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)));
         let Some(Ok(accepted)) = handshake.await else { return };
         let Ok(stream) = accepted.inspect_err(|error| https::log_failure(&peer, error)) else { return };
         let session = stream.get_ref().1;

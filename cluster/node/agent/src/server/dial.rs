@@ -1,68 +1,61 @@
 //! `/dial/IP/PORT`: connection to a pod of this node, for API servers outside of the pod network (proxied requests, and
-//! webhooks and aggregated API servers in pods).
+//! webhooks and aggregated API servers in pods). Servers that have only the node's tunnel also reach its own ports this way.
 
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tunnel::upgrade::{self, Connection};
 
 use super::limits::{Limits, SessionGuard};
-use super::response::{Body, empty, text};
+use super::response::{Body, text};
 use super::tls::ClientCertificate;
 
-/// Upgrade protocol: raw bytes.
-const PROTOCOL: &str = "tcp";
 const CONNECT: Duration = Duration::from_secs(3);
-/// Header with the `errno` of a failed connection, so that the other side can report the same error.
-static ERRNO: HeaderName = HeaderName::from_static("trireme-errno");
 
-/// `is_pod`: the address is that of a pod of this node. Nothing else on the node's networks can be reached this way.
+/// `is_own`: the address is that of this node or of one of its pods. Nothing else on the node's networks can be reached this way.
 pub async fn serve(
     limits: &Limits,
     certificate: ClientCertificate,
     request: Request<Body>,
     (ip, port): (IpAddr, u16),
-    is_pod: bool,
+    is_own: bool,
 ) -> Response<Body> {
     let guard = match limits.pod_connection() {
         Ok(slot) => SessionGuard { slot, certificate },
         Err(limit) => return limit.response(),
     };
-    if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
-        return text(StatusCode::BAD_REQUEST, "Upgrade: tcp is required");
-    }
-    if !is_pod {
+    if !is_own {
         return text(StatusCode::NOT_FOUND, &format!("no pod of this node has the address {ip}"));
     }
-    let connecting = tokio::time::timeout(CONNECT, TcpStream::connect((ip, port)));
-    let connected = connecting.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let mut pod = match connected.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp)) {
-        Ok(tcp) => tcp,
-        Err(error) => return connection_failed(&error),
+    let connect = async {
+        let tcp = tokio::time::timeout(CONNECT, TcpStream::connect((ip, port))).await??;
+        tcp.set_nodelay(true).map(|()| tcp)
     };
-    tokio::spawn(guard.run(async move {
-        let copied = async {
-            let mut client = TokioIo::new(hyper::upgrade::on(request).await.map_err(io::Error::other)?);
-            tokio::io::copy_bidirectional(&mut client, &mut pod).await
-        };
-        if let Err(error) = copied.await {
-            tracing::debug!(%ip, port, %error, "connection to a pod failed");
-        }
-    }));
-    let mut response = empty(StatusCode::SWITCHING_PROTOCOLS);
-    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    response.headers_mut().insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
-    response
+    pass_on(request, guard, connect, tunnel::join).await
 }
 
-fn connection_failed(error: &io::Error) -> Response<Body> {
-    let mut response = text(StatusCode::BAD_GATEWAY, &error.to_string());
-    if let Some(number) = error.raw_os_error() {
-        response.headers_mut().insert(&ERRNO, number.into());
+/// Upgrades the request once `connect` has succeeded, and leaves both connections to `copy`.
+pub(super) async fn pass_on<F: Future<Output = ()> + Send + 'static>(
+    request: Request<Body>,
+    guard: SessionGuard,
+    connect: impl Future<Output = io::Result<TcpStream>>,
+    copy: fn(Connection, TcpStream) -> F,
+) -> Response<Body> {
+    if !upgrade::is_requested(request.headers()) {
+        return text(StatusCode::BAD_REQUEST, upgrade::REQUIRED);
     }
-    response
+    let upstream = match connect.await {
+        Ok(upstream) => upstream,
+        Err(error) => return upgrade::failed(&error),
+    };
+    tokio::spawn(guard.run(async move {
+        match upgrade::completed(hyper::upgrade::on(request)).await {
+            Ok(client) => copy(client, upstream).await,
+            Err(error) => tracing::debug!(%error, "upgrade failed"),
+        }
+    }));
+    upgrade::accepted(Body::empty())
 }

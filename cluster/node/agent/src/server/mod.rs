@@ -27,7 +27,7 @@ pub mod sessions;
 mod stats;
 mod tls;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -39,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use crate::common::metrics::Metrics;
 use crate::config::AgentError;
 use crate::contact::credentials::ServingIdentity;
+use crate::contact::tunnels::Tunnels;
 use crate::fencer::WitnessService;
 use crate::pod::workers::PodWorkers;
 use crate::volumes::KeptVolumes;
@@ -53,6 +54,7 @@ pub use stats::{CpuRates, DISK_AGE, StatsProvider, UsageSeries};
 
 /// Components that the request handlers use.
 pub struct Server {
+    pub node_ips: Vec<IpAddr>,
     pub workers: PodWorkers,
     pub runtime: Arc<Runtime>,
     pub stats: StatsProvider,
@@ -72,11 +74,11 @@ pub struct Server {
     pub limits: Arc<Limits>,
 }
 
-/// Binds the port. The returned future serves requests until `shutdown`. `identity`: the serving certificate, updated
+/// Binds the port. The returned future serves it and the tunnels until `shutdown`. `identity`: the serving certificate, updated
 /// on renewal.
 pub async fn start(
     server: Server,
-    addr: SocketAddr,
+    (addr, tunnels): (SocketAddr, Option<Tunnels>),
     identity: watch::Receiver<Option<ServingIdentity>>,
     shutdown: CancellationToken,
 ) -> Result<impl Future<Output = ()>, AgentError> {
@@ -85,5 +87,5 @@ pub async fn start(
         limits: server.limits.clone(),
         requests: server.metrics.http_requests.clone(),
     };
-    connections::start(gate, routes::router(Arc::new(server)), addr, identity, shutdown).await
+    connections::start(gate, routes::router(Arc::new(server)), (addr, tunnels), identity, shutdown).await
 }

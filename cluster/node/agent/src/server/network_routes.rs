@@ -23,11 +23,13 @@ use super::{dial, local_volumes, stats};
 use crate::common::metrics::http_requests;
 use crate::config::AgentError;
 use crate::contact::credentials::ServingIdentity;
+use crate::contact::tunnels::Tunnels;
 use crate::pod::spec;
 use crate::volumes::KeptVolumes;
 
 /// Components that the request handlers use.
 pub struct NetworkServer {
+    pub node_ip: IpAddr,
     pub auth: Auth,
     /// Pods of this node.
     pub pods: Cache<Pod>,
@@ -41,7 +43,7 @@ impl NetworkServer {
     /// Like [`super::start`].
     pub async fn start(
         self,
-        addr: SocketAddr,
+        (addr, tunnels): (SocketAddr, Tunnels),
         identity: watch::Receiver<Option<ServingIdentity>>,
         shutdown: CancellationToken,
     ) -> Result<impl Future<Output = ()>, AgentError> {
@@ -56,7 +58,7 @@ impl NetworkServer {
             .route("/dial/{ip}/{port}", get(connect))
             .nest("/localVolumes", local_volumes::router(self.kept_volumes.clone()))
             .with_state((Arc::new(self), gate.limits.clone()));
-        connections::start(gate, router, addr, identity, shutdown).await
+        connections::start(gate, router, (addr, Some(tunnels)), identity, shutdown).await
     }
 }
 
@@ -78,6 +80,6 @@ async fn connect(
         let mut ips = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
         spec::spec(pod).host_network != Some(true) && ips.any(|own| own.ip.parse() == Ok(address.0))
     };
-    let is_pod = server.pods.list().iter().any(has_address);
-    dial::serve(&limits, certificate, request, address, is_pod).await
+    let is_own = address.0 == server.node_ip || server.pods.list().iter().any(has_address);
+    dial::serve(&limits, certificate, request, address, is_own).await
 }

@@ -6,18 +6,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::limits::SessionGuard;
-use super::response::{Body, empty, json, text};
+use super::response::{Body, json, text};
 use crate::contact::neighbours::Neighbours;
 use crate::contact::{ContactRecord, Report};
 
-/// Upgrade protocol: raw bytes.
-const PROTOCOL: &str = "tcp";
 /// A connection without data for this long, in one direction, is closed. Clients send something every second.
 const IDLE: Duration = Duration::from_secs(30);
 const BUFFER: usize = 16 << 10;
@@ -47,34 +43,20 @@ impl Relay {
     }
 
     pub async fn serve(&self, request: Request<Body>, guard: SessionGuard) -> Response<Body> {
-        if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
-            return text(StatusCode::BAD_REQUEST, "Upgrade: tcp is required");
-        }
         let Some(servers) = &self.servers else {
             return text(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this node does not relay connections to the API servers",
             );
         };
-        let upstream = match servers.open().await {
-            Ok(upstream) => upstream,
-            Err(error) => return text(StatusCode::BAD_GATEWAY, &error.to_string()),
-        };
-        tokio::spawn(guard.run(async move {
-            let copied = async {
-                let client = TokioIo::new(hyper::upgrade::on(request).await.map_err(io::Error::other)?);
-                let (from_client, to_client) = tokio::io::split(client);
-                let (from_server, to_server) = upstream.into_split();
-                tokio::try_join!(copy(from_client, to_server), copy(from_server, to_client))
-            };
-            if let Err(error) = copied.await {
+        super::dial::pass_on(request, guard, servers.open(), |client, server| async {
+            let (from_client, to_client) = tokio::io::split(client);
+            let (from_server, to_server) = server.into_split();
+            if let Err(error) = tokio::try_join!(copy(from_client, to_server), copy(from_server, to_client)) {
                 tracing::debug!(%error, "relayed connection to an API server failed");
             }
-        }));
-        let mut response = empty(StatusCode::SWITCHING_PROTOCOLS);
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-        response.headers_mut().insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
-        response
+        })
+        .await
     }
 }
 

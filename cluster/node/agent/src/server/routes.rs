@@ -113,8 +113,8 @@ async fn dial(
     let has_address = |view: &PodView| {
         spec::spec(&view.state.pod).host_network != Some(true) && view.state.ips.contains(&address.0)
     };
-    let is_pod = server.workers.views().iter().any(has_address);
-    dial::serve(&server.limits, certificate, request, address, is_pod).await
+    let is_own = server.node_ips.contains(&address.0) || server.workers.views().iter().any(has_address);
+    dial::serve(&server.limits, certificate, request, address, is_own).await
 }
 
 async fn relay(server: Agent, Extension(certificate): Certificate, request: Request) -> Response {

@@ -229,7 +229,8 @@ impl Overlay {
     /// Configures exactly the routes of a plan.
     pub async fn set_routes(&mut self, plan: &Plan) -> Result<(), KernelError> {
         let wireguard = self.wireguard_index();
-        let mut desired: Routes = plan.vxlan.iter().map(|peer| (peer.pod_cidr, self.index)).collect();
+        let unencrypted = plan.vxlan.iter().map(|peer| &peer.pod_cidr).chain(&plan.withheld);
+        let mut desired: Routes = unencrypted.map(|cidr| (*cidr, self.index)).collect();
         desired.extend(plan.encrypted.iter().filter_map(|cidr| Some((*cidr, wireguard?))));
         let applied = self.routes.take();
         if applied.as_ref().is_none_or(|applied| applied.keys().any(|cidr| !desired.contains_key(cidr))) {

@@ -8,6 +8,7 @@
 //!
 //! With encryption, the routes to nodes that have published a key lead to a WireGuard link instead.
 //! - `peers.rs` pure: computes the peers from the Nodes; `plan.rs` pure: chooses their links
+//! - `sites.rs` pure: the address at which one node reaches another, with NAT between them
 //! - `controller.rs` applies the plan
 //! - `link.rs` the VXLAN link, and the routes to peers; `wireguard.rs` the WireGuard link; `keys.rs` its keys
 //! - `firewall.rs` drops frames that do not come from a node
@@ -18,11 +19,12 @@ mod keys;
 mod link;
 mod peers;
 mod plan;
+pub(crate) mod sites;
 mod wireguard;
 
 pub use controller::OverlayController;
 pub use firewall::{TABLE, VXLAN_PORT};
-pub use keys::{KEY_FILE, PrivateKey};
+pub use keys::{KEY_ANNOTATION, KEY_FILE, PrivateKey};
 pub use link::{INTERFACE, Overlay, OverlayConfig, remove};
 pub use peers::{node_ip, pod_cidr};
 pub use plan::LocalNode;

@@ -34,8 +34,12 @@ pub fn peers(node: &Node, families: &[Family]) -> Vec<Peer> {
 
 /// Returns the node's first `InternalIP` of a family.
 pub fn node_ip(node: &Node, family: Family) -> Option<IpAddr> {
+    address(node, "InternalIP", family)
+}
+
+pub(super) fn address(node: &Node, kind: &str, family: Family) -> Option<IpAddr> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    addresses.iter().filter(|a| a.type_ == "InternalIP").find_map(|a| family.parse(&a.address))
+    addresses.iter().filter(|a| a.type_ == kind).find_map(|a| family.parse(&a.address))
 }
 
 /// Returns the node's pod CIDRs in the order of `families`; none while it has none of the first.

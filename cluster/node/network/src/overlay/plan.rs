@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::keys::PublicKey;
 use super::peers::{Peer, peers, pod_cidrs};
+use super::sites::Location;
 use super::wireguard::{Tunnel, Tunnels};
 use crate::addresses::family::Family;
 use crate::pod_network::Encryption;
@@ -16,6 +17,8 @@ pub struct LocalNode {
     pub name: String,
     pub families: Vec<Family>,
     pub encryption: Encryption,
+    /// VXLAN may cross NAT, to external addresses.
+    pub allows_unencrypted_external: bool,
     /// `None` without encryption.
     pub key: Option<PublicKey>,
 }
@@ -30,6 +33,8 @@ pub struct Plan {
     pub tunnels: Tunnels,
     /// Pod CIDRs that are routed to the WireGuard link. It drops the packets for those without a tunnel.
     pub encrypted: BTreeSet<IpNet>,
+    /// Pod CIDRs that VXLAN must not reach. Their routes lead to its link, which has no entry for them: the default route would leak them.
+    pub withheld: BTreeSet<IpNet>,
     /// Number of other nodes that have no usable key, if this one has a key.
     pub without_key: usize,
 }
@@ -39,6 +44,8 @@ pub fn plan(local: &LocalNode, nodes: &[&Node]) -> Plan {
         nodes.iter().partition(|node| node.metadata.name.as_ref() == Some(&local.name));
     let own_cidrs = own.first().map(|node| pod_cidrs(node, &local.families));
     let mut plan = Plan { own: own_cidrs.unwrap_or_default(), ..Plan::default() };
+    let location = |node: &Node| Location::from_node(node, local.families[0]);
+    let here = own.first().and_then(|node| location(node));
     // Other nodes can decrypt only after they have this node's key.
     let is_published = own.first().and_then(|node| PublicKey::from_node(node)) == local.key;
     // Of nodes with the same key, as after cloning a disk, the oldest keeps it.
@@ -46,7 +53,9 @@ pub fn plan(local: &LocalNode, nodes: &[&Node]) -> Plan {
     for node in others {
         let mut peers = peers(node, &local.families);
         peers.retain(|peer| !plan.own.contains(&peer.pod_cidr));
-        let Some(&Peer { node_ip, .. }) = peers.first() else { continue };
+        let Some(there) = peers.first().and(location(node)) else { continue };
+        // A cloud controller may not have set the addresses of this node yet.
+        let here = here.unwrap_or(Location { is_behind_nat: false, ..there });
         let pod_cidrs: Vec<IpNet> = peers.iter().map(|peer| peer.pod_cidr).collect();
         let is_usable =
             |key: &PublicKey| local.key.is_some_and(|own| own != *key) && !plan.tunnels.contains_key(key);
@@ -56,9 +65,12 @@ pub fn plan(local: &LocalNode, nodes: &[&Node]) -> Plan {
             plan.encrypted.extend(&pod_cidrs);
         }
         if local.encryption != Encryption::Required {
-            plan.vxlan.extend(peers);
+            match here.vxlan_to(&there, local.allows_unencrypted_external) {
+                Some(node_ip) => plan.vxlan.extend(peers.into_iter().map(|peer| Peer { node_ip, ..peer })),
+                None => plan.withheld.extend(&pod_cidrs),
+            }
         }
-        plan.tunnels.extend(key.map(|key| (key, Tunnel { node_ip, pod_cidrs })));
+        plan.tunnels.extend(key.map(|key| (key, Tunnel { remote: here.wireguard_to(&there), pod_cidrs })));
     }
     plan
 }
@@ -97,7 +109,13 @@ mod tests {
             (Required, [0, 2, 3], ["", "23", "23"], 0),
         ] {
             let key = (encryption != Off).then_some(PublicKey([1; 32]));
-            let local = LocalNode { name: "n1".into(), families: vec![Family::V4], encryption, key };
+            let local = LocalNode {
+                name: "n1".into(),
+                families: vec![Family::V4],
+                encryption,
+                allows_unencrypted_external: false,
+                key,
+            };
             let nodes = [1, 2, 3].map(|own| node(own, keys[usize::from(own) - 1]));
             let plan = plan(&local, &nodes.each_ref());
             let found: [String; 3] = [

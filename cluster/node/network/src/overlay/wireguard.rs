@@ -3,12 +3,13 @@
 //! A node accepts from a tunnel only the pod addresses of its other end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use ipnet::IpNet;
 use rtnetlink::{LinkUnspec, LinkWireguard};
 
 use super::keys::{PrivateKey, PublicKey};
+use super::sites::Remote;
 use crate::addresses::family::Address;
 use crate::kernel::netlink::{Attributes, Message, RequestError, Socket};
 use crate::kernel::sysctl::Sysctls;
@@ -20,6 +21,8 @@ pub const INTERFACE: &str = "trireme-wg";
 pub const WIREGUARD_PORT: u16 = 51871;
 /// Size of the outer UDP and WireGuard headers.
 pub const OVERHEAD_BYTES: u32 = 40;
+/// Seconds between the packets that keep a NAT open. The other end also learns a new address from them.
+const KEEPALIVE_S: u16 = 10;
 
 /// Length of `struct genlmsghdr`.
 const HEADER_LEN: usize = 4;
@@ -35,6 +38,7 @@ const DEVICE_PEERS: u16 = 8;
 const PEER_KEY: u16 = 1;
 const PEER_FLAGS: u16 = 3;
 const PEER_ENDPOINT: u16 = 4;
+const PEER_KEEPALIVE: u16 = 5;
 const PEER_ALLOWED_IPS: u16 = 9;
 const REMOVE_PEER: u32 = 1;
 const REPLACE_ALLOWED_IPS: u32 = 2;
@@ -45,7 +49,7 @@ const ALLOWED_PREFIX_LEN: u16 = 3;
 /// Another node. The kernel accepts from it only packets with a source in its pod CIDRs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tunnel {
-    pub node_ip: IpAddr,
+    pub remote: Remote,
     pub pod_cidrs: Vec<IpNet>,
 }
 
@@ -93,10 +97,10 @@ impl WireGuard {
         Ok(Self { index, socket, family, own_key: key.public_key(), applied: None })
     }
 
-    /// Configures exactly these peers. Those that remain keep their sessions.
+    /// Configures exactly these peers. Those that remain keep their sessions, and the addresses that the kernel has learned.
     pub fn set_tunnels(&mut self, desired: &Tunnels) -> Result<(), RequestError> {
         let applied = self.applied.take();
-        let present = match &applied {
+        let present: BTreeSet<PublicKey> = match &applied {
             Some(applied) => applied.keys().copied().collect(),
             None => self.read()?.peers,
         };
@@ -104,7 +108,12 @@ impl WireGuard {
         let applied = applied.unwrap_or_default();
         let changed = desired.iter().filter(|(key, tunnel)| applied.get(key) != Some(tunnel));
         for (key, tunnel) in removed.chain(changed.map(|(key, tunnel)| (key, Some(tunnel)))) {
-            self.socket.transact(&peer_request((self.family, self.index), key, tunnel))?;
+            self.socket.transact(&peer_request(
+                (self.family, self.index),
+                key,
+                tunnel,
+                present.contains(key),
+            ))?;
         }
         self.applied = Some(desired.clone());
         Ok(())
@@ -197,7 +206,7 @@ fn device_request((family, index): (u16, u32), command: u8, body: impl FnOnce(&m
 }
 
 /// Returns the request that sets a peer, or removes it.
-fn peer_request(device: (u16, u32), key: &PublicKey, tunnel: Option<&Tunnel>) -> Message {
+fn peer_request(device: (u16, u32), key: &PublicKey, tunnel: Option<&Tunnel>, exists: bool) -> Message {
     let allowed = |message: &mut Message, cidr: &IpNet| {
         message.attribute(ALLOWED_FAMILY, &u16::from(cidr.family().number()).to_ne_bytes());
         message.attribute(ALLOWED_ADDRESS, &cidr.bytes());
@@ -207,10 +216,12 @@ fn peer_request(device: (u16, u32), key: &PublicKey, tunnel: Option<&Tunnel>) ->
         message.attribute(PEER_KEY, &key.0);
         let Some(tunnel) = tunnel else { return message.attribute(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes()) };
         message.attribute(PEER_FLAGS, &REPLACE_ALLOWED_IPS.to_ne_bytes());
-        message.attribute(
-            PEER_ENDPOINT,
-            &kernel::socket_address(SocketAddr::new(tunnel.node_ip, WIREGUARD_PORT)),
-        );
+        let Remote { address, needs_keepalive, is_learned } = tunnel.remote;
+        if !(exists && is_learned) {
+            message
+                .attribute(PEER_ENDPOINT, &kernel::socket_address(SocketAddr::new(address, WIREGUARD_PORT)));
+        }
+        message.attribute(PEER_KEEPALIVE, &(KEEPALIVE_S * u16::from(needs_keepalive)).to_ne_bytes());
         message.nested(PEER_ALLOWED_IPS, |list| {
             tunnel.pod_cidrs.iter().for_each(|cidr| list.nested(0, |item| allowed(item, cidr)));
         });
@@ -225,21 +236,24 @@ mod tests {
     #[test]
     fn a_peer_is_encoded_for_the_kernel() {
         let tunnel = Tunnel {
-            node_ip: "192.0.2.7".parse().unwrap(),
+            remote: Remote { address: "192.0.2.7".parse().unwrap(), needs_keepalive: true, is_learned: true },
             pod_cidrs: vec!["10.244.7.0/24".parse().unwrap()],
         };
         let key = PublicKey([7; 32]);
         #[rustfmt::skip]
         let expected = [
-            &[132, 0, 0, 0, 30, 0, 5, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0][..],
+            &[140, 0, 0, 0, 30, 0, 5, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0][..],
             &[8, 0, 1, 0, 9, 0, 0, 0],
-            &[104, 0, 8, 0x80, 100, 0, 0, 0x80, 36, 0, 1, 0], &key.0,
+            &[112, 0, 8, 0x80, 108, 0, 0, 0x80, 36, 0, 1, 0], &key.0,
             &[8, 0, 3, 0, 2, 0, 0, 0],
             &[20, 0, 4, 0, 2, 0, 0xca, 0x9f, 192, 0, 2, 7, 0, 0, 0, 0, 0, 0, 0, 0],
+            &[6, 0, 5, 0, 10, 0, 0, 0],
             &[32, 0, 9, 0x80, 28, 0, 0, 0x80, 6, 0, 1, 0, 2, 0, 0, 0, 8, 0, 2, 0, 10, 244, 7, 0, 5, 0, 3, 0, 24, 0, 0, 0],
         ];
-        assert_eq!(peer_request((30, 9), &key, Some(&tunnel)).as_bytes(), expected.concat());
-        assert!(peer_request((30, 9), &key, None).as_bytes().ends_with(&[8, 0, 3, 0, 1, 0, 0, 0]));
+        assert_eq!(peer_request((30, 9), &key, Some(&tunnel), false).as_bytes(), expected.concat());
+        let without_address = peer_request((30, 9), &key, Some(&tunnel), true);
+        assert_eq!(without_address.as_bytes().len(), expected.concat().len() - 20);
+        assert!(peer_request((30, 9), &key, None, true).as_bytes().ends_with(&[8, 0, 3, 0, 1, 0, 0, 0]));
 
         let mut device = Device::default();
         device.add(attributes(&expected.concat()[16..]));

@@ -100,6 +100,8 @@ pub struct NetworkConfig {
     pub cni: CniConfig,
     /// Applies to the built-in pod network.
     pub encryption: Encryption,
+    /// VXLAN may cross NAT, to external addresses.
+    pub allows_unencrypted_external: bool,
     /// Routers to which the addresses of load balancers are announced.
     pub bgp: Option<BgpConfig>,
     /// DNS servers for names outside the cluster. If empty, queries for such names are refused at once.

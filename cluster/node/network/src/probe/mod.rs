@@ -5,16 +5,19 @@
 //!
 //! With CNI plugins, the trials run in the node's DNS pod instead, and lead to the Service `kube-dns` and to other DNS pods.
 //!
-//! Invariant: a trial needs no API server, and another node counts as unreachable only while its agent responds.
+//! Invariant: another node counts as unreachable only while its agent responds. Only tunneled nodes need an API server for a trial.
 //!
 //! - `endpoint.rs` the namespace and its listener; `packets.rs` connections and queries
+//! - `tunneled.rs` the trials of a node that the servers reach only through its tunnel
 
 mod endpoint;
 mod packets;
+mod tunneled;
 
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use client::Cache;
 use futures::future::join_all;
@@ -22,6 +25,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 use rand::seq::SliceRandom;
+use rules::nodes::is_tunneled;
 use rules::trials::{DNS, ONE_NODE, OTHER_NODES, Outcome, SERVICES, Trial};
 
 use crate::addresses::family::{Family, Stack};
@@ -42,14 +46,17 @@ const PLUGIN_REMEDY: &str = "Check the pods of the network add-on, and open its 
 pub struct Prober {
     node_name: String,
     nodes: Cache<Node>,
-    /// With CNI plugins: the slices that list the DNS pods.
-    slices: Option<Cache<EndpointSlice>>,
+    slices: Cache<EndpointSlice>,
+    client: kube::Client,
+    uses_cni: bool,
     stack: Stack,
     /// `None` without the built-in cluster DNS.
     dns: Option<SocketAddr>,
     /// `None` if another program implements the Services of the built-in pod network.
     pub service: Option<SocketAddr>,
     overlay_ports: String,
+    /// VXLAN may cross NAT.
+    allows_unencrypted_external: bool,
 }
 
 /// Another node that has an endpoint while its agent runs.
@@ -57,15 +64,21 @@ struct Peer {
     name: String,
     endpoint: SocketAddr,
     agent: SocketAddr,
+    node: Arc<Node>,
 }
 
 impl Peer {
-    fn new(node: &Node, endpoint: SocketAddr) -> Option<Peer> {
+    fn new(node: &Arc<Node>, endpoint: SocketAddr) -> Option<Peer> {
         let agent = rules::nodes::agent_address(node)?;
-        rules::nodes::has_agent(node).then(|| Peer { name: node.name_any(), endpoint, agent })
+        rules::nodes::has_agent(node).then(|| Peer {
+            name: node.name_any(),
+            endpoint,
+            agent,
+            node: node.clone(),
+        })
     }
 
-    fn from_node(node: &Node, family: Family) -> Option<Peer> {
+    fn from_node(node: &Arc<Node>, family: Family) -> Option<Peer> {
         let port = NodeNetwork::from_node(node)?.probe_port?;
         Peer::new(node, SocketAddr::new(lease(overlay::pod_cidr(node, family)?).address, port))
     }
@@ -79,7 +92,10 @@ impl Prober {
         Prober {
             node_name: cfg.node_name.clone(),
             nodes: caches.nodes.clone(),
-            slices: cfg.uses_cni.then(|| caches.slices.clone()),
+            slices: caches.slices.clone(),
+            client: caches.client.clone(),
+            uses_cni: cfg.uses_cni,
+            allows_unencrypted_external: cfg.allows_unencrypted_external,
             stack,
             dns: cfg.external_dns.is_none().then_some(dns),
             service: if cfg.uses_cni { Some(dns) } else { cfg.has_service_proxy.then_some(probe_service) },
@@ -92,9 +108,14 @@ impl Prober {
 
     /// Runs all trials. Fails if no thread can enter the namespace.
     pub async fn run(&self, from: &File) -> io::Result<Vec<Trial>> {
-        let (dns, service, peers) =
-            tokio::join!(self.try_dns(from), self.try_service(from), self.try_peers(from));
-        Ok(vec![dns?, service?, peers?])
+        let peers = async {
+            match self.nodes.get("", &self.node_name).filter(|node| is_tunneled(node)) {
+                Some(own) => self.try_as_tunneled(from, &own).await,
+                None => self.try_peers(from).await.map(|trial| vec![trial]),
+            }
+        };
+        let (dns, service, peers) = tokio::join!(self.try_dns(from), self.try_service(from), peers);
+        Ok([dns?, service?].into_iter().chain(peers?).collect())
     }
 
     /// Like [`Self::run`], in the DNS pod with this address.
@@ -118,15 +139,13 @@ impl Prober {
 
     /// Returns the ready DNS pods.
     fn dns_pods(&self) -> Vec<Peer> {
-        let slices =
-            self.slices.iter().flat_map(|all| all.by_index(SLICES_BY_SERVICE, "kube-system/kube-dns"));
-        let slices = Vec::from_iter(slices);
+        let slices = self.slices.by_index(SLICES_BY_SERVICE, "kube-system/kube-dns");
         let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let ready =
             endpoints.filter(|pod| pod.conditions.as_ref().and_then(|state| state.ready) != Some(false));
         Vec::from_iter(ready.filter_map(|pod| {
             let address = self.stack.family().parse(pod.addresses.first()?)?;
-            Peer::new(&*self.nodes.get("", pod.node_name.as_ref()?)?, SocketAddr::new(address, DNS_PORT))
+            Peer::new(&self.nodes.get("", pod.node_name.as_ref()?)?, SocketAddr::new(address, DNS_PORT))
         }))
     }
 
@@ -135,7 +154,7 @@ impl Prober {
             return Ok(Trial::skipped(DNS, "another program is the cluster DNS"));
         };
         Ok(match packets::query(from, server).await? {
-            Ok(()) if self.slices.is_some() => {
+            Ok(()) if self.uses_cni => {
                 Trial::passed(DNS, format!("{server} responds to the DNS pod. Policies may deny other pods"))
             }
             Ok(()) => Trial::passed(DNS, format!("{server} responds")),
@@ -168,7 +187,8 @@ impl Prober {
     }
 
     async fn try_peers(&self, from: &File) -> io::Result<Trial> {
-        let mut peers = self.choose_peers();
+        // Tunneled nodes try their pairs themselves.
+        let mut peers = Vec::from_iter(self.peers().filter(|peer| !is_tunneled(&peer.node)).take(PEERS));
         let mut result = packets::connect(from, endpoints(&peers)).await?;
         if result.is_err() {
             let responses = join_all(peers.iter().map(|peer| packets::is_served(peer.agent))).await;
@@ -178,7 +198,6 @@ impl Prober {
             result = packets::connect(from, endpoints(&peers)).await?;
         }
         let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
-        let ports = &self.overlay_ports;
         Ok(match result {
             Ok(index) => Trial::passed(OTHER_NODES, format!("the pod network of {} responds", names[index])),
             Err(_) if peers.is_empty() => {
@@ -187,27 +206,29 @@ impl Prober {
             Err(error) => Trial::failed(
                 if peers.len() == 1 { ONE_NODE } else { OTHER_NODES },
                 format!("pods do not reach the pods of other nodes ({}): {error}", names.join(", ")),
-                self.remedy(
-                    &format!(
-                        "On and between the nodes, forward the packets of pods and open UDP port {ports}"
-                    ),
-                    &format!("INPUT -p udp -m multiport --dports {ports}"),
-                ),
+                self.open_overlay_ports(),
             ),
         })
     }
 
-    fn choose_peers(&self) -> Vec<Peer> {
-        let is_other = |peer: &Peer| peer.name != self.node_name;
-        if self.slices.is_some() {
-            return shuffled(self.dns_pods()).filter(is_other).take(PEERS).collect();
-        }
-        let all = shuffled(self.nodes.list()).filter_map(|node| Peer::from_node(&node, self.stack.family()));
-        all.filter(is_other).take(PEERS).collect()
+    /// Returns the other nodes in a random order.
+    fn peers(&self) -> impl Iterator<Item = Peer> {
+        let dns_pods = shuffled(if self.uses_cni { self.dns_pods() } else { Vec::new() });
+        let nodes = shuffled(if self.uses_cni { Vec::new() } else { self.nodes.list() });
+        let endpoints = nodes.filter_map(|node| Peer::from_node(&node, self.stack.family()));
+        dns_pods.chain(endpoints).filter(|peer| peer.name != self.node_name)
+    }
+
+    fn open_overlay_ports(&self) -> String {
+        let ports = &self.overlay_ports;
+        self.remedy(
+            &format!("On and between the nodes, forward the packets of pods and open UDP port {ports}"),
+            &format!("INPUT -p udp -m multiport --dports {ports}"),
+        )
     }
 
     fn remedy(&self, advice: &str, rule: &str) -> String {
-        if self.slices.is_some() {
+        if self.uses_cni {
             return PLUGIN_REMEDY.to_owned();
         }
         let program = if self.stack.family() == Family::V4 { "iptables" } else { "ip6tables" };

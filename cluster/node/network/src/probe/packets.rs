@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures::future::select_ok;
+use futures::future::{join_all, select_ok};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
@@ -29,6 +29,12 @@ pub async fn connect(from: &File, destinations: Vec<SocketAddr>) -> io::Result<i
         return Ok(Err(io::ErrorKind::NotFound.into()));
     }
     netns::run(from, move || connect_any(destinations)).await
+}
+
+/// Returns for each destination whether it accepts a connection from a namespace.
+pub async fn connect_each(from: &File, destinations: Vec<SocketAddr>) -> io::Result<Vec<bool>> {
+    let connects = |to| async move { connect_any(vec![to]).await.is_ok() };
+    netns::run(from, move || join_all(destinations.into_iter().map(connects))).await
 }
 
 async fn connect_any(destinations: Vec<SocketAddr>) -> io::Result<usize> {

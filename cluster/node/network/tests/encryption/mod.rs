@@ -112,3 +112,72 @@ fn encryption_is_enabled_and_disabled_node_by_node() {
     transfer();
     assert!(!lab.nodes[0].link_names().contains(&WIREGUARD.to_owned()));
 }
+
+/// Puts the second node behind NAT: it publishes a private address, and its packets leave with `source` and another port.
+fn hide_second_node(lab: &Lab, source: &str) {
+    let namespace = &lab.nodes[1].namespace;
+    namespace.sh(&format!("ip address replace {source}/24 dev eth0"));
+    namespace.nft(&format!(
+        "add table ip router; delete table ip router; add table ip router; \
+         add chain ip router out {{ type filter hook postrouting priority 200; }}; \
+         add rule ip router out udp sport 51871 ip saddr set {source} udp sport set 40000; \
+         add chain ip router in {{ type filter hook prerouting priority -400; }}; \
+         add rule ip router in udp dport 51871 drop; \
+         add rule ip router in ip daddr {source} udp dport 40000 udp dport set 51871"
+    ));
+    let key = lab.nodes[0].caches().nodes.get("", "n2").unwrap().metadata.annotations.clone();
+    let metadata = json!({"name": "n2", "labels": {"trireme.io/behind-nat": "true"}, "annotations": key});
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "192.168.1.2"}]});
+    let spec = json!({"podCIDRs": ["10.244.2.0/24"]});
+    lab.api.put(
+        "nodes",
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}),
+    );
+}
+
+#[test]
+fn nothing_is_sent_unencrypted_from_behind_nat() {
+    let lab = Lab::new(2);
+    let pods = [0, 1].map(|node| lab.nodes[node].pod(&format!("pod{node}"), &[]));
+    pods[0].namespace.serve("pod0", 8080);
+    let connects =
+        || pods[1].namespace.run(|| TcpStream::connect_timeout(&(pods[0].ip, 8080).into(), SILENCE)).is_ok();
+    eventually("VXLAN", || connects().then_some(()));
+    hide_second_node(&lab, "192.0.2.2");
+    let node = &lab.nodes[1].namespace;
+    node.sh("ip route replace default via 192.0.2.100");
+    node.nft(
+        "add chain ip router leaks { type filter hook postrouting priority 0; }; \
+         add rule ip router leaks oifname eth0 udp dport 8472 counter; \
+         add rule ip router leaks oifname eth0 ip daddr 10.244.0.0/16 counter",
+    );
+    // The first node may drop the frames before the second stops sending them.
+    eventually("an attempt without a packet", || {
+        let before = node.nft("list chain ip router leaks");
+        (!connects() && node.nft("list chain ip router leaks") == before).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "release: needs a kernel with WireGuard, on which .ci/run runs it too"]
+fn encryption_reaches_a_node_behind_nat_at_changing_addresses() {
+    let mut lab = Lab::new(2);
+    let pods = [0, 1].map(|node| lab.nodes[node].pod(&format!("pod{node}"), &[]));
+    pods.iter().for_each(|pod| pod.namespace.serve(&pod.reference.name, 8080));
+    for node in [0, 1] {
+        restart(&mut lab, node, |config| config.encryption = Encryption::Required);
+    }
+    reach_each_other(&pods);
+    for source in ["192.0.2.77", "192.0.2.78"] {
+        hide_second_node(&lab, source);
+        // Only a keepalive tells the first node the new address.
+        reach_each_other(&pods);
+    }
+    // With the node behind NAT silent, an address that the restart had overwritten would stay wrong.
+    let silence = "insert rule ip router out udp sport 51871 udp length 40 drop";
+    lab.nodes[1].namespace.nft(silence);
+    restart(&mut lab, 0, |config| config.encryption = Encryption::Required);
+    let network = lab.nodes[0].network();
+    eventually("the node is ready", || network.ready());
+    pods[0].namespace.tcp(&format!("{}:8080", pods[1].ip)).unwrap();
+}

@@ -391,6 +391,7 @@ impl Node {
                 netns_dir: dir("netns"),
             },
             encryption: network::Encryption::Off,
+            allows_unencrypted_external: false,
             bgp: None,
             upstream_dns: self.upstream_dns.subscribe(),
             healthz_address: Some("0.0.0.0:10256".parse().unwrap()),

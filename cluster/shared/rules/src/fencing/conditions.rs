@@ -42,7 +42,7 @@ impl Unfenced {
             Unfenced::Starting => "The node is setting up the pod's fencing",
             Unfenced::NoOtherNode => "No other node with a Trireme agent is ready to be a witness",
             Unfenced::WitnessesUnreachable => {
-                "No other node responds as a witness. Open port 10250 between the nodes"
+                "No other node responds as a witness. Open port 10250 between the nodes. A node behind NAT must reach the internal address of another node"
             }
             Unfenced::GuardFailed => {
                 "The node cannot set up the pod's guard. Check its disk and the log of its agent"

@@ -65,7 +65,12 @@ fn pods(view: &View) -> Result<Vec<Value>, Status> {
 fn of_node(node: &Value) -> Option<Value> {
     let address = items(node, "status.addresses").iter().find(|address| address["type"] == "InternalIP")?;
     let port = int(node, "status.daemonEndpoints.kubeletEndpoint.Port");
-    group(text(address, "address"), port, &json!({"node": node["metadata"]["name"]}))
+    let name = text(node, "metadata.name");
+    let mut labels = json!({"node": name});
+    if node["metadata"]["labels"][rules::nodes::TUNNELED_LABEL] == "true" {
+        labels["__meta_trireme_api_path"] = format!("/api/v1/nodes/{name}").into();
+    }
+    group(text(address, "address"), port, &labels)
 }
 
 fn of_pod(pod: &Value) -> Option<Value> {

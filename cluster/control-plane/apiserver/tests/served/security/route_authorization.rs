@@ -17,8 +17,9 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const PUBLIC: [&str; 5] = ["/healthz", "/livez", "/readyz", "/version", "/trireme/v1/join/server"];
 
 /// Paths for which a permission is not sufficient: only the cluster's servers, members of system:masters, have
-/// access.
-const FOR_SERVERS: [&str; 1] = ["/trireme/v1/encryption/keys"];
+/// access to the first, and only nodes to the others.
+const FOR_MEMBERS: [&str; 3] =
+    ["/trireme/v1/encryption/keys", "/trireme/v1/tunnel", "/trireme/v1/tunnel/walk"];
 
 /// Open to all authenticated users: `PATH` and `PATH/...`, and reviews of their own permissions.
 const KNOWN: [&str; 3] = ["/api", "/apis", "/openapi"];
@@ -218,7 +219,7 @@ async fn a_permission_allows_only_its_own_route() {
         let other = &routes_ref[(n + 7) % routes_ref.len()];
         let mut wrong = BTreeSet::new();
         let answer = code(&walker, own).await;
-        let more_is_asked = FOR_SERVERS.contains(&own.path.as_str());
+        let more_is_asked = FOR_MEMBERS.contains(&own.path.as_str());
         if matches!(answer, 401 | 403) != more_is_asked {
             wrong.insert(format!("{} {} is answered {answer} to who may", own.method, own.path));
         }

@@ -2,7 +2,7 @@
 //! server, a Service or another node. Requests for others wait for an administrator.
 //!
 //! A node on the same machine as a server has the server's addresses, too. Such a node is recognized by its name, if
-//! it equals the server's, or by its machine ID.
+//! it equals the server's, or by its machine ID. The private address of a node behind NAT may be used again at other sites.
 
 use crate::{
     common::objects::{creation_time, name},
@@ -12,6 +12,7 @@ use client::Cache;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use rules::nodes::{is_behind_nat, is_private};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -31,6 +32,7 @@ pub(super) struct OwnNames {
 #[derive(Debug, PartialEq)]
 pub(super) struct NodeNames {
     addresses: BTreeSet<IpAddr>,
+    is_behind_nat: bool,
     machine: String,
     created: Timestamp,
 }
@@ -43,6 +45,7 @@ impl NodeNames {
         let info = status.and_then(|status| status.node_info.as_ref());
         NodeNames {
             addresses: addresses.map(|address| address.to_canonical()).collect(),
+            is_behind_nat: is_behind_nat(node),
             machine: info.map(|info| info.machine_id.clone()).unwrap_or_default(),
             created: creation_time(&node.metadata),
         }
@@ -94,7 +97,10 @@ impl OwnNames {
         if !own.addresses.contains(&address) {
             return Err("an address is not among those of the node's status");
         }
-        if self.nodes.iter().any(|(name, other)| name != node && other.addresses.contains(&address)) {
+        let owns = |other: &NodeNames| {
+            other.addresses.contains(&address) && !(other.is_behind_nat && is_private(address))
+        };
+        if self.nodes.iter().any(|(name, other)| name != node && owns(other)) {
             return Err("an address is another node's, too");
         }
         let text = address.to_string();
@@ -138,7 +144,15 @@ mod tests {
 
     fn node(name: &str, addresses: &[&str], machine: &str, age: i64) -> (String, NodeNames) {
         let addresses = addresses.iter().map(|a| a.parse().unwrap()).collect();
-        (name.to_owned(), NodeNames { addresses, machine: machine.to_owned(), created: at(-age) })
+        (
+            name.to_owned(),
+            NodeNames {
+                addresses,
+                is_behind_nat: name.starts_with("nat"),
+                machine: machine.to_owned(),
+                created: at(-age),
+            },
+        )
     }
 
     fn names() -> OwnNames {
@@ -154,6 +168,8 @@ mod tests {
             nodes: BTreeMap::from([
                 node("n1", &n1, "m4", 1),
                 node("n2", &["10.0.0.8"], "", 2),
+                node("nat1", &["192.168.1.2", "192.0.2.1", "10.0.0.8"], "", 2),
+                node("nat2", &["192.168.1.2", "192.0.2.1"], "", 2),
                 node("s1", &["10.0.0.1", "10.0.0.2"], "", 2),
                 node("h4", &["10.0.0.4", "10.0.0.5"], "m4", 2),
                 node("api.example.com", &["10.0.0.9"], "", 2),
@@ -182,6 +198,9 @@ mod tests {
             ("n1", &["KUBERNETES.DEFAULT.SVC"], &[], "not the node's"),
             ("n1", &["n1"], &["10.0.0.77"], "not among"),
             ("n1", &["n1"], &["10.0.0.8"], "another node's"),
+            ("nat1", &["nat1"], &["192.168.1.2"], ""),
+            ("nat1", &["nat1"], &["192.0.2.1"], "another node's"),
+            ("nat1", &["nat1"], &["10.0.0.8"], "another node's"),
             ("n1", &["n1"], &["10.0.0.100"], "of a server"),
             ("n1", &["n1"], &["10.96.0.1"], "cannot be"),
             ("n1", &["n1"], &["::ffff:10.96.0.1"], "cannot be"),

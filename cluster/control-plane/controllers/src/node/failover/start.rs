@@ -23,7 +23,7 @@ use k8s_openapi::api::{
     core::v1::{Node, Pod},
 };
 use kube::{Resource, ResourceExt, api::PostParams};
-use rules::nodes::has_agent;
+use rules::nodes::can_be_probed;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ impl ExtraReplicaStarter {
         let unreachable = || {
             nodes
                 .iter()
-                .filter(|node| has_agent(node) && is_unreachable(node))
+                .filter(|node| can_be_probed(node) && is_unreachable(node))
                 .map(|node| name(&node.metadata))
         };
         let since_heartbeat =
@@ -105,7 +105,7 @@ impl ExtraReplicaStarter {
         now: Instant,
     ) -> SilentNode {
         let mut silent = SilentNode { last_heartbeat, others: Vec::new(), absences: Vec::new() };
-        let agents = nodes.iter().filter(|other| has_agent(other)).map(|other| name(&other.metadata));
+        let agents = nodes.iter().filter(|other| can_be_probed(other)).map(|other| name(&other.metadata));
         for other in agents.filter(|other| *other != node) {
             let Some(heartbeats) = self.heartbeats.of_node(other) else { continue };
             if !self.prober.machine(other, now - heartbeats.last, now).answers {

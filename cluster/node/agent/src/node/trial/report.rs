@@ -2,7 +2,7 @@
 
 use api::accessors::Conditions;
 use k8s_openapi::api::core::v1::NodeStatus;
-use rules::trials::{MACHINE_PROBLEM, ONE_NODE, Outcome, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR, Trial};
+use rules::trials::{MACHINE_PROBLEM, Outcome, POD_NETWORK_PROBLEM, REMEDY_SEPARATOR, Trial, blames_others};
 
 /// Number of failed rounds in a row that make a problem.
 const FAILED_ROUNDS: u32 = 3;
@@ -26,7 +26,7 @@ impl Verdict {
         match self {
             Verdict::Pending => false,
             Verdict::Fine => true,
-            Verdict::Problem { names, .. } => names.iter().all(|name| name == ONE_NODE),
+            Verdict::Problem { names, .. } => names.iter().all(|name| blames_others(name)),
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn one_unreachable_peer_is_reported_but_holds_up_no_node() {
-        use rules::trials::{DNS, OTHER_NODES};
+        use rules::trials::{DNS, ONE_NODE, OTHER_NODES};
         for (names, waits) in
             [(vec![ONE_NODE], false), (vec![OTHER_NODES], true), (vec![DNS, ONE_NODE], true)]
         {

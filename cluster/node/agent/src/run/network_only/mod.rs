@@ -49,6 +49,7 @@ pub struct NetworkOnly {
     /// Time for which the data of deleted local volumes is kept.
     pub volume_retention: Duration,
     pub listen: SocketAddr,
+    pub tunnels: crate::contact::tunnels::Tunnels,
     pub tls: watch::Receiver<Option<ServingIdentity>>,
     pub registry: prometheus::Registry,
     pub client: kube::Client,
@@ -73,10 +74,16 @@ impl NetworkOnly {
                 Plugin::new(self.network.clone(), pods.clone(), self.data_dir.join("network/sandboxes"));
             let auth = Auth::new(self.client.clone(), &self.node_name, &[]);
             let kept = KeptVolumes::new(&layout, self.volume_retention, &self.registry)?;
-            let server =
-                NetworkServer { auth, pods, kept_volumes: kept.clone(), registry: self.registry.clone() };
+            let server = NetworkServer {
+                node_ip: self.listen.ip(),
+                auth,
+                pods,
+                kept_volumes: kept.clone(),
+                registry: self.registry.clone(),
+            };
             let space = kept.node_annotations().map_err(failed(layout.local_volumes()))?;
-            let serving = server.start(self.listen, self.tls.clone(), shutdown.clone()).await?;
+            let serving =
+                server.start((self.listen, self.tunnels.clone()), self.tls.clone(), shutdown.clone()).await?;
             tokio::select! {
                 () = serving => Ok(()),
                 () = kept.run() => Err(AgentError::PartEnded("kept volumes")),

@@ -221,6 +221,8 @@ impl Node {
             start_pods_offline: false,
             neighbours: self.neighbours.clone(),
             servers: None,
+            tunnels: None,
+            external_ips: Vec::new(),
             resolv_conf: agent::ResolvConf::File("/etc/resolv.conf".into()),
             security: Default::default(),
             runtime_handlers: Vec::new(),

@@ -25,11 +25,11 @@ use crate::verbs::Call;
 /// Time limit of an agent for the headers of a log or session. Their data, and proxied requests, have no time limit.
 const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens, counts and ends the tunnels of a server.
-pub(crate) struct Tunnels {
+/// Opens, counts and ends the exchanges of a server.
+pub(crate) struct Exchanges {
     pub agents: Arc<Agents>,
     pub metrics: Arc<Metrics>,
-    /// Ends all tunnels.
+    /// Ends all exchanges.
     pub stop: CancellationToken,
 }
 
@@ -67,22 +67,22 @@ impl Forwarded {
 /// Forwards the request to `target` under another path and returns the response.
 pub(super) async fn forward(
     call: &Call,
-    tunnels: &Tunnels,
+    exchanges: &Exchanges,
     target: &Endpoint,
     path: &str,
     forwarded: Forwarded,
 ) -> Result<Reply, Status> {
-    exchange(call, tunnels, target, path, forwarded).await.map_err(|status| forwarded.error(status))
+    exchange(call, exchanges, target, path, forwarded).await.map_err(|status| forwarded.error(status))
 }
 
 async fn exchange(
     call: &Call,
-    tunnels: &Tunnels,
+    exchanges: &Exchanges,
     target: &Endpoint,
     path: &str,
     forwarded: Forwarded,
 ) -> Result<Reply, Status> {
-    let agents = &tunnels.agents;
+    let agents = &exchanges.agents;
     let stream = match target.agent_node {
         Some(_) => agents.connect_agent(target).await?,
         None => agents.connect_pod(target).await?,
@@ -90,7 +90,7 @@ async fn exchange(
     let failed = |e: hyper::Error| Status::failure(502, "", format!("{} failed: {e}", target.what));
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    let stop = tunnels.stop.clone();
+    let stop = exchanges.stop.clone();
     tokio::spawn(async move {
         tokio::select! {
             ended = connection.with_upgrades() => {
@@ -109,7 +109,7 @@ async fn exchange(
         .ok_or_else(|| Status::failure(504, "Timeout", format!("{} did not respond in time", target.what)))?;
     let response = response.map_err(failed)?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return join_upgraded(call, tunnels, response);
+        return join_upgraded(call, exchanges, response);
     }
     let (parts, body) = response.into_parts();
     let pieces = body.into_data_stream().map(|piece| piece.map_err(BoxError::from));
@@ -170,7 +170,7 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap, kept: &[HeaderName]) {
 /// Returns 101 and joins the two connections.
 fn join_upgraded(
     call: &Call,
-    tunnels: &Tunnels,
+    exchanges: &Exchanges,
     response: http::Response<hyper::body::Incoming>,
 ) -> Result<Reply, Status> {
     let client_upgrade = call
@@ -180,8 +180,8 @@ fn join_upgraded(
     let mut reply = Reply::new(ApiBody::empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_headers(response.headers(), reply.headers_mut(), &[CONNECTION, UPGRADE]);
-    let open = (tunnels.metrics.long_running(&call.request.info), call.request.permit.lock().take());
-    join::spawn(client_upgrade, hyper::upgrade::on(response), open, &call.request, tunnels.stop.clone());
+    let open = (exchanges.metrics.long_running(&call.request.info), call.request.permit.lock().take());
+    join::spawn(client_upgrade, hyper::upgrade::on(response), open, &call.request, exchanges.stop.clone());
     Ok(reply)
 }
 

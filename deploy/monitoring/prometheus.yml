@@ -54,6 +54,10 @@ scrape_configs:
     relabel_configs:
       - {source_labels: [__metrics_path__], target_label: metrics_path}
       - {target_label: job, replacement: kubelet}
+      # Tunneled nodes are scraped through the servers.
+      - &instance {source_labels: [__address__], target_label: instance}
+      - &api_address {source_labels: [__meta_trireme_api_path], regex: .+, target_label: __address__, replacement: "kubernetes.default.svc:443"}
+      - &api_path {source_labels: [__meta_trireme_api_path, __metrics_path__], separator: "", target_label: __metrics_path__}
     metric_relabel_configs:
       - {action: drop, source_labels: [__name__, component], regex: "(kubeproxy|coredns)_.*|rest_client_.*;kube-proxy"}
 
@@ -67,13 +71,13 @@ scrape_configs:
 
   - <<: *node
     job_name: kube-proxy
-    relabel_configs: []
+    relabel_configs: [*instance, *api_address, *api_path]
     metric_relabel_configs:
       - {action: keep, source_labels: [__name__, component], regex: "(kubeproxy|process)_.*|rest_client_.*;kube-proxy"}
 
   - <<: *node
     job_name: coredns
-    relabel_configs: []
+    relabel_configs: [*instance, *api_address, *api_path]
     metric_relabel_configs:
       - {action: keep, source_labels: [__name__], regex: coredns_.*}
 

@@ -1,5 +1,5 @@
 //! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, the previous release,
-//! tiers, and the sandbox in which test programs run.
+//! tiers, a site behind NAT, and the sandbox in which test programs run.
 
 pub mod debian;
 pub mod objects;
@@ -7,6 +7,7 @@ pub mod openssl;
 pub mod ports;
 pub mod releases;
 pub mod sandbox;
+pub mod site;
 pub mod termination;
 pub mod tiers;
 pub mod traces;

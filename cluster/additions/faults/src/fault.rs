@@ -44,6 +44,8 @@ pub enum Resource {
     Daemon,
     Disk,
     Clock,
+    /// The delay of the router in front of a node.
+    Uplink,
     /// Daemon and disk.
     Machine,
     /// The whole cluster: no other fault overlaps this one.
@@ -96,6 +98,10 @@ pub enum Condition {
     DiskFailed,
     /// No node reaches the agent of another, up to the end of the run.
     Firewalled,
+    /// The node is behind a masquerading router, during the whole run.
+    BehindNat,
+    /// Its router has forgotten its connections. New ones work.
+    ConnectionsLost,
     DnsAway,
     /// The firewall rules were removed.
     RulesLost,

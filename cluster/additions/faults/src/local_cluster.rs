@@ -1,6 +1,6 @@
 //! A cluster of `trireme local up`, seen through its files, which are the same in release 0.2. Stops and starts its daemons.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
@@ -67,6 +67,8 @@ pub struct LocalCluster {
     pub api: Api,
     /// Program with which daemons are started.
     pub program: Arc<Mutex<Program>>,
+    /// Further options of single hosts, for the next start of their daemons.
+    pub arguments: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
     settings: Settings,
     /// Hosts whose daemon a fault has stopped. Locked while a daemon is started.
     stopped: Arc<Mutex<BTreeSet<String>>>,
@@ -82,7 +84,8 @@ impl LocalCluster {
         let hosts = Hosts::numbered(settings.servers, settings.nodes).with_node_names(&settings.node_names);
         let api = settings.connect(root, &hosts)?;
         let program = Arc::new(Mutex::new(program));
-        Ok(LocalCluster { root: root.to_owned(), hosts, api, program, settings, stopped: Arc::default() })
+        let (arguments, stopped) = Default::default();
+        Ok(LocalCluster { root: root.to_owned(), hosts, api, program, arguments, settings, stopped })
     }
 
     /// Returns a client with a connection of its own.
@@ -186,6 +189,7 @@ impl LocalCluster {
                 .args(&self.settings.agent_arguments)
                 .envs([("NO_PROXY", ""), ("no_proxy", "")]),
         };
+        command.args(self.arguments.lock().get(host).into_iter().flatten());
         command.envs(program.environment).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // Pods with the host's network share the UTS namespace of their node, which must not be that of this machine.
         let hostname = (!is_server(host)).then(|| host.to_owned());

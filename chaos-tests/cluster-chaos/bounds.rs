@@ -18,9 +18,13 @@ const FAILOVER: f64 = 3.0;
 /// Seconds after which a stalled node is not Ready, and for which it still counts as stalled afterwards.
 const STALL_LIMIT: f64 = 160.0;
 const STALL_RECOVERY: f64 = 10.0;
+/// Seconds in which a node has new connections to all servers, after its router has forgotten the old ones.
+pub const RECONNECTION: f64 = 15.0;
+/// Seconds for which a node may still count as tunneled when the servers reach it again.
+const STILL_TUNNELED: f64 = 65.0;
 
 /// Conditions in which a server may not count for the quorum.
-const IMPAIRED_SERVER: &[Condition] =
+pub const IMPAIRED_SERVER: &[Condition] =
     &[Off, Silent, Lossy, LinkCut, PortClosed, DaemonAway, Slow, DiskStalled, DiskFull, DiskFailed];
 
 /// The faults of a run.
@@ -57,6 +61,19 @@ impl Bounds<'_> {
     /// Returns the times in which no node reaches the agent of another.
     fn firewalled(&self) -> Times {
         self.anywhere(&[Firewalled]).longer(f64::MAX / 2.0)
+    }
+
+    /// Returns the node behind NAT.
+    pub fn site(&self) -> Option<&str> {
+        self.faults.iter().find(|fault| has(fault, &[BehindNat])).map(|fault| fault.hosts[0].as_str())
+    }
+
+    /// Returns the times in which the servers may reach a node only through its tunnel, so that it gets the times of Kubernetes.
+    pub fn tunneled(&self, node: &str) -> Times {
+        match self.site() == Some(node) {
+            true => !Times::default(),
+            false => self.during(node, &[PortClosed, CutFromServers]).longer(STILL_TUNNELED),
+        }
     }
 
     /// Returns whether healthy nodes declare the pods of an application as fenced.
@@ -132,11 +149,15 @@ impl Bounds<'_> {
         self.during(node, &causes).longer(FAILOVER)
             | self.agent_down(node)
             | self.during(node, &[NodeDeleted]).longer(RECOVERY)
+            | self.during(node, &[ConnectionsLost]).longer(RECONNECTION)
             | self.without_route(node)
     }
 
-    /// Returns the times in which a node's machine may answer no other.
+    /// Returns the times in which a node's machine may count as one that answers no other. Behind NAT, silence proves nothing.
     pub fn unanswering(&self, node: &str) -> Times {
+        if self.site() == Some(node) {
+            return Times::default();
+        }
         // Behind the firewall, only one server probes the machine.
         let unprobed = self.during(node, &[LinkCut]) & self.firewalled();
         self.during(node, &[Off, Silent, Lossy, PortClosed]) | unprobed | self.without_route(node)

@@ -9,7 +9,7 @@ use faults::report::Report;
 use faults::{StopRequest, schedule};
 use test_support::{debian, releases};
 
-use crate::kinds::{self, FIREWALL, UPGRADE};
+use crate::kinds::{self, FIREWALL, SITE, UPGRADE, UPLINK_KINDS};
 use crate::trial::{Outcome, Trial};
 use crate::{lab, shrink, user};
 
@@ -17,6 +17,8 @@ use crate::{lab, shrink, user};
 const UPGRADE_EVERY: u64 = 6;
 /// Each seed that this divides has a firewall between its nodes.
 const FIREWALL_EVERY: u64 = 5;
+/// Each other seed that leaves the remainder 3 has a node behind NAT.
+const SITE_EVERY: u64 = 4;
 /// Faults that ended at most this many seconds before a violation are suspected first.
 const SUSPECT: f64 = 30.0;
 
@@ -120,9 +122,11 @@ impl Options {
             faults.sort_by_key(|fault| fault.at);
             return schedule::validate(&faults, &all, &hosts).map(|()| faults);
         }
-        let (settings, kinds): (Vec<_>, Vec<_>) = schedule::select(&all, &self.fault)?
+        let (of_uplink, kinds): (Vec<_>, Vec<_>) = schedule::select(&all, &self.fault)?
             .into_iter()
-            .partition(|kind| [UPGRADE, FIREWALL].contains(&kind.name));
+            .partition(|kind| UPLINK_KINDS.iter().any(|other| other.name == kind.name));
+        let (settings, kinds): (Vec<_>, Vec<_>) =
+            kinds.into_iter().partition(|kind| [UPGRADE, FIREWALL, SITE].contains(&kind.name));
         let is_due = |name: &str, every: u64| {
             settings.iter().any(|kind| kind.name == name)
                 && (seed.is_multiple_of(every) || !self.fault.is_empty())
@@ -135,7 +139,16 @@ impl Options {
         if is_due(FIREWALL, FIREWALL_EVERY) {
             faults.push(first(FIREWALL, Vec::new()));
         }
-        faults.extend(schedule::draw(seed, self.duration.as_secs().unsigned_abs(), &kinds, &hosts));
+        let has_site = match self.fault.is_empty() {
+            true => seed % SITE_EVERY == 3 && faults.is_empty() && !self.previous_release,
+            false => !of_uplink.is_empty() || settings.iter().any(|kind| kind.name == SITE),
+        };
+        ensure!(!has_site || faults.is_empty(), "a site cannot be combined with {UPGRADE} or {FIREWALL}");
+        let seconds = self.duration.as_secs().unsigned_abs();
+        faults.extend(schedule::draw(seed, seconds, &kinds, &hosts));
+        if has_site {
+            kinds::site::add_to(&mut faults, seed, seconds, &of_uplink);
+        }
         ensure!(!faults.is_empty(), "seed {seed} has no fault: set a longer --for");
         Ok(faults)
     }
@@ -207,7 +220,7 @@ fn suspects(schedule: &[Fault], report: &Report, at: f64) -> Vec<Fault> {
         .iter()
         .zip(&report.faults)
         .filter(|(_, record)| !record.skipped && record.from <= at)
-        .filter(|(_, record)| at <= record.to + SUSPECT || record.kind == FIREWALL);
+        .filter(|(_, record)| at <= record.to + SUSPECT || [FIREWALL, SITE].contains(&&*record.kind));
     recent.map(|(fault, _)| fault.clone()).collect()
 }
 

@@ -110,7 +110,7 @@ impl Lab {
     }
 
     /// Starts the cluster with `program`.
-    pub fn start(&self, program: &Path, encrypts_widgets: bool) -> Result<LocalCluster> {
+    pub fn start(&self, program: &Path, encrypts_widgets: bool, has_site: bool) -> Result<LocalCluster> {
         let environment = vec![
             ("LD_PRELOAD".to_owned(), self.dir.join("machine.so").into()),
             ("NO_COLOR".to_owned(), "1".into()),
@@ -128,6 +128,10 @@ impl Lab {
             let path = self.dir.join("encryption.yaml");
             std::fs::write(&path, ENCRYPTION)?;
             options.push(format!("--server-arg=--encryption-provider-config={}", path.display()));
+        }
+        if has_site {
+            // The tests cannot rely on WireGuard in the kernel.
+            options.push("--agent-arg=--allow-unencrypted-external-traffic".to_owned());
         }
         up(&program, &self.root(), &options)?;
         LocalCluster::open(&self.root(), program)

@@ -8,6 +8,7 @@
 //! | `lab.rs` | the cluster, with a disk for each host |
 //! | `workload.rs`, `guests/witness.rs`, `records.rs` | the applications, their program, and what they have recorded |
 //! | `pod_objects.rs` | the times at which their Pod objects were deleted |
+//! | `streams.rs` | logs and `exec` on the node behind NAT |
 //! | `user/` | a user who changes, deletes and restores things during the faults |
 //! | `kinds/`, `guests/machine.rs` | faults that need such a cluster; the others are in the crate `faults` |
 //! | `invariants/` | one invariant per file; `bounds.rs` and `times.rs` calculate what the faults may cause |
@@ -25,6 +26,7 @@ mod leaks;
 mod pod_objects;
 mod records;
 mod shrink;
+mod streams;
 mod times;
 mod trial;
 mod user;

@@ -16,7 +16,7 @@ use crate::invariants::{self, History};
 use crate::lab::Lab;
 use crate::user::{Round, Setting};
 use crate::workload::Workload;
-use crate::{declarations, healing, kinds, leaks, pod_objects, records, user};
+use crate::{declarations, healing, kinds, leaks, pod_objects, records, streams, user};
 
 /// Seconds for the applications to become ready, and for the cluster to heal. A Job may wait 160 s after five failed pods.
 const START_TIMEOUT: f64 = 180.0;
@@ -58,7 +58,7 @@ impl Trial<'_> {
     }
 
     fn run_in(&self, lab: &Lab) -> Result<Outcome> {
-        let cluster = lab.start(&self.first_program, self.has_fault(kinds::REENCRYPT))?;
+        let cluster = self.start_cluster(lab)?;
         let shared = lab.shared();
         let workload = Workload::new(&shared);
         workload.create(&cluster.api, &lab.device)?;
@@ -79,6 +79,7 @@ impl Trial<'_> {
         let changes = journal.follow_changes(cluster.connect()?, clock)?;
         let writer = Writer::start(cluster.connect()?, cluster.api.clone(), "chaos", clock)?;
         let pod_ends = pod_objects::follow(cluster.connect()?, clock);
+        let streams = self.site().map(|node| streams::follow(&cluster, node, clock));
         let driver = workload.drive(cluster.connect()?);
         let setting = Setting {
             cluster: cluster.clone(),
@@ -86,7 +87,6 @@ impl Trial<'_> {
             journal: journal.clone(),
             clock,
             has_ledger: self.has_ledger,
-            is_firewalled: self.has_fault(kinds::FIREWALL),
             interrupt: self.stop.clone(),
         };
         let user = (!self.is_previous_release)
@@ -105,6 +105,7 @@ impl Trial<'_> {
         let rounds = user.map(Background::finish).unwrap_or_default();
         let healed = until_healthy(HEALING_TIMEOUT, clock);
         changes.finish();
+        let streams = streams.map(Background::finish).unwrap_or_default();
 
         let runs = records::read(&shared, clock)?;
         let writes = writer.writes();
@@ -117,6 +118,7 @@ impl Trial<'_> {
             changes: &changes,
             pod_ends: &pod_ends.finish(),
             rounds: &rounds,
+            streams: &streams,
         };
         invariants::check(&history).into_iter().for_each(|problem| journal.problem(problem));
         let seconds = clock.now();
@@ -125,9 +127,21 @@ impl Trial<'_> {
         for (rule, error) in self.check_end(&cluster, healed, &history.bounds) {
             journal.problem(Problem::new(seconds, rule, format!("{error:#}")));
         }
-        let calls = ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(&runs, name, 0.0)));
-        let calls = calls.into_iter().chain([CallSummary::new(writer::NAME, &writes.calls)]).collect();
-        Ok(Outcome { report: journal.finish(seconds, calls), required_share, rounds })
+        Ok(Outcome { report: journal.finish(seconds, summaries(&history)), required_share, rounds })
+    }
+
+    fn start_cluster(&self, lab: &Lab) -> Result<LocalCluster> {
+        let cluster =
+            lab.start(&self.first_program, self.has_fault(kinds::REENCRYPT), self.site().is_some())?;
+        if let Some(node) = self.site() {
+            kinds::site::move_node(&cluster, node).context("move a node behind NAT")?;
+        }
+        Ok(cluster)
+    }
+
+    /// Returns the node behind NAT.
+    fn site(&self) -> Option<&str> {
+        self.schedule.iter().find(|fault| fault.kind == kinds::SITE).map(|fault| fault.hosts[0].as_str())
     }
 
     fn has_fault(&self, kind: &str) -> bool {
@@ -154,6 +168,13 @@ impl Trial<'_> {
             healed.map_err(|error| ("healing", error)).and_then(|()| declared()).and_then(|()| removal());
         clean.err().into_iter().chain(check_logs(cluster).err().map(|error| ("no-panic", error))).collect()
     }
+}
+
+fn summaries(history: &History<'_>) -> Vec<CallSummary> {
+    let calls =
+        ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(history.runs, name, 0.0)));
+    let streams = (!history.streams.is_empty()).then(|| CallSummary::new("logs and exec", history.streams));
+    calls.into_iter().chain([CallSummary::new(writer::NAME, &history.writes.calls)]).chain(streams).collect()
 }
 
 fn check_logs(cluster: &LocalCluster) -> Result<()> {

@@ -158,6 +158,7 @@ impl Workload {
             "call,ingress,trireme-ingress.kube-system.svc.cluster.local.:80,1000",
             "call,forbidden,vault.chaos.svc.cluster.local.:8080,1000",
             "token",
+            "log",
         ];
         let objects = [
             ("/api/v1/namespaces".to_owned(), object("chaos", json!({}))),

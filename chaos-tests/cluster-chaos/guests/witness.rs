@@ -7,6 +7,8 @@
 //! | `volume` | counts up in `/data`, with fsync |
 //! | `call,NAME,HOST:PORT,MILLISECONDS` | calls by name, with a new connection each time |
 //! | `token` | publishes its service account token |
+//! | `log` | prints the UID of its pod every second |
+//! | `uid` | prints it once, and exits without a record. It is for `exec` |
 //! | `job,SECONDS,CODE` | exits |
 
 use std::fs::File;
@@ -62,6 +64,9 @@ fn record(event: &str) {
 }
 
 fn main() -> io::Result<()> {
+    if std::env::args().nth(1).as_deref() == Some("uid") {
+        return print_uid();
+    }
     // SAFETY: the handler only stores a flag.
     unsafe { signal(SIGTERM, on_sigterm) };
     let path = format!("{}/records/{}-{:.4}", variable("WITNESS"), variable("UID"), now());
@@ -106,6 +111,11 @@ fn perform(duty: &[&str]) -> io::Result<()> {
             }
             park_timeout(TICK * 8);
         },
+        ["log"] => loop {
+            // The shim may have been killed.
+            drop(print_uid());
+            park_timeout(TICK * 4);
+        },
         ["job", seconds, code] => {
             park_timeout(Duration::from_secs(number(seconds)?));
             record(r#""finished""#);
@@ -114,6 +124,10 @@ fn perform(duty: &[&str]) -> io::Result<()> {
         _ => return Err(io::Error::other(format!("unknown duty {duty:?}"))),
     }
     Ok(())
+}
+
+fn print_uid() -> io::Result<()> {
+    writeln!(io::stdout(), "{}", variable("UID"))
 }
 
 fn respond(mut stream: TcpStream) -> io::Result<()> {

@@ -88,9 +88,9 @@ fn through_ingress(history: &History<'_>, source: &str) -> Times {
         |pod: &Option<String>| history.runs.iter().any(|run| Some(&run.identity.uid) == pod.as_ref());
     // A node that is known to be lost has no proxy that gets calls.
     let lost = |node: &str| bounds.during(node, &[Off, Silent]);
-    let on_any_node = |times: &dyn Fn(&str) -> Times| {
-        bounds.other_nodes("", |node| times(node) & !lost(node).after(DETECTION))
-    };
+    let known = |node: &str| lost(node).after(DETECTION) & !lost(node).touching(&bounds.tunneled(node));
+    let on_any_node =
+        |times: &dyn Fn(&str) -> Times| bounds.other_nodes("", |node| times(node) & !known(node));
     let late = on_any_node(&|node| bounds.runtime_disturbed(node));
     let several_lost = bounds.other_nodes("", |node| lost(node) & bounds.other_nodes(node, lost));
     let removed = on_any_node(&|node| {
@@ -125,8 +125,9 @@ fn lost_node(bounds: &Bounds<'_>, node: &str, late: &Times) -> Times {
     let unsure = late.clone()
         | bounds.other_nodes(node, |other| bounds.no_heartbeats(other) | bounds.unanswering(other));
     let back = lost.ends().until_quiet(&(bounds.runtime_disturbed(node) | late.clone()), PROPAGATION);
-    let undetected =
-        lost.starts().until_quiet(&unsure, DETECTION + PROPAGATION) & (lost.clone() | back.clone());
+    let undetected = lost.starts().until_quiet(&unsure, DETECTION + PROPAGATION)
+        | lost.touching(&bounds.tunneled(node)).starts().until_quiet(&unsure, GRACE + 2.0 * PROPAGATION);
+    let undetected = undetected & (lost.clone() | back.clone());
     let deleted = bounds.during(node, &[NodeDeleted]);
     undetected | back | (deleted.starts() | deleted.ends()).until_quiet(late, PROPAGATION)
 }

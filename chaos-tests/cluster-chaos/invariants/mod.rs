@@ -12,12 +12,14 @@ mod promises;
 mod removals;
 mod replacements;
 mod stops;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod user;
 mod volumes;
 
 use faults::Problem;
+use faults::monitor::calls::Call;
 use faults::monitor::changes::Change;
 use faults::monitor::writer::Writes;
 
@@ -37,6 +39,8 @@ pub struct History<'a> {
     pub changes: &'a [(f64, Change)],
     pub pod_ends: &'a PodEnds,
     pub rounds: &'a [Round],
+    /// Logs and `exec` on the node behind NAT. The source of each is the server.
+    pub streams: &'a [Call],
 }
 
 /// Returns the time and the description of each violation.
@@ -56,6 +60,7 @@ const INVARIANTS: &[(&str, Invariant)] = &[
     ("policy", policies::check),
     ("job-runs", jobs::check),
     ("calls", calls::check),
+    ("streams", streams::check),
     ("history", |history| user::check(history, "history")),
     ("protection", |history| user::check(history, "protection")),
     ("roll-on-change", |history| user::check(history, "roll-on-change")),

@@ -15,7 +15,8 @@ pub fn missing(bounds: &Bounds<'_>, node: &str) -> Times {
             && fault.hosts.iter().any(|host| host == node)
             && !fault.hosts.iter().any(|host| is_server(host))
     });
-    let own_network = (bounds.during(node, &[Silent, AllSilent, Lossy]) | cut_from_witness).longer(RECOVERY);
+    let own_network = (bounds.during(node, &[Silent, AllSilent, Lossy, ConnectionsLost]) | cut_from_witness)
+        .longer(RECOVERY);
     // With three nodes, a majority needs every witness.
     let no_majority = own_network | bounds.other_nodes(node, |witness| lost_witness(bounds, node, witness));
     bounds.agent_away(node) | (bounds.node_disturbed(node) & no_majority)

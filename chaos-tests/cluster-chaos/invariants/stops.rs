@@ -134,5 +134,6 @@ fn as_extra_replica(bounds: &Bounds<'_>, run: &Run) -> Times {
 fn newly_silent(bounds: &Bounds<'_>, node: &str) -> Times {
     let silent = bounds.during(node, &[Off, Silent]);
     let first = bounds.no_heartbeats(node).starts().longer(GRACE - SILENT_GRACE);
-    silent.after(SILENT_GRACE + TOLERANCE) & first & !bounds.control_plane_disturbed().longer(GRACE)
+    let unsure = bounds.control_plane_disturbed().longer(GRACE) | silent.touching(&bounds.tunneled(node));
+    silent.after(SILENT_GRACE + TOLERANCE) & first & !unsure
 }

@@ -1,7 +1,6 @@
 //! Each invariant reports a history that breaks it, and accepts the same history under a fault that allows it.
 
 use faults::fault::Injected;
-use faults::monitor::calls::Call;
 use faults::monitor::changes::ChangeKind;
 
 use super::*;
@@ -11,6 +10,9 @@ use crate::user::{Edit, Observation};
 
 /// Kind, host, beginning and end.
 type Fault = (&'static str, &'static str, i32, i32);
+
+const SITE: Fault = ("site", "node-1", 0, 0);
+const SERVERS: [&str; 3] = ["server-1", "server-2", "server-3"];
 
 fn run(pod: &str, node: &str, start: f64, stop: Option<f64>) -> Run {
     let app = pod.split('-').next().unwrap().to_owned();
@@ -50,6 +52,20 @@ fn violated_with_ends(
     rounds: &[Round],
     pod_ends: &PodEnds,
 ) -> Vec<&'static str> {
+    let faults = injected(faults);
+    let history = History {
+        bounds: Bounds { faults: &faults, hosts: &crate::lab::hosts() },
+        runs,
+        writes,
+        changes,
+        pod_ends,
+        rounds,
+        streams: &SERVERS.map(|server| Call { source: server.into(), ..call(0.0, false) }),
+    };
+    check(&history).into_iter().map(|problem| problem.rule).collect()
+}
+
+fn injected(faults: &[Fault]) -> Vec<Injected> {
     let injected = |(kind, hosts, from, to): &Fault| {
         let causes = crate::kinds::all().iter().find(|known| known.name == *kind).unwrap().causes;
         let hosts = hosts.split(' ').map(str::to_owned).collect();
@@ -62,16 +78,7 @@ fn violated_with_ends(
             ..Injected::default()
         }
     };
-    let (faults, hosts): (Vec<_>, _) = (faults.iter().map(injected).collect(), crate::lab::hosts());
-    let history = History {
-        bounds: Bounds { faults: &faults, hosts: &hosts },
-        runs,
-        writes,
-        changes,
-        pod_ends,
-        rounds,
-    };
-    check(&history).into_iter().map(|problem| problem.rule).collect()
+    faults.iter().map(injected).collect()
 }
 
 #[test]
@@ -104,6 +111,10 @@ fn containers_are_stopped_only_after_the_documented_times() {
         (&[("stall-disk", "node-1", 10, 30)], "web-a", 31, false),
         (&[("reboot-node", "node-1", 10, 12)], "db-0", 10, true),
         (&[("reboot-node", "node-1", 10, 12)], "db-0", 20, false),
+        (&[SITE, ("pause-uplink", "node-1", 10, 70)], "web-a", 71, false),
+        (&[SITE, ("pause-uplink", "node-1", 10, 50)], "operator", 51, false),
+        (&[SITE, ("pause-uplink", "node-1", 10, 70)], "fast-0", 23, true),
+        (&[SITE, ("change-address", "node-1", 10, 10)], "fast-0", 23, false),
     ];
     check_stops(cases);
 }
@@ -186,6 +197,9 @@ fn calls_fail_only_within_the_bounds() {
         (&[], "web", 20, Some("calls")),
         (&[silent], "web", 14, None),
         (&[silent], "web", 30, Some("calls")),
+        (&[SITE, silent], "web", 55, None),
+        (&[SITE, ("pause-uplink", "node-1", 10, 90)], "web", 80, Some("calls")),
+        (&[SITE, ("change-address", "node-1", 10, 10)], "web", 12, Some("calls")),
         (&[silent, ("kill-agent", "node-3", 12, 40)], "web", 30, None),
         (&[silent, ("kill-server", "server-1", 5, 60)], "web", 30, Some("calls")),
         (
@@ -284,11 +298,13 @@ fn writes_are_kept_and_go_on_with_a_quorum() {
 
 #[test]
 fn nodes_are_unready_only_without_heartbeats() {
-    for (fault, is_allowed) in [
-        (("unplug-node", "node-1", 10, 30), true),
-        (("unplug-node", "node-2", 10, 30), false),
-        (("kill-agent", "node-1", 10, 30), false),
-        (("unplug-server", "server-1", 10, 30), false),
+    for (faults, is_allowed) in [
+        (&[("unplug-node", "node-1", 10, 30)][..], true),
+        (&[("unplug-node", "node-2", 10, 30)], false),
+        (&[("kill-agent", "node-1", 10, 30)], false),
+        (&[("unplug-server", "server-1", 10, 30)], false),
+        (&[SITE, ("pause-uplink", "node-1", -20, 30)], false),
+        (&[SITE, ("pause-uplink", "node-1", -30, 30)], true),
     ] {
         let change = Change {
             kind: ChangeKind::NodeNotReady,
@@ -296,8 +312,34 @@ fn nodes_are_unready_only_without_heartbeats() {
             text: String::new(),
             was_stable: true,
         };
-        let found = violated_with(&[fault], &[], &Writes::default(), &[(20.0, change)], &[]);
-        assert_eq!(found, Vec::from_iter((!is_allowed).then_some("nodes-ready")), "{fault:?}");
+        let found = violated_with(faults, &[], &Writes::default(), &[(20.0, change)], &[]);
+        assert_eq!(found, Vec::from_iter((!is_allowed).then_some("nodes-ready")), "{faults:?}");
+    }
+}
+
+#[test]
+fn streams_to_a_site_fail_only_within_the_bounds() {
+    let forget = ("forget-connections", "node-1", 10, 10);
+    for (fault, failed_at, successes, expected) in [
+        (forget, 20.0, 3, 0),
+        (forget, 35.0, 3, 1),
+        (forget, 20.0, 2, 1),
+        (("delay-uplink", "node-1", 10, 70), 20.0, 3, 1),
+        (("kill-server", "server-1", 10, 70), 80.0, 3, 0),
+        (("kill-server", "server-2", 10, 70), 40.0, 3, 1),
+    ] {
+        let through = |server: &str, call| Call { source: server.into(), ..call };
+        let succeeded = SERVERS[..successes].iter().map(|server| through(server, call(99.0, false)));
+        let history = History {
+            bounds: Bounds { faults: &injected(&[SITE, fault]), hosts: &crate::lab::hosts() },
+            runs: &[],
+            writes: &Writes::default(),
+            changes: &[],
+            pod_ends: &PodEnds::new(),
+            rounds: &[],
+            streams: &Vec::from_iter(succeeded.chain([through("server-1", call(failed_at, true))])),
+        };
+        assert_eq!(streams::check(&history).len(), expected, "{fault:?} {failed_at}");
     }
 }
 

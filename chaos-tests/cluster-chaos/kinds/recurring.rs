@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::machine::stall_disks;
 use super::partitions::next_node;
 use super::procedures::until_healthy;
+use super::site;
 use crate::declarations::{self, is_declared};
 use crate::workload::PODS;
 
@@ -22,7 +23,8 @@ const AGENT_PAUSE: f64 = 6.0;
 const DISK_STALL: f64 = 2.7;
 /// Seconds between two of them: less than the timers that they must not reset.
 const CALM: f64 = 15.0;
-/// Seconds for the reaction to a silent machine, which is due after 20 s, and to a dead agent, which is due after about 65 s.
+/// Seconds for the reaction to a silent machine, which is due after 20 s, and to a dead agent or a silent site, which is
+/// due after about 65 s.
 const SILENT_TIMEOUT: f64 = 60.0;
 const DEAD_AGENT_TIMEOUT: f64 = 120.0;
 
@@ -38,9 +40,10 @@ pub fn flap_agent(injection: &Injection) -> Result<()> {
         agent.signal(Signal::CONT)
     };
     let flap = || injection.step("freeze-agent", from_ref(&flapping), &[DaemonAway], freeze);
+    let timeout = if site::router(cluster, &lost).exists() { DEAD_AGENT_TIMEOUT } else { SILENT_TIMEOUT };
     injection.step("unplug-node", from_ref(&lost), &[Silent], || {
         separated(injection, from_ref(&lost), &cluster.hosts.all(), || {
-            repeat_until_detected(injection, &lost, SILENT_TIMEOUT, flap)
+            repeat_until_detected(injection, &lost, timeout, flap)
         })
     })
 }

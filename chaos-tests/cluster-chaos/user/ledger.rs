@@ -42,12 +42,10 @@ pub(super) fn back_up_and_move(user: &mut User<'_>) -> Result<Observation> {
     };
     let synced = user.until("wait for a write", || last_write(user))?;
     user.until("back up the volume", || run(&["backup", CLAIM]))?;
-    if !user.setting.is_firewalled {
-        let old = user.until("read the volume", || directory(user, CLAIM))?;
-        user.until("move the volume", || {
-            if directory(user, CLAIM)? == old { run(&["move", CLAIM]) } else { Ok(()) }
-        })?;
-    }
+    let old = user.until("read the volume", || directory(user, CLAIM))?;
+    user.until("move the volume", || {
+        if directory(user, CLAIM)? == old { run(&["move", CLAIM]) } else { Ok(()) }
+    })?;
     let copy = user.until("restore the backup", || {
         delete_copies(user)?;
         let name = format!("{COPY}{}", uuid::Uuid::new_v4());

@@ -91,8 +91,6 @@ pub struct Setting {
     pub clock: Clock,
     /// The user backs up and moves a volume.
     pub has_ledger: bool,
-    /// Agents cannot connect to each other, so no volume can move.
-    pub is_firewalled: bool,
     /// Ends all rounds at once.
     pub interrupt: StopRequest,
 }

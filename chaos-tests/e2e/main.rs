@@ -33,6 +33,7 @@ test_support::sandbox!(
     "faults::" => "create disks and cgroups",
     "observability::" => "install packages and read cgroups",
     "rootless::" => "change to another user",
+    "sites::" => "create routers, and turn nodes off",
     "soak::" => "read the cgroups and rules of nodes",
     "undo::data_of_an_earlier_release" => "run the previous release",
     "virtual_ip::" => "enter the network namespaces of a cluster",

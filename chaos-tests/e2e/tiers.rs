@@ -39,6 +39,7 @@ const CI: &[&str] = &[
     "sandbox::",
     "saved::",
     "settings::",
+    "sites::",
     "undo::",
     "virtual_ip::",
     "verdict::",

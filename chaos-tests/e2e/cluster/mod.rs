@@ -126,6 +126,7 @@ pub fn tests() -> Vec<Trial> {
         on_own_thread(networking::dual_stack::all),
     ));
     tests.push(steps::test("laptop::a_cluster_follows_the_network_of_its_host", on_own_thread(laptop::all)));
+    tests.push(steps::test("sites::nodes_behind_nat_need_only_outgoing_connections", networking::sites::all));
     tests.extend(observability::tests());
     tests.extend(kubelet::tests());
     tests.push(steps::test("files::are_read_as_people_write_them", commands::files::all));

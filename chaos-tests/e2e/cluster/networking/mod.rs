@@ -1,6 +1,7 @@
-//! Steps about Services, gateways, and both address families.
+//! Steps about Services, gateways, both address families, and nodes behind NAT.
 
 pub(crate) mod dual_stack;
 pub(crate) mod gateways;
 pub(crate) mod network;
 mod published;
+pub(crate) mod sites;

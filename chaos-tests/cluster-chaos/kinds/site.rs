@@ -18,6 +18,8 @@ use crate::lab;
 const LABEL_TIMEOUT: f64 = 30.0;
 /// Seconds without a fault of the uplink before and after a fault that overlaps no other.
 const CALM: u64 = 10;
+/// Faults of the uplink are this many times rarer than others, so that they leave times in which all must work.
+const SPREAD: u64 = 3;
 
 /// Adds a site to a schedule, and faults of its uplink that overlap the others.
 pub fn add_to(faults: &mut Vec<Fault>, seed: u64, seconds: u64, kinds: &[&Kind<Injection>]) {
@@ -26,7 +28,8 @@ pub fn add_to(faults: &mut Vec<Fault>, seed: u64, seconds: u64, kinds: &[&Kind<I
     let all = super::all();
     let is_exclusive =
         |fault: &&Fault| all.iter().any(|kind| kind.name == fault.kind && kind.uses == Resource::Everything);
-    let mut added = schedule::draw(!seed, seconds, kinds, &site);
+    let mut added = schedule::draw(!seed, seconds / SPREAD, kinds, &site);
+    added.iter_mut().for_each(|fault| fault.at *= SPREAD);
     added.retain(|new| {
         let mut exclusive = faults.iter().filter(is_exclusive);
         exclusive.all(|old| old.at + old.seconds + CALM <= new.at || new.at + new.seconds + CALM <= old.at)

@@ -11,8 +11,14 @@ use crate::output::{self, Results};
 use crate::process::{Process, Times};
 
 /// Beginnings of the names of jobs that judge by the real clock, for example that no node misses a heartbeat.
-const ALONE: [&str; 5] =
-    ["e2e faults", "e2e install", "benches smoke", "chaos-tests live", "chaos-tests/cluster-chaos seed"];
+const ALONE: [&str; 6] = [
+    "e2e faults",
+    "e2e install",
+    "e2e sites",
+    "benches smoke",
+    "chaos-tests live",
+    "chaos-tests/cluster-chaos seed",
+];
 /// Names of jobs that only compute, on all cores.
 const BACKGROUND: [&str; 4] = [
     "e2e simulators",

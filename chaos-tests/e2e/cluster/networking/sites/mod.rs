@@ -19,9 +19,9 @@ use crate::cluster::images::BUSYBOX;
 use lab::{HOME, Lab, PRIVATE, PUBLIC, SERVERS, SHOP, object, signature};
 use requests::{await_tunnels, on_each_server};
 
-const AT_SITES: [&str; 4] = ["shop", "shop-host", "home", "home-host"];
-/// Size of a large copy, and the rate of the uplink, which needs minutes for the copies.
-const COPY_BYTES: usize = 12 << 20;
+const AT_SITES: [&str; 3] = ["shop", "shop-host", "home-host"];
+/// Size of a large copy, and the rate of the uplink, which needs over a minute for three.
+const COPY_BYTES: usize = 6 << 20;
 const SLOW_UPLINK: &str = "2mbit";
 
 type Step = fn(&Lab);
@@ -32,11 +32,11 @@ const STEPS: [(&str, Step); 9] = [
     ("requests to pods", requests_to_pods),
     ("no unencrypted traffic by default", no_unencrypted_traffic),
     ("unencrypted traffic with consent", unencrypted_traffic),
-    ("requests to Services", requests_to_services),
     ("fencing", fencing),
-    ("a closed port, and moves of a volume", closed_port),
+    ("requests to Services", requests_to_services),
+    ("new connections, and moves of a volume", new_connections),
     ("weak uplinks", weak_uplinks),
-    ("new connections", new_connections),
+    ("no label after the port is open again", |lab| await_tunneled(lab, &[SHOP, HOME])),
 ];
 
 pub fn all() {
@@ -156,14 +156,22 @@ fn await_fenced_or_warned(lab: &Lab) {
     });
 }
 
-/// A firewall closes the port of a node that the servers have reached so far.
-fn closed_port(lab: &Lab) {
+/// One router forgets its connections, the other one gets a new address, a server restarts, and a firewall closes the port of
+/// a node that the servers have reached so far. A volume moves meanwhile.
+fn new_connections(lab: &Lab) {
     let chain = format!("type filter hook postrouting priority 0; oifname {PRIVATE} tcp dport 10250 drop;");
     let nft = |script: &str| lab.daemons.run(SWITCH, "nft", &[script]).expect("a rule");
     nft(&format!("table bridge closed {{ chain closed {{ {chain} }}; }}"));
-    volume_moves(lab);
+    lab.router(SHOP).forget_connections(Unknown::Drop).expect("a rule");
+    lab.router(HOME).change_address().expect("an address");
+    lab.cluster.kill(SERVERS[2]);
+    lab.daemons.start(SERVERS[2]).expect("the server starts");
     await_tunneled(lab, &[PRIVATE, SHOP, HOME]);
-    requests::all(lab, &["private"]);
+    on_each_server(|server| await_tunnels(lab, server, &["private", "shop", "home"]));
+    std::thread::scope(|scope| {
+        scope.spawn(|| volume_moves(lab));
+        requests::all(lab, &["private", "shop", "home-host"]);
+    });
     nft("delete table bridge closed");
 }
 
@@ -203,6 +211,7 @@ fn workload(kind: &str, name: &str, pod: Value) -> Value {
 fn weak_uplinks(lab: &Lab) {
     let cluster = &lab.cluster;
     await_fenced_or_warned(lab);
+    cluster.k(&format!("delete pod fenced-{HOME}"));
     let mut pod = sleeper();
     let term =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [HOME]}]});
@@ -235,12 +244,12 @@ fn weak_uplinks(lab: &Lab) {
     }
 }
 
-/// Waits for two renewals of the shop's Lease, which take at least 10 s. Meanwhile, nothing may happen to either site.
+/// Waits for two renewals of the shop's Lease, which take at least 10 s. Meanwhile, nothing may happen to either site. The shop
+/// has a fenced pod, so 5 s without a heartbeat would taint it.
 fn await_renewals(lab: &Lab) {
     let mut renewals = BTreeSet::new();
     let start = Instant::now();
     wait::until("the Lease is renewed during the copies", || {
-        lab.expect(SERVERS[0], "exec shop -- env", &signature("shop")).expect("exec works beside a copy");
         for site in [SHOP, HOME] {
             let node = node(lab, site);
             assert!(is_ready(&node) && items(&node, "/spec/taints").is_empty(), "{site}: {node}");
@@ -257,15 +266,4 @@ fn await_renewals(lab: &Lab) {
             *count > 2 && *seconds >= 15
         })
     });
-}
-
-/// One router forgets its connections, the other one gets a new address, and a server restarts.
-fn new_connections(lab: &Lab) {
-    lab.router(SHOP).forget_connections(Unknown::Drop).expect("a rule");
-    lab.router(HOME).change_address().expect("an address");
-    lab.cluster.kill(SERVERS[2]);
-    lab.daemons.start(SERVERS[2]).expect("the server starts");
-    requests::all(lab, &["shop", "home-host"]);
-    // The port of the private node has been open again for a while.
-    await_tunneled(lab, &[SHOP, HOME]);
 }

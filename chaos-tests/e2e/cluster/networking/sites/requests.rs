@@ -15,7 +15,6 @@ pub fn on_each_server(check: impl Fn(&str) + Sync) {
 /// Makes all requests to these pods through each server.
 pub fn all(lab: &Lab, pods: &[&str]) {
     on_each_server(|server| {
-        await_tunnels(lab, server, pods);
         for pod in pods {
             to_pod(lab, server, pod);
             to_service(lab, server, pod);

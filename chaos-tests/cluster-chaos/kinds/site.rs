@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use faults::api::text;
+use faults::api::{is_ready, items, text};
 use faults::fault::{Fault, Kind, Resource};
 use faults::inject::machine::turn_off;
 use faults::local_cluster::SWITCH;
@@ -16,6 +16,8 @@ use crate::lab;
 
 /// Seconds in which the labels of the nodes must be right, on a busy machine.
 const LABEL_TIMEOUT: f64 = 30.0;
+/// Seconds in which the moved node must be Ready.
+const JOIN_TIMEOUT: f64 = 120.0;
 /// Seconds without a fault of the uplink before and after a fault that overlaps no other.
 const CALM: u64 = 10;
 /// Faults of the uplink are this many times rarer than others, so that they leave times in which all must work.
@@ -43,7 +45,7 @@ pub fn router(cluster: &LocalCluster, node: &str) -> Router {
     Router::of(&cluster.netns(SWITCH), node)
 }
 
-/// Turns a node off, and starts it behind a new router. It registers again.
+/// Turns a node off, and starts it behind a new router. Returns when it takes pods, so that it gets its share of the replicas.
 pub fn move_node(cluster: &LocalCluster, node: &str) -> Result<()> {
     let (moved, others): (Vec<_>, Vec<_>) = cluster.hosts.all().into_iter().partition(|host| host == node);
     turn_off(cluster, &moved, |_| Ok(()))?;
@@ -51,7 +53,15 @@ pub fn move_node(cluster: &LocalCluster, node: &str) -> Result<()> {
     let router = router(cluster, node);
     router.insert(&others)?;
     cluster.arguments.lock().insert(node.to_owned(), router.agent_arguments().into());
-    cluster.start(node)
+    cluster.start(node)?;
+    StopRequest::default().retry(JOIN_TIMEOUT, || {
+        let found = cluster.api.get(&format!("/api/v1/nodes/{node}"))?;
+        ensure!(
+            is_ready(&found) && items(&found, "/spec/taints").is_empty(),
+            "{node} takes no pods: {found}"
+        );
+        Ok(())
+    })
 }
 
 /// Checks that only the node behind NAT is labelled as tunneled.

@@ -44,6 +44,9 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
           merge-multiple: true
@@ -55,6 +58,7 @@ jobs:
           for archive in "$PWD"/*.oci.tar; do podman manifest add release "oci-archive:$archive"; done
           podman manifest push --all --digestfile digest release "docker://ghcr.io/${GH_REPO,,}:${GITHUB_REF_NAME#v}"
           printf 'name=%s\ndigest=%s\n' "ghcr.io/${GH_REPO,,}" "$(cat digest)" >>"$GITHUB_OUTPUT"
+          deploy/release/plan.sh "${GITHUB_REF_NAME#v}" "ghcr.io/${GH_REPO,,}@$(cat digest)" >"trireme-${GITHUB_REF_NAME#v}.plan.yaml"
       - name: Attest the image
         uses: actions/attest@v4
         with:

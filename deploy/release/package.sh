@@ -1,5 +1,5 @@
 #!/bin/sh
-# Packs a program into a tar archive, a Debian package and an OCI image, with an SBOM and checksums.
+# Packs a program into a tar archive, a Debian package and an OCI image, with its upgrade Plans, an SBOM and checksums.
 #
 #   deploy/release/package.sh PROGRAM ARCHITECTURE DIRECTORY [PROGRAM_FOR_THIS_MACHINE]
 #
@@ -97,6 +97,7 @@ oci_image() {
     printf '[{"Config":"%s","RepoTags":["localhost/trireme:%s"],"Layers":["%s"]}]' "$(path "$config")" "$version" "$(path "$layer")" \
         >"$work/image/manifest.json"
     pack "$work/image" oci-layout index.json manifest.json blobs >"$out/$name.oci.tar"
+    deploy/release/plan.sh "$version" "localhost/trireme@sha256:$(basename "$(path "$manifest")")" >"$out/$name.plan.yaml"
 }
 
 deploy/release/sbom.sh "$release" "$architecture" >"$out/$name.cdx.json"

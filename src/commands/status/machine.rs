@@ -73,13 +73,20 @@ fn server_client(dir: &Path) -> Result<kube::Client> {
     kubeconfig::Cluster::from_keys(keys)?.client(crate::support::release::USER_AGENT)
 }
 
+/// Returns the answers for a node and its parts. The node's own credentials suffice.
+pub async fn answers_of_node(client: &kube::Client, node: &Node) -> Result<Vec<Answer>> {
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let answer = why::explain(client.clone(), ["node", "", name].map(str::to_owned)).await;
+    let mut answers = vec![answer.map_err(|status| anyhow!("{}", status.message))?];
+    answers.extend(why::parts_of_node(node, jiff::Timestamp::now()));
+    Ok(answers)
+}
+
 /// Authenticates as the node, which is allowed to read its own Node object and its pods.
 async fn of_node(dir: &Path, record: &ProcessRecord) -> Result<Overview> {
     let client = crate::daemons::agent::node_client(dir, record.urls.clone())?;
     let node = with_timeout(async { Ok(Api::<Node>::all(client.clone()).get(&record.name).await?) }).await?;
-    let answer = why::explain(client, ["node", "", &record.name].map(str::to_owned)).await;
-    let mut answers = vec![answer.map_err(|status| anyhow!("{}", status.message))?];
-    answers.extend(why::parts_of_node(&node, jiff::Timestamp::now()));
+    let answers = answers_of_node(&client, &node).await?;
     let note = "The verdict is only on this node. For that on the cluster, run `trireme status` on a server, or with --kubeconfig.";
     Ok(Overview {
         processes: vec![Row::of_node(&node)],

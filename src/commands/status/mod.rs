@@ -13,6 +13,8 @@ mod rootless;
 mod rows;
 mod urls;
 
+pub use machine::answers_of_node;
+
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 

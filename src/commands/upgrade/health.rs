@@ -76,9 +76,13 @@ pub fn releases(machine: &Installation) -> Result<Vec<Running>> {
     })
 }
 
-fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
+pub fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
+    block_on_within(TIMEOUT, all)
+}
+
+pub fn block_on_within<T>(timeout: Duration, all: impl Future<Output = Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, all).await.context("the API does not respond")? })
+    runtime.block_on(async { tokio::time::timeout(timeout, all).await.context("the API does not respond")? })
 }
 
 pub fn server_client(settings: &server::Settings) -> Result<kube::Client> {
@@ -86,7 +90,7 @@ pub fn server_client(settings: &server::Settings) -> Result<kube::Client> {
     Ok(client::connect(client::Endpoints { urls: settings.urls(), ..endpoints })?)
 }
 
-fn agent_client(settings: &agent::Settings) -> Result<kube::Client> {
+pub fn agent_client(settings: &agent::Settings) -> Result<kube::Client> {
     let urls =
         ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
     agent::node_client(&settings.data_dir, urls)

@@ -4,11 +4,14 @@
 //!
 //! - `service`: a running unit with its settings; `health`: decides whether a server or node works
 //! - `releases`: refuses an upgrade that skips a release; `old_pods`: names the pods whose shims are of an earlier one
+//! - `verdict`: compares the verdicts before and after; `plan`: runs the upgrade from a Job of system-upgrade-controller
 
 mod health;
 mod old_pods;
+mod plan;
 mod releases;
 mod service;
+mod verdict;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -41,37 +44,35 @@ pub struct Options {
     /// Go back to the program that ran before this one.
     #[arg(long)]
     rollback: bool,
-    /// Time for each service to become healthy.
+    /// Time for each service to become healthy, and for new problems to end.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::parse)]
     timeout: Duration,
     /// Only check, and print whether a restart is needed.
     #[arg(long)]
     dry_run: bool,
-    /// Continue even if a server of the cluster, or this node, is not healthy before.
+    /// Continue even if a server or this node is not healthy before, the running release is newer, or the verdict gets worse.
     #[arg(long)]
     force: bool,
+    /// Upgrade the machine of this pod, which belongs to a Plan of system-upgrade-controller.
+    #[arg(long, hide = true, conflicts_with_all = ["only", "rollback", "dry_run"])]
+    from_plan: bool,
+    /// In such a pod, only wait until this Plan has upgraded all servers.
+    #[arg(long, hide = true, value_name = "NAME", exclusive = true)]
+    wait_for_plan: Option<String>,
 }
 
 /// Upgrades the services. If one does not become healthy, all go back to the previous program.
 pub fn run(options: &Options) -> Result<()> {
+    if let Some(name) = &options.wait_for_plan {
+        return plan::wait_for_servers(name);
+    }
     privilege::check()?;
-    ensure!(
-        has_manager(),
-        "neither systemd nor OpenRC runs: replace the program, and restart the server or agent yourself"
-    );
-    let mut services = Vec::new();
-    for unit in Unit::ALL.into_iter().filter(|unit| options.only.is_none_or(|only| only == *unit)) {
-        services.extend(Service::find(unit)?);
+    if options.from_plan {
+        return plan::upgrade_machine(options);
     }
-    let Some(program) = services.first().map(|service| service.program.clone()) else {
-        let units = options.only.map_or("trireme-server or trireme-agent", Unit::name);
-        bail!("no service {units} is started on this machine");
-    };
-    if services.iter().any(|service| service.program != program) {
-        bail!("the server and the agent have different programs: upgrade each with --only");
-    }
-    let lock = host::private_files::open_for_lock(Path::new(LOCK))?;
-    ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
+    let services = started_services(options.only)?;
+    let program = services[0].program.clone();
+    let _lock = lock()?;
     let new = Path::new(OWN_PROGRAM);
     if options.rollback {
         return undo(&services, &program, new, options);
@@ -85,6 +86,32 @@ pub fn run(options: &Options) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn lock() -> Result<File> {
+    let lock = host::private_files::open_for_lock(Path::new(LOCK))?;
+    ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
+    Ok(lock)
+}
+
+/// Returns at least one service. All have the same program.
+fn started_services(only: Option<Unit>) -> Result<Vec<Service>> {
+    ensure!(
+        has_manager(),
+        "neither systemd nor OpenRC runs: replace the program, and restart the server or agent yourself"
+    );
+    let mut services = Vec::new();
+    for unit in Unit::ALL.into_iter().filter(|unit| only.is_none_or(|only| only == *unit)) {
+        services.extend(Service::find(unit)?);
+    }
+    let Some(first) = services.first() else {
+        let units = only.map_or("trireme-server or trireme-agent", Unit::name);
+        bail!("no service {units} is started on this machine");
+    };
+    if services.iter().any(|service| service.program != first.program) {
+        bail!("the server and the agent have different programs: upgrade each with --only");
+    }
+    Ok(services)
 }
 
 /// Refuses settings that this release does not accept in any service that starts `program`. Also one that `--only` leaves
@@ -144,9 +171,15 @@ fn lower_cluster_version(service: &Service, saved: &Path) -> Result<()> {
     progress::step("cluster version", || runtime.block_on(lower))
 }
 
-fn check_running_release(service: &Service) -> Result<()> {
+fn check_running_release(service: &Service, is_forced: bool) -> Result<()> {
     let Some(program) = service.running_program() else { return Ok(()) };
-    let release = releases::of_program(&program).context("read the release of the running program")?;
+    let (release, name) =
+        releases::printed_by(&program).context("read the release of the running program")?;
+    ensure!(
+        is_forced || !releases::is_older(RELEASE, &name),
+        "nothing was changed, because this machine runs release {name}, which is newer than {RELEASE}. To go back, run \
+         `trireme upgrade --rollback` with that release (--force continues anyway)"
+    );
     releases::check(Version::current(), &[("the program of this machine".to_owned(), release)])
 }
 
@@ -160,13 +193,13 @@ fn check_cluster_releases(service: &Service, is_forced: bool) -> Result<()> {
 }
 
 fn upgrade(services: &[Service], program: &Path, new: &Path, options: &Options) -> Result<()> {
-    services.iter().try_for_each(check_running_release)?;
+    services.iter().try_for_each(|service| check_running_release(service, options.force))?;
     if !options.force {
         progress::step("health", || services.iter().try_for_each(Service::check)).context(UNHEALTHY)?;
     }
     services.iter().try_for_each(|service| check_cluster_releases(service, options.force))?;
-    let services = Vec::from_iter(services.iter().filter(|service| !service.runs(new)));
-    let Some(first) = services.first() else {
+    let outdated = Vec::from_iter(services.iter().filter(|service| !service.runs(new)));
+    let Some(first) = outdated.first() else {
         println!("Nothing to do: release {RELEASE} is running.");
         return if options.dry_run || is_same(program, new)? { Ok(()) } else { install(new, program) };
     };
@@ -174,6 +207,7 @@ fn upgrade(services: &[Service], program: &Path, new: &Path, options: &Options) 
         println!("{DRY_RUN}");
         return Ok(());
     }
+    let baseline = verdict::Baseline::read(services)?;
     progress::step("program", || {
         // A package manager may have replaced the file already: the running process has the previous program.
         let running = first.running_program().unwrap_or_else(|| program.to_owned());
@@ -182,13 +216,35 @@ fn upgrade(services: &[Service], program: &Path, new: &Path, options: &Options) 
         }
         install(new, program)
     })?;
-    let Err(error) = services.iter().try_for_each(|service| service.restart(options.timeout)) else {
+    let compare = |()| match baseline.compare(options.timeout) {
+        Err(error) if options.force => {
+            eprintln!("Warning: {}", errors::with_causes(&error));
+            Ok(())
+        }
+        compared => compared,
+    };
+    let restarted = outdated.iter().try_for_each(|service| service.restart(options.timeout));
+    let Err(error) = restarted.and_then(compare) else {
         println!("Upgraded to release {RELEASE}.");
         return Ok(());
     };
     eprintln!("{}. Going back to the previous program.", errors::with_causes(&error));
-    roll_back(&services, program, options.timeout).context("the upgrade failed, and so did going back")?;
+    roll_back(&outdated, program, options.timeout).context("the upgrade failed, and so did going back")?;
     bail!("the upgrade failed, and this machine runs the previous program again")
+}
+
+/// Release 0.5 does not know the container IDs that later ones give to CNI plugins.
+fn warn_of_cni_plugins(services: &[&Service], saved: &Path) {
+    let agents = services.iter().filter_map(|service| service.settings.agent.as_ref());
+    for agent in agents.filter(|agent| agent.add_ons.uses_cni && !agent.add_ons.is_network_only) {
+        if !releases::of_program(saved).is_ok_and(|release| release > Version { major: 0, minor: 5 }) {
+            eprintln!(
+                "Warning: with release 0.5, CNI plugins can release the addresses of pods that release {RELEASE} has \
+                 started. Drain the node {}, and reboot it.",
+                agent.name
+            );
+        }
+    }
 }
 
 /// Restores the previous program, and restarts the services that do not run it.
@@ -200,6 +256,7 @@ fn roll_back(services: &[&Service], program: &Path, timeout: Duration) -> Result
         saved.display()
     );
     progress::step("previous program", || install(&saved, program))?;
+    warn_of_cni_plugins(services, &saved);
     for service in services.iter().filter(|service| !service.runs(&saved)) {
         let Err(error) = service.restart(timeout) else { continue };
         if service.settings.server.is_none() || health::is_serving(&service.settings) {

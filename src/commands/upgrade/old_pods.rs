@@ -5,6 +5,7 @@ use base::Version;
 use futures::future::join_all;
 use runtime::{DirectSandbox, ShimRelease};
 
+use super::plan;
 use crate::daemons::agent;
 
 /// Prints the pods with their remedy, if there are any.
@@ -12,7 +13,11 @@ pub fn report(agent: &agent::Settings) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut old = runtime.block_on(async {
         let mut pods = DirectSandbox::list(&host::data_dir::runtime_root(&agent.data_dir)).await?;
-        pods.retain(|pod| pod.running().next().is_some());
+        // The pod of a Plan's Job ends with the upgrade.
+        let is_of_plan = |pod: &DirectSandbox| {
+            pod.spec().namespace == plan::NAMESPACE && pod.spec().name.starts_with("apply-")
+        };
+        pods.retain(|pod| pod.running().next().is_some() && !is_of_plan(pod));
         let describe = async |pod: &DirectSandbox| {
             (format!("{}/{}", pod.spec().namespace, pod.spec().name), pod.release().await)
         };

@@ -14,11 +14,24 @@ pub type Running = (String, Version);
 
 /// Returns the release of a program.
 pub fn of_program(program: &Path) -> Result<Version> {
+    printed_by(program).map(|(version, _)| version)
+}
+
+/// Returns the release of a program, and its full name, such as `0.6.1+3f2c1a9`.
+pub fn printed_by(program: &Path) -> Result<(Version, String)> {
     let output = Command::new(program).arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     text.split_whitespace()
-        .find_map(Version::parse)
+        .find_map(|word| Some((Version::parse(word)?, word.to_owned())))
         .with_context(|| format!("it prints no version: {text:?}"))
+}
+
+/// Compares the full names of two releases by their three numbers. Builds have no order.
+pub fn is_older(release: &str, other: &str) -> bool {
+    let numbers = |name: &str| {
+        Vec::from_iter(name.split(['.', '-', '+']).take(3).map_while(|part| part.parse::<u16>().ok()))
+    };
+    numbers(release) < numbers(other)
 }
 
 /// Refuses to go back to a `program` that would run without the `keys` that the server has taken over.
@@ -66,6 +79,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn releases_are_ordered_by_their_numbers() {
+        for (release, other, expected) in [
+            ("0.6.0", "0.6.1", true),
+            ("0.9.3+f", "0.10.0+a", true),
+            ("0.6.0+1", "0.6.0+2", false),
+            ("0.6.0", "0.5.7", false),
+        ] {
+            assert_eq!(is_older(release, other), expected, "{release} {other}");
+        }
+    }
 
     #[test]
     fn the_oldest_server_or_node_decides() {

@@ -65,7 +65,7 @@ impl Service {
         Ok(Some(Service { unit, program, settings }))
     }
 
-    fn pid(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         self.unit.state().ok()?.pid
     }
 

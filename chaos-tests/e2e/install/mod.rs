@@ -8,6 +8,7 @@ mod disaster;
 mod machine;
 mod object_store;
 mod package;
+mod plan;
 mod root;
 mod workload;
 
@@ -24,5 +25,6 @@ pub fn tests() -> Vec<Trial> {
         steps::test("install::boots_without_a_server", boots::node_without_a_server),
         steps::test("install::package", package::run),
         steps::test("install::upgrade_from_the_archive", archive::run),
+        steps::test("upgrade_plan::from_the_previous_release", plan::run),
     ]
 }

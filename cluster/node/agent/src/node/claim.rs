@@ -45,7 +45,7 @@ pub(super) fn patch_params() -> PatchParams {
 pub enum NameConflict {
     #[error(
         "node name {name:?} is in use by the machine at {address}, which is sending heartbeats. Give this machine \
-         another --name, or stop the other one"
+         another --name, or stop the other one. Behind NAT, both may have the same address"
     )]
     InUse { name: String, address: IpAddr },
     #[error(

@@ -5,10 +5,12 @@
 //! table trireme-overlay
 //! filter input:   udp to the VXLAN port, not from an address in @nodes           -> drop
 //! filter forward: from a pod, udp to the VXLAN port, leaving the cluster's pods  -> drop
+//!                 between addresses of pods, to a link of the machine            -> drop
 //! ```
 //!
 //! The second rule is needed because such packets leave with the node's own address, which the other nodes
-//! accept. Pods may use the port for traffic among themselves.
+//! accept. Pods may use the port for traffic among themselves. The third keeps packets for an address that no pod has
+//! from following the default route, without encryption.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,9 +29,11 @@ use crate::kernel::nft::{
 /// UDP port of the overlay.
 pub const VXLAN_PORT: u16 = 8472;
 pub const TABLE: &str = "trireme-overlay";
+/// Start of the names of the VXLAN and the WireGuard link.
+const OVERLAY_LINK_PREFIX: &str = "trireme-";
 const NODES: &str = "nodes";
 
-/// The firewall of this network namespace.
+/// The firewall of this network namespace, for one address family.
 pub struct Firewall {
     socket: Socket,
     cluster_cidr: IpNet,
@@ -44,8 +48,11 @@ impl Firewall {
         Ok(Self { socket: Socket::open()?, cluster_cidr, nodes: None })
     }
 
-    /// Accepts frames from exactly these addresses. Blocks until the kernel has applied the change.
-    pub fn set_nodes(&mut self, nodes: BTreeSet<IpAddr>) -> Result<(), RequestError> {
+    /// Accepts frames from exactly those of these addresses that have its family. Blocks until the kernel has applied the change.
+    pub fn set_nodes(&mut self, nodes: &[IpAddr]) -> Result<(), RequestError> {
+        let nodes = BTreeSet::from_iter(
+            nodes.iter().copied().filter(|node| node.family() == self.cluster_cidr.family()),
+        );
         let mut batch = Batch::new(self.cluster_cidr.family(), TABLE);
         let current = match self.nodes.take() {
             Some(current) if current == nodes => {
@@ -91,6 +98,14 @@ impl Firewall {
         batch.add_chain("forward", Some(Hook { kind: "filter", number: hook::FORWARD, priority: 0 }));
         let drop = E::Verdict(Verdict::Drop);
         batch.add_rule("forward", &[&to_vxlan[..], &from_pod, &leaving, &[drop]].concat());
+        let [from, to] = [Field::SourceAddress, Field::DestinationAddress]
+            .map(|field| E::within(field, self.cluster_cidr, Comparison::Equal));
+        let outside = [
+            E::OutputInterface { into: r },
+            E::not_equal(r, NODE_LINK_PREFIX),
+            E::not_equal(r, OVERLAY_LINK_PREFIX),
+        ];
+        batch.add_rule("forward", &[&from[..], &to, &outside, &[E::Verdict(Verdict::Drop)]].concat());
     }
 }
 

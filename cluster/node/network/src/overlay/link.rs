@@ -55,7 +55,7 @@ pub struct Overlay {
     /// Peers and routes configured in the kernel; `None` if unknown.
     peers: Option<BTreeSet<Peer>>,
     routes: Option<Routes>,
-    firewall: Arc<Mutex<Firewall>>,
+    firewalls: Arc<Mutex<Vec<Firewall>>>,
     wireguard: Option<Arc<Mutex<WireGuard>>>,
 }
 
@@ -68,7 +68,7 @@ impl Overlay {
         let stacks = &config.stacks;
         let interface = config.interface.as_deref();
         let key = config.key.as_ref();
-        let (Stack { node_ip, cluster_cidr, .. }, has_ipv6) = (stacks[0], config.has_ipv6());
+        let (Stack { node_ip, .. }, has_ipv6) = (stacks[0], config.has_ipv6());
         let underlay = match interface {
             Some(name) => {
                 kernel.link(name).await?.ok_or_else(|| KernelError::NoInterface(name.to_owned()))?
@@ -102,7 +102,8 @@ impl Overlay {
         }
         Sysctls::overlay_link(INTERFACE, has_ipv6).write()?;
         kernel.set_link(LinkUnspec::new_with_ifindex(index).mtu(mtu).up().build()).await?;
-        let firewall = Arc::new(Mutex::new(Firewall::open(cluster_cidr)?));
+        let firewalls =
+            stacks.iter().map(|stack| Firewall::open(stack.cluster_cidr)).collect::<Result<_, _>>()?;
         let vxlan_mtu = mtu;
         let mtu = if key.is_some() { encrypted_mtu } else { mtu };
         let wireguard = wireguard.map(|link| Arc::new(Mutex::new(link)));
@@ -115,7 +116,7 @@ impl Overlay {
             mtu,
             peers: None,
             routes: None,
-            firewall,
+            firewalls: Arc::new(Mutex::new(firewalls)),
             wireguard,
         })
     }
@@ -201,11 +202,11 @@ impl Overlay {
     pub async fn accept_peers(&mut self, plan: &Plan) -> Result<(), KernelError> {
         let desired = &plan.vxlan;
         let tunnels = plan.tunnels.clone();
-        let nodes = desired.iter().map(|peer| peer.node_ip).collect();
-        let firewall = self.firewall.clone();
+        let nodes = Vec::from_iter(desired.iter().map(|peer| peer.node_ip));
+        let firewalls = self.firewalls.clone();
         let wireguard = self.wireguard.clone();
         let configure = move || {
-            firewall.lock().set_nodes(nodes)?;
+            firewalls.lock().iter_mut().try_for_each(|firewall| firewall.set_nodes(&nodes))?;
             wireguard.map_or(Ok(()), |link| link.lock().set_tunnels(&tunnels)).map_err(KernelError::WireGuard)
         };
         match tokio::task::spawn_blocking(configure).await {

@@ -62,14 +62,12 @@ impl Location {
         }
     }
 
-    /// Returns `None` if frames would travel through the internet without the user's consent.
+    /// Returns `None` if frames would cross NAT without the user's consent.
     pub fn vxlan_to(&self, other: &Location, allows_external: bool) -> Option<IpAddr> {
         if self.shares_site(other) {
             Some(other.internal)
-        } else if allows_external {
-            Some(other.outer_address())
         } else {
-            Some(other.internal).filter(|address| !self.is_behind_nat || is_private(*address))
+            allows_external.then(|| other.outer_address())
         }
     }
 }
@@ -99,13 +97,13 @@ mod tests {
             (cloud, public, "192.0.2.1k 192.0.2.1 192.0.2.1"),
             (public, cloud, "10.0.0.2l 10.0.0.2 10.0.0.2"),
             (home, public, "192.0.2.1k none 192.0.2.1"),
-            (public, home, "192.168.1.4l 192.168.1.4 192.168.1.4"),
-            (home, cloud, "192.0.2.2k 10.0.0.2 192.0.2.2"),
-            (cloud, shop, "192.0.2.6l 192.168.1.6 192.0.2.6"),
+            (public, home, "192.168.1.4l none 192.168.1.4"),
+            (home, cloud, "192.0.2.2k none 192.0.2.2"),
+            (cloud, shop, "192.0.2.6l none 192.0.2.6"),
             (home, home_2, "192.168.1.5k 192.168.1.5 192.168.1.5"),
             (shop, shop_2, "192.168.1.7k 192.168.1.7 192.168.1.7"),
-            (home, shop, "192.0.2.6k 192.168.1.6 192.0.2.6"),
-            (shop, home, "192.168.1.4kl 192.168.1.4 192.168.1.4"),
+            (home, shop, "192.0.2.6k none 192.0.2.6"),
+            (shop, home, "192.168.1.4kl none 192.168.1.4"),
         ] {
             let (from, to) = (location(own), location(other));
             let Remote { address, needs_keepalive, is_learned } = from.wireguard_to(&to);

@@ -152,10 +152,15 @@ fn nothing_is_sent_unencrypted_from_behind_nat() {
          add rule ip router leaks oifname eth0 ip daddr 10.244.0.0/16 counter",
     );
     // The first node may drop the frames before the second stops sending them.
-    eventually("an attempt without a packet", || {
+    let before = eventually("an attempt without a packet", || {
         let before = node.nft("list chain ip router leaks");
-        (!connects() && node.nft("list chain ip router leaks") == before).then_some(())
+        (!connects() && node.nft("list chain ip router leaks") == before).then_some(before)
     });
+    // An unused address of the node itself, and one of no node.
+    for address in ["10.244.2.99:80", "10.244.77.5:80"] {
+        pods[1].namespace.run(|| TcpStream::connect_timeout(&address.parse().unwrap(), SILENCE)).unwrap_err();
+    }
+    assert_eq!(node.nft("list chain ip router leaks"), before);
 }
 
 #[test]

@@ -46,7 +46,7 @@ impl Agents {
         let (mut unclear, mut while_closed) = (UNCLEAR, CLOSED);
         loop {
             // Boxed, so that idle tunnels do not keep the memory of a handshake.
-            let Some(is_direct) = Box::pin(self.is_direct(tunnel, agent)).await else {
+            let Some(is_direct) = Box::pin(self.is_direct(tunnel, agent, closed)).await else {
                 sleep(unclear.next_delay()).await;
                 continue;
             };
@@ -68,7 +68,7 @@ impl Agents {
     }
 
     /// Returns `None` if that cannot be told yet. The port counts as closed only if the tunnel works before and after a failure.
-    async fn is_direct(&self, tunnel: &Tunnel, agent: &Endpoint) -> Option<bool> {
+    async fn is_direct(&self, tunnel: &Tunnel, agent: &Endpoint, closed: Reach) -> Option<bool> {
         if let Ok(Ok(_)) = timeout(FIRST_ATTEMPT, self.connect_directly(agent)).await {
             return Some(true);
         }
@@ -78,9 +78,9 @@ impl Agents {
             timeout(CONNECT_TIMEOUT, TcpStream::connect((agent.host.as_str(), agent.port))).await
         {
             let is_own = self.secure(agent, Box::new(tcp)).await.is_ok();
-            // Without a certificate, the agent cannot be told from another machine at its address.
+            // Without a certificate, only the source of its tunnel tells the agent from another machine at its address.
             if is_own || !has_certificate {
-                return is_own.then_some(true);
+                return (is_own || closed != Reach::Nat).then_some(true);
             }
         }
         through_tunnel().await.map(|_| false)

@@ -72,7 +72,8 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let services = started_services(options.only)?;
     let program = services[0].program.clone();
-    let _lock = lock()?;
+    let lock = host::private_files::open_for_lock(Path::new(LOCK))?;
+    ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
     let new = Path::new(OWN_PROGRAM);
     if options.rollback {
         return undo(&services, &program, new, options);
@@ -86,12 +87,6 @@ pub fn run(options: &Options) -> Result<()> {
         }
     }
     Ok(())
-}
-
-fn lock() -> Result<File> {
-    let lock = host::private_files::open_for_lock(Path::new(LOCK))?;
-    ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
-    Ok(lock)
 }
 
 /// Returns at least one service. All have the same program.

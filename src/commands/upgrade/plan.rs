@@ -27,6 +27,7 @@ const VERSION_VARIABLE: &str = "SYSTEM_UPGRADE_PLAN_LATEST_VERSION";
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// File in the agent's data directory with the Plan's version and the output of an attempt that has not succeeded.
 const ATTEMPT_FILE: &str = "upgrade.log";
+const UNIT: &str = "trireme-upgrade";
 const OUTDATED: &str = "this Job is outdated: its Plan is deleted, or has another version";
 const WAIT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -35,8 +36,10 @@ pub fn upgrade_machine(options: &Options) -> Result<()> {
     let version = variable(VERSION_VARIABLE)?;
     ensure!(!is_outdated(&version)?, OUTDATED);
     enter_machine().context("enter the machine, which needs a privileged pod with hostPID")?;
-    // The unit of an earlier pod may still run.
-    drop(super::lock()?);
+    // The unit of an earlier pod may still run. An error would use up the retries of the Job.
+    while is_unit_running()? {
+        std::thread::sleep(WAIT_INTERVAL);
+    }
     let services = started_services(None).context("a Plan cannot upgrade this machine")?;
     let agent = services.iter().find_map(|service| service.settings.agent.as_ref());
     let path = agent.context("a Plan cannot upgrade a machine without an agent")?.data_dir.join(ATTEMPT_FILE);
@@ -79,6 +82,12 @@ fn enter_machine() -> Result<()> {
     Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?)
 }
 
+fn is_unit_running() -> Result<bool> {
+    let output = Command::new("systemctl").args(["is-active", UNIT]).output();
+    let state = output.context("run systemctl: a Plan needs systemd")?.stdout;
+    Ok(matches!(state.trim_ascii(), b"activating" | b"deactivating"))
+}
+
 /// Starts the file of an attempt, and opens it for reading.
 fn record(path: &Path, heading: &str) -> std::io::Result<File> {
     let staged = StagedFile::create(path, FileMode::Private)?;
@@ -91,12 +100,12 @@ fn record(path: &Path, heading: &str) -> std::io::Result<File> {
 fn run_as_unit(program: &Path, attempt: &Path, options: &Options) -> Result<()> {
     let attempt = attempt.display();
     let mut command = Command::new("systemd-run");
-    command.args(["--quiet", "--collect", "--unit=trireme-upgrade", "--service-type=oneshot"]);
+    command.args(["--quiet", "--collect", "--unit", UNIT, "--service-type=oneshot"]);
     command.arg(format!("--property=StandardOutput=append:{attempt}"));
     command.arg(format!("--property=ExecStartPost=/bin/rm \"{attempt}\""));
     command.arg(program).args(["upgrade", &format!("--timeout={}s", options.timeout.as_secs())]);
     let output = command.args(options.force.then_some("--force")).output();
-    let output = output.context("run systemd-run: a Plan needs systemd")?;
+    let output = output.context("run systemd-run")?;
     let reason = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),

@@ -38,7 +38,7 @@ spec:
     - name: canary
       image: trireme/hello
       command: [sh, -c, 'cat /machine/fault && exit 1; pause']
-      livenessProbe: {exec: {command: [sh, -c, 'cat /machine/fault && exit 1; true']}, periodSeconds: 2, failureThreshold: 1}
+      livenessProbe: {exec: {command: [sh, -c, 'cat /machine/fault && exit 1; true']}, periodSeconds: 2, timeoutSeconds: 30, failureThreshold: 1}
       volumeMounts: [{name: run, mountPath: /machine}]
   volumes: [{name: run, hostPath: {path: /run/canary, type: DirectoryOrCreate}}]
 ";
@@ -62,11 +62,12 @@ pub fn run() {
     let servers = Vec::from_iter(machines[..3].iter().map(processes));
     apply(workstation, "fourth");
     kill_the_pod_of_the_job(workstation, &machines[3]);
+    let output = log(workstation, "m4", "upgrade", "Attempt with .*-fourth");
+    assert!(output.contains("Nothing to do"), "{output}");
     eventually(
         workstation,
         &format!("{KUBECTL} wait --timeout=2s --for=condition=Complete plan/trireme-nodes"),
     );
-    println!("{}", log(workstation, "m4", "upgrade", "Nothing to do"));
     assert_eq!(Vec::from_iter(machines[..3].iter().map(processes)), servers, "a second run restarts nothing");
     assert_upgraded(&machines, "m1 m2 m3 m4");
     for machine in &machines {
@@ -206,6 +207,8 @@ fn stop_at_a_worse_verdict(workstation: &Machine, machine: &Machine, plan: &str)
     workstation
         .sh(&format!("{KUBECTL} get plan trireme-{plan} -o jsonpath='{{.status.applying}}' | grep {name}"));
     before_each_start(machine, "agent", "true");
+    // After so many restarts, one more would keep it down for minutes.
+    workstation.sh(&format!("kubectl delete pod canary-{name} --wait=false"));
 }
 
 /// The upgrade goes on without its pod, and the next pod of the Job finds it done.

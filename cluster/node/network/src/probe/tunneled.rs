@@ -133,10 +133,10 @@ fn nat_remedy(
     Some(match (here.is_behind_nat, there.is_behind_nat) {
         (false, false) => return None,
         (true, true) if is_hidden(here) && is_hidden(there) || here.shares_site(there) => format!(
-            "Nodes behind two different NATs need a VPN, with its addresses as their --node-ip. Behind the same one, open UDP port {port}"
+            "Nodes behind two different NATs need a VPN, with its addresses as their --node-ip. Behind the same one, or in a VPN that runs, open UDP port {port}"
         ),
         _ if !has_keys && !allows_unencrypted => {
-            "Pod traffic crosses NAT only encrypted: start all agents with --wireguard preferred".to_owned()
+            "Pod traffic crosses NAT only encrypted: run `modprobe wireguard` on all nodes, and if that works, give their agents --wireguard preferred".to_owned()
         }
         (true, true) => format!(
             "Nodes behind two different NATs need a VPN, with its addresses as their --node-ip, or a router that forwards UDP port {port}"

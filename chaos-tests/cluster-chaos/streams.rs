@@ -58,8 +58,9 @@ fn attempt(cluster: &LocalCluster, server: &str, pod: &Value) -> Result<()> {
         keys.admin_kubeconfig(&format!("https://{}:6443", cluster.address(server)))?,
     )?;
     for (verb, arguments) in [("logs", &["--tail=3"][..]), ("exec", &["--", "/witness/program", "uid"])] {
-        let mut command = in_namespace(&cluster.netns(SWITCH), "timeout")?;
-        command.arg(TIMEOUT).arg(debian::program("kubectl", "kubernetes-client"));
+        // Linux shares the CPU between sessions. In that of the test, kubectl would starve on a busy machine.
+        let mut command = in_namespace(&cluster.netns(SWITCH), "setsid")?;
+        command.args(["--wait", "timeout", TIMEOUT]).arg(debian::program("kubectl", "kubernetes-client"));
         command.args([verb, "--namespace=chaos", text(pod, "/metadata/name")]).args(arguments);
         // Over a WebSocket, kubectl 1.32 may discard early output.
         command.env_clear().env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false");

@@ -108,7 +108,13 @@ pub fn without_agent(node: &Object) -> Option<Answer> {
         return Some(Answer::unknown(node, "has become ready, but still has the taint not-ready", help));
     }
     let cause = "its agent has stopped sending heartbeats, so the status of its pods may be outdated";
-    Some(Answer::broken(node, cause.to_owned(), "On its machine: trireme status"))
+    let is_tunneled = node["metadata"]["labels"][rules::nodes::TUNNELED_LABEL] == "true";
+    let help = if is_tunneled {
+        "Check its uplink. On its machine: trireme status"
+    } else {
+        "On its machine: trireme status"
+    };
+    Some(Answer::broken(node, cause.to_owned(), help))
 }
 
 /// Returns the answer for a node on which a trial fails.

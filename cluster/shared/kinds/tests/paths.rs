@@ -53,6 +53,8 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("rehearse/src/process/isolation/known.rs", &["clusters", "spec.hostnames", "spec.listeners"]),
     ("status/urls.rs", &["spec.hostnames", "spec.listeners", "spec.parentRefs"]),
     ("proxy_wait/gateways.rs", &["spec.from"]),
+    // A Plan of system-upgrade-controller.
+    ("upgrade/plan.rs", &["status.latestVersion"]),
     // Status, and the metadata of lists.
     ("why/src/reader.rs", &["metadata.continue"]),
     ("why/src/snapshot/fetch.rs", &["metadata.continue"]),

@@ -353,7 +353,7 @@ async fn port_over_websocket(node: &Node) {
     }
 }
 
-/// An API server can connect to the pod's addresses through the agent, and to no others.
+/// An API server can connect to the addresses of the pod and the node through the agent, and to no others.
 async fn dial(node: &Node) {
     let pod = TcpListener::bind((POD_IP, 0)).await.unwrap();
     let port = pod.local_addr().unwrap().port();
@@ -379,7 +379,9 @@ async fn dial(node: &Node) {
     let (_, head) = ask(format!("{POD_IP}/{port}")).await;
     assert!(head.starts_with("HTTP/1.1 502") && head.contains("trireme-errno: 111"), "{head}");
     let (_, head) = ask(format!("127.0.0.1/{}", node.port)).await;
-    assert!(head.starts_with("HTTP/1.1 404"), "only pods are reached: {head}");
+    assert!(head.starts_with("HTTP/1.1 101"), "the node's own address: {head}");
+    let (_, head) = ask(format!("127.0.0.2/{}", node.port)).await;
+    assert!(head.starts_with("HTTP/1.1 404"), "another address: {head}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

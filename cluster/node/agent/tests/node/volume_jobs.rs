@@ -62,6 +62,9 @@ async fn a_copy_appears_only_after_the_last_pod_has_left() {
     let (node, dir, pod) = start("move").await;
     node.add_neighbour(node.port).await;
     let copy = |is_final: bool| json!({"copy": {"transfer": "t", "node": "n2", "directory": "v", "isFinal": is_final}});
+    let mistaken = result(&node, &submit(&node, "w", &copy(false)), "Failed").await;
+    assert!(mistaken["message"].to_string().contains("has the certificate of"), "{mistaken}");
+    node.serve_as("n2");
     let refused = result(&node, &submit(&node, "w", &copy(false)), "Failed").await;
     assert!(refused["message"].to_string().contains("403"), "{refused}");
     let source = json!({"transfer": "t", "reader": "n1", "seal": false});

@@ -296,6 +296,13 @@ impl Node {
         eventually("the runtime is dropped", || old.strong_count() == 0).await;
     }
 
+    /// Gives the agent the serving certificate of another node.
+    pub fn serve_as(&self, node: &str) {
+        let (cert_pem, key) = AUTHORITY.issue(&format!("system:node:{node}"), "system:nodes", &["127.0.0.1"]);
+        let client_ca_pem = AUTHORITY.pem.clone();
+        self.serving.send_replace(Some(ServingIdentity { cert_pem, key_pem: key.into(), client_ca_pem }));
+    }
+
     /// Adds another node of the cluster, whose agent listens on this port of the machine.
     pub async fn add_neighbour(&self, port: u16) {
         self.api.put("/api/v1/nodes/n2", neighbour(port));

@@ -37,7 +37,7 @@ const FRAME_MAX: usize = 1 << 16;
 /// Counts the changes of all routers. A TCP connection has the number of the last change before it as its mark.
 static GENERATION: AtomicU32 = AtomicU32::new(1);
 
-/// What a router does with the packets of a connection that it has forgotten.
+/// Handling of packets whose connection has no conntrack entry at the router.
 #[derive(Clone, Copy, Debug)]
 pub enum Unknown {
     Drop,

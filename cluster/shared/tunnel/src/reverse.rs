@@ -45,7 +45,7 @@ pub fn keep_queues_short<Side>(tcp: &TcpStream, tls: &mut rustls::ConnectionComm
     socket.set_tcp_notsent_lowat(MAX_UNSENT)
 }
 
-/// What lies between a server and the port of an agent.
+/// Reachability of an agent's port from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     Direct,

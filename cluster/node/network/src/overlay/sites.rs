@@ -12,7 +12,7 @@ use rules::nodes::{is_behind_nat, is_private};
 use super::peers::address;
 use crate::addresses::family::Family;
 
-/// Where a node is.
+/// Addresses of a node, and its NAT status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location {
     pub internal: IpAddr,

@@ -65,6 +65,7 @@ impl Member {
             client: client.clone(),
             endpoints: endpoints.subscribe(),
             nodes: caches.nodes.clone(),
+            is_new: Default::default(),
         };
         let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
         let renewer = CertificateManager {

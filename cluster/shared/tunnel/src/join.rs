@@ -5,7 +5,9 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A read of TLS returns at most one record, which has this size.
-const BUFFER_BYTES: usize = 16 << 10;
+const RECORD_BYTES: usize = 16 << 10;
+/// TLS sends at most this much with one system call.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// Copies bytes in both directions. If one side shuts down or fails, its last bytes are delivered and the write half
 /// of the other side is shut down. Returns when both directions have ended or the client has disconnected.
@@ -35,12 +37,21 @@ async fn copy_and_shutdown<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     mut from: R,
     to: &mut W,
 ) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+    let mut buffer = Vec::with_capacity(RECORD_BYTES);
     while let Ok(1..) = from
         .read_buf(&mut buffer)
         .await
         .inspect_err(|error| tracing::debug!(%error, "session: connection lost"))
     {
+        // Adds what has arrived already. The next read meets an end or an error again.
+        while (RECORD_BYTES / 2..=BATCH_BYTES - RECORD_BYTES).contains(&buffer.len()) {
+            buffer.reserve_exact(BATCH_BYTES - buffer.len());
+            tokio::select! {
+                biased;
+                Ok(1..) = from.read_buf(&mut buffer) => {}
+                () = std::future::ready(()) => break,
+            }
+        }
         to.write_all(&buffer).await?;
         to.flush().await?;
         buffer.clear();

@@ -3,15 +3,17 @@
 //!
 //! - `upgrade`: turns an HTTP request into a byte stream; `join`: connects two streams
 //! - `reverse`: many connections to a node inside of one connection from it
-//! - `fallback`: a second route, for when the first fails or hangs
+//! - `fallback`: a second route, for when the first fails or hangs; `read_ahead`: fewer system calls for large transfers
 
 mod fallback;
 mod join;
+mod read_ahead;
 pub mod reverse;
 pub mod upgrade;
 
 pub use fallback::with_fallback;
 pub use join::join;
+pub use read_ahead::ReadAhead;
 
 /// Path at which a server accepts the tunnel of a node, with the address of its agent in the parameter `address`.
 /// `PATH/NODE` leads to the agent of another node. Without an upgrade, it responds whether that agent does.

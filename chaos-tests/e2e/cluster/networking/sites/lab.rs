@@ -90,6 +90,11 @@ impl Lab {
         self.daemons.start(node).expect("the agent starts");
     }
 
+    pub fn restart_agent(&self, node: &str) {
+        stop_and_wait(&self.daemons, &[node.to_owned()], Signal::TERM).expect("the agent stops");
+        self.start_agent(node, &[]);
+    }
+
     /// Restarts all agents with a further option.
     pub fn restart_agents(&self, option: &str) {
         let nodes = &self.daemons.hosts.nodes;

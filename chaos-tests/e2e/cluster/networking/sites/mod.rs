@@ -27,10 +27,11 @@ const SLOW_UPLINK: &str = "2mbit";
 type Step = fn(&Lab);
 
 /// Each step relies on the earlier ones.
-const STEPS: [(&str, Step); 9] = [
+const STEPS: [(&str, Step); 10] = [
     ("labels and addresses", labels_and_addresses),
     ("requests to pods", requests_to_pods),
     ("no unencrypted traffic by default", no_unencrypted_traffic),
+    ("a firewall that looks like NAT", firewall_like_nat),
     ("unencrypted traffic with consent", unencrypted_traffic),
     ("fencing", fencing),
     ("requests to Services", requests_to_services),
@@ -104,6 +105,24 @@ fn no_unencrypted_traffic(lab: &Lab) {
         let count = lab.router(site).public_vxlan_packets().expect("a counter");
         assert_eq!(count, 0, "VXLAN packets to public addresses at the router of {site}");
     }
+}
+
+/// A working node connects to the servers from another address than its own, and a firewall closes its port to them.
+fn firewall_like_nat(lab: &Lab) {
+    let run = |program: &str, line: &[&str]| lab.daemons.run(PRIVATE, program, line).expect("a setting");
+    run("ip", &["address", "add", "10.200.0.99/32", "dev", "eth0"]);
+    run(
+        "nft",
+        &["table ip closed {
+            chain out { type nat hook postrouting priority 50; oifname eth0 tcp dport 6443 snat to 10.200.0.99; }
+            chain in { type filter hook input priority 0; ip saddr 10.200.0.11-10.200.0.13 tcp dport 10250 drop; }
+        }"],
+    );
+    lab.restart_agent(PRIVATE);
+    await_tunneled(lab, &[PRIVATE, SHOP, HOME]);
+    assert_eq!(node(lab, PRIVATE)["metadata"]["labels"]["trireme.io/behind-nat"], Value::Null);
+    wait::until("the pods of the node keep their network", || call(lab, "public", "private"));
+    run("nft", &["delete table ip closed"]);
 }
 
 fn unencrypted_traffic(lab: &Lab) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::Backoff;
@@ -20,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
+use tunnel::ReadAhead;
 use tunnel::reverse::Reach;
 use tunnel::upgrade::Connection;
 
@@ -49,6 +51,9 @@ pub struct Tunnels {
     /// The servers, and this node's credentials.
     pub endpoints: watch::Receiver<Endpoints>,
     pub nodes: Cache<Node>,
+    /// The node has not run at its address before, and not all servers have checked it. Only then can it become a node behind NAT:
+    /// a closed port can look like NAT, and must not cut the pod network of a working node.
+    pub is_new: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for Tunnels {
@@ -58,9 +63,15 @@ impl std::fmt::Debug for Tunnels {
 }
 
 impl Tunnels {
-    /// Returns whether a node with this address may be behind NAT: it is private, and that of a server or node may be public.
-    pub(crate) async fn may_cross_nat(&self, node_ip: IpAddr) -> bool {
+    /// Prepares the registration at an address. Returns whether it may be behind NAT: it is new and private, and that of a server or
+    /// node may be public.
+    pub(crate) async fn arrive_at(&self, node_ip: IpAddr) -> bool {
         self.nodes.synced().await;
+        let known = self.nodes.get("", &self.node_name).and_then(|node| agent_address(&node));
+        if known.is_some_and(|address| address.ip() == node_ip) {
+            return false;
+        }
+        self.is_new.store(true, Ordering::Relaxed);
         let is_near = |url: &String| super::servers::server_ip(url).is_some_and(is_private);
         let is_public = |node: &Arc<Node>| agent_address(node).is_some_and(|agent| !is_private(agent.ip()));
         let are_servers_near = self.endpoints.borrow().urls.iter().all(is_near);
@@ -86,7 +97,7 @@ impl Tunnels {
                 }
             }
         };
-        tokio::join!(follow, self.keep_labels(reports.subscribe()));
+        tokio::join!(follow, self.keep_labels(address.ip(), reports.subscribe()));
     }
 
     /// Returns the URL when the tunnel has ended and its server is no longer listed.
@@ -135,13 +146,20 @@ impl Tunnels {
     }
 
     /// Keeps the labels of the Node in step with the reports. Without a report, they stay as they are.
-    async fn keep_labels(&self, mut reports: watch::Receiver<Reports>) {
+    async fn keep_labels(&self, node_ip: IpAddr, mut reports: watch::Receiver<Reports>) {
         let name = &self.node_name;
         let mut changes =
             self.nodes.changes().filter(|change| std::future::ready(*change.key.name == **name));
         loop {
-            let current = self.nodes.get("", name).map(|node| (is_tunneled(&node), is_behind_nat(&node)));
-            let desired = labels(reports.borrow_and_update().values().copied());
+            let node = self.nodes.get("", name);
+            let current = node.as_deref().map(|node| (is_tunneled(node), is_behind_nat(node)));
+            let reported = Vec::from_iter(reports.borrow_and_update().values().copied());
+            let may_be_behind_nat = self.is_new.load(Ordering::Relaxed) || current.is_some_and(|now| now.1);
+            let desired = labels(&reported, may_be_behind_nat);
+            let has_address = node.as_deref().and_then(agent_address).is_some_and(|now| now.ip() == node_ip);
+            if has_address && desired == current && reported.len() >= self.endpoints.borrow().urls.len() {
+                self.is_new.store(false, Ordering::Relaxed);
+            }
             if let Some((tunneled, behind_nat)) =
                 desired.filter(|desired| current.is_some_and(|now| now != *desired))
             {
@@ -165,10 +183,10 @@ impl Tunnels {
 }
 
 /// Returns the values of both labels. A load balancer in front of the servers looks like NAT, so a report of a firewall overrules it.
-fn labels(reports: impl Iterator<Item = Reach> + Clone) -> Option<(bool, bool)> {
-    reports.clone().next()?;
-    let has = |reach| reports.clone().any(|other| other == reach);
-    Some((has(Reach::Nat) || has(Reach::Firewall), has(Reach::Nat) && !has(Reach::Firewall)))
+fn labels(reports: &[Reach], may_be_behind_nat: bool) -> Option<(bool, bool)> {
+    reports.first()?;
+    let [nat, firewall] = [Reach::Nat, Reach::Firewall].map(|reach| reports.contains(&reach));
+    Some((nat || firewall, may_be_behind_nat && nat && !firewall))
 }
 
 /// Asks the server at `url` for the stream at `path`. Also returns its address.
@@ -187,8 +205,8 @@ pub(super) async fn open(
     tls.alpn_protocols = vec![b"http/1.1".to_vec(), b"trireme-node".to_vec()];
     let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
     let open = async {
-        let mut stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?;
-        let (tcp, tls) = stream.get_mut();
+        let mut stream = TlsConnector::from(Arc::new(tls)).connect(name, ReadAhead::new(tcp)).await?;
+        let (ReadAhead { stream: tcp, .. }, tls) = stream.get_mut();
         tunnel::reverse::keep_queues_short(tcp, tls)?;
         tunnel::upgrade::open(stream, &https::authority(host, port), path).await
     };
@@ -209,7 +227,8 @@ mod tests {
             (vec![Direct, Nat], Some((true, true))),
             (vec![Firewall, Nat], Some((true, false))),
         ] {
-            assert_eq!(labels(reports.iter().copied()), expected, "{reports:?}");
+            assert_eq!(labels(&reports, true), expected, "{reports:?}");
+            assert_eq!(labels(&reports, false), expected.map(|(tunneled, _)| (tunneled, false)));
         }
     }
 }

@@ -257,16 +257,15 @@ impl NodeReporter {
     }
 
     async fn try_register(&self, api: &Api<Node>) -> kube::Result<Node> {
-        let new = self.object.registration();
-        let mut first = new.clone();
+        let mut new = self.object.registration();
         // Until a server has checked it, so that no traffic of pods leaves unencrypted meanwhile.
         if let Some(tunnels) = &self.tunnels
-            && tunnels.may_cross_nat(self.object.ips[0]).await
+            && tunnels.arrive_at(self.object.ips[0]).await
         {
             let labels = [TUNNELED_LABEL, BEHIND_NAT_LABEL].map(|key| (key.to_owned(), "true".to_owned()));
-            first.metadata.labels.get_or_insert_default().extend(labels);
+            new.metadata.labels.get_or_insert_default().extend(labels);
         }
-        match api.create(&PostParams::default(), &first).await {
+        match api.create(&PostParams::default(), &new).await {
             Ok(node) => return Ok(node),
             Err(kube::Error::Api(e)) if e.code == 409 => {}
             Err(error) => return Err(error),

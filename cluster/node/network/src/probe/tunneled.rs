@@ -136,7 +136,8 @@ fn nat_remedy(
             "Nodes behind two different NATs need a VPN, with its addresses as their --node-ip. Behind the same one, or in a VPN that runs, open UDP port {port}"
         ),
         _ if !has_keys && !allows_unencrypted => {
-            "Pod traffic crosses NAT only encrypted: run `modprobe wireguard` on all nodes, and if that works, give their agents --wireguard preferred".to_owned()
+            "Pod traffic crosses NAT only encrypted: run `modprobe wireguard` on all nodes, and if that works, give their agents --wireguard preferred. \
+             If there is no NAT between the nodes, open port 10250 of both to the servers".to_owned()
         }
         (true, true) => format!(
             "Nodes behind two different NATs need a VPN, with its addresses as their --node-ip, or a router that forwards UDP port {port}"

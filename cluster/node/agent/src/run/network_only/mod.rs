@@ -11,6 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::NETWORK_AGENT_PORT;
@@ -113,6 +114,13 @@ impl NetworkOnly {
             while self.nodes.get("", name).is_some_and(|node| {
                 annotations.iter().any(|(key, value)| node.annotations().get(key) != Some(value))
             }) {
+                if self
+                    .nodes
+                    .get("", name)
+                    .is_some_and(|node| !node.annotations().contains_key(NETWORK_AGENT_PORT))
+                {
+                    self.tunnels.is_new.store(true, Ordering::Relaxed);
+                }
                 let Err(error) = api.patch(name, &PatchParams::default(), &patch).await else { break };
                 tracing::warn!(%error, "cannot annotate the Node, retrying");
                 tokio::time::sleep(RETRY).await;

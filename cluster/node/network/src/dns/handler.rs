@@ -70,11 +70,11 @@ impl Reply {
         Self { code, ..Self::default() }
     }
 
-    /// `sections`: answers, authorities and additional records.
-    fn authoritative(code: ResponseCode, sections: [&[rr::Record]; 3]) -> Self {
+    /// `sections`: answers and additional records.
+    fn authoritative(code: ResponseCode, sections: [&[rr::Record]; 2]) -> Self {
         match sections.map(|records| records.iter().map(Record::try_from).collect()) {
-            [Ok(answers), Ok(authorities), Ok(additionals)] => {
-                Self { code, authoritative: true, answers, authorities, additionals, ..Self::default() }
+            [Ok(answers), Ok(additionals)] => {
+                Self { code, authoritative: true, answers, additionals, ..Self::default() }
             }
             _ => Self::error(ResponseCode::ServFail),
         }
@@ -185,7 +185,7 @@ impl Handler {
                     RData::CNAME(target) if kind != RecordType::CNAME => Some(target.0.clone()),
                     _ => None,
                 });
-                Reply { alias, ..Reply::authoritative(code, [&answers, &[], &[]]) }
+                Reply { alias, ..Reply::authoritative(code, [&answers, &[]]) }
             }
             None => match self.answer_from_zone(&route, kind).await {
                 Some(reply) => reply,
@@ -193,12 +193,11 @@ impl Handler {
             },
         };
         // Clients discard records of another name than that of their query.
-        let resolved = wire_name(&route.name);
-        let asked = wire_name(name);
+        let (resolved, asked) = (wire_name(&route.name), wire_name(name));
         for record in reply.answers.iter_mut().filter(|record| record.name.eq_ignore_ascii_case(&resolved)) {
             record.name.clone_from(&asked);
         }
-        reply.authentic &= route.name == *name;
+        reply.authentic &= resolved.eq_ignore_ascii_case(&asked);
         if route.is_logged {
             tracing::info!(client = %request.client, name = name.to_ascii(), %kind, code = ?reply.code, "DNS query");
         }
@@ -207,11 +206,8 @@ impl Handler {
 
     /// Returns `None` if the name is to be forwarded.
     async fn answer_from_zone(&self, route: &Route, kind: RecordType) -> Option<Reply> {
-        let lookup = || {
-            let zone = self.zone.read();
-            (zone.answer(&route.name, kind), zone.soa())
-        };
-        let (mut answer, mut soa) = lookup();
+        let lookup = || self.zone.read().answer(&route.name, kind);
+        let mut answer = lookup();
         if matches!(answer, Answer::NxDomain) && !*self.loaded.borrow() {
             // NXDOMAIN would be wrong as long as the zone is incomplete after a start.
             let mut loaded = self.loaded.clone();
@@ -219,11 +215,16 @@ impl Handler {
             if tokio::time::timeout(LOAD_TIMEOUT, wait).await.is_err() {
                 return Some(Reply::error(ResponseCode::ServFail));
             }
-            (answer, soa) = lookup();
+            answer = lookup();
         }
         let is_delegated = || route.zone.as_ref().is_some_and(|zone| self.zone.read().delegates_to(zone));
-        let found = |answers, more| Reply::authoritative(ResponseCode::NoError, [answers, &[], more]);
-        let negative = |code| Reply::authoritative(code, [&[], &[soa], &[]]);
+        let found = |answers, more| Reply::authoritative(ResponseCode::NoError, [answers, more]);
+        let negative = |code| Reply {
+            code,
+            authoritative: true,
+            authorities: vec![self.zone.read().encoded_soa()],
+            ..Reply::default()
+        };
         let mut reply = match &answer {
             Answer::OutsideZone => return None,
             _ if matches!(kind, RecordType::AXFR | RecordType::IXFR) => Reply::error(ResponseCode::Refused),
@@ -273,6 +274,9 @@ impl Handler {
 
 /// Shuffles the address records, because many clients use only the first one. CNAMEs stay before them.
 fn shuffle_addresses(answers: &mut Vec<Record>) {
+    if answers.len() < 2 {
+        return;
+    }
     let is_address = |record: &mut Record| matches!(record.kind, RecordType::A | RecordType::AAAA);
     let mut addresses: Vec<Record> = answers.extract_if(.., is_address).collect();
     addresses.shuffle(&mut rand::rng());

@@ -3,13 +3,16 @@
 //! The data of records is opaque, except for the names in it, which can be compressed (RFC 3597). So every record reaches the
 //! client as the upstream server has sent it, also one that a parser of its type would refuse or normalize.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use hickory_proto::op::{Header, HeaderCounts, Metadata, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::rr::{Name, RData, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
 
 const HEADER_BYTES: usize = 12;
+/// Most messages and names are shorter.
+const USUAL_BYTES: usize = 512;
+const USUAL_NAME_BYTES: usize = 64;
 const MAX_NAME_BYTES: usize = 255;
 /// A longer chain of compression pointers is a loop.
 const MAX_POINTERS: usize = 127;
@@ -54,8 +57,16 @@ impl TryFrom<&hickory_proto::rr::Record> for Record {
     type Error = MessageError;
 
     fn try_from(record: &hickory_proto::rr::Record) -> Result<Record, MessageError> {
-        let bytes = record.to_bytes().map_err(|_| MessageError::Malformed)?;
-        Reader { bytes: &bytes, at: 0 }.record()
+        let data = match &record.data {
+            RData::A(address) => address.octets().to_vec(),
+            RData::AAAA(address) => address.octets().to_vec(),
+            _ => {
+                return Reader { bytes: &record.to_bytes().map_err(|_| MessageError::Malformed)?, at: 0 }
+                    .record();
+            }
+        };
+        let (name, kind, class) = (wire_name(&record.name), record.record_type(), record.dns_class.into());
+        Ok(Record { name, kind, class, ttl: record.ttl, data })
     }
 }
 
@@ -113,7 +124,8 @@ impl Message {
     pub fn encode(&self, limit: u16) -> Result<Vec<u8>, MessageError> {
         let opt = self.edns.as_ref().map(|edns| edns.to_record(self.metadata.response_code));
         let reserved = opt.as_ref().map_or(0, |opt| opt.name.len() + 10 + opt.data.len());
-        let mut writer = Writer { bytes: vec![0; HEADER_BYTES], names: HashMap::new() };
+        let mut writer = Writer { bytes: Vec::with_capacity(USUAL_BYTES), names: BTreeMap::new() };
+        writer.bytes.resize(HEADER_BYTES, 0);
         if let Some(question) = &self.question {
             writer.owner(&question.name, question.kind, question.class);
         }
@@ -166,8 +178,13 @@ impl Edns {
 }
 
 pub fn wire_name(name: &Name) -> Vec<u8> {
-    let labels = name.iter().flat_map(|label| [label.len() as u8].into_iter().chain(label.iter().copied()));
-    labels.chain([0]).collect()
+    let mut wire = Vec::with_capacity(name.len() + 1);
+    for label in name.iter() {
+        wire.push(label.len() as u8);
+        wire.extend_from_slice(label);
+    }
+    wire.push(0);
+    wire
 }
 
 /// Returns the offset of the first name in the data of a record, and the number of names there. These are the types whose
@@ -211,7 +228,7 @@ impl<'m> Reader<'m> {
     }
 
     fn name(&mut self) -> Result<Vec<u8>, MessageError> {
-        let mut name = Vec::new();
+        let mut name = Vec::with_capacity(USUAL_NAME_BYTES);
         let mut end = None;
         let mut pointers = 0;
         while name.len() < MAX_NAME_BYTES && pointers <= MAX_POINTERS {
@@ -266,7 +283,7 @@ impl<'m> Reader<'m> {
 struct Writer<'m> {
     bytes: Vec<u8>,
     /// Offsets of the written names and of their parent domains.
-    names: HashMap<&'m [u8], u16>,
+    names: BTreeMap<&'m [u8], u16>,
 }
 
 impl<'m> Writer<'m> {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
@@ -66,6 +67,7 @@ impl DnsServer {
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, handler: &Handler, tasks: &TaskTracker) {
+    let handler = Arc::new(handler.clone());
     let mut buffer = vec![0; MAX_QUERY_BYTES];
     loop {
         let (len, client) = match socket.recv_from(&mut buffer).await {
@@ -78,11 +80,15 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: &Handler, tasks: &TaskTracke
         let socket = socket.clone();
         let handler = handler.clone();
         let query = buffer[..len].to_vec();
-        tasks.spawn(async move {
+        let mut answer = Box::pin(async move {
             let Some(response) = handler.respond(&query, client, Transport::Udp).await else { return };
             if let Err(error) = socket.send_to(&response, client).await {
                 tracing::debug!(%client, %error, "cluster DNS: cannot send a response");
             }
         });
+        // Most queries are answered without waiting.
+        if answer.as_mut().now_or_never().is_none() {
+            tasks.spawn(answer);
+        }
     }
 }

@@ -1,7 +1,9 @@
 //! The cluster's DNS zone: answers queries from the entries of all Services. Pure.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::OnceLock;
 
 use corefile::Domain;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
@@ -10,6 +12,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::entry::{EndpointName, Entry, PortName};
+use super::message;
 
 /// TTL of records, in seconds. Short, because endpoints change.
 const TTL_SECONDS: u32 = 5;
@@ -57,12 +60,21 @@ pub struct Zone {
     /// Names by address, for reverse lookups.
     reverse: HashMap<IpAddr, BTreeSet<String>>,
     serial: u32,
+    /// Result of [`Zone::encoded_soa`] for this serial number.
+    encoded_soa: OnceLock<message::Record>,
 }
 
 impl Zone {
     pub fn new(config: ZoneConfig) -> Self {
         let domain = labels_of_text(&config.domain);
-        Self { domain, config, namespaces: HashMap::new(), reverse: HashMap::new(), serial: 1 }
+        Self {
+            domain,
+            config,
+            namespaces: HashMap::new(),
+            reverse: HashMap::new(),
+            serial: 1,
+            encoded_soa: OnceLock::new(),
+        }
     }
 
     /// Sets the entry of a Service; `None` removes it.
@@ -88,12 +100,13 @@ impl Zone {
             self.reverse.entry(address).or_default().insert(host);
         }
         self.serial = self.serial.wrapping_add(1);
+        self.encoded_soa.take();
     }
 
     /// Answers a query for `name`, which is compared without regard to case.
     pub fn answer(&self, name: &Name, kind: RecordType) -> Answer {
         let mut answers = Vec::new();
-        let mut current = name.clone();
+        let mut current = Cow::Borrowed(name);
         for _ in 0..MAX_CNAMES {
             match self.answer_name(&current, kind) {
                 Answer::Cname { answers: cname, target } => {
@@ -101,7 +114,7 @@ impl Zone {
                     if !self.contains(&target) {
                         return Answer::Cname { answers, target };
                     }
-                    current = target;
+                    current = Cow::Owned(target);
                 }
                 Answer::Records { answers: found, additionals } => {
                     answers.extend(found);
@@ -115,7 +128,11 @@ impl Zone {
     }
 
     /// Returns the SOA record that accompanies a negative answer.
-    pub fn soa(&self) -> Record {
+    pub fn encoded_soa(&self) -> message::Record {
+        self.encoded_soa.get_or_init(|| (&self.soa()).try_into().expect("its names are valid")).clone()
+    }
+
+    fn soa(&self) -> Record {
         let apex = fqdn(&self.config.domain);
         let server = format!("ns.dns.{}", self.config.domain);
         let mail = format!("hostmaster.{}", self.config.domain);
@@ -125,8 +142,13 @@ impl Zone {
 
     /// Returns whether `name` is in the cluster domain.
     pub fn contains(&self, name: &Name) -> bool {
-        let labels = labels(name);
-        labels.len() >= self.domain.len() && labels.ends_with(&self.domain)
+        self.below_domain(&labels(&name.to_lowercase())).is_some()
+    }
+
+    /// Returns the labels before the cluster domain.
+    fn below_domain<'l>(&self, labels: &'l [&'l str]) -> Option<&'l [&'l str]> {
+        let (inner, domain) = labels.split_at(labels.len().checked_sub(self.domain.len())?);
+        (self.domain == domain).then_some(inner)
     }
 
     /// Returns whether the server block of `zone` gets the names that the cluster does not have: it is for a part of the
@@ -137,12 +159,12 @@ impl Zone {
     }
 
     fn answer_name(&self, name: &Name, kind: RecordType) -> Answer {
-        let labels = labels(name);
+        let lowercase = name.to_lowercase();
+        let labels = labels(&lowercase);
         if let Some(address) = reverse_address(&labels) {
             return self.answer_reverse(name, address, kind);
         }
-        let Some(inner) = labels.strip_suffix(&self.domain[..]) else { return Answer::OutsideZone };
-        let inner: Vec<&str> = inner.iter().map(String::as_str).collect();
+        let Some(inner) = self.below_domain(&labels) else { return Answer::OutsideZone };
         match inner[..] {
             [] => self.answer_apex(name, kind),
             ["dns-version"] if kind == RecordType::TXT => {
@@ -162,7 +184,7 @@ impl Zone {
             [ref host @ .., service, namespace, "svc"] => {
                 match self.namespaces.get(namespace).and_then(|services| services.get(service)) {
                     Some(entry) => {
-                        self.answer_service(name, kind, host, &format!("{service}.{namespace}"), entry)
+                        self.answer_service(name, kind, host, &[service, namespace].join("."), entry)
                     }
                     None => Answer::NxDomain,
                 }
@@ -340,8 +362,8 @@ pub fn fqdn(text: &str) -> Name {
     name
 }
 
-fn labels(name: &Name) -> Vec<String> {
-    name.iter().map(|label| String::from_utf8_lossy(label).to_lowercase()).collect()
+fn labels(name: &Name) -> Vec<&str> {
+    name.iter().map(|label| str::from_utf8(label).unwrap_or("\u{fffd}")).collect()
 }
 
 fn labels_of_text(text: &str) -> Vec<String> {
@@ -355,13 +377,11 @@ fn parse_dashed_address(label: &str) -> Option<IpAddr> {
 }
 
 /// Parses a name under `in-addr.arpa` or `ip6.arpa` as an address.
-fn reverse_address(labels: &[String]) -> Option<IpAddr> {
+fn reverse_address(labels: &[&str]) -> Option<IpAddr> {
     match labels {
-        [d, c, b, a, inverse, arpa] if inverse == "in-addr" && arpa == "arpa" => {
-            format!("{a}.{b}.{c}.{d}").parse().ok().map(IpAddr::V4)
-        }
-        [nibbles @ .., ip6, arpa] if ip6 == "ip6" && arpa == "arpa" && nibbles.len() == 32 => {
-            let digits: String = nibbles.iter().rev().map(String::as_str).collect();
+        [d, c, b, a, "in-addr", "arpa"] => format!("{a}.{b}.{c}.{d}").parse().ok().map(IpAddr::V4),
+        [nibbles @ .., "ip6", "arpa"] if nibbles.len() == 32 => {
+            let digits: String = nibbles.iter().rev().copied().collect();
             u128::from_str_radix(&digits, 16).ok().map(|bits| IpAddr::V6(bits.into()))
         }
         _ => None,

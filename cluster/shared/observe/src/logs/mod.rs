@@ -5,6 +5,7 @@
 //! - `retention.rs` keeps the logs of removed pods and containers
 //! - `archive.rs` copies new lines to a directory or bucket, and searches there; `merge.rs` merges its small files
 
+mod anchors;
 pub mod archive;
 mod files;
 pub mod merge;

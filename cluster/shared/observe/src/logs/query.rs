@@ -28,6 +28,8 @@ pub struct Query {
     pub follow: bool,
     labels: (String, LabelSelector),
     pub(super) pattern: Option<Regex>,
+    /// Finds the candidates for `pattern` in a whole block, which is much faster than a search in each line.
+    pub(super) block_pattern: Option<Regex>,
 }
 
 impl Query {
@@ -53,6 +55,7 @@ impl Query {
             follow: false,
             labels: selector("")?,
             pattern: None,
+            block_pattern: None,
         };
         let mut source = None;
         for (name, value) in parameters.into_iter().filter(|(_, value)| !value.is_empty()) {
@@ -84,6 +87,11 @@ impl Query {
         if let Some(source) = source {
             let compiled = pattern::compile(source, Dialect::LogSearch);
             query.pattern = Some(compiled.map_err(|error| invalid("pattern", source, &error.to_string()))?);
+            query.block_pattern = match super::anchors::for_records(source) {
+                // It may exceed a limit.
+                Some(rewritten) => pattern::compile(&rewritten, Dialect::LogSearch).ok(),
+                None => query.pattern.clone(),
+            };
         }
         Ok(query)
     }

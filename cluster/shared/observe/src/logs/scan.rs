@@ -24,8 +24,7 @@ pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
 
 pub(super) struct Scanner<'q> {
     pattern: Option<&'q Regex>,
-    /// The pattern can be searched in a whole block, which is much faster than in each line.
-    skips_lines: bool,
+    block_pattern: Option<&'q Regex>,
     pub since: String,
     pub until: String,
     /// Time from which no more lines are found.
@@ -34,13 +33,10 @@ pub(super) struct Scanner<'q> {
 
 impl<'q> Scanner<'q> {
     pub fn new(query: &'q Query, deadline: Instant) -> Self {
-        // These would refer to the record or the block instead of the text.
-        let is_anchored =
-            |pattern: &Regex| ["^", "\\A", "\\z", "(?-"].iter().any(|part| pattern.as_str().contains(part));
         Self {
             deadline,
             pattern: query.pattern.as_ref(),
-            skips_lines: query.pattern.as_ref().is_some_and(|pattern| !is_anchored(pattern)),
+            block_pattern: query.block_pattern.as_ref(),
             since: query.since.map(time_text).unwrap_or_default(),
             // Later than all times.
             until: query.until.map_or("~".to_owned(), time_text),
@@ -95,7 +91,7 @@ impl<'q> Scanner<'q> {
             let (rest, inside) = loop {
                 let rest =
                     block.get(next..).filter(|rest| !rest.is_empty() && Instant::now() < self.deadline)?;
-                let Some(pattern) = self.pattern.filter(|_| self.skips_lines) else { break (rest, 0) };
+                let Some(pattern) = self.block_pattern else { break (rest, 0) };
                 let further = rest.get(SLICE_BYTES..).and_then(|tail| memchr(b'\n', tail));
                 let slice = further.map_or(rest, |newline| &rest[..SLICE_BYTES + newline]);
                 // The end of the match that ends first. It cannot be after the first line that matches by itself.

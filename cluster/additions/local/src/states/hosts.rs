@@ -109,7 +109,7 @@ pub fn complete_layers(from: &Path, old: &Path, to: &Path) -> Result<()> {
     if !from.join(LAYERS).try_exists()? {
         return Ok(());
     }
-    // The name of a layer is the start of its digest. Only the layers of an image are known to be on the disk.
+    // The name of a layer is the start of its digest. Only the layers of an image are complete, and on the disk unless the index says otherwise.
     let index = fs::read_to_string(old.join("runtime/images/index.json")).unwrap_or_default();
     let partial = to.join("runtime/images/tmp");
     remove(&partial)?;
@@ -129,7 +129,7 @@ pub fn complete_layers(from: &Path, old: &Path, to: &Path) -> Result<()> {
             linked.push((partial.join(name), target));
         }
     }
-    if !linked.is_empty() {
+    if !linked.is_empty() || index.contains(r#""unsynced":"#) {
         rustix::fs::syncfs(fs::File::open(to)?).context("write the layers to the disk")?;
     }
     linked.iter().try_for_each(|(from, to)| rename(from, to))

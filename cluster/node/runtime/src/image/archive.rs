@@ -56,7 +56,14 @@ impl ArchivedImage {
         for (diff_id, path) in &self.layers {
             store.unpack_layer(diff_id, || Ok(Box::new(File::open(path)?)))?;
         }
-        store.add_image(&self.config, self.manifest.as_deref(), &self.names, &self.digests, self.size)
+        store.add_image(
+            &self.config,
+            self.manifest.as_deref(),
+            &self.names,
+            &self.digests,
+            self.size,
+            super::store::SyncTime::Now,
+        )
     }
 
     fn new(config: Vec<u8>, diff_ids: Vec<String>, files: &[(&Path, u64)]) -> ArchivedImage {

@@ -60,7 +60,14 @@ pub fn install(store: &Store) -> Result<(), ImageError> {
         }
         let bytes = layer.clone();
         store.unpack_layer(&diff_id, || Ok(Box::new(std::io::Cursor::new(bytes))))?;
-        store.add_image(&config, None, &[ImageName::parse(name)?], &[], layer.len() as u64)?;
+        store.add_image(
+            &config,
+            None,
+            &[ImageName::parse(name)?],
+            &[],
+            layer.len() as u64,
+            super::store::SyncTime::Now,
+        )?;
     }
     Ok(())
 }

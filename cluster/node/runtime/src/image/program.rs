@@ -57,7 +57,9 @@ pub fn install(store: &Store) -> Result<(), ImageError> {
     let directories: BTreeSet<_> = libraries.iter().filter_map(|path| path.parent()?.to_str()).collect();
     let search_path = format!("LD_LIBRARY_PATH={}", Vec::from_iter(directories).join(":"));
     let config = config(&diff_id, &["/bin/trireme", "gateway"], &[&search_path])?;
-    store.add_image(&config, None, &[ImageName::parse(NAME)?], &[], size).map(drop)
+    store
+        .add_image(&config, None, &[ImageName::parse(NAME)?], &[], size, super::store::SyncTime::Now)
+        .map(drop)
 }
 
 /// Writes the layer to an unlinked file. Returns the file, its digest and its size.

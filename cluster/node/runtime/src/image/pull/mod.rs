@@ -20,6 +20,7 @@ use super::name::ImageName;
 use super::registry::hosts::{self, Endpoint};
 use super::registry::response::RegistryError;
 use super::registry::{Registries, Repository};
+use super::store::SyncTime;
 use super::store::{Store, UnfinishedPulls, sha256_digest};
 use crate::error::{ImageError, PullError};
 use crate::spec::{RegistryAuth, RegistryConfig};
@@ -326,8 +327,9 @@ impl Attempt<'_> {
         let store = self.inner.store.clone();
         let names = [self.name.clone()];
         let digests = [self.name.with_digest(&top_digest)];
-        let add = move || store.add_image(&config_bytes, Some(&bytes), &names, &digests, size);
-        self.blocking(add).await
+        let add =
+            move || store.add_image(&config_bytes, Some(&bytes), &names, &digests, size, SyncTime::Later);
+        self.blocking(add).await.inspect(|_| self.inner.store.sync_in_background())
     }
 
     async fn blocking<T: Send + 'static>(

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -74,7 +73,7 @@ impl Store {
         {
             std::fs::write(&file, content).map_err(io_error(&file))?;
         }
-        unsynced.insert(name.to_owned());
+        unsynced.insert(name.to_owned(), std::time::Instant::now());
         std::fs::rename(temporary, &path).map_err(io_error(&path))
     }
 
@@ -128,18 +127,5 @@ impl Store {
             }
         }
         Ok(Some((digest, claim)))
-    }
-
-    /// Syncs new layers to disk. Once per image, because a sync writes all pending data of the file system.
-    pub(super) fn sync<'a>(&self, layers: impl Iterator<Item = &'a String>) -> Result<(), ImageError> {
-        let names: Vec<&str> = layers.map(|digest| Store::layer_name(digest)).collect();
-        if !names.iter().any(|name| self.unsynced.lock().contains(*name)) {
-            return Ok(());
-        }
-        let path = self.dir.join("layers");
-        let dir = File::open(&path).map_err(io_error(&path))?;
-        rustix::fs::syncfs(&dir).map_err(|e| io_error(&path)(e.into()))?;
-        self.unsynced.lock().retain(|name| !names.contains(&name.as_str()));
-        Ok(())
     }
 }

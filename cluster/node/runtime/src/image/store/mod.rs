@@ -7,12 +7,13 @@
 //! Removals need no free space. If the index cannot be written, they become visible without that, and garbage collection
 //! makes them durable: an image without its configuration blob is dropped when the store is opened.
 //!
-//! Map: `claims` protection from garbage collection; `layers` unpacks layers; `garbage` removes unused layers
+//! Map: `claims` protection from garbage collection; `layers` unpacks layers; `sync` writes them to the disk; `garbage` removes unused layers
 //! and blobs.
 
 mod claims;
 mod garbage;
 mod layers;
+mod sync;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -20,6 +21,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use base::atomic_file::{self, Durability, FileMode, StagedFile};
 use parking_lot::{Mutex, RwLock};
@@ -34,6 +36,7 @@ use crate::full_disk::is_disk_full;
 pub use claims::Claim;
 use claims::Claims;
 pub use garbage::UnfinishedPulls;
+pub use sync::SyncTime;
 
 /// Number of hexadecimal digits in a layer's directory name. It is short enough for 200 names to fit a page
 /// of mount options, but also short enough for an attacker to create two layers with the same name. The
@@ -79,6 +82,9 @@ impl Record {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Index {
     images: BTreeMap<String, Record>,
+    /// Layers of these images that may not have reached the disk, with the boot id of the machine that has written them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unsynced: BTreeMap<String, String>,
 }
 
 impl Index {
@@ -96,8 +102,10 @@ pub struct Store {
     /// Locks by layer digest, held while the layer is unpacked.
     unpacking: Mutex<HashMap<String, Arc<Mutex<()>>>>,
     claims: Arc<Claims>,
-    /// Layers that may not have been synced to disk yet.
-    unsynced: Mutex<BTreeSet<String>>,
+    /// Layers that may not have been synced to disk yet, with the time since which they are complete.
+    unsynced: Mutex<BTreeMap<String, Instant>>,
+    /// Held by the sync in the background.
+    syncing: Mutex<()>,
 }
 
 pub fn io_error(path: &Path) -> impl FnOnce(io::Error) -> ImageError + '_ {
@@ -154,7 +162,9 @@ impl Store {
             unpacking: Mutex::default(),
             claims: Arc::default(),
             unsynced: Mutex::default(),
+            syncing: Mutex::default(),
         };
+        store.check_unsynced_layers()?;
         store.check_unreferenced_layers()?;
         store.add_missing_digests()?;
         store.remove_damaged_images()?;
@@ -172,7 +182,7 @@ impl Store {
         let layers = entries(&self.dir.join("layers"))?;
         let mut unreferenced = layers.into_iter().filter(|name| !of_images.contains(name));
         if before == now {
-            self.unsynced.lock().extend(unreferenced);
+            self.unsynced.lock().extend(unreferenced.map(|name| (name, Instant::now())));
             return Ok(());
         }
         if !before.is_empty() {
@@ -223,6 +233,7 @@ impl Store {
         let mut is_outdated = self.index_change.lock();
         let mut index = Index::clone(&self.index());
         let result = change(&mut index);
+        self.list_unsynced(&mut index);
         let path = self.dir.join(INDEX_FILE);
         atomic_file::write(&path, index.to_json()?, FileMode::Ordinary, Durability::Durable)
             .map_err(io_error(&path))?;
@@ -236,6 +247,7 @@ impl Store {
         let mut is_outdated = self.index_change.lock();
         let mut index = Index::clone(&self.index());
         remove(&mut index);
+        self.list_unsynced(&mut index);
         *is_outdated = !write_unless_full(&self.dir.join(INDEX_FILE), &index.to_json()?)?;
         *self.index.write() = Arc::new(index);
         Ok(())
@@ -324,6 +336,7 @@ impl Store {
         names: &[ImageName],
         repo_digests: &[String],
         size: u64,
+        sync: SyncTime,
     ) -> Result<ImageInfo, ImageError> {
         let config = Config::parse(config_bytes)?;
         let blobs: BTreeSet<String> = manifest.into_iter().chain([config_bytes]).map(sha256_digest).collect();
@@ -339,11 +352,16 @@ impl Store {
             && has_all(&known.info.names, &names)
             && has_all(&known.info.digests, repo_digests)
             && blobs.is_subset(&known.blobs)
+            && (sync == SyncTime::Later || self.index().unsynced.is_empty())
         {
             return put_blobs().map(|()| known.info);
         }
         let (correction, _claim) = self.create_correction(&config.rootfs.diff_ids)?.unzip();
-        self.sync(config.rootfs.diff_ids.iter().chain(&correction))?;
+        if sync == SyncTime::Now {
+            self.sync(
+                config.rootfs.diff_ids.iter().chain(&correction).map(|digest| Store::layer_name(digest)),
+            )?;
+        }
         // Last, because an outdated index file may still have the image.
         put_blobs()?;
         self.change_index(|index| {

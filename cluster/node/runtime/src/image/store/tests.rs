@@ -16,6 +16,10 @@ fn layer() -> Vec<u8> {
 
 /// Creates a store with an image of one layer; returns the layer's directory and the image's id.
 fn with_one_image(dir: &Path) -> (PathBuf, String) {
+    with_image_synced(dir, SyncTime::Now)
+}
+
+fn with_image_synced(dir: &Path, sync: SyncTime) -> (PathBuf, String) {
     let store = Store::open(dir.to_path_buf()).expect("open");
     let layer = layer();
     let diff_id = sha256_digest(&layer);
@@ -25,7 +29,7 @@ fn with_one_image(dir: &Path) -> (PathBuf, String) {
     let config = serde_json::json!({"architecture": "amd64", "os": "linux", "config": {},
         "rootfs": {"type": "layers", "diff_ids": [diff_id]}});
     let name = ImageName::parse("demo:v1").expect("name");
-    let image = store.add_image(config.to_string().as_bytes(), None, &[name], &[], 2).expect("add");
+    let image = store.add_image(config.to_string().as_bytes(), None, &[name], &[], 2, sync).expect("add");
     (store.layer_path(&diff_id), image.id)
 }
 
@@ -155,6 +159,28 @@ fn layers_of_an_interrupted_pull_are_kept_until_a_reboot() {
         }
         Store::open(dir.path().to_path_buf()).expect("open");
         assert_eq!(layer.exists(), kept);
+    }
+}
+
+#[test]
+fn a_reboot_removes_a_pulled_image_only_until_it_is_synced() {
+    type Event = fn(&Path);
+    let open = |dir: &Path| Store::open(dir.to_owned()).expect("open");
+    let events: [(&str, Event, bool); 3] = [
+        ("nothing", |_| {}, false),
+        ("a sync after a restart", |dir| Store::open(dir.into()).unwrap().sync_images().unwrap(), true),
+        ("an import", |dir| drop(with_one_image(dir)), true),
+    ];
+    for (what, event, is_kept) in events {
+        let dir = tempfile::tempdir().expect("tempdir");
+        let (layer, id) = with_image_synced(dir.path(), SyncTime::Later);
+        assert!(open(dir.path()).find(&id).is_some(), "a restart of the agent keeps it");
+        event(dir.path());
+        for file in [INDEX_FILE, BOOT_FILE].map(|name| dir.path().join(name)) {
+            let text = std::fs::read_to_string(&file).expect("read");
+            std::fs::write(file, text.replace(boot_id().trim(), "another boot")).expect("write");
+        }
+        assert_eq!((open(dir.path()).find(&id).is_some(), layer.exists()), (is_kept, is_kept), "{what}");
     }
 }
 

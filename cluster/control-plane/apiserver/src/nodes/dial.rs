@@ -15,6 +15,7 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tunnel::ReadAhead;
 
 use super::endpoint::Endpoint;
 use super::routes::Routes;
@@ -203,9 +204,9 @@ async fn connect_tls(
     target: &Endpoint,
     tls: &TlsConnector,
     stream: Box<dyn Stream>,
-) -> Result<TlsStream<Box<dyn Stream>>, Status> {
+) -> Result<TlsStream<ReadAhead<Box<dyn Stream>>>, Status> {
     let name = ServerName::try_from(target.host.clone()).map_err(|e| unreachable(target, &e))?;
-    with_timeout(target, HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await
+    with_timeout(target, HANDSHAKE_TIMEOUT, tls.connect(name, ReadAhead::new(stream))).await
 }
 
 async fn with_timeout<T>(

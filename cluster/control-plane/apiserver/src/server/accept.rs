@@ -140,7 +140,7 @@ async fn open_connection(
 
 async fn serve_connection(
     server: Arc<HttpsServer>,
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<tunnel::ReadAhead<TcpStream>>,
     peer: Arc<Peer>,
     span: tracing::Span,
 ) {

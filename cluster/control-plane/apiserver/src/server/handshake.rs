@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
+use tunnel::ReadAhead;
 
 use crate::config::Config;
 use crate::fairness::Turns;
@@ -33,7 +34,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(7);
 
 /// A connection after its handshake.
 pub(super) struct Opened {
-    pub stream: TlsStream<TcpStream>,
+    pub stream: TlsStream<ReadAhead<TcpStream>>,
     pub peer: Peer,
     /// The runtime that must serve it.
     pub runtime: Handle,
@@ -60,7 +61,7 @@ impl Handshakes {
         trust: ClientTrust,
         (stream, address): (TcpStream, SocketAddr),
     ) -> io::Result<Opened> {
-        let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let started = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await?;
         let [has_node_hint, has_heartbeats_hint] = [NODE_HINT, HEARTBEATS_HINT].map(|hint| {
             started.client_hello().alpn().is_some_and(|mut offered| offered.any(|own| own == hint))
         });
@@ -70,7 +71,7 @@ impl Handshakes {
                 let finishing = async move {
                     tokio::time::timeout(LONGEST_WAIT, turns.wait(has_heartbeats_hint)).await?;
                     // Agents dial several servers, and keep the first that answers.
-                    if is_abandoned(&started.io) {
+                    if is_abandoned(&started.io.stream) {
                         return Err(io::ErrorKind::ConnectionAborted.into());
                     }
                     started.into_stream(tls).await
@@ -82,7 +83,7 @@ impl Handshakes {
         let peer =
             peer_of(&cfg.pki, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
         let is_node = peer.user.as_ref().is_some_and(|user| user.node().is_some());
-        let (tcp, tls) = stream.get_mut();
+        let (ReadAhead { stream: tcp, .. }, tls) = stream.get_mut();
         // Agents use HTTP/1.1 only for tunnels.
         if is_node && has_node_hint && tls.alpn_protocol() == Some(b"http/1.1") {
             tunnel::reverse::keep_queues_short(tcp, tls)?;
@@ -91,7 +92,7 @@ impl Handshakes {
             return Ok(Opened { stream, peer, runtime: Handle::current() });
         };
         let runtime = if has_heartbeats_hint { &runtimes.heartbeats } else { &runtimes.requests };
-        move_socket(stream.get_mut().0, runtime)?;
+        move_socket(&mut stream.get_mut().0.stream, runtime)?;
         Ok(Opened { stream, peer, runtime: runtime.clone() })
     }
 }

@@ -103,7 +103,7 @@ pub async fn start(
                 accepted = listener.accept() => accepted.map(|(tcp, from)| {
                     // Avoids delays of small terminal frames. A connection without the option still works.
                     let _ = tcp.set_nodelay(true);
-                    (Box::new(tcp) as Box<dyn Stream>, from)
+                    (Box::new(tunnel::ReadAhead::new(tcp)) as Box<dyn Stream>, from)
                 }),
             };
             match accepted {

@@ -30,7 +30,7 @@ const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 const CONNECT: Duration = Duration::from_secs(10);
 /// Time limit for the second stream of a pair, as in the kubelet.
 const PAIR_TIMEOUT: Duration = Duration::from_secs(30);
-const BLOCK: usize = 32 * 1024;
+const BLOCK: usize = 64 << 10;
 const BACKLOG: usize = 16;
 /// Each port uses two of the 256 channels.
 const MAX_PORTS: usize = 100;
@@ -66,7 +66,7 @@ pub async fn serve(
         let in_host = spec::spec(pod).host_network == Some(true);
         (spec::uid(pod).to_owned(), spec::display(pod), in_host, view.state.ips.first().copied())
     };
-    let sandbox = server.runtime.sandboxes().into_iter().find(|s| s.id == uid && s.ready);
+    let sandbox = server.runtime.sandbox(&uid).filter(|sandbox| sandbox.ready);
     let Some(sandbox) = sandbox else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, &format!("pod {name} has no running sandbox"));
     };

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-const BLOCK: usize = 32 * 1024;
+const BLOCK: usize = 64 << 10;
 /// A background process of the command may keep its output open. Longest time to wait for it.
 const DRAIN: Duration = Duration::from_secs(2);
 /// More than a pipe and the shim hold when a command ends, in bytes. Later output is that of a background process.

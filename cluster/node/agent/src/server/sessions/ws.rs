@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, frame::coding::CloseCode};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::remote_command::{Client, Output, RequestedStreams, Size};
@@ -30,6 +30,10 @@ const RESIZE: u8 = 4;
 /// Channel for close signals in v5: the next byte is the channel that the peer has closed.
 const CLOSE: u8 = 255;
 const BACKLOG: usize = 16;
+/// Size of a TLS record. The library fills its buffer with zeros before each read.
+const READ_BYTES: usize = 16 << 10;
+/// Largest message of a tunnel.
+const TUNNEL_BYTES: usize = 64 << 10;
 /// Time limit for the client's close frame at the end of a session. A slow client first reads the buffered output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -107,7 +111,9 @@ where
     tokio::spawn(guard.run(async move {
         match hyper::upgrade::on(request).await {
             Ok(io) => {
-                handler(WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, None).await).await
+                let config = WebSocketConfig::default().read_buffer_size(READ_BYTES);
+                handler(WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await)
+                    .await
             }
             Err(error) => tracing::debug!(%error, "connection not upgraded"),
         }
@@ -281,7 +287,7 @@ impl Protocol {
 
 /// Byte stream within the binary messages of a socket.
 pub fn tunnel(socket: Socket) -> DuplexStream {
-    let (near, far) = tokio::io::duplex(64 * 1024);
+    let (near, far) = tokio::io::duplex(2 * TUNNEL_BYTES);
     let (mut sink, mut source) = socket.split();
     let (mut read, mut write) = tokio::io::split(near);
     tokio::spawn(async move {
@@ -299,12 +305,12 @@ pub fn tunnel(socket: Socket) -> DuplexStream {
         let _ = write.shutdown().await;
     });
     tokio::spawn(async move {
-        let mut block = BytesMut::with_capacity(32 * 1024);
+        let mut block = BytesMut::with_capacity(TUNNEL_BYTES);
         while let Ok(n) = read.read_buf(&mut block).await {
             if n == 0 || sink.send(Message::Binary(block.split().freeze())).await.is_err() {
                 break;
             }
-            block.reserve(32 * 1024);
+            block.reserve(TUNNEL_BYTES);
         }
         // The client may be gone.
         let _ = sink.close().await;

@@ -171,7 +171,7 @@ struct Reader {
 impl Reader {
     async fn run<R: AsyncRead + Unpin>(mut self, mut read: R) {
         let mut codec = Codec::default();
-        let mut buf = BytesMut::with_capacity(16 * 1024);
+        let mut buf = BytesMut::new();
         loop {
             match codec.decode(&mut buf) {
                 Ok(Some(frame)) => {
@@ -186,6 +186,8 @@ impl Reader {
                     return;
                 }
             }
+            // Without room, the buffer would grow by only 64 bytes.
+            buf.reserve(MAX_DATA / 2);
             match read.read_buf(&mut buf).await {
                 Ok(n) if n > 0 => {}
                 _ => return,

@@ -2,7 +2,7 @@
 //! `0.log` is the newest, `0.log.1` the one before it, and so on. Rotation may rename them during reading.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,8 @@ use super::{Filter, Options};
 use crate::common::inotify::Watch;
 
 const BLOCK: usize = 64 * 1024;
+/// Distance of the records whose times decide where reading begins.
+const STRIDE: u64 = 256 << 10;
 /// Longer records are skipped.
 const MAX_RECORD: usize = 1 << 20;
 
@@ -133,6 +135,9 @@ impl Reader {
                 file = older;
             }
         }
+        if let Some(since) = since {
+            start = skip_older(&file, start, since)?;
+        }
         file.seek(SeekFrom::Start(start))?;
         Ok(Reader { path: path.to_owned(), file, pending: Vec::new(), skipping: false })
     }
@@ -142,7 +147,7 @@ impl Reader {
         let mut block = [0u8; BLOCK];
         let n = self.file.read(&mut block)?;
         let mut rest = &block[..n];
-        while let Some(at) = rest.iter().position(|b| *b == b'\n') {
+        while let Some(at) = memchr::memchr(b'\n', rest) {
             let (line, tail) = rest.split_at(at + 1);
             rest = tail;
             if std::mem::take(&mut self.skipping) {
@@ -198,6 +203,23 @@ impl Reader {
     }
 }
 
+/// Returns the offset of a record shortly before the first one from `since` on. A bisection would miss that after the clock was
+/// set back.
+fn skip_older(file: &File, mut start: u64, since: Timestamp) -> io::Result<u64> {
+    let mut reader = BufReader::with_capacity(1024, file);
+    loop {
+        reader.seek(SeekFrom::Start(start + STRIDE))?;
+        let mut ahead = reader.by_ref().take(MAX_RECORD as u64);
+        let next = start + STRIDE + ahead.skip_until(b'\n')? as u64;
+        let mut line = Vec::new();
+        ahead.read_until(b'\n', &mut line)?;
+        match super::parse(&line).and_then(|record| record.time.parse::<Timestamp>().ok()) {
+            Some(time) if time < since => start = next,
+            _ => return Ok(start),
+        }
+    }
+}
+
 /// Offset of the last `lines` lines. Subtracts the number of lines found from `lines`.
 fn tail_offset(file: &mut File, lines: &mut u64) -> io::Result<u64> {
     if *lines == u64::MAX {
@@ -214,9 +236,9 @@ fn tail_offset(file: &mut File, lines: &mut u64) -> io::Result<u64> {
         let part = &mut block[..(end - start) as usize];
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(part)?;
-        for (i, byte) in part.iter().enumerate().rev() {
-            let at = start + i as u64;
-            if *byte == b'\n' && at + 1 != len {
+        for newline in memchr::memrchr_iter(b'\n', part) {
+            let at = start + newline as u64;
+            if at + 1 != len {
                 *lines -= 1;
                 if *lines == 0 {
                     return Ok(at + 1);
@@ -260,6 +282,24 @@ mod tests {
             stream(&path, options, std::future::pending(), tx).await.unwrap();
             assert_eq!(all(rx).await.lines().count() as u64, n.min(10), "{n}");
         }
+    }
+
+    #[tokio::test]
+    async fn older_records_are_skipped_also_after_the_clock_was_set_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let time = |second| Timestamp::from_second(1_700_000_000 + second).unwrap();
+        let seconds = Vec::from_iter((1000..2000).chain(0..1200));
+        let record = |second: &i64| format!("{} stdout F {second:01000}\n", time(*second));
+        std::fs::write(&path, String::from_iter(seconds.iter().map(record))).unwrap();
+        for (since, lines) in [(0, 2200), (1001, 2199), (1700, 1500), (2000, 0)] {
+            let (tx, rx) = mpsc::channel(1000);
+            let options = Options { since: Some(time(since)), ..Options::default() };
+            stream(&path, options, std::future::pending(), tx).await.unwrap();
+            assert_eq!(all(rx).await.lines().count(), lines, "{since}");
+        }
+        let skipped = skip_older(&File::open(&path).unwrap(), 0, time(2000)).unwrap();
+        assert!(skipped + STRIDE > 2_200_000, "{skipped}");
     }
 
     #[tokio::test]
